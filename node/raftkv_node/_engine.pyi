@@ -51,10 +51,12 @@ class TlsConfig:
         ca_file: str | None = None,
         require_client_cert: bool = False,
         server_name: str | None = None,
+        servers_only: bool = False,
     ) -> None:
         """`cert_file`, `key_file`: PEM; needed by a listener, optional for a link (client certificate).
         `ca_file`: PEM; a listener checks client certificates against it when they are required (or offered), a link
-        checks the server's. `server_name`: what the server's certificate must name (default: the host connected to)."""
+        checks the server's. `server_name`: what the server's certificate must name (default: the host connected to).
+        `servers_only`: a listener refuses certificates that are good for clients alone."""
 
     def named(self, server_name: str) -> TlsConfig:
         """The same certificates for a link to a server of this name; they are renewed together."""

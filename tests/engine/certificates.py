@@ -43,16 +43,22 @@ class Authority:
         return builder.not_valid_before(since).not_valid_after(until)
 
     def pair(
-        self, name: str, days: tuple[int, int] = (-1, 1), hosts: tuple[str, ...] = (), subject: str | None = None
+        self,
+        name: str,
+        days: tuple[int, int] = (-1, 1),
+        hosts: tuple[str, ...] = (),
+        subject: str | None = None,
+        *,
+        serves: bool = True,
     ) -> Pair:
         """A certificate for `localhost`, 127.0.0.1 and these hosts, good for both sides of a connection. `days`: from
         when until it holds, from now. The same name again renews it: other certificate and key, in the same files.
-        `subject`: the common name, when it cannot be a file's."""
+        `subject`: the common name, when it cannot be a file's. Unless it `serves`, it is good for clients alone."""
         key = ec.generate_private_key(ec.SECP256R1())
         common_name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, subject or name)])
         names = [x509.DNSName(host) for host in ("localhost", *hosts)]
         names.append(x509.IPAddress(ipaddress.ip_address("127.0.0.1")))
-        usage = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH])
+        usage = x509.ExtendedKeyUsage([*[ExtendedKeyUsageOID.SERVER_AUTH] * serves, ExtendedKeyUsageOID.CLIENT_AUTH])
         builder = self._builder(common_name, key, days).add_extension(x509.SubjectAlternativeName(names), False)
         cert = builder.add_extension(usage, False).sign(self._key, hashes.SHA256())
         pair = Pair(str(self._folder / f"{name}.crt"), str(self._folder / f"{name}.key"))

@@ -67,7 +67,7 @@ def running(root: Path) -> Iterator[Secured]:
     """Three members that check each other and their clients."""
     (root / "other").mkdir()
     authority, other = Authority(root), Authority(root / "other", "stranger")
-    server, peer, client = authority.pair("server"), authority.pair("peer"), authority.pair("client")
+    server, peer, client = authority.pair("server"), authority.pair("peer"), authority.pair("client", serves=False)
     ports = free_ports(9)
     members = [TlsNode(f"n{i + 1}", root / f"n{i + 1}", *ports[3 * i : 3 * i + 2]) for i in range(3)]
     for member, port in zip(members, ports[2::3], strict=True):
@@ -118,14 +118,17 @@ def test_clients_without_a_known_certificate_are_not_served(secured: Secured) ->
         rpc_pb2_grpc.KVStub(channel).Range(rpc_pb2.RangeRequest(key=b"secret"), timeout=3)
 
 
-@pytest.mark.parametrize("pair", [None, "stranger"])
-def test_the_peer_port_hears_nobody_without_a_known_certificate(secured: Secured, pair: str | None) -> None:
-    """Whatever is said there: the connection ends before an answer."""
+@pytest.mark.parametrize("pair", [None, "stranger", "client"])
+def test_the_peer_port_hears_nobody_without_a_members_certificate(secured: Secured, pair: str | None) -> None:
+    """Whatever is said there: the connection ends before an answer. A client's certificate is of the same authority."""
     context = ssl.create_default_context(cafile=secured.authority.file)
     if pair:
-        context.load_cert_chain(secured.stranger.cert, secured.stranger.key)
+        context.load_cert_chain(getattr(secured, pair).cert, getattr(secured, pair).key)
     plain = socket.create_connection(("127.0.0.1", secured.members[0].peer_port), timeout=START_SECONDS)
-    with pytest.raises(ssl.SSLError), context.wrap_socket(plain, server_hostname="localhost") as connection:
+    with (
+        pytest.raises(ssl.SSLError, match="alert"),
+        context.wrap_socket(plain, server_hostname="localhost") as connection,
+    ):
         connection.sendall(b"hello")
         connection.recv(100)
 

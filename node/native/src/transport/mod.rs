@@ -34,6 +34,7 @@ mod http1;
 mod intake;
 mod json;
 mod links;
+mod mutual;
 mod peer;
 mod python;
 mod reactor;

@@ -7,6 +7,7 @@
 //! A living cluster goes over to TLS member by member. Meanwhile a listener takes plain connections on the same port, too,
 //! and a link that comes to nothing by TLS tries without it: `or_plain`.
 
+use super::mutual::AlsoServers;
 use super::shared::lock;
 use super::x509::{self, Validity};
 use pyo3::exceptions::PyValueError;
@@ -116,13 +117,14 @@ fn parse_name(name: &str) -> PyResult<ServerName<'static>> {
 #[pymethods]
 impl TlsConfig {
     #[new]
-    #[pyo3(signature = (cert_file=None, key_file=None, ca_file=None, require_client_cert=false, server_name=None))]
+    #[pyo3(signature = (cert_file=None, key_file=None, ca_file=None, require_client_cert=false, server_name=None, servers_only=false))]
     fn new(
         cert_file: Option<&str>,
         key_file: Option<&str>,
         ca_file: Option<&str>,
         require_client_cert: bool,
         server_name: Option<&str>,
+        servers_only: bool,
     ) -> PyResult<Self> {
         let identity = match (cert_file, key_file) {
             (Some(cert), Some(key)) => {
@@ -148,6 +150,7 @@ impl TlsConfig {
                 key,
                 authorities.is_some().then(|| roots.clone()),
                 require_client_cert,
+                servers_only,
             )?),
         };
         let client = Arc::new(make_client(identity.as_ref(), roots)?);
@@ -228,6 +231,7 @@ fn make_server(
     key: &PrivateKeyDer<'static>,
     roots: Option<Arc<RootCertStore>>,
     require_client_cert: bool,
+    servers_only: bool,
 ) -> PyResult<ServerConfig> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let builder = ServerConfig::builder_with_provider(provider.clone())
@@ -236,13 +240,17 @@ fn make_server(
     let builder = match roots {
         None => builder.with_no_client_auth(),
         Some(roots) => {
-            let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider);
+            let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider);
             let verifier = if require_client_cert {
                 verifier
             } else {
                 verifier.allow_unauthenticated()
             };
-            builder.with_client_cert_verifier(verifier.build().map_err(|e| bad(e.to_string()))?)
+            let mut verifier = verifier.build().map_err(|e| bad(e.to_string()))?;
+            if servers_only {
+                verifier = Arc::new(AlsoServers::new(verifier, roots));
+            }
+            builder.with_client_cert_verifier(verifier)
         }
     };
     builder

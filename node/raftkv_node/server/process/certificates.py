@@ -58,7 +58,7 @@ class PortCertificates:
 
     def _read(self) -> _engine.TlsConfig:
         cert, key, authority = (str(path) if path else None for path in (self._cert, self._key, self._authority))
-        return _engine.TlsConfig(cert, key, authority, self._required)
+        return _engine.TlsConfig(cert, key, authority, self._required, servers_only=self.port == "peer")
 
     def expirations(self) -> Iterator[tuple[str, int]]:
         """Until when the own certificate holds, and the last of the authorities: Unix time."""
