@@ -20,8 +20,8 @@ COMPILED = {
     "reading reads ready replication snapshots types",
     "store": "accounts ahead catchup chunk commands deletion encoding index intervals keyranges leases leasing mvcc "
     "parcels permissions permits prefixes purge sessions store swaps txn validate watch watchcodec watchers",
-    "server": "member node sweeping",
-    "server/consensus": "ahead applier reads replica writes",
+    "server": "member node",
+    "server/consensus": "ahead applier reads replica sweeping writes",
     "server/leases": "keep_alives lessor",
     "server/membership": "configuration_changes leader_moves preference",
     "server/peers": "gate introductions links",

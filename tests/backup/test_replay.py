@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from pathlib import Path
 
 import pytest
@@ -16,6 +17,7 @@ from raftkv_node.store import Store, commands
 from raftkv_node.store.encoding import record, record_id
 from raftkv_node.store.following import FOLLOWING, LOADING
 from raftkv_node.store.snapshot import SnapshotSource
+from raftkv_node.store.store import MAX_QUEUED_DELETES
 
 _CLUSTER = 7
 
@@ -33,16 +35,20 @@ def _time(milliseconds: int) -> tuple[int, bytes]:
     return commands.TIME, commands.MOMENT.pack(milliseconds)
 
 
-def _archive(folder: Path, batches: list[list[tuple[int, bytes]]]) -> Storage:
-    """One whose snapshot is of an empty store, and whose log has these batches from entry 1 on."""
+def _compact(revision: int) -> tuple[int, bytes]:
+    return commands.COMPACT, rpc_pb2.CompactionRequest(revision=revision).SerializeToString()
+
+
+def _archive(folder: Path, batches: list[list[tuple[int, bytes]]], first: Sequence[tuple[int, bytes]] = ()) -> Storage:
+    """One whose snapshot is of a store that has applied `first`, and whose log has these batches behind it."""
     storage = open_storage(str(folder / "archive"))
     catalogue.claim(storage, _CLUSTER)
     store = Store.open(folder / "empty", start_thread=False)
     store.set_durable_index(1)
-    store.apply_empty(1, 1)
+    store.apply(1, 1, commands.Batch(1, 1, bytes(kind for kind, _ in first), [one for _, one in first]))
     store.backend.commit_now()
     source = SnapshotSource(store.backend, _CLUSTER, Configuration(voters=frozenset({1}), members={1: b""}).encode())
-    storage.put_bytes(Base(1, 1, 1, 1000).name, source.read(1 << 30))
+    storage.put_bytes(Base(1, 1, store.revision, 1000).name, source.read(1 << 30))
     source.close()
     store.close(commit=False)
     entries = [
@@ -73,6 +79,14 @@ def test_a_point_within_a_batch(tmp_path: Path) -> None:
     states = [{}, {"a": "1"}, {"a": "1", "b": "2"}, {"b": "2"}, {"b": "2", "c": "3"}, {"b": "2", "c": "3", "d": "4"}]
     for revision, state in enumerate(states, 1):
         assert _at(storage, Point(revision=revision)) == (revision, state)
+
+
+def test_a_snapshot_that_was_made_in_the_middle_of_a_compaction(tmp_path: Path) -> None:
+    """It has more to delete than may wait for a commit, and no entry of the log is applied to it."""
+    last = 2 * MAX_QUEUED_DELETES
+    first = [*(_put("a", str(revision)) for revision in range(2, last + 1)), _compact(last)]
+    storage = _archive(tmp_path, [[_put("b", "1")]], first)
+    assert _at(storage, Point(revision=last)) == (last, {"a": str(last)})
 
 
 def test_a_point_within_a_step_after_another_cluster(tmp_path: Path) -> None:

@@ -17,6 +17,7 @@ from raftkv_node.raft import Config, Raft, Ready
 from raftkv_node.server import member as member_module
 from raftkv_node.server.consensus import applier as applier_module
 from raftkv_node.server.consensus import replica as replica_module
+from raftkv_node.server.consensus import sweeping as sweeping_module
 from raftkv_node.server.consensus import time_marks as time_marks_module
 from raftkv_node.server.consensus.ahead import Ahead
 from raftkv_node.server.consensus.writes import WriteLimits
@@ -129,6 +130,7 @@ def installed(world: Surroundings) -> Iterator[None]:
             "COMPACT_EVERY_ENTRIES": world.setup.window_entries // 3,
         },
         applier_module: {"monotonic": clock},
+        sweeping_module: {"monotonic": clock},
         # no time in the log: with it, each seed would act out another run than the one that it is kept for
         time_marks_module: {"unix_milliseconds": lambda: 0},
         sending_module: SMALL_TRANSFERS,

@@ -249,7 +249,7 @@ class MemberNode:
         self.answers.flush()
         self.member.watches.flush()
         self._count_promotions()
-        if more:
+        if more or self.member.sweeping.due_at is not None:
             self.world.later(self, 1, 1, self.turn)
         log = self.member.log
         if isinstance(log, DiskLog) and log.durable_lsn < log._lsn and not self._flush_due:

@@ -167,6 +167,23 @@ def test_after_a_gap_a_snapshot_is_taken_in_on_top(make_driver: Callable[..., Dr
     driver.crash()
 
 
+def test_a_key_that_has_gone_does_not_come_back_from_what_a_compaction_has_left(
+    make_driver: Callable[..., Driver],
+) -> None:
+    source, driver = make_driver("source"), make_driver("driver")
+    source.put(b"goes", b"1")
+    source.put(b"goes", b"2")
+    load(driver, source)
+    assert step(driver, compact_revision=source.store.revision).taken
+    assert driver.store.background(), "the older record is forgotten, and still on the disk"
+    assert step(driver, LOADING).taken and step(driver, LOADING, gone=[b"goes"]).taken
+    driver.store.backend.chunks[-1].held = False  # nobody reads, and the stop comes before the next slice
+    driver.commit()
+    driver = driver.reopen()
+    assert b"goes" not in driver.store.mvcc.index.entries
+    driver.crash()
+
+
 def test_watchers_are_told_as_at_the_source(make_driver: Callable[..., Driver]) -> None:
     source, driver = make_driver("source"), make_driver("driver")
     work(source, 3)

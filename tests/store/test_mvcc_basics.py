@@ -737,17 +737,16 @@ def test_lists_that_nobody_goes_on_with_are_forgotten(driver: Driver, monkeypatc
     assert len(known._new) <= 3 and len(known._old) <= 3
 
 
-def test_what_a_compaction_leaves_goes_by_revision_and_a_stop_in_between_brings_nothing_back(
-    driver: Driver, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_what_a_compaction_leaves_goes_by_revision_and_a_stop_in_between_brings_nothing_back(driver: Driver) -> None:
     """Else a deletion could go before what it has deleted, and a start would find the key alive."""
-    monkeypatch.setattr(store_module, "SWEEP_RECORDS", 7)
-    for turn in range(20):
+    turns = store_module.SWEEP_RECORDS
+    for turn in range(turns):
         for key in (b"a", b"b", b"c"):
             driver.put(key, b"%d" % turn)
     driver.delete(b"b")
     driver.compact(driver.put(b"z").header.revision)
     deleted: list[bytes] = []
+    stops = 0
     for _ in range(100):
         driver.commit()
         driver = driver.reopen()
@@ -757,5 +756,22 @@ def test_what_a_compaction_leaves_goes_by_revision_and_a_stop_in_between_brings_
         if not driver.store.backend.queued_deletes:
             break
         deleted += [rid for chunk in driver.store.backend.chunks for rid in chunk.deletes]
+        stops += 1
     driver.close()
-    assert deleted == sorted(deleted) and len(deleted) == 2 * 19 + 21
+    assert deleted == sorted(deleted) and len(deleted) == 2 * (turns - 1) + turns + 1
+    assert stops >= 3
+
+
+def test_compactions_that_follow_each_other_closely_take_records_off_the_disk(driver: Driver) -> None:
+    keys = [b"k%d" % number for number in range(5)]
+    for key in keys * 2:
+        driver.put(key)
+    for _ in range(2 * len(keys)):
+        for key in keys:
+            driver.put(key)
+        driver.compact(driver.store.revision)
+        driver.store.background(1)
+    assert driver.store.backend.queued_deletes
+    driver.sweep()
+    driver.commit()
+    assert len(driver.store.backend.scan(b"", b"\xff" * 12, 1000)) == len(keys)

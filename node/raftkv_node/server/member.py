@@ -41,6 +41,7 @@ from raftkv_node.server.consensus.compaction import auto_compaction
 from raftkv_node.server.consensus.quota import Quota
 from raftkv_node.server.consensus.reads import Reads
 from raftkv_node.server.consensus.replica import Replica, initial_state, raft_config
+from raftkv_node.server.consensus.sweeping import Sweeping
 from raftkv_node.server.consensus.time_marks import TimeMarks
 from raftkv_node.server.consensus.writes import NOBODY, WriteLimits, Writes
 from raftkv_node.server.leases.keep_alives import KeepAlives
@@ -75,7 +76,6 @@ from raftkv_node.server.streams.range_answers import AnswerTransport, RangeAnswe
 from raftkv_node.server.streams.range_streams import RangeStreams
 from raftkv_node.server.streams.stepped import SteppedCalls
 from raftkv_node.server.streams.watches import Watches
-from raftkv_node.server.sweeping import Sweeping
 from raftkv_node.store import commands, install
 from raftkv_node.store.accounts import ROOT
 from raftkv_node.store.errors import IS_LOADING, UNAVAILABLE, EtcdError

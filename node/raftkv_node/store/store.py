@@ -75,8 +75,6 @@ SWEEP_KEYS: Final = 200
 """Keys that one step of a compaction looks at: about a millisecond at most."""
 SWEEP_RECORDS: Final = 2000
 """Records that it forgets, or takes off the disk: the same, for keys of many versions."""
-MAX_PURGED: Final = 8_000_000
-"""Records that may wait to be taken off the disk, 12 bytes each: then some go before more keys are looked at."""
 MAX_QUEUED_DELETES: Final = 50_000
 """Records whose deletion may wait for its commit. What clients write waits behind it, and the log for that."""
 
@@ -156,6 +154,8 @@ class Store:
         self._pins = Pins()
         self._sweep: set[bytes] = set()
         """Keys of which a compaction may have left something."""
+        self._sweep_again = False
+        """Whether there was another compaction since these keys were taken."""
         self._purge = Purge()
         self._deletion: Deletion | None = None
         """What is being worked out for the entry that is applied next."""
@@ -244,7 +244,7 @@ class Store:
         self.members, self.alarms = other.members, other.alarms
         self.following, self.follows, self._held = other.following, other.follows, None
         self._view, self._pins, self._sweep, self._purge = other._view, other._pins, other._sweep, other._purge
-        self._chunks_added, self._purge_done_at = 0, None
+        self._chunks_added, self._purge_done_at, self._sweep_again = 0, None, False
         self._deletion, self._foreseen_index = None, 0
         self.set_term(other.applied_term)
         before.retire()
@@ -274,8 +274,8 @@ class Store:
         self.following, self.follows = found.following, found.following.active
         self.set_term(self.applied_term)
         if self.mvcc.compact_revision > 0:
-            # A purge may have been cut off.
-            self._sweep, self.mvcc.index.versioned = self.mvcc.index.versioned, set()
+            self._sweep_again = True  # a purge may have been cut off
+            self._next_sweep()
 
     # State.
 
@@ -649,12 +649,15 @@ class Store:
         mvcc = self.mvcc
         mvcc.compact_revision = revision
         mvcc.chunk.revision, mvcc.chunk.compact_revision = mvcc.revision, mvcc.compact_revision
-        if self._sweep:
-            self._sweep |= mvcc.index.versioned
-        else:
-            self._sweep = mvcc.index.versioned
-        mvcc.index.versioned = set()
-        self._purge_done_at = None
+        self._sweep_again, self._purge_done_at = True, None
+        self._next_sweep()
+
+    def _next_sweep(self) -> None:
+        """One begins when all that the last has found is on its way off the disk.  Else compactions that follow each
+        other closely would keep it looking at keys for ever, and nothing would go."""
+        if self._sweep_again and not self._sweep and not self._purge.waiting:
+            index = self.mvcc.index
+            self._sweep, index.versioned, self._sweep_again = index.versioned, set(), False
 
     def _apply_follow(self, payload: bytes) -> bytes:
         mvcc = self.mvcc
@@ -663,7 +666,9 @@ class Store:
         if compact:
             self._compact(compact)
         if gone:
-            mvcc.chunk.deletes = [*mvcc.chunk.deletes, *gone]
+            # These keys get no tombstone: an older record of one that is left behind would be found alive by a start.
+            mvcc.chunk.deletes = [*mvcc.chunk.deletes, *self._purge.take(self._purge.waiting), *gone]
+            self._next_sweep()
             mvcc.chunk.held = self.follows
             self._held = mvcc.chunk if self.follows else None
         return answer
@@ -704,7 +709,9 @@ class Store:
     # Compaction's slow half.
 
     def background(self, keys: int = SWEEP_KEYS) -> bool:
-        """Does a slice of compaction: forgets unreachable records of some keys.  Whether more could be done at once."""
+        """Does a slice of compaction: forgets unreachable records of some keys or, when all keys were looked at, takes
+        some off the disk (`purge`).  Whether more could be done at once.
+        """
         mvcc, sweep = self.mvcc, self._sweep
         if self._held is not None and self._pins.lowest() is None:
             self._held.held, self._held = False, None
@@ -716,7 +723,7 @@ class Store:
         lowest = self._pins.lowest()
         if (lowest is not None and lowest < compact) or self._deletion is not None:
             return False
-        if sweep and self._purge.waiting < MAX_PURGED:
+        if sweep:
             before = self._purge.waiting
             with mvcc.lock:
                 compact_key = mvcc.index.compact_key
@@ -732,7 +739,8 @@ class Store:
                 self._add_chunk(chunk)
         else:
             return False
-        if sweep or self._purge.waiting:
+        self._next_sweep()
+        if self._sweep or self._purge.waiting:
             return True
         self._purge_done_at = self._chunks_added
         return False

@@ -166,11 +166,13 @@ def _replay(storage: Storage, found: Catalogue, chain: Chain, point: Point, fold
     _take_base(storage, found.cluster_id, chain.base, folder)
     store = Store.open(folder, quota_backend_bytes=-1)
     try:
+        store.set_durable_index(store.applied_index)
         entries = _entries(storage, found.cluster_id, chain, last)
         for entry in _until(entries, point.time) if point.time else entries:
             if point.revision and store.revision >= point.revision:
                 break
             _apply(store, entry, point.revision)
+            _forget_compacted(store)
         if store.revision < point.revision:
             raise _Ends(f"its log ends at revision {store.revision}")
         if store.following.loading:
@@ -178,9 +180,7 @@ def _replay(storage: Storage, found: Catalogue, chain: Chain, point: Point, fold
                 f"{storage.place}: the cluster took in a snapshot of another one then and had only a part of it: "
                 f"name a later point; it has {found}"
             )
-        while store.compacting:
-            store.background()
-            sleep(0)
+        _forget_compacted(store)
         return PastState(folder, store, point.revision)
     except StoreError as error:
         raise _explained(f"what is archived behind revision {store.revision} cannot be applied", error) from error
@@ -280,10 +280,23 @@ def _time_of(entry: Entry) -> int:
     return int.from_bytes(batch.payloads[batch.kinds.index(commands.TIME)], "big")
 
 
+def _forget_compacted(store: Store) -> None:
+    """At once: a day of history that is kept to the end may be more than memory and disk hold."""
+    while store.compacting:
+        if not store.background() and store.compacting:
+            _wait_for_commit(store)
+
+
+def _wait_for_commit(store: Store) -> None:
+    if store.failed is not None:
+        raise StoreError(str(store.failed))
+    sleep(_WAIT_SECONDS)
+
+
 def _apply(store: Store, entry: Entry, last_revision: int) -> None:
     """As a member applies it (`server/consensus/applier.py`), but not beyond a revision (0: all of it)."""
     while store.backpressure:
-        sleep(_WAIT_SECONDS)
+        _wait_for_commit(store)
     if not last_revision or entry.type == CONFIG or not entry.data:
         apply_offline(store, raft.Entry(entry.term, entry.index, entry.type, entry.data))
         return
