@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from typing import Any, Self
 
 import pytest
@@ -82,3 +83,14 @@ def test_one_that_fails_is_told_by_the_exit_code(world: _Access, capsys: pytest.
     assert cli.backup(["demo", "--to=backups", "--wait"]) == 1
     assert "the storage is full (try 6 of 6)" in capsys.readouterr().err
     assert cli.backup(["nobody", "--to=backups"]) == 1 and len(world.of(BACKUPS)) == 1
+
+
+@pytest.mark.parametrize(("flags", "phase"), [([], None), (["--wait"], "Completed"), (["--wait"], "Failed")])
+def test_programs_get_one_object(
+    world: _Access, capsys: pytest.CaptureFixture[str], flags: list[str], phase: str | None
+) -> None:
+    if phase == "Failed":
+        world.fate = lambda _pod: "the storage is full"
+    assert cli.backup(["demo", "--to=backups", "-o", "json", *flags]) == (1 if phase == "Failed" else 0)
+    told = json.loads(capsys.readouterr().out)
+    assert [told["backup"]] == list(world.of(BACKUPS)) and told["status"].get("phase") == phase

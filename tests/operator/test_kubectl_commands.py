@@ -152,6 +152,41 @@ def test_an_edit_is_tried_and_made(
     assert first == second == {**patch, "metadata": {"uid": server.record["cluster"]["metadata"]["uid"]}}
 
 
+@pytest.mark.parametrize("dry_run", [False, True])
+@pytest.mark.parametrize(
+    "words",
+    [
+        "hibernate",
+        "wake",
+        "restart",
+        "move_leader zone-c",
+        "leave_hosts node-9",
+        "replace --after=5m",
+        "certificates --renew",
+    ],
+)
+def test_an_edit_is_told_to_programs(
+    server: Server, capsys: pytest.CaptureFixture[str], words: str, dry_run: bool
+) -> None:
+    command, *more = words.split()
+    server.record["cluster"]["spec"] |= {"tls": {}, "paused": True, "replicas": 0 if command == "wake" else 3}
+    assert getattr(cli, command)(["demo", *more, "-o", "json", *["--dry-run"] * dry_run]) == 0
+    told, ((_, sent),) = json.loads(capsys.readouterr().out), server.edits
+    assert (told["name"], told["namespace"], told["dryRun"]) == ("demo", "shop", dry_run)
+    del sent["metadata"]["uid"]
+    assert {"metadata": {}, **told["patch"]} == sent
+    assert told["outlook"] and "spec.paused" in told["remark"] and told["command"].startswith("kubectl patch")
+
+
+def test_logs_and_reports_are_told_to_programs(server: Server, capsys: pytest.CaptureFixture[str]) -> None:
+    assert cli.logs(["demo", "-o", "json"]) == 0
+    lines = [json.loads(line) for line in capsys.readouterr().out.splitlines()]
+    assert len(lines) == 4 and lines[2] == {"member": "demo-2", "line": "demo-2 has begun"}
+    assert cli.report(["demo", "bug.tar.gz", "-o", "json"]) == 0
+    told = json.loads(capsys.readouterr().out)
+    assert Path(told["file"]).is_file() and any("the log of demo-3-0" in one for one in told["missing"])
+
+
 def test_what_needs_no_edit_makes_none(server: Server, capsys: pytest.CaptureFixture[str]) -> None:
     for command in (cli.wake, cli.replace):
         assert command(["demo"]) == cli.EXIT_FAILED

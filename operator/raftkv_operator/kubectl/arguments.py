@@ -11,7 +11,6 @@ def status() -> argparse.ArgumentParser:
     parser = _parser("status", "Shows a cluster: its members, what the operator does, and what it waits for.")
     parser.add_argument("name", nargs="?", metavar="NAME", help="default: all clusters of the namespace")
     parser.add_argument("-A", "--all-namespaces", action="store_true", help="the clusters of all namespaces")
-    parser.add_argument("-o", "--output", choices=["text", "json"], default="text")
     return parser
 
 
@@ -21,7 +20,6 @@ def top() -> argparse.ArgumentParser:
     _named(parser)
     parser.add_argument("--interval", type=_count, default=2, metavar="SECONDS", help="between two looks (default: 2)")
     parser.add_argument("--count", type=_count, metavar="N", help="so many times (default: 1 unless on a terminal)")
-    parser.add_argument("-o", "--output", choices=["text", "json"], default="text")
     return parser
 
 
@@ -102,7 +100,6 @@ def certificates() -> argparse.ArgumentParser:
     what.add_argument("--renew", action="store_true", help="new certificates for members and clients")
     what.add_argument("--rotate-ca", action="store_true", help="another authority, too")
     _rehearsed(parser)
-    parser.add_argument("-o", "--output", choices=["text", "json"], default="text")
     return parser
 
 
@@ -132,6 +129,7 @@ def _parser(command: str, text: str) -> argparse.ArgumentParser:
     found.add_argument("-n", "--namespace", help="default: the context's")
     found.add_argument("--kubeconfig", metavar="FILE", help="default: KUBECONFIG, or ~/.kube/config")
     found.add_argument("--context", metavar="CONTEXT", help="default: the kubeconfig's current one")
+    found.add_argument("-o", "--output", choices=["text", "json"], default="text", help="json: for programs")
     return found
 
 

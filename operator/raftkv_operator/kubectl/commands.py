@@ -163,6 +163,10 @@ async def _edit(access: Access, options: argparse.Namespace) -> None:
         case _:
             edit = edits.replace(cluster, options.after)
     await access.edit(cluster, edit.patch, dry_run=options.dry_run)
+    if options.output == "json":
+        told = {"patch": edit.patch, "outlook": edit.outlook, "remark": edits.remark(cluster)}
+        _print_json(options, {"dryRun": options.dry_run, **told, "command": edit.command(cluster)})
+        return
     lines = [*edit.outlook.splitlines(), edits.remark(cluster)]
     if options.dry_run:
         lines += ["Nothing is changed yet. The same by hand:", edit.command(cluster)]
@@ -170,6 +174,10 @@ async def _edit(access: Access, options: argparse.Namespace) -> None:
         lines += ["To see how it goes:", f"kubectl raftkv status {edits.address(cluster)}"]
     for line in lines:  # a command stays in one line: it is copied
         print(*([line] if line.startswith("kubectl ") else screen().wrap(line)), sep="\n", end="\n" if line else "")
+
+
+def _print_json(options: argparse.Namespace, found: Object) -> None:
+    print(json.dumps({"name": options.name, "namespace": options.namespace, **found}, indent=2))
 
 
 async def _certificates(access: Access, options: argparse.Namespace) -> None:
@@ -220,10 +228,13 @@ async def _logs(access: Access, options: argparse.Namespace) -> None:
 
 async def _print_log(access: Access, options: argparse.Namespace, pod: str, query: dict[str, str], named: bool) -> None:
     """One pod's log; with several of them each line says whose it is, and one that cannot be read is passed over."""
-    before = f"{pod.removesuffix('-0')}: " if named else ""
+    member = pod.removesuffix("-0")
+    before = f"{member}: " if named else ""
     try:
         async for line in access.log(options.namespace, pod, query, follow=options.follow):
-            sys.stdout.write(f"{before}{line.decode(errors='replace').rstrip()}\n")
+            said = line.decode(errors="replace").rstrip()
+            shown = json.dumps({"member": member, "line": said}) if options.output == "json" else f"{before}{said}"
+            sys.stdout.write(f"{shown}\n")
             if options.follow:
                 sys.stdout.flush()
     except KubeError as error:
@@ -236,6 +247,9 @@ async def _report(access: Access, options: argparse.Namespace) -> None:
     cluster = await _cluster(access, options)
     looked = await look(access, cluster, asyncio.Semaphore(ASKED_AT_ONCE))
     path, missing = await reporting.write(access, cluster, looked, selects(cluster), options.file, datetime.now(UTC))
+    if options.output == "json":
+        _print_json(options, {"file": str(path), "missing": missing})
+        return
     print(f"Written: {path}. It has no Secrets and no values of variables; look into the logs before you give it away.")
     for one in missing:
         print(f"Not in it: {one}", file=sys.stderr)
@@ -263,23 +277,32 @@ async def _backup(access: Access, options: argparse.Namespace) -> None:
     else:
         to = backups.of_schedules(options.name, await access.select(SCHEDULES, options.namespace, ""))
     body = backups.backup(cluster["metadata"]["name"], to, datetime.now(UTC))
-    name = (await access.create(BACKUPS, options.namespace, body))["metadata"]["name"]
-    if not options.wait:
+    found = await access.create(BACKUPS, options.namespace, body)
+    name = found["metadata"]["name"]
+    if options.wait:
+        found = await _ended(access, options, name)
+    status = found.get("status") or {}
+    if options.output == "json":
+        _print_json(options, {"backup": name, "to": to, "status": status})
+    elif not options.wait:
         print(f"{name} is asked for. To see how far it is:\nkubectl get rkvb {name} -n {options.namespace} -o wide")
-        return
+    if status.get("phase") == "Failed":
+        raise BackupFailedError(backups.sentence(found))
+
+
+async def _ended(access: Access, options: argparse.Namespace, name: str) -> Object:
+    """A backup once it is completed or has failed; people are told how it goes."""
     said = ""
     while True:
         found = await access.get(BACKUPS, options.namespace, name)
         if found is None:
             raise BackupFailedError(f"{name} was deleted")
         words, phase = backups.sentence(found), (found.get("status") or {}).get("phase")
-        if phase == "Failed":
-            raise BackupFailedError(words)
-        if words != said:
+        if words != said and phase != "Failed" and options.output == "text":
             print(words, flush=True)
             said = words
-        if phase == "Completed":
-            return
+        if phase in ("Completed", "Failed"):
+            return found
         await asyncio.sleep(_BACKUP_LOOK_SECONDS)
 
 
