@@ -159,6 +159,30 @@ def test_disks_that_were_copied_to_another_namespace_become_a_cluster_of_their_o
     assert copy.status()["identity"]["givenUp"] == original.status()["clusterID"] != copy.status()["clusterID"]
 
 
+def test_a_disk_that_was_copied_under_another_name_founds_a_cluster_beside_the_original(hosts: Kubectl) -> None:
+    """As docs/backup.md says it: one claim with the new name in its own and in its labels, and the word in the copy."""
+    original = Trial(hosts, "first", "for-lost", logBuffer=DISK)
+    original.found()
+    history, old = written(hosts, "first"), original.status()["clusterID"]
+    check_writes(member_pods(hosts, "first"), history)
+    original.scale(0)  # cp takes no snapshot: the files must stand still
+    original.wait("sleep", lambda: not hosts.pods("raftkv.dev/cluster=first"))
+    claim = hosts.get("pvc", "data-first-3")
+    claim["metadata"]["name"] = "data-second-3"
+    claim["metadata"]["labels"] |= {"raftkv.dev/cluster": "second", "app.kubernetes.io/instance": "second"}
+    copy_disk(hosts, hosts, claim)
+    original.scale(3)
+    original.wait("the original", original.as_wished)
+    copy = Trial(hosts, "second", "for-lost", logBuffer=DISK, recovery={"clusterID": old, "member": "second-3"})
+    with original.under_more_writes(prefix="/meanwhile/"):
+        copy.found()
+        original.check_nobody_given_up()
+    check_writes(member_pods(hosts, "second"), history)
+    assert copy.status()["identity"]["givenUp"] == original.status()["clusterID"] == old != copy.status()["clusterID"]
+    copy.remove()
+    original.remove()
+
+
 def copy_disk(hosts: Kubectl, inside: Kubectl, claim: dict[str, Any]) -> None:
     """A volume with the same files, and a claim of the same name for it."""
     volume = hosts.get("pv", claim["spec"]["volumeName"])["spec"]

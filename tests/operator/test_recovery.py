@@ -306,7 +306,7 @@ def test_m3_a_cluster_that_was_given_up_is_never_taken_for_the_new_one(created_a
 
 
 def copied(**recovery: Any) -> tuple[World, int]:
-    """Claims and custom resource were restored under another name: the nodes refuse the place."""
+    """Claims and custom resource were restored in another namespace: the nodes refuse the place."""
     world = World({**settled(3).cluster["spec"], "storage": {"retentionPolicy": {"whenDeleted": "Retain"}}})
     world.settle()
     old = int(world.status["clusterID"], 16)
@@ -321,7 +321,7 @@ def copied(**recovery: Any) -> tuple[World, int]:
     return world, old
 
 
-def test_m5_a_copy_under_another_name_becomes_a_cluster_of_its_own() -> None:
+def test_m5_a_copy_in_another_namespace_becomes_a_cluster_of_its_own() -> None:
     world, old = copied()
     loop = world.operator()
     for _ in range(100):
