@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
 import pytest
 import yaml
 from kube import SAMPLE, START_SECONDS, Kubectl, settled, wait_until
+from trials import DISK, Trial
 
 pytestmark = pytest.mark.slow
 
@@ -22,3 +25,20 @@ def test_a_namespace_goes_with_its_cluster(kubectl: Kubectl) -> None:
     assert not kubectl.run("get", "namespace", _SPACE, "--ignore-not-found")
     bound = [one["spec"]["claimRef"] for one in kubectl.get("pv")["items"] if one["status"]["phase"] == "Bound"]
     assert _SPACE not in [claim["namespace"] for claim in bound]
+
+
+@pytest.mark.long
+def test_a_cluster_of_the_same_name_next_door_serves_on(kubectl: Kubectl, new_cluster: Callable[..., Trial]) -> None:
+    """Names and labels of both are the same: only the namespace tells whose pods and disks are to go."""
+    space = f"{_SPACE}-neighbour"
+    kubectl.run("create", "namespace", space)
+    doomed = Trial(Kubectl(kubectl.kubeconfig, space), "namesake", logBuffer=DISK)
+    neighbour = new_cluster("namesake", logBuffer=DISK)
+    doomed.make()
+    with neighbour.under_writes():
+        doomed.wait("members", doomed.as_wished)
+        before = neighbour.pods()
+        kubectl.run("delete", "namespace", space, f"--timeout={START_SECONDS:.0f}s")
+        neighbour.check_nobody_given_up()
+        assert neighbour.pods() == before, "nobody restarts"
+    assert not kubectl.run("get", "namespace", space, "--ignore-not-found")

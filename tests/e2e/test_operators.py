@@ -40,7 +40,7 @@ def led(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Kubectl]:
 
 
 @contextmanager
-def _another(kubectl: Kubectl) -> Iterator[None]:
+def _another(kubectl: Kubectl) -> Iterator[subprocess.Popen[bytes]]:
     """One more operator, which stands by."""
     config, address = kubectl.folder / "state" / "operator.kubeconfig", f"127.0.0.1:{free_ports(1)[0]}"
     command = [str(Path(sys.executable).with_name("raftkv")), "operator", f"--kubeconfig={config}", _FLAG]
@@ -55,7 +55,7 @@ def _another(kubectl: Kubectl) -> Iterator[None]:
 
     try:
         wait_until("another operator that stands by", stands_by, 60)
-        yield
+        yield process
     finally:
         process.terminate()
         process.wait(60)
@@ -98,6 +98,22 @@ def the_one_that_acts_freezes(trial: Trial) -> None:
     trial.wait("the first one again", lambda: _holder(trial.kubectl) == before)
 
 
+def the_one_that_acts_is_killed_beside_one_that_stands_by(trial: Trial) -> None:
+    """It gives no Lease back, and the other one finishes its work. The one that dies is the scenario's own: the
+    playground would start its operator again, which might then take the Lease itself."""
+    first = _holder(trial.kubectl)
+    with _another(trial.kubectl) as doomed:
+        with _away(trial.kubectl, _OPERATOR, only=1):
+            trial.wait("another operator", lambda: _holder(trial.kubectl) not in ("", first), TAKEOVER_SECONDS)
+        trial.scale(5)
+        trial.wait("more members", lambda: len(trial.pods()) > 3)
+        assert _holder(trial.kubectl) != first
+        doomed.kill()
+        trial.wait("the one that stood by", lambda: _holder(trial.kubectl) == first, TAKEOVER_SECONDS)
+        trial.wait("five members", trial.as_wished)
+    trial.scale(3)
+
+
 def it_is_killed_at_work(trial: Trial) -> None:
     """The playground starts it again, as Kubernetes would."""
     trial.scale(5)
@@ -135,6 +151,7 @@ def the_api_server_is_away(trial: Trial) -> None:
 Failure = Callable[[Trial], None]
 FAILURES: tuple[Failure, ...] = (
     the_one_that_acts_freezes,
+    the_one_that_acts_is_killed_beside_one_that_stands_by,
     it_is_killed_at_work,
     it_is_away_while_a_pod_is_lost_and_another_size_is_wished,
     the_api_server_is_away,
