@@ -1,4 +1,4 @@
-"""What the operator may not do to a member (J1 to J11), watched by the world, which knows the truth about every disk.
+"""What the operator may not do to a member (J1 to J12), watched by the world, which knows the truth about every disk.
 
 Each rule that forbids something raises ``ViolationError`` under its name at the call that breaks it. The rules that
 promise something (a lost member is replaced) are asked for when a cluster does not come to rest.
@@ -83,15 +83,20 @@ class Rules:
         return "Gone" if any(self._is_lost(host) for host in gone) else ""
 
     def outgrown(self, number: int) -> bool:
-        """Whether a person wishes a disk for a member that its own cannot become."""
+        """Whether a person wishes a disk for a member that its own cannot become, or another member (J12)."""
         spec, claim = self._world.spec, self._world.get(CLAIMS, f"data-{NAME}-{number}")
         if claim is None:
             return False
-        if self.is_to_be_left(number):
+        if self.is_named(number) or self.is_to_be_left(number):
             return True
         kind, size = claim["spec"].get("storageClassName"), claim["spec"]["resources"]["requests"]["storage"]
         fixed = kind in self._world.fixed_classes and size != spec.storage_size
         return fixed or spec.storage_class not in (None, kind)
+
+    def is_named(self, number: int) -> bool:
+        """J12: whether a person wants this very member replaced: nobody has to wait for that."""
+        members = [identity for raft in self._world.clusters.values() for identity, _ in raft.members.values()]
+        return any(one.number == number and one.member_id in self._world.spec.replace_members for one in members)
 
     def is_to_be_left(self, number: int) -> bool:
         """Whether a person has named the host on which its disk lies: nobody has to wait for that."""
@@ -161,7 +166,7 @@ class Rules:
             raise ViolationError(f"J6: {NAME}-{number} is given up before its time")
 
     def _is_early(self, number: int, loss: str) -> bool:
-        if self.is_to_be_left(number):
+        if self.is_to_be_left(number) or self.is_named(number):
             return False
         since = self._lost_since.get(number, self._world.now)
         return loss in ("Gone", "Absent") and self._world.now - since < self._world.spec.replace_after - SLACK

@@ -253,15 +253,13 @@ def test_members_are_replaced_sooner_where_one_is_missing() -> None:
             edits.replace(cluster, wrong)
 
 
-def test_the_leader_is_wished_in_a_place_and_not_on_a_member() -> None:
+def test_the_leader_is_wished_in_a_place() -> None:
     cluster, zones = settled(3).cluster, {"demo-1": "a", "demo-2": "b", "demo-3": "b"}
     edit = edits.move_leader(cluster, ["b", "Writers"], zones)
     assert edit.patch == {"spec": {"consensus": {"leaderPreference": ["b", "Writers"]}}}
     assert "demo-2 or demo-3" in edit.outlook
     assert "until one does" in edits.move_leader(cluster, ["c"], zones).outlook
     assert "a voter in c" in edits.move_leader(cluster, ["c"], {}).outlook, "without the right to read hosts"
-    with pytest.raises(edits.NoEditError, match="demo-2 runs in b"):
-        edits.move_leader(cluster, ["demo-2"], zones)
 
 
 def test_hosts_are_left_by_an_edit_that_says_who_moves() -> None:

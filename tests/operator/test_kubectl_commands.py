@@ -187,6 +187,20 @@ def test_logs_and_reports_are_told_to_programs(server: Server, capsys: pytest.Ca
     assert Path(told["file"]).is_file() and any("the log of demo-3-0" in one for one in told["missing"])
 
 
+def test_members_are_named_and_the_edit_has_their_ids(server: Server) -> None:
+    cluster = server.record["cluster"]
+    first = cluster["status"]["members"][0]["id"]
+    assert cli.replace(["demo", "1"]) == cli.move_leader(["demo", "demo-1"]) == 0
+    cluster["spec"]["replaceMembers"] = [first]
+    assert cli.replace(["demo", "--keep=demo-1"]) == 0
+    assert cli.replace(["demo", "2", "--after=5m"]) == constants.EXIT_USAGE
+    assert [sent["spec"] for _, sent in server.edits] == [
+        {"replaceMembers": [first]},
+        {"consensus": {"moveLeader": {"memberID": first, "term": cluster["status"]["term"]}}},
+        {"replaceMembers": []},
+    ]
+
+
 def test_what_needs_no_edit_makes_none(server: Server, capsys: pytest.CaptureFixture[str]) -> None:
     for command in (cli.wake, cli.replace):
         assert command(["demo"]) == cli.EXIT_FAILED

@@ -58,6 +58,7 @@ HARDSHIPS = st.one_of(
     st.tuples(st.just("drain"), MEMBER),
     st.tuples(st.just("uncordon"), MEMBER),
     st.tuples(st.just("leave_host"), MEMBER),
+    st.tuples(st.just("name_member"), MEMBER),
     st.tuples(st.just("host_dies"), MEMBER),
     st.tuples(st.just("host_returns"), MEMBER),
     st.tuples(st.just("host_goes"), MEMBER),
@@ -190,6 +191,16 @@ class Life:
         spec = self.world.cluster["spec"]
         wished = {**spec.get("scheduling", {}), "leaveHosts": [self._host(which)]}
         self.world.apply({**spec, "scheduling": wished})
+
+    def _name_member(self, which: int) -> None:
+        """One is to be replaced, and the next one to lead."""
+        spec, status = self.world.cluster["spec"], self.world.cluster.get("status", {})
+        ids = [one["id"] for one in status.get("members", ()) if "id" in one]
+        if ids:
+            move = {"memberID": ids[(which + 1) % len(ids)], "term": status.get("term", 1)}
+            named = sorted({*spec.get("replaceMembers", ()), ids[which % len(ids)]})
+            consensus = {**spec.get("consensus", {}), "moveLeader": move}
+            self.world.apply({**spec, "replaceMembers": named, "consensus": consensus})
 
     def _host_dies(self, which: int) -> None:
         self.world.dead_hosts.add(self._host(which))

@@ -441,6 +441,21 @@ spec:
                       x-kubernetes-validations:
                         - rule: "!('Writers' in self) || self[size(self) - 1] == 'Writers'"
                           message: "consensus.leaderPreference: Writers stands last, it decides between equally good zones"
+                    moveLeader:
+                      description: Hands the lead to one member, once.
+                      type: object
+                      required: [memberID, term]
+                      properties:
+                        memberID:
+                          description: The voter that is to lead, as in status.members[].id. It does when it is well.
+                          type: string
+                          maxLength: 16
+                          pattern: ^[0-9a-f]{16}$
+                        term:
+                          description: As in status.term. The wish ends with this term, so with any change of the leader.
+                          type: integer
+                          format: int64
+                          minimum: 1
                     heartbeatInterval:
                       description: Between two heartbeats of the leader.
                       type: string
@@ -586,6 +601,17 @@ spec:
                           type: string
                           enum: [Retain, Delete]
                           default: Delete
+                replaceMembers:
+                  description: >-
+                    Members whose places new ones are to take, running or not, as in status.members[].id. An id that no
+                    member has is without effect.
+                  type: array
+                  maxItems: 64
+                  x-kubernetes-list-type: set
+                  items:
+                    type: string
+                    maxLength: 16
+                    pattern: ^[0-9a-f]{16}$
                 nodeLossPolicy:
                   description: When a member that does not come back is replaced.
                   type: object

@@ -62,6 +62,20 @@ def hex_id(value: int) -> str:
     return f"{value:016x}"
 
 
+@dataclass(frozen=True, slots=True)
+class LeaderMove:
+    """``consensus.moveLeader``. The move ends the term, so the wish is obeyed once without a note of it."""
+
+    member_id: int
+    term: int
+
+    @classmethod
+    def parse(cls, consensus: Mapping[str, Any]) -> Self | None:
+        """None if there is no such wish."""
+        raw = consensus.get("moveLeader")
+        return None if raw is None else cls(int(raw["memberID"], 16), int(raw["term"]))
+
+
 @dataclass(frozen=True)
 class ClusterSpec:
     """What ``spec`` of a ``RaftKVCluster`` says; durations in milliseconds where the name says so."""
@@ -82,6 +96,7 @@ class ClusterSpec:
     max_voters: int = 5
     promote_after_milliseconds: int = 30_000
     leader_preference: tuple[str, ...] = ()
+    move_leader: LeaderMove | None = None
     heartbeat_milliseconds: int = 100
     election_milliseconds: int = 1000
     medium: str = "Disk"
@@ -95,6 +110,8 @@ class ClusterSpec:
     when_deleted: str = "Retain"
     when_scaled: str = "Delete"
     replace_after_milliseconds: int = 600_000
+    replace_members: frozenset[int] = frozenset()
+    """Ids of members that a person wants replaced. Not names: a cluster that is made anew has the same ones again."""
     compaction_mode: str = "Periodic"
     compaction_retention: str = "0"
     """How much history is kept; 0: all."""
@@ -151,6 +168,7 @@ class ClusterSpec:
             max_voters=int(consensus.get("maxVoters", cls.max_voters)),
             promote_after_milliseconds=_duration(consensus, "promoteAfter", cls.promote_after_milliseconds),
             leader_preference=tuple(consensus.get("leaderPreference", ())),
+            move_leader=LeaderMove.parse(consensus),
             heartbeat_milliseconds=_duration(consensus, "heartbeatInterval", cls.heartbeat_milliseconds),
             election_milliseconds=_duration(consensus, "electionTimeout", cls.election_milliseconds),
             medium=buffer.get("medium", cls.medium),
@@ -166,6 +184,7 @@ class ClusterSpec:
             replace_after_milliseconds=_duration(
                 spec.get("nodeLossPolicy", {}), "replaceAfter", cls.replace_after_milliseconds
             ),
+            replace_members=frozenset(int(one, 16) for one in spec.get("replaceMembers", ())),
             compaction_mode=compaction.get("mode", cls.compaction_mode),
             compaction_retention=compaction.get("retention", cls.compaction_retention),
             quota_bytes=whole_bytes(options.get("quotaBackendBytes", cls.quota_bytes)),

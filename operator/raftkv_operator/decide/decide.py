@@ -91,6 +91,8 @@ RULES: Final[tuple[Rule, ...]] = (
     restarts.revive,
     restarts.restart,
     upkeep.failing,
+    replacement.postponed,
+    membership.leader_wished,
     membership.roles_reached,
     upkeep.all_ready,
     disks.growing,

@@ -65,9 +65,16 @@ def ground(seen: Observed, member: MemberView) -> Ground | None:
     return _volume_gone(member) or host_lost(seen, member)
 
 
+def named(spec: ClusterSpec, member: MemberView) -> bool:
+    """Whether a person wants this very member replaced (J12)."""
+    return member.entry.bound and member.entry.member_id in spec.replace_members
+
+
 def outgrown(spec: ClusterSpec, seen: Observed, member: MemberView) -> Ground | None:
     """Why a healthy member needs another disk, one of another class, one elsewhere or one that this one cannot grow to;
     None if it does not. Nothing is lost meanwhile: it goes when its replacement serves."""
+    if named(spec, member):
+        return Ground("OtherDisk", "spec.replaceMembers names it")
     claim = member.claim
     if claim is None or not claim.volume or not claim.size or not member.entry.bound:
         return None

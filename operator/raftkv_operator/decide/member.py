@@ -117,6 +117,11 @@ def votes(member: MemberView) -> bool:
     return member.state is not None and member.state.role is Role.VOTER
 
 
+def keeps_up(member: MemberView) -> bool:
+    """Whether the leader hears a member, and it is caught up."""
+    return member.active and member.state is not None and member.state.caught_up
+
+
 def may_lead(member: MemberView) -> bool:
     """Whether a member could take over the leadership now."""
     state = member.state

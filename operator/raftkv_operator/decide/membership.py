@@ -21,7 +21,7 @@ from raftkv_operator.decide.actions import (
     Wait,
     WriteLatch,
 )
-from raftkv_operator.decide.member import MemberView, may_lead
+from raftkv_operator.decide.member import MemberView, may_lead, votes
 from raftkv_operator.decide.picture import Picture
 from raftkv_operator.observe.views import Configuration, NodePhase, Observed, Retirement, Role
 
@@ -48,6 +48,23 @@ def leader_stays(picture: Picture) -> Action | Wait | None:
     if not heirs:
         return Wait("MoveLeader", f"waiting for a voter that can take over from {leader.name}", leader.name)
     heir = max(heirs, key=lambda m: (m.state.match_index if m.state else 0, -m.number))
+    return MoveLeader(heir.number, heir.name, leader.address, heir.entry.member_id)
+
+
+def leader_wished(picture: Picture) -> Action | Wait | None:
+    """Hands the lead to the voter that a person has named, in the term that was named with it.
+
+    A wish that stood for longer would give the lead back, again and again, to a member that fails under it, and would
+    contend with restarts and with the leader's own preference.
+    """
+    wish, conf, leader = picture.spec.move_leader, picture.configuration, picture.leader
+    if wish is None or conf is None or leader is None or wish.term != conf.term or wish.member_id == conf.leader_id:
+        return None
+    heir = next((m for m in picture.staying if m.entry.member_id == wish.member_id and votes(m)), None)
+    if heir is None or heir.number in picture.outgrown:
+        return None
+    if conf.changing or not may_lead(heir) or heir.pod is None or heir.pod.deleting:
+        return Wait("MoveLeader", f"waiting for {heir.name} to be well enough to lead", heir.name)
     return MoveLeader(heir.number, heir.name, leader.address, heir.entry.member_id)
 
 

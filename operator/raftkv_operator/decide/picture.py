@@ -9,9 +9,9 @@ from functools import cached_property
 from raftkv_operator.api import constants
 from raftkv_operator.api.types import ClusterSpec, Latch, Names
 from raftkv_operator.api.versions import older
-from raftkv_operator.decide.evidence import ELECTION, Ground, due, outgrown
+from raftkv_operator.decide.evidence import ELECTION, Ground, due, named, outgrown
 from raftkv_operator.decide.leaving import replaceable, surplus
-from raftkv_operator.decide.member import MemberView, configuration_of, join, votes
+from raftkv_operator.decide.member import MemberView, configuration_of, join, keeps_up, votes
 from raftkv_operator.observe.views import Configuration, NodeIdentity, Observed, Settings
 
 
@@ -82,22 +82,26 @@ class Picture:
     @cached_property
     def _renewed(self) -> Mapping[int, Ground]:
         """The healthy member that is replaced for another disk now, the leader last: begun only while all are well, or
-        there would be a risk that nothing demands."""
+        there would be a risk that nothing demands. One that a person has named need not be well itself, and goes first
+        if it is not (J12)."""
         conf, under_way = self.configuration, len(self.sound) > self.spec.replicas
         if conf is None or not self.outgrown or self.latch.phase != "Opened":
             return {}
         if any(m.entry.condemned for m in self.present) or not (under_way or self._all_well(conf)):
             return {}
         some = (m for m in self.sound if m.number in self.outgrown)
-        first = min(some, key=lambda m: (m.entry.member_id == conf.leader_id, m.number))
+        first = min(some, key=lambda m: (not self._ails(m), m.entry.member_id == conf.leader_id, m.number))
         return {first.number: self.outgrown[first.number]}
 
     def _all_well(self, conf: Configuration) -> bool:
         return (
             not conf.changing
             and len(self.sound) == len(self.members) == self.spec.replicas
-            and all(m.active and m.state is not None and m.state.caught_up for m in self.sound)
+            and all(keeps_up(m) or named(self.spec, m) for m in self.sound)
         )
+
+    def _ails(self, member: MemberView) -> bool:
+        return named(self.spec, member) and not keeps_up(member)
 
     @cached_property
     def counted(self) -> tuple[MemberView, ...]:

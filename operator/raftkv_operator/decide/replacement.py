@@ -13,7 +13,7 @@ from dataclasses import replace
 from typing import Final
 
 from raftkv_operator.decide.actions import Action, Wait, WriteLatch
-from raftkv_operator.decide.evidence import Ground, ground
+from raftkv_operator.decide.evidence import Ground, ground, named
 from raftkv_operator.decide.member import MemberView, votes
 from raftkv_operator.decide.picture import Picture
 from raftkv_operator.decide.stopping import objection
@@ -100,6 +100,14 @@ def missing(picture: Picture) -> Iterator[Wait]:
             yield Wait("Replace", text, new.name)
         else:
             yield Wait("Replace", f"replacing {member.name}: {why.words}", member.name)
+
+
+def postponed(picture: Picture) -> Wait | None:
+    """Says why nothing is done yet about members that a person has named (J12)."""
+    names = [m.name for m in picture.sound if named(picture.spec, m)]
+    if not names or picture.replaced or picture.configuration is None:
+        return None
+    return Wait("Replace", f"waiting until all other members are well to replace {', '.join(names)}", names[0])
 
 
 def _prospect(picture: Picture, member: MemberView, why: Ground) -> str:

@@ -59,11 +59,12 @@ def restart() -> argparse.ArgumentParser:
 
 def move_leader() -> argparse.ArgumentParser:
     """``kubectl raftkv move-leader``"""
-    parser = _editor("move-leader", "Says where the leader is wished, now and from now on.")
+    parser = _editor("move-leader", "Says where the leader is wished from now on, or hands the lead to a member once.")
     where = parser.add_mutually_exclusive_group(required=True)
     where.add_argument(
         "places", nargs="*", default=[], metavar="PLACE",
-        help="zones, the best one first, and last perhaps the word Writers: near those who write most",
+        help="zones, the best one first, and last perhaps the word Writers: near those who write most; or a "
+        "member, such as demo-2",
     )  # fmt: skip
     where.add_argument("--anywhere", action="store_true", help="no wish any more")
     return parser
@@ -86,9 +87,14 @@ def leave_hosts() -> argparse.ArgumentParser:
 
 def replace() -> argparse.ArgumentParser:
     """``kubectl raftkv replace``"""
-    text = "Has members replaced sooner that have lost their host, disk or log buffer."
+    text = "Has the named members replaced; without any, those sooner that have lost their host, disk or log buffer."
     parser = _editor("replace", text)
-    parser.add_argument("--after", metavar="DURATION", help="how long they are waited for (default: 1m, the least)")
+    who = parser.add_mutually_exclusive_group()
+    who.add_argument("members", nargs="*", default=[], metavar="MEMBER", help="demo-2, or only 2; it may be running")
+    who.add_argument(
+        "--keep", action="append", default=[], metavar="MEMBER", help="this one is not to be replaced after all"
+    )
+    who.add_argument("--after", metavar="DURATION", help="how long they are waited for (default: 1m, the least)")
     return parser
 
 

@@ -160,6 +160,8 @@ async def _edit(access: Access, options: argparse.Namespace) -> None:
             edit = edits.leave_hosts(cluster, options.hosts, options.back)
         case "certificates":
             edit = certificates.renew(cluster, datetime.now(UTC), authority=options.rotate_ca)
+        case "replace" if options.members or options.keep:
+            edit = edits.replace_members(cluster, options.members, options.keep)
         case _:
             edit = edits.replace(cluster, options.after)
     await access.edit(cluster, edit.patch, dry_run=options.dry_run)

@@ -15,7 +15,8 @@ from datetime import datetime, timedelta
 from typing import Any, Final
 
 from raftkv_operator.api import constants
-from raftkv_operator.api.types import REPLACE_AFTER_LEAST, ClusterSpec, Latch, Object, milliseconds
+from raftkv_operator.api.types import REPLACE_AFTER_LEAST, ClusterSpec, Latch, Names, Object, milliseconds
+from raftkv_operator.kubectl.picture import pod_of
 
 WRITERS: Final = "Writers"
 _ASKED: Final = re.compile(re.escape(constants.ANNOTATION_RESTART) + r"=(\S+)")
@@ -87,15 +88,50 @@ def restart(cluster: Object, now: datetime) -> Edit:
 
 
 def move_leader(cluster: Object, places: Sequence[str], zones: Mapping[str, str]) -> Edit:
-    """Says where the leader is wished. ``zones`` are those of the members, as far as they are known."""
+    """Says where the leader is wished, or who is to lead. ``zones`` are the members', as far as they are known."""
     wished, status = list(places), _status(cluster)
     names = {member["name"] for member in status.get("members") or ()}
     if named := next((place for place in wished if place in names), None):
-        where = f"; {named} runs in {zones[named]}" if zones.get(named) else ""
-        raise NoEditError(f"the leader is wished in a zone, or near the writers ({WRITERS}), not on one member{where}")
+        if len(wished) > 1:
+            raise NoEditError(f"a member stands alone: name {named}, or zones and perhaps {WRITERS}")
+        return _hand_over(cluster, _member(cluster, named))
     if wished == (cluster["spec"].get("consensus") or {}).get("leaderPreference", []):
         raise NoEditError("spec.consensus.leaderPreference says that already")
     return Edit({"spec": {"consensus": {"leaderPreference": wished}}}, _leader_outlook(wished, status, zones))
+
+
+def _hand_over(cluster: Object, member: Object) -> Edit:
+    name, status, spec = member["name"], _status(cluster), cluster["spec"]
+    if not status.get("leader"):
+        raise NoEditError("no leader answers that could hand over")
+    if name == status["leader"]:
+        raise NoEditError(f"{name} leads already")
+    if member.get("role") != "Voter":
+        raise NoEditError(f"{name} has no vote, and only a voter can lead")
+    if member["id"] in (spec.get("replaceMembers") or ()):
+        raise NoEditError(f"{name} is to be replaced: spec.replaceMembers names it")
+    outlook = (
+        f"{status['leader']} hands the lead to {name} when that is well and caught up. This is done once: the wish "
+        "ends with any change of the leader."
+    )
+    if preferred := (spec.get("consensus") or {}).get("leaderPreference"):
+        outlook += f" spec.consensus.leaderPreference ({', '.join(preferred)}) still holds, and may move it on."
+    return Edit({"spec": {"consensus": {"moveLeader": {"memberID": member["id"], "term": status["term"]}}}}, outlook)
+
+
+def _member(cluster: Object, word: str) -> Object:
+    """What the status says of a member that is named as people do."""
+    meta, members = cluster["metadata"], _status(cluster).get("members") or ()
+    try:
+        name = pod_of(Names(meta["namespace"], meta["name"]), word).removesuffix("-0")
+    except ValueError as error:
+        raise NoEditError(str(error)) from error
+    found: Object | None = next((one for one in members if one["name"] == name), None)
+    if found is None:
+        raise NoEditError(f"{name} is no member: it has {', '.join(one['name'] for one in members) or 'none'}")
+    if not found.get("id"):
+        raise NoEditError(f"{name} has not joined yet")
+    return found
 
 
 def _leader_outlook(wished: Sequence[str], status: Mapping[str, Any], zones: Mapping[str, str]) -> str:
@@ -135,6 +171,27 @@ def leave_hosts(cluster: Object, hosts: Sequence[str], back: Sequence[str] = ())
     ways = "".join(f" --return={one}" for one in sorted({*hosts}))
     way_back = f"To let members go there again:\nkubectl raftkv leave-hosts {address(cluster)}{ways}"
     return Edit(patch, f"{outlook} {way_back}")
+
+
+def replace_members(cluster: Object, members: Sequence[str], kept: Sequence[str] = ()) -> Edit:
+    """Adds members to those that are to be replaced, or takes those back that are to be ``kept``. Ids of members that
+    are gone are dropped, or the list would only grow."""
+    meant = {one["id"]: one["name"] for one in (_member(cluster, word) for word in members or kept)}
+    there = {one.get("id") for one in _status(cluster).get("members") or ()}
+    before = {one for one in cluster["spec"].get("replaceMembers") or () if one in there}
+    wished = before | meant.keys() if members else before - meant.keys()
+    if wished == before:
+        raise NoEditError("spec.replaceMembers says that already: the operator's sentence says what it waits for")
+    patch, names = {"spec": {"replaceMembers": sorted(wished)}}, ", ".join(meant.values())
+    if not members:
+        return Edit(patch, f"{names}: not replaced, unless the new member has taken the place already.")
+    ways = "".join(f" --keep={name}" for name in meant.values())
+    return Edit(
+        patch,
+        f"{names}: a new member joins and catches up, then the old one goes, and its disk as "
+        "storage.retentionPolicy.whenScaled says. One at a time, and it begins only while all others are well. To take "
+        f"it back:\nkubectl raftkv replace {address(cluster)}{ways}",
+    )
 
 
 def replace(cluster: Object, after: str | None) -> Edit:

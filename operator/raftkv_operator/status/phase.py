@@ -48,6 +48,8 @@ def phase(spec: ClusterSpec | None, seen: Observed, outlook: Outlook, old: Mappi
     to_leave = spec.leave_hosts if spec is not None else ()
     if any(seen.template.outdates(pod.template) or pod.host in to_leave for pod in seen.pods.values()):
         return "Updating"
+    if spec is not None and any(entry.member_id in spec.replace_members for entry in seen.latch.members):
+        return "Updating"
     if before in _UNFINISHED:
         return before
     unwell = any(_unwell(seen, entry) for entry in seen.latch.members)
