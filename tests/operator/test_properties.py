@@ -362,6 +362,11 @@ def test_only_what_is_lost_is_given_up(
     _live(operations, replicas, created=True, hosts=hosts, local_disks=local_disks)
 
 
+def test_a_new_member_does_not_take_the_host_of_one_that_is_to_wake() -> None:
+    losses = [("delete_claim", 2), ("delete_claim", 1), ("drain", 6), ("pass", 7)]
+    _live([*losses, ("stop_by_hand", 4), ("hibernate", 1), ("pass", 2)], 5, created=True, hosts=5, local_disks=True)
+
+
 @settings(max_examples=20, **SETTINGS)
 @given(st.lists(OPERATIONS, max_size=15), st.booleans())
 def test_a_deletion_leaves_nothing_whatever_happens(operations: list[tuple[str, int]], created: bool) -> None:

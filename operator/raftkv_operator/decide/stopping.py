@@ -66,9 +66,15 @@ def making_room(picture: Picture) -> frozenset[int]:
 
     Such a host may be the one on which a voter's disk or ring lies, or any, where the voter found none. They are
     started again when a leader answers; to remove them needs one, too (M10).
+
+    Nor does one that has no identity yet start while the cluster wakes. It could take the host of one that is waited
+    for, and nobody joins or leaves until that one is awake (M17).
     """
-    if not picture.unled:
-        return frozenset()
+    new = frozenset(m.number for m in picture.present if picture.latch.asleep and not m.entry.bound)
+    return new | _giving_way(picture) if picture.unled else new
+
+
+def _giving_way(picture: Picture) -> frozenset[int]:
     idle = [m for m in picture.present if m.set is not None and not picture.may_vote(m)]
     waiting = [m for m in picture.present if picture.may_vote(m) and _needs_host(m) and _is_late(picture, m)]
     stopped = {m.number for m in idle if m.set is not None and not m.set.replicas}
