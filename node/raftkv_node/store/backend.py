@@ -187,7 +187,9 @@ class Backend:
                 max_dbs=8,
                 max_readers=MAX_READERS,
                 mode=0o600,
-                readahead=False,
+                # Starts, snapshots and compactions go through the file: page by page that takes four times as long
+                # where it is not in memory.  The kernel stops reading ahead by itself where that is in vain.
+                readahead=True,
             )
             self.revisions = self.env.open_db(b"revisions")
             self.meta = self.env.open_db(b"meta")
@@ -553,20 +555,9 @@ class Backend:
         with self.env.begin(db=self.accounts) as txn:
             return list(txn.cursor())
 
-    def _read_ahead(self) -> None:
-        """Asks for the whole file: LMDB maps it for random access, page by page, which is slow for a scan from disk."""
-        if not hasattr(os, "posix_fadvise"):
-            return
-        descriptor = os.open(self.path / "data.mdb", os.O_RDONLY)
-        try:
-            os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_WILLNEED)
-        finally:
-            os.close(descriptor)
-
     @contextlib.contextmanager
     def all_records(self) -> Iterator[Iterator[tuple[bytes, bytes]]]:
         """An iterator over all committed records in revision order."""
-        self._read_ahead()
         with self.env.begin(db=self.revisions) as txn:
             records = iter(txn.cursor())
             yield records if self.room is None else self.room.loaded(records)
