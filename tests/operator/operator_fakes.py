@@ -141,7 +141,9 @@ class FakeKube:
                 raise KubeError(409, "Conflict", name)
             if resource is CLAIMS and "spec" in patch:
                 self._check_growth(current, patch)
-                current["status"]["capacity"] = patch["spec"]["resources"]["requests"]
+                asked, largest = patch["spec"]["resources"]["requests"], self.world.largest_disk
+                if not largest or quantity(asked["storage"]) <= quantity(largest):
+                    current["status"]["capacity"] = asked
             _merge(current, patch)
             self.world.touch(current)
             return copy_of(current)
@@ -153,8 +155,11 @@ class FakeKube:
         if claim["spec"]["storageClassName"] in self.world.fixed_classes:
             raise KubeError(403, "Forbidden", NO_GROWTH)
         before, wished = (one["spec"]["resources"]["requests"]["storage"] for one in (claim, patch))
-        if quantity(wished) <= quantity(before):
-            raise ViolationError(f"a disk of {before} is asked to grow to {wished}")
+        has = claim["status"]["capacity"]["storage"]
+        if quantity(wished) == quantity(before) or quantity(wished) <= min(quantity(before), quantity(has)):
+            raise ViolationError(f"a disk of {has} that asks for {before} is asked to grow to {wished}")
+        if quantity(wished) < quantity(before) and not self.world.lowers_requests:
+            raise KubeError(422, "Invalid", NO_LESS)
 
     async def json_patch(
         self, resource: Resource, namespace: str, name: str, patch: list[Any], subresource: str = ""
@@ -264,6 +269,7 @@ NO_GROWTH = (
     "that provisions the pvc must support resize"
 )
 """Kubernetes' words."""
+NO_LESS = "spec.resources.requests.storage: Forbidden: field can not be less than previous value"
 
 
 def _merge(target: Object, patch: Object) -> None:

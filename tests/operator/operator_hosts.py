@@ -52,6 +52,10 @@ class Machines:
         """Whether new volumes lie on the host on which they are first used."""
         self.fixed_classes: set[str] = set()
         """Storage classes that let no disk grow."""
+        self.largest_disk = ""
+        """No disk grows to more, whatever its claim asks for; empty: there is no end."""
+        self.lowers_requests = True
+        """Whether the API server lets a claim ask for less than before, as those before Kubernetes 1.32 do not."""
         self.unknown_classes: set[str] = set()
         """Storage classes that nobody has made: disks of them never come."""
         self.refusals: dict[str, tuple[int, str]] = {}

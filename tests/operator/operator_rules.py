@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 from operator_hosts import Disk
 from raftkv_operator.api import constants
 from raftkv_operator.api.last_backup import LABEL
+from raftkv_operator.api.quantities import quantity
 from raftkv_operator.api.template import Template
 from raftkv_operator.api.types import Object
 from raftkv_operator.decide.evidence import ELECTION
@@ -90,7 +91,8 @@ class Rules:
         if self.is_named(number) or self.is_to_be_left(number):
             return True
         kind, size = claim["spec"].get("storageClassName"), claim["spec"]["resources"]["requests"]["storage"]
-        fixed = kind in self._world.fixed_classes and size != spec.storage_size
+        too_much = not self._world.lowers_requests and quantity(size) > quantity(spec.storage_size)
+        fixed = too_much or (kind in self._world.fixed_classes and size != spec.storage_size)
         return fixed or spec.storage_class not in (None, kind)
 
     def is_named(self, number: int) -> bool:

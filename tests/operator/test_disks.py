@@ -40,6 +40,12 @@ def wish(world: World, **storage: str) -> None:
     world.apply({**spec, "storage": {**spec["storage"], **storage}})
 
 
+def unsay(world: World, field: str) -> None:
+    """Takes a line of ``storage`` away."""
+    spec = world.cluster["spec"]
+    world.apply({**spec, "storage": {name: one for name, one in spec["storage"].items() if name != field}})
+
+
 def settle_watched(world: World) -> ClusterLoop:
     """Comes to rest, and on the way there are never fewer than three voters, nor two members too many."""
     loop = world.operator()
@@ -224,3 +230,22 @@ def test_a_size_by_mistake_is_taken_back() -> None:
     wish(world, size="1Gi")
     world.settle(loop)
     assert world.condition("Ready")["status"] == "True"
+
+
+@pytest.mark.parametrize("lowers", [True, False], ids=["in place", "by replacement"])
+def test_a_size_by_mistake_is_taken_back_for_one_that_is_larger_than_the_disks(lowers: bool) -> None:
+    world = small()
+    world.largest_disk, world.lowers_requests = "100Gi", lowers
+    loop, before = world.operator(), set(disks(world))
+    wish(world, size="5000Gi")
+    for _ in range(10):
+        world.step(loop)
+    assert "to grow from 1Gi to 5000Gi" in world.status["message"]
+    unsay(world, "size")
+    world.step(loop)
+    wish(world, size="50Gi")
+    settle_watched(world)
+    world.check_settled()
+    assert [size for size, _ in disks(world).values()] == ["50Gi"] * 3
+    assert [claim["status"]["capacity"]["storage"] for claim in world.of(CLAIMS)] == ["50Gi"] * 3
+    assert before & set(disks(world)) == (before if lowers else set())

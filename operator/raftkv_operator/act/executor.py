@@ -182,7 +182,7 @@ class Executor:
             patch = {"metadata": {"uid": action.claim_uid}, "spec": {"resources": requests}}
             await self.kube.merge(CLAIMS, *place, patch)
         except KubeError as error:
-            if error.code != 403 or _NO_GROWTH not in error.message:
+            if not any(error.code == code and words in error.message for code, words in _NO_GROWTH):
                 raise
             notes = {constants.ANNOTATION_FIXED: action.size}
             await self.kube.merge(CLAIMS, *place, {"metadata": {"uid": action.claim_uid, "annotations": notes}})
@@ -287,8 +287,9 @@ class Executor:
         return Owner(Names(self.seen.namespace, self.seen.name), self.seen.uid, latch.cluster_id)
 
 
-_NO_GROWTH = "must support resize"
-"""So says an API server of a storage class that lets no disk grow. Other refusals, such as a quota's, may pass."""
+_NO_GROWTH = ((403, "must support resize"), (422, "can not be less than"))
+"""So says an API server of a storage class that lets no disk grow, and where it lets no claim ask for less than before.
+Other refusals, such as a quota's, may pass."""
 _OUR_NOTES = (constants.ANNOTATION_TEMPLATE, constants.ANNOTATION_HOST, constants.ANNOTATION_HALTED)
 
 

@@ -41,7 +41,7 @@ ANNOTATION_SUPERSEDES: Final = f"{GROUP}/supersedes"
 ANNOTATION_CONFIGURATION: Final = f"{GROUP}/configuration"
 # Annotation of claims: the oldest version that can still be started on what the cluster has written to its disks.
 ANNOTATION_OLDEST: Final = f"{GROUP}/oldest-version"
-# Annotation of claims: the size that their storage class has refused to let them grow to.
+# Annotation of claims: a size that their storage class or the API server has not let them ask for.
 ANNOTATION_FIXED: Final = f"{GROUP}/cannot-grow-to"
 # Annotation of claims: what the cluster has where its user says nothing, as in its identity.
 ANNOTATION_DEFAULTS: Final = f"{GROUP}/defaults"

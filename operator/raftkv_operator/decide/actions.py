@@ -283,7 +283,7 @@ class NoteConfiguration(MemberAction):
 
 @dataclass(frozen=True, slots=True)
 class GrowDisk(MemberAction):
-    """Asks for a larger disk in place, or notes that its storage class refuses that."""
+    """Asks for a larger disk in place, or notes that its storage class or the API server refuses that."""
 
     event: ClassVar[str] = "DiskGrows"
     claim_uid: str

@@ -10,33 +10,29 @@ from raftkv_operator.api.quantities import quantity
 from raftkv_operator.api.types import ClusterSpec
 from raftkv_operator.decide.actions import GrowDisk, Stall, Wait
 from raftkv_operator.decide.picture import Picture
-from raftkv_operator.observe.views import ClaimView, Observed
-
-
-def _granted(claim: ClaimView) -> str:
-    """What was asked for, as far as the disk has it: it may have more of its own, or never get so much."""
-    return min(claim.size, claim.capacity, key=quantity) if claim.size and claim.capacity else ""
+from raftkv_operator.observe.views import Observed
 
 
 def kept_size(spec: ClusterSpec, seen: Observed) -> ClusterSpec:
     """The spec with the size that the disks have, where its user says none: a line that is taken away would else give
-    the next member a disk that is too small for the data."""
+    the next member a disk that is too small for the data, or have disks grow that nobody wishes to."""
     if "storage.size" not in spec.left_open:
         return spec
-    sizes = [size for one in seen.claims.values() if one.stamped and not one.given_up and (size := _granted(one))]
+    sizes = [size for one in seen.claims.values() if one.stamped and not one.given_up and (size := one.granted)]
     least = min(sizes, key=quantity, default=spec.storage_size)
-    return replace(spec, storage_size=max(spec.storage_size, least, key=quantity))
+    return replace(spec, storage_size=least)
 
 
 def grow(picture: Picture) -> Iterator[GrowDisk]:
-    """Asks for larger disks. One that has no volume yet cannot be changed, and gets one of its first size."""
+    """Asks for larger disks, also in the place of still larger ones that were asked for by mistake. One that has no
+    volume yet cannot be changed, and gets one of its first size."""
     wished = picture.spec.storage_size
     for member in picture.present:
         claim = member.claim
         if claim is None or claim.deleting or not claim.volume or not claim.size or member.number in picture.outgrown:
             continue
-        if quantity(claim.size) < quantity(wished):
-            yield GrowDisk(member.number, member.name, claim.uid, claim.size, wished)
+        if claim.must_ask_for(wished):
+            yield GrowDisk(member.number, member.name, claim.uid, claim.granted or claim.size, wished)
 
 
 def shrinking(picture: Picture) -> Stall | None:
@@ -46,7 +42,7 @@ def shrinking(picture: Picture) -> Stall | None:
     if first is None or quantity(wished) >= quantity(first):
         return None
     for member in picture.present:
-        size = _granted(member.claim) if member.claim is not None else ""
+        size = member.claim.granted if member.claim is not None else ""
         if size and quantity(size) > quantity(wished):
             text = (
                 f"storage.size says {wished}, and the disk of {member.name} has {size}: disks only grow, wish no less"

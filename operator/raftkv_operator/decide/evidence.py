@@ -83,10 +83,13 @@ def outgrown(spec: ClusterSpec, seen: Observed, member: MemberView) -> Ground | 
         return Ground("OtherDisk", f"its disk lies on host {host}, which scheduling.leaveHosts names")
     if spec.storage_class is not None and claim.storage_class != spec.storage_class:
         return Ground("OtherDisk", f"its disk is of storage class {claim.storage_class}, not {spec.storage_class}")
-    if claim.fixed_at == spec.storage_size and quantity(claim.size) < quantity(spec.storage_size):
+    if claim.fixed_at != spec.storage_size or not claim.must_ask_for(spec.storage_size):
+        return None
+    if quantity(claim.size) > quantity(spec.storage_size):
+        text = f"its claim asks for {claim.size}, and the API server does not let it ask for {claim.fixed_at} instead"
+    else:
         text = f"storage class {claim.storage_class} does not let its disk grow from {claim.size} to {claim.fixed_at}"
-        return Ground("OtherDisk", text)
-    return None
+    return Ground("OtherDisk", text)
 
 
 def vanishing(member: MemberView) -> bool:

@@ -18,6 +18,7 @@ from raftkv_operator.api.addresses import host_port
 from raftkv_operator.api.auth import Step
 from raftkv_operator.api.beginning import Defaults, read_defaults
 from raftkv_operator.api.last_backup import LastBackup
+from raftkv_operator.api.quantities import quantity
 from raftkv_operator.api.template import Template
 from raftkv_operator.api.tls import Stage
 from raftkv_operator.api.types import Latch, Object, hex_id
@@ -264,7 +265,7 @@ class ClaimView:
     """The size that the disk has."""
     storage_class: str = ""
     fixed_at: str = ""
-    """A size that its storage class has refused to grow it to."""
+    """A size that it was not allowed to ask for."""
     resize: str = ""
     """What is said of its growing."""
     defaults: Defaults = field(default_factory=dict)
@@ -274,6 +275,17 @@ class ClaimView:
     def stamped(self) -> bool:
         """Whether it carries an identity (M3)."""
         return self.cluster_id != 0
+
+    @property
+    def granted(self) -> str:
+        """What was asked for, as far as the disk has it: it may have more of its own, or never get so much. Empty
+        without a disk."""
+        return min(self.size, self.capacity, key=quantity) if self.size and self.capacity else ""
+
+    def must_ask_for(self, size: str) -> bool:
+        """Whether its disk comes to this size only if it asks anew: it asks for less, or for more that may never be
+        granted."""
+        return quantity(self.granted or self.size) < quantity(size) != quantity(self.size)
 
     def unused_by(self, uid: str) -> bool:
         """Whether it was made for this very custom resource and never had an identity, so that nothing is lost with it.
