@@ -319,12 +319,13 @@ class ClusterLoop:
         spec, refused = startable(await located(self.kube, spec, objects.cluster), seen)
         saved = await last_backup(self.kube, spec, objects.cluster)
         seen = replace(seen, last_backup=saved, certificates=self._certified.look(spec, objects.cluster, seen.now))
-        spec = kept_size(staged(spec, seen), seen)
+        spec, too_small = kept_size(staged(spec, seen), seen)
         spec, complaint = usable(spec, seen)
         seen = replace(
             seen,
             template=template(spec),
             refused_version=refused,
+            refused_size=too_small,
             refused_options=complaint,
             defaults=given(objects.cluster["spec"], self.node_image),
         )

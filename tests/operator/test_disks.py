@@ -249,3 +249,64 @@ def test_a_size_by_mistake_is_taken_back_for_one_that_is_larger_than_the_disks(l
     assert [size for size, _ in disks(world).values()] == ["50Gi"] * 3
     assert [claim["status"]["capacity"]["storage"] for claim in world.of(CLAIMS)] == ["50Gi"] * 3
     assert before & set(disks(world)) == (before if lowers else set())
+
+
+def grown(**retention: str) -> World:
+    """Three members that began with 5 GiB and have 100, in place or, where old disks are retained, by replacement."""
+    world = World(sample(3, **retention))
+    world.settle()
+    if retention:
+        world.fixed_classes.add("standard")
+    wish(world, size="100Gi")
+    world.settle()
+    return world
+
+
+def new_sizes(world: World, **edit: object) -> list[str]:
+    """Of the claims that an edit of the spec brings."""
+    before, loop = set(disks(world)), world.operator()
+    world.apply({**world.cluster["spec"], **edit})
+    for _ in range(150):
+        world.step(loop)
+    return [size for name, (size, _) in disks(world).items() if name not in before]
+
+
+@pytest.mark.parametrize("size", ["1Gi", "10Gi"])
+def test_a_size_below_that_of_the_disks_is_refused_and_no_new_disk_gets_it(size: str) -> None:
+    world = grown()
+    unsay(world, "size")
+    wish(world, size=size)
+    assert new_sizes(world, replicas=5) == ["100Gi"] * 2
+    assert world.condition("Stalled")["reason"] == "DisksOnlyGrow"
+    assert f"says {size}, and the disk of {NAME}-1 has 100Gi" in world.condition("Stalled")["message"]
+    wish(world, size="100Gi")
+    world.settle()
+
+
+def test_small_disks_that_were_kept_of_removed_members_do_not_count() -> None:
+    world = grown(whenScaled="Retain")
+    unsay(world, "size")
+    assert new_sizes(world, replicas=5) == ["100Gi"] * 2
+
+
+@pytest.mark.parametrize("said", [False, True], ids=["no size", "the first size"])
+def test_disks_of_a_cluster_without_defaults_are_followed_and_it_does_not_stall(said: bool) -> None:
+    """Those of release 0.1.0, whose claims could be enlarged by hand only."""
+    world = grown()
+    del world.cluster["status"]["identity"]["defaults"]
+    for claim in world.of(CLAIMS):
+        del claim["metadata"]["annotations"]["raftkv.dev/defaults"]
+    unsay(world, "size")
+    if said:
+        wish(world, size="1Gi")
+    assert new_sizes(world, replicas=5) == ["100Gi"] * 2
+    world.check_settled()
+    assert "storage.size is taken as 100Gi" in world.status["message"]
+
+
+def test_a_cluster_that_goes_back_to_a_backup_gets_disks_as_it_had() -> None:
+    world = grown(whenScaled="Retain")
+    unsay(world, "size")
+    world.backups.places.add("s3://backups/prod/old.db")
+    to = {"from": {"s3": {"bucket": "backups", "path": "prod/old.db"}}}
+    assert new_sizes(world, recovery={"clusterID": world.status["clusterID"], "backTo": to}) == ["100Gi"] * 3

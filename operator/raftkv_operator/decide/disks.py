@@ -10,17 +10,31 @@ from raftkv_operator.api.quantities import quantity
 from raftkv_operator.api.types import ClusterSpec
 from raftkv_operator.decide.actions import GrowDisk, Stall, Wait
 from raftkv_operator.decide.picture import Picture
-from raftkv_operator.observe.views import Observed
+from raftkv_operator.observe.views import ClaimView, Observed
 
 
-def kept_size(spec: ClusterSpec, seen: Observed) -> ClusterSpec:
-    """The spec with the size that the disks have, where its user says none: a line that is taken away would else give
-    the next member a disk that is too small for the data, or have disks grow that nobody wishes to."""
-    if "storage.size" not in spec.left_open:
-        return spec
-    sizes = [size for one in seen.claims.values() if one.stamped and not one.given_up and (size := one.granted)]
-    least = min(sizes, key=quantity, default=spec.storage_size)
-    return replace(spec, storage_size=least)
+def kept_size(spec: ClusterSpec, seen: Observed) -> tuple[ClusterSpec, str]:
+    """The spec with the size that the disks have, where its user says none or less, and the one that was refused.
+
+    The next member would else get a disk that is too small for the data, and a line that is taken away would have disks
+    grow that nobody wishes to.
+    """
+    least = min((one.granted for one in _holding(seen) if one.granted), key=quantity, default=spec.storage_size)
+    if "storage.size" in spec.left_open:
+        return replace(spec, storage_size=least), ""
+    if quantity(spec.storage_size) < quantity(least):
+        return replace(spec, storage_size=least), spec.storage_size
+    return spec, ""
+
+
+def _holding(seen: Observed) -> list[ClaimView]:
+    """The claims that tell how much room the data need: the members', or until there are any, those of the last members
+    of the cluster that was given up for this one. What was kept of removed members may be from before disks grew."""
+    if seen.member_claims or seen.latch is None or not seen.latch.given_up:
+        return seen.member_claims
+    former = [one for one in seen.claims.values() if one.cluster_id == seen.latch.given_up]
+    last = max((one.configuration for one in former if one.configuration), key=lambda one: one.index, default=None)
+    return [one for one in former if last is None or one.member_id in last.members]
 
 
 def grow(picture: Picture) -> Iterator[GrowDisk]:
@@ -36,19 +50,14 @@ def grow(picture: Picture) -> Iterator[GrowDisk]:
 
 
 def shrinking(picture: Picture) -> Stall | None:
-    """Refuses a size below the one that the cluster began with, which the API server does not know: until then the
-    size had been left open."""
-    wished, first = picture.spec.storage_size, picture.latch.defaults.get("storageSize")
-    if first is None or quantity(wished) >= quantity(first):
+    """Refuses a size below that of the disks, which the API server does not know of where the line had been left out.
+    A cluster of release 0.1.0 is only told: its claims may have been enlarged by hand, and it was well so."""
+    wished, size = picture.seen.refused_size, picture.spec.storage_size
+    if not wished or not picture.latch.defaults:
         return None
-    for member in picture.present:
-        size = member.claim.granted if member.claim is not None else ""
-        if size and quantity(size) > quantity(wished):
-            text = (
-                f"storage.size says {wished}, and the disk of {member.name} has {size}: disks only grow, wish no less"
-            )
-            return Stall("DisksOnlyGrow", text)
-    return None
+    name = picture.names.member(min(one.number for one in _holding(picture.seen) if one.granted == size))
+    text = f"storage.size says {wished}, and the disk of {name} has {size}: disks only grow, wish no less"
+    return Stall("DisksOnlyGrow", text)
 
 
 def growing(picture: Picture) -> Iterator[Wait]:

@@ -527,6 +527,8 @@ class Observed:
     """How far the cluster is behind another one; None where nobody asks for that."""
     refused_version: str = ""
     """What ``spec.version`` says, where that is too old: the members keep the one that they have."""
+    refused_size: str = ""
+    """What ``spec.storage.size`` says, where the disks have more: new ones get what those have."""
     refused_options: str = ""
     """Why no node would start with ``spec.options``, in a sentence: the members keep those that they have."""
     unready_since: Mapping[int, datetime] = field(default_factory=dict)
@@ -553,6 +555,14 @@ class Observed:
     """A person's word that a member may be restarted at the cost of the quorum: ``MEMBER-TEMPLATE`` (J10)."""
     fresh_ids: tuple[int, ...] = ()
     """Random 64-bit ids, none of them 0, to hand out."""
+
+    @property
+    def member_claims(self) -> list[ClaimView]:
+        """The claims of this cluster's members; not those that were kept of removed ones, or of another cluster."""
+        latch = self.latch
+        if latch is None:
+            return []
+        return [one for one in self.claims.values() if one.cluster_id == latch.cluster_id and latch.member(one.number)]
 
     def too_old(self, version: str) -> bool:
         """Whether a version cannot be started here any more. A pre-release of the oldest possible one can be, if

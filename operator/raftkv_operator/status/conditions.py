@@ -203,6 +203,8 @@ def _remarks(spec: ClusterSpec | None, seen: Observed) -> Iterable[str]:
         return
     if timedelta(milliseconds=spec.replace_after_milliseconds) < REPLACE_AFTER_LEAST:
         yield "nodeLossPolicy.replaceAfter is taken as one minute, the least that it can be"
+    if seen.refused_size:
+        yield f"storage.size is taken as {spec.storage_size}, which the disks have"
     unknown = [claim.name for number, claim in sorted(seen.claims.items()) if _is_unknown(seen, number, claim)]
     if unknown:
         yield f"kept, since they carry no identity and may hold data: {', '.join(unknown)}. Delete what is not needed"
