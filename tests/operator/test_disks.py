@@ -310,3 +310,29 @@ def test_a_cluster_that_goes_back_to_a_backup_gets_disks_as_it_had() -> None:
     world.backups.places.add("s3://backups/prod/old.db")
     to = {"from": {"s3": {"bucket": "backups", "path": "prod/old.db"}}}
     assert new_sizes(world, recovery={"clusterID": world.status["clusterID"], "backTo": to}) == ["100Gi"] * 3
+
+
+@pytest.mark.parametrize("living", [False, True], ids=["new", "scaled out"])
+def test_a_misspelt_storage_class_is_put_right_by_taking_the_line_away(living: bool) -> None:
+    world = small() if living else World(sample(3))
+    world.unknown_classes = {"fsat"}
+    world.scale(5)
+    wish(world, storageClassName="fsat")
+    loop = world.operator()
+    for _ in range(30):
+        world.step(loop)
+    unsay(world, "storageClassName")
+    world.settle(loop)
+    world.check_settled()
+    assert [storage_class for _, storage_class in disks(world).values()] == ["standard"] * 5
+
+
+def test_a_claim_that_was_given_the_default_class_waits_for_its_disk() -> None:
+    world = World(sample(3))
+    world.forbidden = "exceeded quota"
+    loop = world.operator()
+    for _ in range(30):
+        world.step(loop)
+        for claim in world.of(CLAIMS):
+            claim["spec"].setdefault("storageClassName", "standard")
+    assert set(disks(world)) == {f"data-{NAME}-{number}" for number in (1, 2, 3)}

@@ -43,6 +43,8 @@ ANNOTATION_CONFIGURATION: Final = f"{GROUP}/configuration"
 ANNOTATION_OLDEST: Final = f"{GROUP}/oldest-version"
 # Annotation of claims: a size that their storage class or the API server has not let them ask for.
 ANNOTATION_FIXED: Final = f"{GROUP}/cannot-grow-to"
+# Annotation of claims: "true" if the spec named their storage class. The API server writes its default into the others.
+ANNOTATION_CLASS_NAMED: Final = f"{GROUP}/class-named"
 # Annotation of claims: what the cluster has where its user says nothing, as in its identity.
 ANNOTATION_DEFAULTS: Final = f"{GROUP}/defaults"
 # Annotation of claims: what ``spec.recovery`` named when it was declined, as in the identity.

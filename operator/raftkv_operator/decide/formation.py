@@ -56,7 +56,7 @@ def _is_useless(picture: Picture, member: MemberView) -> bool:
     if claim is not None and claim.deleting:
         return True
     if claim is not None and not claim.volume and claim.size:
-        other_class = spec.storage_class is not None and claim.storage_class != spec.storage_class
+        other_class = claim.class_named if spec.storage_class is None else claim.storage_class != spec.storage_class
         if other_class or quantity(claim.size) != quantity(spec.storage_size):
             return True
     late = picture.seen.unready_for(member.number) >= picture.spec.replace_after

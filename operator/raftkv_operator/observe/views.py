@@ -264,6 +264,8 @@ class ClaimView:
     capacity: str = ""
     """The size that the disk has."""
     storage_class: str = ""
+    class_named: bool = False
+    """Whether the spec had named that class, and it is not just the default of Kubernetes."""
     fixed_at: str = ""
     """A size that it was not allowed to ask for."""
     resize: str = ""
@@ -324,6 +326,7 @@ class ClaimView:
             size=str(((spec.get("resources") or {}).get("requests") or {}).get("storage", "")),
             capacity=str((status.get("capacity") or {}).get("storage", "")),
             storage_class=spec.get("storageClassName") or "",
+            class_named=constants.ANNOTATION_CLASS_NAMED in notes,
             fixed_at=notes.get(constants.ANNOTATION_FIXED, ""),
             resize="; ".join(one["message"] for one in status.get("conditions") or () if one.get("message")),
             defaults=read_defaults(notes.get(constants.ANNOTATION_DEFAULTS, "")),

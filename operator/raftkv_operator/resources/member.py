@@ -27,6 +27,7 @@ def claim(spec: ClusterSpec, owner: common.Owner, number: int) -> Object:
     """The claim for a member's disk: no owner, so that only the retention policy decides on it. It says for which
     custom resource it was made: an empty one would else look like one that has lost its annotations."""
     names = owner.names
+    named = {constants.ANNOTATION_CLASS_NAMED: "true"} if spec.storage_class is not None else {}
     return {
         "apiVersion": "v1",
         "kind": "PersistentVolumeClaim",
@@ -34,7 +35,7 @@ def claim(spec: ClusterSpec, owner: common.Owner, number: int) -> Object:
             "name": names.claim(number),
             "namespace": names.namespace,
             "labels": common.labels(owner, number),
-            "annotations": {constants.ANNOTATION_ISSUED_FOR: owner.uid},
+            "annotations": {constants.ANNOTATION_ISSUED_FOR: owner.uid, **named},
         },
         "spec": {
             "accessModes": ["ReadWriteOncePod"],
