@@ -6,12 +6,13 @@ import json
 from random import Random
 
 import pytest
-from operator_world import OperatorCrash, World, sample, settled
+from operator_world import NAME, OperatorCrash, World, sample, settled
 from raftkv_operator.api import constants
 from raftkv_operator.api.tls import Stage
 from raftkv_operator.api.types import Object
 from raftkv_operator.loop import ClusterLoop, Rest
-from raftkv_operator.observe.seams import PODS
+from raftkv_operator.observe.seams import CLAIMS, CLUSTERS, PODS, STATEFUL_SETS
+from raftkv_operator.observe.views import controller_uid
 
 
 def secure(**tls: object) -> Object:
@@ -168,3 +169,58 @@ def test_clients_come_as_before_to_the_cluster_that_takes_the_place_of_one(began
     world.settle(loop)
     assert world.status["clusterID"] != old
     assert world.status["tls"]["clients"] == mode
+
+
+def retained(*wishes: Object | None) -> World:
+    """A cluster that has had one ``tls`` after the other, and whose disks outlive it."""
+    world = World()
+    for tls in wishes:
+        world.apply({**sample(3, whenDeleted="Retain"), **({} if tls is None else {"tls": tls})})
+        world.settle()
+    return world
+
+
+def delete(world: World) -> None:
+    world.delete_cluster()
+    world.settle()
+    uid = world.objects.pop((CLUSTERS.plural, NAME))["metadata"]["uid"]
+    # As Kubernetes' garbage collector does.
+    world.objects = {key: one for key, one in world.objects.items() if controller_uid(one) != uid}
+
+
+@pytest.mark.parametrize(
+    ("wishes", "again", "mode"),
+    [
+        ((None, {}), {}, "Both"),
+        ((None,), {}, "Both"),
+        (({},), {}, "Required"),
+        ((None, {}, {"clients": "Required"}), {}, "Required"),
+        ((None, {}), {"clients": "Required"}, "Required"),
+    ],
+    ids=str,
+)
+def test_clients_come_as_before_to_a_cluster_that_is_made_again_over_its_disks(
+    wishes: tuple[Object | None, ...], again: Object, mode: str
+) -> None:
+    world = retained(*wishes)
+    delete(world)
+    world.apply(secure(**again))
+    assert go(world) == {mode}
+
+
+def test_disks_of_the_first_release_are_those_of_a_cluster_without_tls() -> None:
+    world = retained(None)
+    delete(world)
+    for claim in world.of(CLAIMS):
+        for name in ("raftkv.dev/defaults", "raftkv.dev/clients"):
+            claim["metadata"]["annotations"].pop(name, None)
+    world.apply(secure())
+    assert go(world) == {"Both"}
+
+
+def test_clients_come_as_before_when_all_stateful_sets_were_deleted() -> None:
+    world = retained(None, {})
+    for workload in world.of(STATEFUL_SETS):
+        world.objects.pop((STATEFUL_SETS.plural, workload["metadata"]["name"]))
+    world.tick()
+    assert go(world) == {"Both"}

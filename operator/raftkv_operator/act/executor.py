@@ -161,6 +161,8 @@ class Executor:
                 notes = {constants.ANNOTATION_CONFIGURATION: configuration.encode()}
                 if oldest:
                     notes[constants.ANNOTATION_OLDEST] = oldest
+                if action.clients:
+                    notes[constants.ANNOTATION_CLIENTS] = action.clients
                 await self.kube.merge(CLAIMS, namespace, name, {"metadata": {"uid": uid, "annotations": notes}})
             case do.GrowDisk():
                 await self._grow(action)

@@ -41,6 +41,8 @@ ANNOTATION_SUPERSEDES: Final = f"{GROUP}/supersedes"
 ANNOTATION_CONFIGURATION: Final = f"{GROUP}/configuration"
 # Annotation of claims: the oldest version that can still be started on what the cluster has written to its disks.
 ANNOTATION_OLDEST: Final = f"{GROUP}/oldest-version"
+# Annotation of claims: whether the members take clients with TLS: "Off", "Both" or "Required".
+ANNOTATION_CLIENTS: Final = f"{GROUP}/clients"
 # Annotation of claims: a size that their storage class or the API server has not let them ask for.
 ANNOTATION_FIXED: Final = f"{GROUP}/cannot-grow-to"
 # Annotation of claims: "true" if the spec named their storage class. The API server writes its default into the others.

@@ -269,12 +269,14 @@ class NoteRecovery(MemberAction):
 
 @dataclass(frozen=True, slots=True)
 class NoteConfiguration(MemberAction):
-    """Writes the members and voters of the cluster onto a claim (M3), and the oldest version possible."""
+    """Writes the members and voters of the cluster onto a claim (M3), the oldest version possible, and whether
+    clients come with TLS."""
 
     founding: ClassVar[bool] = True
     claim_uid: str
     configuration: NotedConfiguration
     oldest_version: str
+    clients: str = ""
 
     def describe(self) -> str:
         """One sentence."""

@@ -36,8 +36,7 @@ def staged(spec: ClusterSpec, seen: Observed) -> ClusterSpec:
     if tls is None:
         wished = Stage()
     else:
-        former = seen.latch.clients if seen.latch is not None and not known else ""
-        new = former in ("", "Required") and all(one.clients == "Required" for one in known)
+        new = ({one.clients for one in known} or _former_clients(seen)) <= {"Required"}
         wished = Stage("Required", tls.clients or ("Required" if new else "Both"), tls.client_cert_auth)
     return replace(
         spec,
@@ -47,6 +46,17 @@ def staged(spec: ClusterSpec, seen: Observed) -> ClusterSpec:
             clients=_next(wished.clients, {one.clients for one in running}),
         ),
     )
+
+
+def _former_clients(seen: Observed) -> set[str]:
+    """What the client ports took, where no pod and no StatefulSet tells it; nothing for a new cluster."""
+    latch, claims = seen.latch, seen.member_claims
+    noted = {one.clients for one in claims if one.clients}
+    if noted or latch is None:
+        return noted
+    if latch.clients:
+        return {latch.clients}
+    return {"Off"} if claims and not latch.defaults else set()  # release 0.1.0 notes neither, and has no TLS
 
 
 def _next(wished: Mode, running: Collection[Mode]) -> Mode:

@@ -61,9 +61,9 @@ def stamps(picture: Picture) -> Action | None:
 
 def witnesses(picture: Picture) -> Action | None:
     """Writes on each member's claim what must be known when nothing but the claims is left: the next number, before
-    anything of the numbers below it exists, who votes (M3), and the oldest version that can be started. A change of
-    settings alone is not worth it."""
-    conf, latch = picture.configuration, picture.latch
+    anything of the numbers below it exists, who votes (M3), the oldest version that can be started, and whether
+    clients come with TLS. A change of settings alone is not worth it."""
+    conf, latch, clients = picture.configuration, picture.latch, picture.spec.stage.clients
     for member in picture.present:
         claim = member.claim
         if claim is None or claim.deleting or not member.stamped:
@@ -77,8 +77,8 @@ def witnesses(picture: Picture) -> Action | None:
                 wished = NotedConfiguration(latch.next_number, conf.index, voters, members)
         if wished is not None and wished.next_number != latch.next_number:
             wished = replace(wished, next_number=latch.next_number)
-        if wished is not None and (wished, oldest) != (noted, claim.oldest_version):
-            return NoteConfiguration(member.number, member.name, claim.uid, wished, oldest)
+        if wished is not None and (wished, oldest, clients) != (noted, claim.oldest_version, claim.clients):
+            return NoteConfiguration(member.number, member.name, claim.uid, wished, oldest, clients)
     return None
 
 

@@ -253,6 +253,8 @@ class ClaimView:
     configuration: NotedConfiguration | None = None
     oldest_version: str = ""
     """The oldest version that could be started on it when that was last looked at."""
+    clients: str = ""
+    """What the client ports of its cluster took (``Stage.clients``); empty if that is not noted."""
     deleting: bool = False
     """Whether it is being deleted: it goes, and the disk with it, when the last pod on it stops (J8)."""
     volume: str = ""
@@ -320,6 +322,7 @@ class ClaimView:
             given_up=notes.get(constants.ANNOTATION_GIVEN_UP, "") == notes.get(constants.ANNOTATION_CLUSTER_ID),
             configuration=NotedConfiguration.parse(notes.get(constants.ANNOTATION_CONFIGURATION, "")),
             oldest_version=notes.get(constants.ANNOTATION_OLDEST, ""),
+            clients=notes.get(constants.ANNOTATION_CLIENTS, ""),
             deleting="deletionTimestamp" in meta,
             volume=spec.get("volumeName") or "",
             lost=status.get("phase") == "Lost",
