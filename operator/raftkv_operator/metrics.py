@@ -91,7 +91,7 @@ _CONDITION = Gauge(
 )
 _QUORUM_MARGIN = Gauge(
     "raftkv_operator_cluster_quorum_margin",
-    "Voters that may still fail; -1 without a quorum or without a leader.",
+    "Voters that may still fail; -1 without a quorum or without a leader, NaN while members refuse the token.",
     _CLUSTER,
     registry=REGISTRY,
 )
@@ -139,7 +139,7 @@ def member_rpc(rpc: str, code: str, seconds: float) -> None:
 
 
 def cluster_seen(
-    namespace: str, name: str, status: Mapping[str, Any], *, spec_replicas: int, generation: int, margin: int
+    namespace: str, name: str, status: Mapping[str, Any], *, spec_replicas: int, generation: int, margin: float
 ) -> None:
     """Shows a cluster's state; ``margin`` is how many voters may still fail."""
     _SPEC_REPLICAS.labels(namespace, name).set(spec_replicas)

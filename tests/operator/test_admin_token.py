@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
+import math
 from typing import Any
 
 import pytest
 from operator_fakes import FakeMembers
 from operator_world import NAMESPACE, World, settled
+from raftkv_operator import metrics
 from raftkv_operator.loop import ClusterLoop
 from raftkv_operator.observe.seams import PODS, SECRETS, MemberError
 from raftkv_operator.resources.shared import read_token
@@ -29,15 +31,20 @@ class Guarded:
         return call
 
 
+def operator(world: World, known: dict[str, str]) -> ClusterLoop:
+    """One that has just started."""
+    return ClusterLoop(
+        (NAMESPACE, "demo"), world.kube, lambda one, *_: Guarded(world, one, known), clock=lambda: world.now
+    )
+
+
 @pytest.fixture
 def guarded() -> tuple[World, ClusterLoop, dict[str, str]]:
     """A cluster of three at rest, its operator, and the token that each member knows."""
     world = settled(3)
     token = read_token(world.of(SECRETS)[0])
     known = {f"{pod['status']['podIP']}:2379": token for pod in world.of(PODS)}
-    loop = ClusterLoop(
-        (NAMESPACE, "demo"), world.kube, lambda one, *_: Guarded(world, one, known), clock=lambda: world.now
-    )
+    loop = operator(world, known)
     world.settle(loop)
     return world, loop, known
 
@@ -69,3 +76,46 @@ def test_a_renewed_token_is_no_lost_quorum(guarded: tuple[World, ClusterLoop, di
         for pod in world.of(PODS):
             known.setdefault(f"{pod['status'].get('podIP')}:2379", "new")
     assert world.status["readyReplicas"] == 5
+
+
+@pytest.mark.parametrize("leader_first", [False, True])
+@pytest.mark.parametrize("deleted", [False, True], ids=["renewed", "deleted"])
+def test_an_operator_that_never_knew_the_old_token_says_who_has_yet_to_read_the_new_one(
+    guarded: tuple[World, ClusterLoop, dict[str, str]], deleted: bool, leader_first: bool
+) -> None:
+    world, _, known = guarded
+    (secret,) = world.of(SECRETS)
+    secret["data"]["token"] = NEW
+    if deleted:
+        world.objects.pop((SECRETS.plural, secret["metadata"]["name"]))
+    loop, told, pods = operator(world, known), len(world.events), [pod["metadata"]["uid"] for pod in world.of(PODS)]
+    assert world.status["leader"] == "demo-1"
+    for number, address in sorted(enumerate(known, 1), reverse=not leader_first):
+        for _ in range(70):
+            world.step(loop)
+            assert world.condition("Available")["status"] != "False"
+            assert (world.status["phase"], world.status.get("recovery")) == ("Running", None)
+            assert world.status["quorum"] != "Lost"
+        assert "yet to read the token in Secret demo-admin" in world.status["message"]
+        assert f"demo-{number}" in world.status["message"]
+        labels = {"namespace": NAMESPACE, "cluster": "demo"}
+        margin = metrics.REGISTRY.get_sample_value("raftkv_operator_cluster_quorum_margin", labels)
+        assert margin is not None
+        assert margin == 1 or math.isnan(margin)
+        known[address] = read_token(world.of(SECRETS)[0])
+    world.settle(loop)
+    world.check_settled()
+    assert not [event for event in world.events[told:] if event["type"] == "Warning"]
+    assert [pod["metadata"]["uid"] for pod in world.of(PODS)] == pods
+
+
+def test_a_quorum_that_is_lost_meanwhile_is_told(guarded: tuple[World, ClusterLoop, dict[str, str]]) -> None:
+    world, _, known = guarded
+    world.of(SECRETS)[0]["data"]["token"] = NEW
+    world.dead_hosts |= {world.host_of("demo-2"), world.host_of("demo-3")}
+    for address in list(known)[1:]:
+        known[address] = "new"  # the dead refuse nobody
+    loop = operator(world, known)
+    for _ in range(5):
+        world.step(loop)
+    assert (world.status["quorum"], world.condition("Available")["reason"]) == ("Lost", "QuorumLost")

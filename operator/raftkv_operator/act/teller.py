@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import math
 from collections.abc import Mapping
 from dataclasses import replace
 from datetime import datetime
@@ -101,5 +102,6 @@ class Teller:
     def show(self, spec: ClusterSpec, seen: Observed, status: Mapping[str, Any]) -> None:
         """Sets the cluster's metrics."""
         conf = seen.configuration
-        margin = conf.live_voters - conf.quorum if conf is not None else -1
+        unled = math.nan if seen.shut_out else -1  # no alert compares true with what is not known
+        margin = conf.live_voters - conf.quorum if conf is not None else unled
         metrics.cluster_seen(*self._key, status, spec_replicas=spec.replicas, generation=seen.generation, margin=margin)

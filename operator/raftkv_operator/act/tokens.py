@@ -11,15 +11,13 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, cast
 
-from raftkv_operator.observe.seams import MemberError, Members
-
-REFUSED = "UNAUTHENTICATED"
+from raftkv_operator.observe.seams import REFUSED, MemberError, Members
 
 
 @dataclass
 class Tokens:
     """The present token, and the one before it. An operator that has just started knows the present one only, and is
-    refused by some members until their kubelets have caught up."""
+    refused by some members until their kubelets have caught up (``Observed.refusing``)."""
 
     present: str = ""
     former: str = ""

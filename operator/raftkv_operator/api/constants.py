@@ -123,6 +123,8 @@ REASON_OPTIONS: Final = "InvalidOptions"
 REASON_QUORUM_LOST: Final = "QuorumLost"
 REASON_NO_LEADER: Final = "NoLeader"
 REASONS_UNLED: Final = (REASON_QUORUM_LOST, REASON_NO_LEADER)
+# And while that cannot be known, since members refuse the operator's token.
+REASON_TOKEN: Final = "TokenNotRead"
 
 # Messages of the CRD's rules.
 # 40 characters: the names and labels made of the cluster's (``NAME-NUMBER-REVISION``) must fit into 63.

@@ -53,6 +53,7 @@ Rule = Callable[[Picture], Answer | Iterable[Answer] | None]
 
 RULES: Final[tuple[Rule, ...]] = (
     upkeep.shared_objects,
+    upkeep.token,
     encryption.certificates,
     budget.hold,
     formation.numbers,

@@ -81,6 +81,7 @@ ASLEEP: Final = (
 )
 WAKING: Final = (
     upkeep.shared_objects,
+    upkeep.token,
     encryption.certificates,
     recovery.tried,
     recovery.note,

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import replace
 
+from raftkv_operator.api import constants
 from raftkv_operator.decide.actions import (
     Action,
     ApplyShared,
@@ -21,6 +22,18 @@ from raftkv_operator.observe.views import NotedConfiguration
 def shared_objects(picture: Picture) -> Iterator[Action]:
     """Puts Secret, Services and disruption budget in place."""
     return (ApplyShared(key) for key in picture.seen.drift)
+
+
+def token(picture: Picture) -> Wait | None:
+    """Says which members refuse the operator, before anything that only follows from it."""
+    if not picture.seen.refusing:
+        return None
+    names = ", ".join(map(picture.names.member, sorted(picture.seen.refusing)))
+    text = (
+        f"waiting for members that have yet to read the token in Secret {picture.names.admin_secret}, which their "
+        f"kubelets bring within a minute or two: {names}"
+    )
+    return Wait(constants.REASON_TOKEN, text)
 
 
 def orphans(picture: Picture) -> Iterator[Action]:

@@ -12,7 +12,7 @@ from typing import Any, Final
 from raftkv_operator.api import constants
 from raftkv_operator.api.types import Latch, Object, hex_id
 from raftkv_operator.api.versions import latest
-from raftkv_operator.observe.seams import MemberError, Members
+from raftkv_operator.observe.seams import REFUSED, MemberError, Members
 from raftkv_operator.observe.views import (
     ClaimView,
     Configuration,
@@ -52,15 +52,17 @@ class Extras:
 
 
 async def observe(objects: Objects, members: Members | None, now: datetime, extras: Extras) -> Observed:
-    """The picture of one cluster. Members that do not answer are missing in it, and that is all."""
+    """The picture of one cluster. Members that do not answer are missing in it, and that is all. ``members`` is None
+    while there is no token to show."""
     raw, meta = objects.cluster, objects.cluster["metadata"]
     status: Mapping[str, Any] = raw.get("status") or {}
     claims = by_number(ClaimView.read(o) for o in objects.claims)
     pods = by_number(PodView.read(o) for o in objects.pods)
     nodes: dict[int, NodeView] = {}
     conf: Configuration | None = None
+    refusing = frozenset(number for number, pod in pods.items() if pod.ready)
     if members is not None:
-        nodes = await describe_all(members, pods)
+        nodes, refusing = await describe_all(members, pods)
         conf = await read_configuration(members, pods, nodes)
     return Observed(
         now=now,
@@ -76,6 +78,7 @@ async def observe(objects: Objects, members: Members | None, now: datetime, extr
         sets=by_number(StatefulSetView.read(o) for o in objects.sets),
         pods=pods,
         nodes=nodes,
+        refusing=refusing,
         configuration=conf,
         drift=extras.drift,
         shared=extras.shared,
@@ -132,11 +135,12 @@ def _oldest_version(
     return latest(found)
 
 
-async def describe_all(members: Members, pods: Mapping[int, PodView]) -> dict[int, NodeView]:
-    """What each running node says of itself, asked all at once."""
+async def describe_all(members: Members, pods: Mapping[int, PodView]) -> tuple[dict[int, NodeView], frozenset[int]]:
+    """What each running node says of itself, asked all at once; and which refuse the token."""
     asked = {n: p for n, p in pods.items() if p.ip and p.running}
-    answers = await asyncio.gather(*(_describe(members, p) for p in asked.values()))
-    return {n: view for n, view in zip(asked, answers, strict=True) if view is not None}
+    answers = dict(zip(asked, await asyncio.gather(*(_describe(members, p) for p in asked.values())), strict=True))
+    refusing = frozenset(n for n, one in answers.items() if isinstance(one, MemberError) and one.code == REFUSED)
+    return {n: one for n, one in answers.items() if isinstance(one, NodeView)}, refusing
 
 
 async def read_configuration(
@@ -165,11 +169,11 @@ def _likely_leaders(nodes: Iterable[tuple[int, NodeView]]) -> list[int]:
     return first + itself
 
 
-async def _describe(members: Members, pod: PodView) -> NodeView | None:
+async def _describe(members: Members, pod: PodView) -> NodeView | MemberError:
     try:
         return await members.describe(pod.client_address)
-    except MemberError:
-        return None
+    except MemberError as error:
+        return error
 
 
 def _unready_since(status: Mapping[str, Any]) -> dict[int, datetime]:

@@ -67,6 +67,10 @@ class KubeError(Exception):
         self.message = message
 
 
+REFUSED = "UNAUTHENTICATED"
+"""The code of a member that knows another token than the one it is shown."""
+
+
 class MemberError(Exception):
     """A call to a member that did not succeed; ``code`` is gRPC's name for it (``UNAVAILABLE``, ``ABORTED``, ...)."""
 

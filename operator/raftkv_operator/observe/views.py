@@ -499,6 +499,8 @@ class Observed:
     sets: Mapping[int, StatefulSetView] = field(default_factory=dict)
     pods: Mapping[int, PodView] = field(default_factory=dict)
     nodes: Mapping[int, NodeView] = field(default_factory=dict)
+    refusing: frozenset[int] = frozenset()
+    """Numbers whose nodes run, and tell nothing until they have read the token that the Secret has."""
     configuration: Configuration | None = None
     drift: tuple[str, ...] = ()
     """Shared objects that are missing or differ from what they should be, in the order in which to put them right."""
@@ -569,6 +571,11 @@ class Observed:
         if latch is None:
             return []
         return [one for one in self.claims.values() if one.cluster_id == latch.cluster_id and latch.member(one.number)]
+
+    @property
+    def shut_out(self) -> bool:
+        """Whether only the token keeps the operator from a leader: a member that refuses it is ready, so it has one."""
+        return self.configuration is None and any(self.pods[number].ready for number in self.refusing)
 
     def too_old(self, version: str) -> bool:
         """Whether a version cannot be started here any more. A pre-release of the oldest possible one can be, if

@@ -104,11 +104,11 @@ def quorum_word(seen: Observed, old: Mapping[str, Any]) -> str:
     if conf is not None and conf.voters:
         spare = conf.live_voters - conf.quorum
         return "Lost" if spare < 0 else "Critical" if spare == 0 else "Safe"
-    if seen.latch is None or seen.latch.phase != "Opened":
+    if seen.latch is None or seen.latch.phase != "Opened" or seen.shut_out:
         return "Unknown"
     voters = [m for m in old.get("members", ()) if m.get("role") in ("Leader", "Voter")]
     reachable = {hex_id(n.member_id) for n in seen.nodes.values() if n.phase is NodePhase.OPENED}
-    alive = sum(1 for m in voters if m.get("id") in reachable)
+    alive = sum(1 for m in voters if m.get("id") in reachable or m.get("number") in seen.refusing)
     return "Lost" if voters and alive < len(voters) // 2 + 1 else "Unknown"
 
 
@@ -293,6 +293,9 @@ def _available(seen: Observed, quorum: str) -> Condition:
         return Condition("Available", "True", "LinearizableRead", "A linearizable read succeeds")
     if seen.latch is None or seen.latch.phase != "Opened" or conf is not None:
         return Condition("Available", "False", "NotOpened", "The cluster has not been opened to clients yet")
+    if seen.shut_out:
+        text = "Members are ready, and cannot be asked until they have read the operator's token"
+        return Condition("Available", "Unknown", constants.REASON_TOKEN, text)
     if quorum == "Lost":
         return Condition(
             "Available", "False", constants.REASON_QUORUM_LOST, "Fewer voters than a quorum can be reached"

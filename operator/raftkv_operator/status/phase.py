@@ -53,7 +53,7 @@ def phase(spec: ClusterSpec | None, seen: Observed, outlook: Outlook, old: Mappi
     if before in _UNFINISHED:
         return before
     unwell = any(_unwell(seen, entry) for entry in seen.latch.members)
-    return "Recovering" if unwell or conf is None else "Running"
+    return "Recovering" if unwell or (conf is None and not seen.shut_out) else "Running"
 
 
 def _unwell(seen: Observed, entry: LatchedMember) -> bool:
