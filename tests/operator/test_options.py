@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 import os
+import re
+from pathlib import Path
 from typing import Any
 
 import pytest
 from operator_world import World, settled
-from raftkv_node.config import FLAGS, ConfigError, parse_arguments
+from raftkv_node.config import FLAGS, WITHOUT_EFFECT, ConfigError, parse_arguments
 from raftkv_operator.api import options
 from raftkv_operator.api.beginning import complete, given
 from raftkv_operator.api.options import NodeOptions
@@ -22,11 +24,13 @@ def parsed(given: Object, version: str = options.RELEASE, **groups: Any) -> Node
 
 
 GOOD = {
+    "auth-token": ["simple"],
     "auth-token-ttl": ["300"],
     "bcrypt-cost": ["4", "31"],
     "compact-hash-check-enabled": ["true", "F"],
     "compact-hash-check-time": ["1m30s"],
     "corrupt-check-time": ["0", "0s", "1.5h"],
+    "feature-gates": ["InitialCorruptCheck=true", "CompactHashCheck=T,StopGRPCServiceOnDefrag=false"],
     "initial-corrupt-check": ["TRUE", "0"],
     "log-format": ["json"],
     "max-learners": ["2"],
@@ -37,7 +41,10 @@ GOOD = {
 }
 
 
-WRONG = {"metrics-prefixes": [r"/a\b", "x" * 257, ",".join(map(str, range(51)))]}
+WRONG = {
+    "feature-gates": ["InitialCorruptCheck", "InitialCorruptCheck=perhaps"],
+    "metrics-prefixes": [r"/a\b", "x" * 257, ",".join(map(str, range(51)))],
+}
 """Others: what no flag takes that is a number, a time or a word."""
 
 
@@ -60,6 +67,22 @@ def test_every_flag_with_a_field_is_one() -> None:
     assert {name for name in options.EXTRA if known[name].switch} == options.SWITCHES
 
 
+def test_every_flag_of_a_node_is_taken_or_has_a_field_or_is_the_operators() -> None:
+    crd = (Path(__file__).parents[2] / "deploy" / "crd.yaml").read_text()
+    (own,) = re.findall(r"!self\.exists\(one, one\.matches\('(\^--.*)'\)\)", crd)
+    free = {flag.name for flag in FLAGS if not re.match(own, f"--{flag.name}")}
+    assert free == options.EXTRA.keys() | options.FIELDS.keys()
+
+
+def test_flags_are_taken_as_people_have_them_for_etcd() -> None:
+    for flag in FLAGS:
+        if flag.former:
+            value = GOOD[flag.name][0]
+            assert parsed({"extraArgs": [f"--{flag.former}={value}"]}) == NodeOptions({flag.name: value})
+    for name in WITHOUT_EFFECT:
+        assert parsed({"extraArgs": [f"--{name}=10000"]}) == NodeOptions()
+
+
 @pytest.mark.parametrize(
     ("given", "version", "words"),
     [
@@ -70,6 +93,9 @@ def test_every_flag_with_a_field_is_one() -> None:
         (["--corrupt-check-time"], "0.2.0", "not nothing"),
         (["--corrupt-check-time=1h"], "0.1.0", "version 0.1.0 has no --corrupt-check-time"),
         (["--pre-vote"], "0.1.0", ""),
+        (["--auth-token=jwt,sign-method=EdDSA,priv-key=/k"], "0.2.0", "signed tokens need key files"),
+        (["--client-tls=url"], "0.2.0", "--client-tls is set by tls.clients"),
+        (["--peer-tls=both"], "0.3.0", "--peer-tls is set by tls"),
     ],
 )
 def test_what_is_said_of_extra_arguments(given: list[str], version: str, words: str) -> None:

@@ -23,14 +23,17 @@ _LARGEST_SHARE: Final = (3, 8)
 _WHOLE: Final = r"0*[1-9][0-9]*"
 _DURATION: Final = r"([0-9]+(\.[0-9]+)?(us|ms|s|m|h))+"
 _BOOLEAN: Final = r"(?i:1|t|true|0|f|false)"
+_GATE: Final = f"[A-Za-z0-9]+={_BOOLEAN}"
 _PREFIX: Final = r"([ -#%-+\--\[\]-~]|\\\\|\\x[0-9a-fA-F]{2}){1,256}"
 """No dollar sign: Kubernetes would put a variable in its place."""
 EXTRA: Final[Mapping[str, tuple[str, str, str]]] = {
+    "auth-token": ("simple", "simple (signed tokens need key files, which no pod has)", "0.2.0"),
     "auth-token-ttl": (_WHOLE, "a number of seconds", "0.2.0"),
     "bcrypt-cost": (r"[4-9]|[12][0-9]|3[01]", "a number from 4 to 31", "0.2.0"),
     "compact-hash-check-enabled": (_BOOLEAN, "true or false", "0.2.0"),
     "compact-hash-check-time": (_DURATION, "a duration such as 1m", "0.2.0"),
     "corrupt-check-time": (f"0|{_DURATION}", "a duration such as 1h", "0.2.0"),
+    "feature-gates": (f"{_GATE}(,{_GATE})*", "gates with commas, such as InitialCorruptCheck=true", "0.2.0"),
     "initial-corrupt-check": (_BOOLEAN, "true or false", "0.2.0"),
     "log-format": ("text|json", "text or json", "0.1.0"),
     "max-learners": (_WHOLE, "a whole number above 0", "0.1.0"),
@@ -46,6 +49,19 @@ EXTRA: Final[Mapping[str, tuple[str, str, str]]] = {
 """What ``extraArgs`` may have: the form of its value, the same in words, and the release that brought it."""
 SWITCHES: Final = frozenset(name for name, (form, _, _) in EXTRA.items() if form == _BOOLEAN)
 """Those that mean true without a value."""
+_FORMER: Final[Mapping[str, str]] = {
+    f"experimental-{name}": name
+    for name in (
+        "compact-hash-check-enabled",
+        "compact-hash-check-time",
+        "corrupt-check-time",
+        "initial-corrupt-check",
+        "watch-progress-notify-interval",
+    )
+}
+"""The names that etcd had for some of them before, which a node takes as well."""
+_WITHOUT_EFFECT: Final = frozenset({"snapshot-count"})
+"""Flags of etcd that a node takes and does nothing for: nobody restarts for them."""
 FIELDS: Final[Mapping[str, str]] = {
     "adr-drain-interval": "logBuffer.drain.interval",
     "adr-drain-size": "logBuffer.drain.size",
@@ -53,6 +69,7 @@ FIELDS: Final[Mapping[str, str]] = {
     "adr-size": "logBuffer.size",
     "auto-compaction-mode": "options.autoCompaction.mode",
     "auto-compaction-retention": "options.autoCompaction.retention",
+    "client-tls": "tls.clients",
     "election-timeout": "consensus.electionTimeout",
     "finalize-upgrade-after": "upgrade.finalizeAfter",
     "heartbeat-interval": "consensus.heartbeatInterval",
@@ -61,7 +78,9 @@ FIELDS: Final[Mapping[str, str]] = {
     "log-retention-entries": "options.logRetention.entries",
     "max-request-bytes": "options.maxRequestBytes",
     "max-txn-ops": "options.maxTxnOperations",
+    "metrics-tls": "tls",
     "minimum-durability": "logBuffer.minimumDurability",
+    "peer-tls": "tls",
     "quota-backend-bytes": "options.quotaBackendBytes",
 }
 """Flags that have a field of their own."""
@@ -88,6 +107,9 @@ class NodeOptions:
         complaint = _too_large(flags, spec)
         for argument in options.get("extraArgs", ()):
             name, _, value = argument.removeprefix("--").partition("=")
+            name = _FORMER.get(name, name)
+            if name in _WITHOUT_EFFECT:
+                continue
             if "=" not in argument and name in SWITCHES:
                 value = "true"
             complaint = complaint or _complaint(name, value, version)
