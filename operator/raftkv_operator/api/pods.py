@@ -4,14 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Any, Self
+from typing import Any, Final, Self
 
 from raftkv_operator.api.objects import Object
+
+PULL_SECRETS: Final = "pullSecrets"
 
 
 @dataclass(frozen=True, slots=True)
 class PodWishes:
-    """All of them reach a member by a restart only."""
+    """All of them reach a member by a restart only; one that runs needs none for the pull secrets."""
 
     digest: str = ""
     """Of the image; empty: whatever the tag names."""
@@ -39,7 +41,7 @@ class PodWishes:
         """What is set, for comparing; None if nothing is."""
         found = {
             "digest": self.digest,
-            "pullSecrets": list(self.pull_secrets),
+            PULL_SECRETS: list(self.pull_secrets),
             "labels": dict(self.labels),
             "annotations": dict(self.annotations),
             "priorityClassName": self.priority_class,

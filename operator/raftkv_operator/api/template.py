@@ -18,6 +18,7 @@ from dataclasses import dataclass, field
 from typing import Any, Final, Self
 
 from raftkv_operator.api import constants
+from raftkv_operator.api.pods import PULL_SECRETS
 from raftkv_operator.api.quantities import spelled_alike
 from raftkv_operator.api.types import ClusterSpec
 
@@ -73,8 +74,15 @@ class Template:
     def outdates(self, made: Template) -> bool:
         """Whether a pod that was made so must restart to be as this one is: its user has changed something."""
         if not made.settings:
-            return made.first != self.first or not self.settings.keys().isdisjoint(UNKNOWN_TO_FIRST - self.left_open)
+            later = UNKNOWN_TO_FIRST - self.left_open
+            return made.first != self.first or any(_value(self, name) is not None for name in later)
         return any(_value(made, name) != _value(self, name) for name in SETTINGS)
+
+    @property
+    def pull_secrets(self) -> Any:
+        """What the image is pulled with, for comparing. It outdates no pod: one that runs has its image."""
+        pod = self.settings.get("pod")
+        return pod.get(PULL_SECRETS) if isinstance(pod, dict) else None
 
     def annotations(self) -> dict[str, str]:
         """As a pod notes it."""
@@ -101,6 +109,8 @@ class Template:
 def _value(template: Template, name: str) -> Any:
     """A setting to compare by. Resources are noted as the user wrote them, since earlier releases compare the text."""
     value = template.settings.get(name)
+    if name == "pod" and isinstance(value, dict):
+        return {key: one for key, one in value.items() if key != PULL_SECRETS} or None
     return spelled_alike(value) if name == "resources" else value
 
 

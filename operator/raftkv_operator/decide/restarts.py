@@ -13,6 +13,7 @@ from raftkv_operator.decide.moving import is_to_move
 from raftkv_operator.decide.picture import Picture
 from raftkv_operator.decide.stopping import objection
 from raftkv_operator.decide.versions import refusal
+from raftkv_operator.observe.views import PodView
 
 KEPT_OUT: Final = "existing pods anti-affinity"
 """The scheduler's words for a host whose pods want no other one of the cluster beside them."""
@@ -47,9 +48,14 @@ def _outdated(picture: Picture) -> list[MemberView]:
         if m.pod is not None
         and m.set is not None
         and m.set.template == picture.seen.template
-        and (picture.seen.template.outdates(m.pod.template) or _leaves(picture, m))
+        and (picture.seen.template.outdates(m.pod.template) or _leaves(picture, m) or _cannot_pull(picture, m.pod))
         and not objection(picture, m, pause=True)
     ]
+
+
+def _cannot_pull(picture: Picture, pod: PodView) -> bool:
+    """Whether a pod is held up, and its next one would have other Secrets to pull the image with."""
+    return bool(pod.held_up) and not pod.running and pod.template.pull_secrets != picture.seen.template.pull_secrets
 
 
 def _leaves(picture: Picture, member: MemberView) -> bool:
