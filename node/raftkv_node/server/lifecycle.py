@@ -15,7 +15,6 @@ import contextlib
 import ctypes
 import errno
 import faulthandler
-import gc
 import os
 import shutil
 import signal
@@ -69,6 +68,7 @@ from raftkv_node.server.node import Node
 from raftkv_node.server.peers.links import DEFERRABLE_FRAMES
 from raftkv_node.server.process import losses, newer, unfinished
 from raftkv_node.server.process.certificates import Certificates
+from raftkv_node.server.process.collecting import Collecting
 from raftkv_node.server.process.descriptors import raise_limit
 from raftkv_node.server.process.huge_pages import HugePages
 from raftkv_node.server.process.identity import DISOWNED, FILE_NAME, Identity, IdentityError, load_or_format, save
@@ -86,7 +86,6 @@ GRPC_OVERHEAD_BYTES = 512 << 10
 """What a message may have beside a request of the largest size, as with etcd."""
 TRANSFER_SECONDS = 2.0
 DRAIN_SECONDS = 3.0
-GC_FREEZE_SECONDS = 30.0
 KEPT_FREE_BYTES = 32 << 20
 """Free memory at the end of a heap that the system does not get back, and the largest block that is taken from a heap
 (glibc allows no more)."""
@@ -351,18 +350,14 @@ def _run(node: Node, logger: Logger) -> int:
     signal.signal(signal.SIGINT, stop)
     with contextlib.suppress(ValueError, OSError):
         faulthandler.register(signal.SIGUSR1, descriptor_that_fails(sys.stderr))
-    _tune_gc()
+    collecting = Collecting(monotonic())
     sys.setswitchinterval(SWITCH_SECONDS)
     with contextlib.suppress(AttributeError, OSError, RuntimeError):  # no libc to load, no thread to be had
         HugePages(logger, node.metrics).start()
     try:
-        frozen = monotonic()
         while not node.stopping:
             node.turn()
-            if monotonic() - frozen > GC_FREEZE_SECONDS:
-                frozen = monotonic()
-                gc.collect(1)
-                gc.freeze()
+            collecting.look(monotonic())
         return _end(node, logger)
     except LostLogError as error:
         _note_loss(node.config, node.identity, str(error), logger)
@@ -397,13 +392,6 @@ def _tune_malloc() -> None:
         library.gnu_get_libc_version  # noqa: B018  # no such name: not glibc, and its numbers mean something else
         library.mallopt(_M_MMAP_THRESHOLD, KEPT_FREE_BYTES)
         library.mallopt(_M_TRIM_THRESHOLD, KEPT_FREE_BYTES)
-
-
-def _tune_gc() -> None:
-    """Reference counts free nearly everything; full collections would only walk the index, in one long pause."""
-    gc.collect()
-    gc.freeze()
-    gc.set_threshold(10_000, 20, 1_000_000)
 
 
 def _crash(code: int) -> int:

@@ -1,0 +1,33 @@
+"""What the garbage collector has to look at stays little, however many keys are written again."""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+
+# In a process of its own: it sets the collector for good.
+_RENEWALS = """
+import gc
+from raftkv_node.server.process.collecting import FREEZE_SECONDS, Collecting
+from raftkv_node.store.encoding import record_id
+from raftkv_node.store.index import Index
+
+index, keys = Index(), [b"%d" % number for number in range(100_000)]
+collecting, most = Collecting(0.0), 0
+for turn in range(3):
+    for number, key in enumerate(keys):
+        revision = turn * len(keys) + number + 1
+        index.put(key, record_id(revision), revision)
+        if not number % 100:
+            collecting.look(revision / 20_000)
+    if not turn:
+        gc.freeze()
+    most = max(most, len(gc.get_objects(0)) + len(gc.get_objects(1)))
+assert revision / 20_000 < FREEZE_SECONDS
+print(most)
+"""
+
+
+def test_entries_that_take_the_place_of_others_do_not_gather() -> None:
+    done = subprocess.run([sys.executable, "-c", _RENEWALS], capture_output=True, text=True, timeout=120, check=True)
+    assert int(done.stdout) < 2_000
