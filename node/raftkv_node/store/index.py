@@ -202,6 +202,9 @@ class Index:
         if entry is None:
             return b""
         latest, create, version, history = entry
+        if version and main_of(latest) <= compact:  # it was not written since, as most
+            self.entries[key] = (latest, create, version, None)
+            return bytes(history or b"")
         ids = bytes(history or b"") + latest
         kept = _visible(ids, compact) - 1
         if kept >= 0:

@@ -71,8 +71,8 @@ from .yielding import YIELD_EVERY, give_way
 
 DEFAULT_VALUE_CACHE_BYTES: Final = 128 << 20
 DEFAULT_BUFFER_LIMIT_BYTES: Final = 64 << 20
-SWEEP_KEYS: Final = 200
-"""Keys that one step of a compaction looks at: about a millisecond at most."""
+SWEEP_KEYS: Final = 100
+"""Keys that one step of a compaction looks at: some tenths of a millisecond."""
 SWEEP_RECORDS: Final = 2000
 """Records that it forgets, or takes off the disk: the same, for keys of many versions."""
 MAX_QUEUED_DELETES: Final = 50_000
@@ -656,8 +656,10 @@ class Store:
         """One begins when all that the last has found is on its way off the disk.  Else compactions that follow each
         other closely would keep it looking at keys for ever, and nothing would go."""
         if self._sweep_again and not self._sweep and not self._purge.waiting:
+            # The two sets change places: the garbage collector would walk a new one, with all its keys.
             index = self.mvcc.index
-            self._sweep, index.versioned, self._sweep_again = index.versioned, set(), False
+            self._sweep.clear()
+            self._sweep, index.versioned, self._sweep_again = index.versioned, self._sweep, False
 
     def _apply_follow(self, payload: bytes) -> bytes:
         mvcc = self.mvcc
