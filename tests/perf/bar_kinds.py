@@ -10,6 +10,8 @@ from clusters import Cluster
 from slow_disk import NoSlowDisk, SlowDisk
 from stages import Figures, Wanted
 
+WITHOUT_RING = "without the pages of the rings: with persistent memory they are no memory of the system's"
+
 
 @dataclass(frozen=True)
 class Setup:

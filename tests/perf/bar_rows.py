@@ -10,7 +10,7 @@ from dataclasses import replace
 from pathlib import Path
 
 import stages
-from bar_kinds import Column, Row, Stage
+from bar_kinds import WITHOUT_RING, Column, Row, Stage
 from bar_kinds import plain as _plain
 from clusters import EtcdCluster, RaftKVCluster
 from node_rows import NODE_COLUMNS, NODE_ROWS, NODE_STAGES
@@ -110,8 +110,6 @@ def _paced(
     return Row(name, title, "paced", figure, unit, subject, None, bar, more_is_better, beside="etcd")
 
 
-_WITHOUT_RING = "without the pages of the rings: with persistent memory they are no memory of the system's"
-
 _ROWS: list[Row] = [
     _rate("puts-1000", "puts/s, 1,000 in flight", "puts-1000", "adr", "etcd", 7.0),
     _rate("puts-1000-nofsync", "the same, over etcd without fsync", "puts-1000", "adr", "etcd-nofsync", 2.5),
@@ -150,6 +148,11 @@ _ROWS: list[Row] = [
         "the same: CPU of a follower per renewal",
         *("renewals", "renewal-follower", "us", "adr", None, 6.0, False),
         beside="etcd",
+    ),
+    Row(
+        "renewal-refused",
+        "the same: CPU of all members for one whose compare fails, over one that is taken",
+        *("renewals", "renewal-refused", "x", "adr", None, 1.0, False),
     ),
     _rate("renewals-100", f"{_RENEWALS}, 100 in flight", "renewals-100", "adr", "etcd", 6.0, stage="renewals"),
     _rate(
@@ -201,7 +204,7 @@ _ROWS: list[Row] = [
         "memory-100000",
         "resident memory of all members, 100,000 keys",
         *("memory-100000", "memory-100000", "MiB", "adr", "etcd", 1.0, False),
-        note=_WITHOUT_RING,
+        note=WITHOUT_RING,
     ),
     Row(
         "memory-100000-ring",
@@ -226,7 +229,7 @@ _ROWS: list[Row] = [
         "resident memory of all members, 1,000,000 keys",
         *("memory-1000000", "memory-1000000", "MiB", "adr", "etcd", 1.0, False),
         by_default=False,
-        note=_WITHOUT_RING,
+        note=WITHOUT_RING,
     ),
     Row(
         "restart",

@@ -1,29 +1,35 @@
 """The bars about what many Kubernetes nodes make. All of them are measured by name only: each takes minutes.
 
-make bench ROWS=million-memory,million-restart,million-joins,million-compaction
-make bench ROWS=full-disk,full-size,full-quota,full-waits ROUNDS=1
+make bench ROWS=million-memory,million-compacts,million-compaction
+make bench ROWS=million-restart,million-restart-p99,million-joins,million-joins-p99
+make bench ROWS=full-rate,full-compacts,full-disk,full-size,full-quota,full-waits
 make bench ROWS=watcher,watchers-behind,watcher-growth
 make bench ROWS=pages-500,pages-10000,pages-renewals
-make bench ROWS=history-growth,member-growth
+make bench ROWS=key-growth,history-growth,member-growth,leader-growth
 """
 
 from __future__ import annotations
 
+from dataclasses import replace
 from pathlib import Path
 
 import node_stages
-from bar_kinds import Column, Row, Stage, plain
+from bar_kinds import WITHOUT_RING, Column, Row, Stage, plain
 from clusters import ClusterWithStandbys, EtcdCluster, RaftKVCluster
 
 _TMPFS = Path("/dev/shm")
-_ROOM = ("--quota-backend-bytes", str(16 << 30))
+_QUOTA_MIB = 32 << 10
+_ROOM = ("--quota-backend-bytes", str(_QUOTA_MIB << 20))
 
 NODE_COLUMNS: dict[str, Column] = {
-    "etcd-room": Column(
-        "etcd, three members, quota of 16 GiB", "power", lambda s: EtcdCluster(3, s.etcd, s.disk, _ROOM)
-    ),
+    "etcd-room": Column("etcd, quota of 32 GiB", "power", lambda s: EtcdCluster(5, s.etcd, s.disk, _ROOM)),
     "adr-room": Column(
-        "RaftKV, three members, ring on tmpfs, quota of 16 GiB",
+        "RaftKV, ring on tmpfs, quota of 32 GiB", "process", lambda s: RaftKVCluster(5, s.disk, _TMPFS, _ROOM)
+    ),
+    # Ten minutes of history at the full rate are some 15 GB on the disk of each member.
+    "etcd-3": Column("etcd, three members, quota of 32 GiB", "power", lambda s: EtcdCluster(3, s.etcd, s.disk, _ROOM)),
+    "adr-3": Column(
+        "RaftKV, three members, ring on tmpfs, quota of 32 GiB",
         "process",
         lambda s: RaftKVCluster(3, s.disk, _TMPFS, _ROOM),
     ),
@@ -40,31 +46,52 @@ NODE_STAGES: dict[str, Stage] = {
     "lease-watchers": plain(node_stages.lease_watchers, 2),
     "pages": plain(node_stages.pages, 1),
     "history": plain(node_stages.history, 1),
+    "keys": plain(node_stages.keys, 1),
     "members": plain(node_stages.members, 2),
 }
 
 
+def _columns(stage: str) -> tuple[str, str]:
+    return ("adr-3", "etcd-3") if stage == "full-rate" else ("adr-room", "etcd-room")
+
+
 def _over_etcd(stage: str, name: str, title: str, unit: str, bar: float, *, more: bool = False) -> Row:
-    return Row(name, title, stage, name, unit, "adr-room", "etcd-room", bar, more, by_default=False)
+    return Row(name, title, stage, name, unit, *_columns(stage), bar, more, by_default=False)
 
 
 def _beside_etcd(stage: str, name: str, title: str, unit: str, bar: float) -> Row:
-    return Row(name, title, stage, name, unit, "adr-room", None, bar, False, by_default=False, beside="etcd-room")
+    ours, etcd = _columns(stage)
+    return Row(name, title, stage, name, unit, ours, None, bar, False, by_default=False, beside=etcd)
+
+
+def _ten_times(stage: str, name: str, what: str) -> Row:
+    return Row(name, f"CPU for a renewal with ten times {what}", stage, name, "x", "adr-room", None, 1.2, False, False)
+
+
+def _with_standbys(name: str, whose: str, figure: str, bar: float) -> Row:
+    title = f"CPU of {whose} for a renewal, five members and ten standbys over five"
+    return Row(name, title, "members", figure, "us", "adr-15", "adr", bar, False, by_default=False)
 
 
 _MILLION = "a million leases and a million objects of 1 KB, leases being renewed"
 _FULL = "15 minutes of renewals at the full rate, a compaction each five"
 _LIST = "a list of a million leases while they are renewed"
+_P99 = "the same: renewals' p99 meanwhile over before"
 
 NODE_ROWS: list[Row] = [
-    _over_etcd("million", "million-memory", f"{_MILLION}: memory of a member", "MiB", 1.0),
+    replace(_over_etcd("million", "million-memory", f"{_MILLION}: memory of a member", "MiB", 1.0), note=WITHOUT_RING),
+    _over_etcd("million", "million-compacts", "the same: a compaction of a million old versions", "s", 1.0),
+    _beside_etcd("million", "million-compaction", _P99, "x", 1.5),
     _over_etcd("million", "million-restart", "the same: restart of a member, to serving", "s", 1.0),
+    _beside_etcd("million", "million-restart-p99", _P99, "x", 1.5),
     _over_etcd("million", "million-joins", "the same: from the start of a new member to serving", "s", 1.0),
-    _beside_etcd("million", "million-compaction", "the same: renewals' p99 in a compaction over before", "x", 1.5),
-    _over_etcd("full-rate", "full-disk", f"{_FULL}: bytes written to disks for a renewal", "B", 1.0),
+    _beside_etcd("million", "million-joins-p99", _P99, "x", 1.5),
+    _over_etcd("full-rate", "full-rate", f"{_FULL}: renewals/s in the last five", "/s", 6.0, more=True),
+    _beside_etcd("full-rate", "full-compacts", "the same: a compaction, which must end before the next", "s", 300),
+    _over_etcd("full-rate", "full-disk", "the same: bytes written to disks for a renewal", "B", 1.0),
     _over_etcd("full-rate", "full-size", "the same: size of the database for a renewal in its history", "B", 1.0),
     _beside_etcd(
-        "full-rate", "full-quota", "the same: largest size of the database, which the quota is for", "MiB", 16384
+        "full-rate", "full-quota", "the same: the database's size, which is to fit its quota", "MiB", _QUOTA_MIB
     ),
     _beside_etcd("full-rate", "full-waits", "the same: how often a log buffer was full", "", 0.0),
     _over_etcd("lease-watchers", "watcher", "10 watchers of all leases: CPU for an event and watcher", "us", 0.5),
@@ -75,11 +102,9 @@ NODE_ROWS: list[Row] = [
     _over_etcd("pages", "pages-500", f"{_LIST}, pages of 500: keys/s", "/s", 1.5, more=True),
     _over_etcd("pages", "pages-10000", "the same in pages of 10,000: keys/s", "/s", 1.5, more=True),
     _beside_etcd("pages", "pages-renewals", "the same: renewals' p99 over that without lists", "x", 2.0),
-    _beside_etcd("history", "history-growth", "CPU for a renewal with ten times the history", "x", 1.2),
-    Row(
-        "member-growth",
-        "CPU of a member for a renewal, five members and ten standbys over five",
-        *("members", "member-cost", "us", "adr-15", "adr", 1.2, False),
-        by_default=False,
-    ),
+    _ten_times("keys", "key-growth", "the leases"),
+    _ten_times("history", "history-growth", "the history"),
+    _with_standbys("member-growth", "a member", "member-cost", 1.2),
+    # It sends to fourteen in the place of four.
+    _with_standbys("leader-growth", "the leader's busiest thread", "leader-cost", 14 / 4),
 ]

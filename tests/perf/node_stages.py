@@ -7,31 +7,37 @@ What goes on beside is an open loop at the same rate for every kind of cluster; 
 from __future__ import annotations
 
 import math
+import random
 import time
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections import deque
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
 
+import grpc
 from clusters import Cluster, Member
 from raftkv_node.bench import loads
 from raftkv_node.bench.loads import LoadPlan, Watchers
-from raftkv_node.bench.running import Outcome, Size, build, grow, run
+from raftkv_node.bench.running import Outcome, Size, build, run
 from raftkv_node.bench.target import Target
 from raftkv_node.bench.templates import Shape
-from stages import Figures, Wanted, look_at_fresh
+from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
+from stages import Figures, Session, Wanted, busiest_seconds, look_at_fresh
 
 _DIGITS = 8
 _MILLION = 1_000_000
 _PACE = 2_000.0
 """Renewals a second that go on beside what is measured: 20,000 nodes'."""
 _LOOK_SECONDS = 20.0
-_JOIN_SECONDS = 900.0
-"""At most until a member serves that has millions of objects to catch up with."""
+_PATIENCE_SECONDS = 900.0
+"""At most until a member serves that has millions of objects to catch up with, or a compaction is done."""
 _FULL = 1_000
 """In flight at the full rate."""
 _FULL_SECONDS = 900.0
-_COMPACTIONS = 3
+_MEASURED_CALLS = 200_000
 _LEASES = 100_000
+_PUTS_PER_TXN = 50
+_TXNS_UNDER_WAY = 8
 _WATCHERS = 10
 _FEW_SECONDS = 3.0
 _DAY_SECONDS = 86_400.0
@@ -59,8 +65,20 @@ class Nodes:
         self.have(LEASES)
 
     def have(self, shape: Shape) -> None:
-        """As many objects of another kind."""
-        grow(self.target, Size(key_space=self.leases), shape)
+        """Writes as many objects of a kind, anew where they are there. In transactions: one by one etcd takes minutes
+        for each million."""
+        value = random.Random(1).randbytes(shape.value_bytes)
+        with self.target.channel(self.target.endpoints[0]) as channel:
+            stub, under_way = rpc_pb2_grpc.KVStub(channel), deque[grpc.Future]()
+            for first in range(0, self.leases, _PUTS_PER_TXN):
+                request = rpc_pb2.TxnRequest()
+                for number in range(first, min(first + _PUTS_PER_TXN, self.leases)):
+                    request.success.add(request_put={"key": shape.key(number), "value": value})
+                under_way.append(stub.Txn.future(request, timeout=_PATIENCE_SECONDS))
+                if len(under_way) > _TXNS_UNDER_WAY:
+                    under_way.popleft().result()
+            for one in under_way:
+                one.result()
 
     def seconds(self, full: float) -> float:
         """A time, scaled."""
@@ -79,33 +97,43 @@ class Nodes:
         plan = LoadPlan([loads.cas_operation(stamped=True)], Watchers(watchers, watchers), knows_revisions=True)
         return _whole(run(self.target, plan, size, LEASES), may_miss_events=may_miss_events)
 
-    @contextmanager
-    def renewing(self) -> Iterator[list[float]]:
-        """Renewals go on until the end of the block; then the list has their p99."""
-        p99: list[float] = []
-        size = replace(self._size, duration_seconds=_DAY_SECONDS, rate=_PACE)
-        load = build(self.target, loads.cas(), size, LEASES)
+    def renew_so_many(self, calls: int) -> Outcome:
+        """As fast as they go, lease after lease."""
+        return _whole(run(self.target, loads.cas(), replace(self._size, total=calls, sequential=True), LEASES))
+
+    @property
+    def _size(self) -> Size:
+        return Size(_FULL, _FULL // 20, total=None, key_space=self.leases, call_timeout_seconds=60.0)
+
+    def beside(self, what: Callable[[], object]) -> tuple[float, float]:
+        """Does something while leases are renewed: how long it took, and the renewals' p99 meanwhile."""
+        load = build(self.target, loads.cas(), replace(self._size, duration_seconds=_DAY_SECONDS, rate=_PACE), LEASES)
         load.start()
         try:
-            yield p99
+            while not any(one.latency.count for one in load.snapshot().operations) and not load.wait(0.01):
+                pass  # it connects
+            began = time.monotonic()
+            what()
+            took = time.monotonic() - began
         finally:
             load.stop()
             load.wait(10)
         snapshot = load.snapshot()
         if snapshot.failure or snapshot.errors:
             raise RuntimeError(f"renewals failed: {snapshot.failure or snapshot.errors[0]}")
-        p99.append(snapshot.operations[0].latency.percentile(99) / 1e9)
+        return took, snapshot.operations[0].latency.percentile(99) / 1e9
 
-    @property
-    def _size(self) -> Size:
-        return Size(_FULL, _FULL // 20, total=None, key_space=self.leases, call_timeout_seconds=60.0)
+    def p99_alone(self) -> float:
+        """Of renewals while nothing else is done."""
+        return self.beside(lambda: time.sleep(self.seconds(_LOOK_SECONDS)))[1]
 
-    def p99_beside(self, what: Callable[[], object], full_seconds: float = 0.0) -> float:
-        """Of renewals while something is done, and so long after."""
-        with self.renewing() as p99:
-            what()
-            time.sleep(self.seconds(full_seconds))
-        return p99[0]
+    def compact(self, revision: int) -> float:
+        """Until what was before it is off the leader's disk; how long that took."""
+        began = time.monotonic()
+        with self.target.channel(self.target.endpoints[0]) as channel:
+            request = rpc_pb2.CompactionRequest(revision=revision, physical=True)
+            rpc_pb2_grpc.KVStub(channel).Compact(request, timeout=_PATIENCE_SECONDS)
+        return time.monotonic() - began
 
 
 def _whole(outcome: Outcome, *, may_miss_events: bool = False) -> Outcome:
@@ -121,50 +149,54 @@ def _whole(outcome: Outcome, *, may_miss_events: bool = False) -> Outcome:
 
 
 def million(cluster: Cluster, wanted: Wanted) -> Figures:
-    """A million leases of 300 bytes and as many objects of 1 KB, while leases are renewed: what a member's memory is,
-    how long one takes that is started again, or is new; and what a compaction does to the renewals."""
+    """A million leases of 300 bytes, each written twice, and as many objects of 1 KB, while renewals go on: what a
+    member's memory is; how long a compaction takes, or a member that is started again, or is new; and what each of the
+    three does to the renewals."""
     nodes = Nodes(cluster, wanted, wanted.calls(_MILLION))
     nodes.have(OBJECTS)
-    found: Figures = {}
-    if wanted.any(["million-compaction"]):
-        before = nodes.p99_beside(lambda: None, _LOOK_SECONDS)
-        during = nodes.p99_beside(lambda: nodes.target.compact(nodes.target.revision()), _LOOK_SECONDS)
-        found["million-compaction"] = during / before
+    nodes.have(LEASES)
+    nodes.p99_alone()  # what is left to do of all that must not count as usual
+    alone = nodes.p99_alone()
+    found: Figures = {"million-memory": cluster.resident_bytes(shared=not cluster.has_ring) / len(cluster.members)}
     follower = next(one for one in cluster.members if one.endpoint != str(nodes.target.endpoints[0]))
-    with nodes.renewing():
-        time.sleep(nodes.seconds(_LOOK_SECONDS))
-        found["million-memory"] = cluster.resident_bytes(shared=not cluster.has_ring) / len(cluster.members)
-        if wanted.any(["million-restart"]):
-            cluster.stop(follower)
-            found["million-restart"] = _until_it_serves(cluster, follower)
-        if wanted.any(["million-joins"]):
-            cluster.replace(follower)
-            found["million-joins"] = _until_it_serves(cluster, follower)
+    if wanted.any(["million-compacts", "million-compaction"]):
+        found["million-compacts"], p99 = nodes.beside(lambda: nodes.compact(nodes.target.revision()))
+        found["million-compaction"] = p99 / alone
+    for name, away in (("million-restart", cluster.stop), ("million-joins", cluster.replace)):
+        if wanted.any([name, f"{name}-p99"]):
+            away(follower)
+            found[name], p99 = nodes.beside(lambda: _until_it_serves(cluster, follower))
+            found[f"{name}-p99"] = p99 / alone
     return found
 
 
-def _until_it_serves(cluster: Cluster, member: Member) -> float:
+def _until_it_serves(cluster: Cluster, member: Member) -> None:
     """From its start to its first linearizable read."""
-    began = time.monotonic()
     cluster.start(member)
-    cluster.wait_healthy(_JOIN_SECONDS)
-    return time.monotonic() - began
+    cluster.wait_healthy(_PATIENCE_SECONDS)
 
 
 def full_rate(cluster: Cluster, wanted: Wanted) -> Figures:
-    """Renewals of 100,000 leases as fast as they go for a quarter of an hour, with a compaction each five minutes of
-    what was there at the last one: what is written to disk for a renewal, and what the database comes to."""
+    """Renewals of 100,000 leases as fast as they go, three times five minutes. Each five minutes API servers compact
+    what was there five minutes before, so the third round is the first that is like all later ones: the first one's
+    history goes in it. What is written to disk for a renewal then, and what the database comes to."""
     nodes = Nodes(cluster, wanted, wanted.calls(_LEASES))
-    written, renewed, largest, kept = _written(cluster), 0, 0, nodes.target.revision()
-    share = nodes.seconds(_FULL_SECONDS) / _COMPACTIONS
-    for _ in range(_COMPACTIONS):
-        renewed += nodes.renew(share, rate=None).all_latencies().count
-        largest = max(largest, cluster.database_bytes())
-        before, kept = kept, nodes.target.revision()
-        nodes.target.compact(before)
+    share, filled = nodes.seconds(_FULL_SECONDS) / 3, nodes.target.revision()
+    nodes.renew(share, rate=None)
+    first = nodes.target.revision()
+    nodes.compact(filled)
+    nodes.renew(share, rate=None)
+    second, written = nodes.target.revision(), _written(cluster)
+    with ThreadPoolExecutor(1) as beside:
+        compaction = beside.submit(nodes.compact, first)
+        seconds = nodes.renew(share, rate=None).snapshot.elapsed_seconds
+        took = compaction.result()
+    third, largest = nodes.target.revision(), cluster.database_bytes()
     return {
-        "full-disk": (_written(cluster) - written) / renewed,
-        "full-size": largest / (2 * renewed / _COMPACTIONS),  # the history of two rounds is there at the end of one
+        "full-rate": (third - second) / seconds,
+        "full-compacts": took,
+        "full-disk": (_written(cluster) - written) / (third - second),
+        "full-size": largest / max(second - filled, third - first),
         "full-quota": largest,
         "full-waits": cluster.ring_waits(),
     }
@@ -187,8 +219,12 @@ def lease_watchers(cluster: Cluster, wanted: Wanted) -> Figures:
                 _cpu(cluster, lambda n=n, rate=rate: nodes.renew(seconds, rate=rate, watchers=n))  # type: ignore[misc]
                 for n in (0, watchers, 0)
             ]
-            found[name] = max(1e-3, costs[1] - (costs[0] + costs[2]) / 2) / watchers
-    if wanted.any(["watcher-growth"]):
+            cost = costs[1] - (costs[0] + costs[2]) / 2
+            if cost > 0:
+                found[name] = cost / watchers
+            else:
+                wanted.notes.append(f"what {watchers} watchers cost was lost in the noise")
+    if {"watcher", "watchers-100"} <= set(found):
         found["watcher-growth"] = found["watchers-100"] / found["watcher"]
     if wanted.any(["watchers-behind"]):
         snapshot = nodes.renew(seconds, rate=None, watchers=_WATCHERS, may_miss_events=True).snapshot
@@ -213,37 +249,61 @@ def pages(cluster: Cluster, wanted: Wanted) -> Figures:
     """One client that lists a million leases in pages while they are renewed: keys a second, and what the renewals' p99
     comes to."""
     nodes = Nodes(cluster, wanted, wanted.calls(_MILLION))
-    before = nodes.p99_beside(lambda: None, _LOOK_SECONDS)
+    nodes.p99_alone()  # what is left to do of the leases that were just written must not count as usual
+    alone = nodes.p99_alone()
     found, slowest = Figures(), 0.0
     for page in 500, 10_000:
-        took: list[float] = []
+        plan = LoadPlan(loads.list_operations(page))
+        size = Size(1, 1, total=1, key_space=nodes.leases, call_timeout_seconds=60.0)
+        took, p99 = nodes.beside(lambda plan=plan, size=size: _whole(run(nodes.target, plan, size, LEASES)))  # type: ignore[misc]
+        found[f"pages-{page}"], slowest = nodes.leases / took, max(slowest, p99)
+    return {**found, "pages-renewals": slowest / alone}
 
-        def list_all(page: int = page, took: list[float] = took) -> None:
-            plan = LoadPlan(loads.list_operations(page))
-            size = Size(1, 1, total=1, key_space=nodes.leases, call_timeout_seconds=60.0)
-            took.append(_whole(run(nodes.target, plan, size, LEASES, look_seconds=0.1)).snapshot.elapsed_seconds)
 
-        slowest = max(slowest, nodes.p99_beside(list_all))
-        found[f"pages-{page}"] = nodes.leases / took[0]
-    return {**found, "pages-renewals": slowest / before}
+def _renewal_cost(nodes: Nodes) -> float:
+    """Of all members, for leases at random. Listing them first, as the load does, is no part of it."""
+    size = Size(_FULL, _FULL // 20, total=nodes.wanted.calls(_MEASURED_CALLS), key_space=nodes.leases)
+    load = build(nodes.target, loads.cas(), size, LEASES)
+    before = nodes.cluster.cpu_seconds()
+    load.start()
+    load.wait(_PATIENCE_SECONDS)
+    used, snapshot = nodes.cluster.cpu_seconds() - before, load.snapshot()
+    if snapshot.failure or snapshot.errors:
+        raise RuntimeError(f"renewals failed: {snapshot.failure or snapshot.errors[0]}")
+    return used / snapshot.operations[0].latency.count
 
 
 def history(cluster: Cluster, wanted: Wanted) -> Figures:
-    """CPU for a renewal with ten times the history, nothing of it compacted."""
-    nodes = Nodes(cluster, wanted, wanted.calls(_LEASES // 10))
+    """CPU for a renewal with ten times the history, nothing of it compacted: 400,000 revisions and four million, each
+    in the middle of its measurement."""
+    nodes = Nodes(cluster, wanted, wanted.calls(_LEASES))
     costs = []
-    for revisions in wanted.calls(_MILLION // 10), wanted.calls(_MILLION):
-        while nodes.target.revision() < revisions:
-            nodes.renew(_FEW_SECONDS, rate=None)
-        costs.append(_cpu(cluster, lambda: nodes.renew(nodes.seconds(_LOOK_SECONDS / 2), rate=None)))
+    for revisions in 400_000, 4 * _MILLION:
+        nodes.renew_so_many(max(1, wanted.calls(revisions - _MEASURED_CALLS // 2) - nodes.target.revision()))
+        costs.append(_renewal_cost(nodes))
     return {"history-growth": costs[1] / costs[0]}
 
 
+def keys(cluster: Cluster, wanted: Wanted) -> Figures:
+    """CPU for a renewal with a million leases over that with 100,000."""
+    look_at_fresh(cluster)
+    costs = []
+    for leases in _LEASES, _MILLION:
+        nodes = Nodes(cluster, wanted, wanted.calls(leases))
+        nodes.have(LEASES)  # the first renewal of a key costs more than later ones
+        Session(cluster, wanted).settle()
+        costs.append(_renewal_cost(nodes))
+    return {"key-growth": costs[1] / costs[0]}
+
+
 def members(cluster: Cluster, wanted: Wanted) -> Figures:
-    """CPU of each member for a put, on the average, beyond what it uses at rest."""
+    """CPU for a renewal: of each member, on the average and beyond what it uses at rest; and of the leader's busiest
+    thread, whose job grows with those that it sends to."""
     look_at_fresh(cluster)
     assert cluster.fresh_processors is not None
     nodes = Nodes(cluster, wanted, wanted.calls(_LEASES // 10))
-    seconds = nodes.seconds(_LOOK_SECONDS)
+    seconds, leader = nodes.seconds(_LOOK_SECONDS), cluster.leader()
+    threads = leader.thread_seconds()
     used = _cpu(cluster, lambda: nodes.renew(seconds)) - cluster.fresh_processors / _PACE * 1e6
-    return {"member-cost": max(1e-3, used) / len(cluster.members)}
+    found: Figures = {"leader-cost": busiest_seconds(leader, threads) / (seconds * _PACE) * 1e6}
+    return found | {"member-cost": used / len(cluster.members)} if used > 0 else found

@@ -16,10 +16,10 @@ import tempfile
 import threading
 import time
 from collections.abc import Callable, Iterable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from clusters import Cluster
+from clusters import Cluster, Member
 from loader import KEY_BYTES, PREFIX, VALUE_BYTES, Result, run_plan
 from raftkv_node.bench import loads
 from raftkv_node.bench.loads import LoadPlan, Watchers
@@ -45,6 +45,8 @@ _PACED_CONNECTIONS = 500
 _PACED_SECONDS = 60.0
 _PACED_KEY_BYTES = 276
 _MEBIBYTE = 1 << 20
+_TICK_SECONDS = 0.01
+"""The least processor time that the kernel tells."""
 
 
 @dataclass(frozen=True)
@@ -171,23 +173,46 @@ def writes(cluster: Cluster, wanted: Wanted) -> Figures:
 
 def renewals(cluster: Cluster, wanted: Wanted) -> Figures:
     """What Kubernetes writes most, with 1,000 and 100 in flight: puts of 50,000 keys, each only if nobody has changed
-    the key since. Also what one costs the leader's busiest thread, and a follower."""
+    the key since. Also what one costs the leader's busiest thread, and a follower; and all members if the key has
+    changed, over that if it has not."""
     session = Session(cluster, wanted)
     session.fill(50_000)
     found: Figures = {}
     cost = ("renewal-leader", "renewal-follower")
-    if wanted.any(["renewals-1000", *cost]):
+    if wanted.any(["renewals-1000", "renewal-refused", *cost]):
         leader = cluster.leader()
         followers = [member for member in cluster.members if member is not leader] or [leader]
         threads, before = leader.thread_seconds(), sum(member.cpu_seconds() for member in followers)
+        of_all = cluster.cpu_seconds()
         result = session.load(loads.cas(), 1000, 60_000, seed=67)
         following = sum(member.cpu_seconds() for member in followers) - before
-        busiest = max(now - threads.get(thread, 0.0) for thread, now in leader.thread_seconds().items())
-        found["renewals-1000"] = result.per_second
+        busiest, of_all = busiest_seconds(leader, threads), cluster.cpu_seconds() - of_all
+        found["renewals-1000"] = _renewed_per_second(result)
         found |= dict(zip(cost, (busiest / result.ok * 1e6, following / len(followers) / result.ok * 1e6), strict=True))
+        if wanted.any(["renewal-refused"]):
+            found["renewal-refused"] = _refused_seconds(session) / max(of_all, _TICK_SECONDS)
     if wanted.any(["renewals-100"]):
-        found["renewals-100"] = session.load(loads.cas(), 100, 30_000, seed=71).per_second
+        found["renewals-100"] = _renewed_per_second(session.load(loads.cas(), 100, 30_000, seed=71))
     return found
+
+
+def busiest_seconds(member: Member, before: dict[int, float]) -> float:
+    """What the thread has used since then that has used most."""
+    return max(now - before.get(thread, 0.0) for thread, now in member.thread_seconds().items())
+
+
+def _renewed_per_second(result: Result) -> float:
+    """Two clients may renew the same key at once: the later one has renewed nothing."""
+    return (result.ok - result.outcome.snapshot.operations[0].missed) / result.seconds
+
+
+def _refused_seconds(session: Session) -> float:
+    """What all members use for as many renewals by clients who never learn a key's revision."""
+    before = session.cluster.cpu_seconds()
+    result = session.load(LoadPlan([replace(loads.cas_operation(), captures=())]), 1000, 60_000, seed=73)
+    if result.outcome.snapshot.operations[0].missed != result.ok:
+        raise RuntimeError("renewals were taken that compared a wrong revision")
+    return max(session.cluster.cpu_seconds() - before, _TICK_SECONDS)
 
 
 _LEASES = 10_000

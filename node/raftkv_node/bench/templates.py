@@ -14,8 +14,9 @@ from typing import Protocol
 _STAMP_BYTES = 16
 _FRESH_BYTES = 8
 _VARINT_BYTES = 10
-# The native side spreads keys by a multiplication, which this one takes back.
-_GATHER = pow(0x9E37_79B9_7F4A_7C15, -1, 1 << 64)
+# The native side spreads keys by a multiplication, which the second one takes back.
+_SPREAD = 0x9E37_79B9_7F4A_7C15
+_GATHER = pow(_SPREAD, -1, 1 << 64)
 # Both take ten bytes as varints; the last of them is the same, all others differ.
 _NUMBERS = (-1, -(1 << 63))
 
@@ -43,6 +44,10 @@ class Shape:
     def stem(self) -> bytes:
         """What all keys begin with: the prefix, filled up to the length of keys."""
         return self.prefix + b"0" * (self.key_bytes - len(self.prefix) - self.digits)
+
+    def key(self, number: int) -> bytes:
+        """The key that a number stands for, where keys are spread."""
+        return b"%s%0*x" % (self.stem, self.digits, number * _SPREAD % 16**self.digits)
 
     def number(self, key: bytes, *, ordered: bool) -> int | None:
         """The number that a key stands for; None when it is not one of these keys."""
