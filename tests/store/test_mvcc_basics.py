@@ -775,3 +775,18 @@ def test_compactions_that_follow_each_other_closely_take_records_off_the_disk(dr
     driver.sweep()
     driver.commit()
     assert len(driver.store.backend.scan(b"", b"\xff" * 12, 1000)) == len(keys)
+
+
+def test_history_goes_faster_than_it_is_made_however_slow_commits_are(driver: Driver) -> None:
+    def write(count: int) -> None:
+        driver.apply(*[rpc_pb2.PutRequest(key=b"k", value=b"v")] * count)
+
+    written = 2 * store_module.MAX_QUEUED_DELETES
+    write(3 * written)
+    driver.compact(driver.store.revision)
+    driver.commit()
+    driver.sweep()
+    assert driver.store.compacting, "what waits for one commit is bounded"
+    write(written)
+    driver.sweep()
+    assert driver.store.backend.queued_deletes > written

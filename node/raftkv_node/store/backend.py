@@ -168,6 +168,8 @@ class Backend:
         self._urgent_bytes = urgent_bytes
         self._added_bytes = 0
         self._committed_bytes = 0
+        self._added_records = 0
+        self._committed_records = 0
         self._added_deletes = 0
         self._committed_deletes = 0
         self._measured = (0, 0)
@@ -232,6 +234,11 @@ class Backend:
         return self._added_bytes - self._committed_bytes
 
     @property
+    def queued_records(self) -> int:
+        """Records that wait for their commit."""
+        return self._added_records - self._committed_records
+
+    @property
     def queued_deletes(self) -> int:
         """Records whose deletion waits for its commit."""
         return self._added_deletes - self._committed_deletes
@@ -251,6 +258,7 @@ class Backend:
         """Queues a chunk behind those before it."""
         with self._lock:
             self._chunks.append(chunk)
+        self._added_records += len(chunk.records)
         self._added_deletes += len(chunk.deletes)
         self._added_bytes += chunk.record_bytes
         if not self._wake.is_set():
@@ -428,6 +436,7 @@ class Backend:
         with self._lock:
             self._chunks = self._chunks[len(taken) :]
         self._committed_bytes += size
+        self._committed_records += sum(len(chunk.records) for chunk in taken)
         self._committed_deletes += sum(len(chunk.deletes) for chunk in taken)
         self.committed_index = taken[-1].index
         self.chunks_committed += len(taken)

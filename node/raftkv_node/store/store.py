@@ -77,6 +77,8 @@ SWEEP_RECORDS: Final = 2000
 """Records that it forgets, or takes off the disk: the same, for keys of many versions."""
 MAX_QUEUED_DELETES: Final = 50_000
 """Records whose deletion may wait for its commit. What clients write waits behind it, and the log for that."""
+DELETES_PER_RECORD: Final = 3
+"""So many more for each new record that waits. However slow commits are, history then goes faster than it is made."""
 
 _REQUEST_TYPES: dict[int, Callable[[bytes], Message]] = {
     commands.PUT: rpc_pb2.PutRequest.FromString,
@@ -734,7 +736,7 @@ class Store:
                     if self._purge.waiting - before >= SWEEP_RECORDS:
                         break
             self.compacted_keys_total += self._purge.waiting - before
-        elif self.backend.queued_deletes < MAX_QUEUED_DELETES:
+        elif self.backend.queued_deletes < MAX_QUEUED_DELETES + DELETES_PER_RECORD * self.backend.queued_records:
             chunk = Chunk(self.applied_index, self.applied_term, mvcc.revision + 1)
             chunk.deletes = self._purge.take(SWEEP_RECORDS)
             with mvcc.lock:
