@@ -131,7 +131,7 @@ class Checks:
 
     def on_quorum(self, node: SimNode, nodes: dict[int, SimNode], index: int, term: int) -> None:
         """D4: an entry that is committed is durable on a majority of the voters it was committed by."""
-        holders = {member for member, its in nodes.items() if its.log.durable_term(index) == term}
+        holders = {member for member, its in nodes.items() if its.log.has_kept(index, term)}
         configuration = node.raft.configuration
         held = has_majority(configuration.voters, holders) and has_majority(configuration.voters_outgoing, holders)
         if not held and index > 1:

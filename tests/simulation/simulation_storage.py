@@ -35,6 +35,9 @@ class LogStore(Protocol):
     def durable_term(self, index: int) -> int | None:
         """Term of the entry at `index` that every crash from now on leaves in place; None if there is none."""
 
+    def has_kept(self, index: int, term: int) -> bool:
+        """Whether this log counts for the quorum of an entry."""
+
 
 class StateStore(Protocol):
     """A node's replicated state."""
@@ -147,6 +150,9 @@ class ModelLog:
             if record is not None and isinstance(record.value, Entry) and record.value.index <= index:
                 return None
         return self.durable_terms[index - 1]
+
+    def has_kept(self, index: int, term: int) -> bool:
+        return self.durable_term(index) == term
 
 
 @dataclass

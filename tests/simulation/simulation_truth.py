@@ -108,6 +108,10 @@ class Truth:
         """Whether an entry, or a snapshot that has it, is durable."""
         return index <= self.durable.base[0] or self.durable_term(index) == term
 
+    def has_kept(self, index: int, term: int) -> bool:
+        """Whether this log counts for the quorum of an entry."""
+        return self.durable_term(index) == term
+
     def durable_term(self, index: int) -> int | None:
         """The term at `index` that no crash from now on takes away."""
         base, base_term = self.durable.base

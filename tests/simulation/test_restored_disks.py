@@ -43,6 +43,10 @@ class Believing(Truth):
         """What was durable until the disk was lost counts for what was answered: no quorum outlives its disks."""
         return super().holds(index, term) or self._former.holds(index, term)
 
+    def has_kept(self, index: int, term: int) -> bool:
+        """And for what is committed: the leader may have had the acknowledgement before, and its own flush after."""
+        return super().has_kept(index, term) or self._former.has_kept(index, term)
+
     def recovered(self, found: adr.Recovered) -> None:
         entries = [(one.term, one.payload) for one in found.entries]
         membership = (0, 0, b"") if found.configuration is None else tuple(found.configuration)
