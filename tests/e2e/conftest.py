@@ -33,8 +33,10 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 
 def pytest_runtest_logreport(report: pytest.TestReport) -> None:
-    """A line of the table for each scenario that runs."""
+    """A line of the table for each scenario that runs; the dashboards' many panels are one."""
     path, _, name = report.nodeid.partition("::")
+    if Path(path).stem == "test_dashboard":
+        name = name.partition("[")[0]
     if Path(path).parent.name == _FOLDER.name and (report.when == "call" or report.failed):
         key = f"{Path(path).stem.removeprefix('test_')}: {name.removeprefix('test_')}"
         _rows.setdefault(key, Row()).heed(report.outcome, report.duration, report.user_properties)

@@ -138,9 +138,12 @@ class Trial:
         """For a failure: what the operator says."""
         status = self.status()
         brief = {key: status.get(key) for key in ("phase", "message", "quorum", "members", "identity")}
+        return f"{json.dumps(brief, indent=1)}\n{self.events()}"
+
+    def events(self) -> str:
+        """A line for each. Unlike the status they still tell of what took a moment only."""
         events = self.kubectl.get("events", "--field-selector", f"involvedObject.name={self.name}")["items"]
-        told = "\n".join(f"{one['lastTimestamp']} {one['reason']}: {one['message']}" for one in events)
-        return f"{json.dumps(brief, indent=1)}\n{told}"
+        return "\n".join(f"{one['lastTimestamp']} {one['reason']}: {one['message']}" for one in events)
 
     # -- what must be
 
