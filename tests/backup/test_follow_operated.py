@@ -5,6 +5,7 @@ from __future__ import annotations
 import subprocess
 from pathlib import Path
 
+import grpc
 from processes import RAFTKV, cluster, wait_until
 from raftkv_node.pb import admin_pb2, rpc_pb2
 from test_operated import Cluster, settings
@@ -29,7 +30,11 @@ def test_an_operated_cluster_follows_and_takes_over(tmp_path: Path) -> None:
                 here = Client(node).kv
 
                 def has(value: bytes) -> bool:
-                    found = here.Range(rpc_pb2.RangeRequest(key=b"k")).kvs
+                    try:
+                        found = here.Range(rpc_pb2.RangeRequest(key=b"k")).kvs
+                    except grpc.RpcError as error:
+                        assert "takes in a snapshot" in error.details()
+                        return False
                     return bool(found) and found[0].value == value
 
                 wait_until("the first state", lambda: node.healthy() and has(b"before"))

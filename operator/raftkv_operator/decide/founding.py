@@ -74,7 +74,7 @@ def _revised(restore: Restore, latch: Latch) -> Restore:
 def _served(latch: Latch) -> int:
     """From where the revisions of a new cluster go on a step higher, however old its backup is."""
     if not latch.given_up:
-        return 0
+        return latch.last_revision
     return max(latch.last_revision, (latch.revision_steps - 1) * REVISION_STEP)
 
 
