@@ -207,21 +207,24 @@ def _written(cluster: Cluster) -> int:
 
 
 def lease_watchers(cluster: Cluster, wanted: Wanted) -> Figures:
-    """Ten and a hundred watchers of all leases: what an event costs the members for each of them, beyond the renewal;
+    """Ten and a hundred watchers of all leases: what an event costs their member for each of them, beyond the renewal;
     and how long the last event is behind the last renewal at the full rate."""
     nodes = Nodes(cluster, wanted, wanted.calls(_LEASES // 5))
-    seconds, found = nodes.seconds(_LOOK_SECONDS), Figures()
-    for watchers, rate, name in ((_WATCHERS, _PACE, "watcher"), (10 * _WATCHERS, _PACE / 10, "watchers-100")):
-        if wanted.any([name, "watcher-growth"]):
-            # What is still to be done for the leases that were just written must count on neither side.
-            nodes.renew(seconds, rate=rate)
-            costs = [
-                _cpu(cluster, lambda n=n, rate=rate: nodes.renew(seconds, rate=rate, watchers=n))  # type: ignore[misc]
-                for n in (0, watchers, 0)
-            ]
-            cost = costs[1] - (costs[0] + costs[2]) / 2
-            if cost > 0:
-                found[name] = cost / watchers
+    seconds, found, leader = nodes.seconds(_LOOK_SECONDS / 2), Figures(), cluster.leader()
+
+    def cost(watchers: int) -> float:
+        # Far from saturation: there, members that have more to do only make larger batches, at the same cost.
+        return _cpu(leader, lambda: nodes.renew(seconds, rate=_PACE / 4, watchers=watchers))
+
+    if wanted.any(["watcher", "watcher-growth"]):
+        cost(0)  # what is still to be done for the leases that were just written must count on neither side
+        before, few, between, many, after = (cost(watchers) for watchers in (0, _WATCHERS, 0, 10 * _WATCHERS, 0))
+        for name, watchers, more in (
+            ("watcher", _WATCHERS, few - (before + between) / 2),
+            ("watchers-100", 10 * _WATCHERS, many - (between + after) / 2),
+        ):
+            if more > 0:
+                found[name] = more / watchers
             else:
                 wanted.notes.append(f"what {watchers} watchers cost was lost in the noise")
     if {"watcher", "watchers-100"} <= set(found):
@@ -238,11 +241,11 @@ def lease_watchers(cluster: Cluster, wanted: Wanted) -> Figures:
     return found
 
 
-def _cpu(cluster: Cluster, load: Callable[[], Outcome]) -> float:
-    """What the members use for each call, in microseconds."""
-    before = cluster.cpu_seconds()
+def _cpu(who: Cluster | Member, load: Callable[[], Outcome]) -> float:
+    """What all members, or one, use for each call, in microseconds."""
+    before = who.cpu_seconds()
     outcome = load()
-    return (cluster.cpu_seconds() - before) / outcome.all_latencies().count * 1e6
+    return (who.cpu_seconds() - before) / outcome.all_latencies().count * 1e6
 
 
 def pages(cluster: Cluster, wanted: Wanted) -> Figures:
