@@ -119,13 +119,21 @@ class Nodes:
             load.stop()
             load.wait(10)
         snapshot = load.snapshot()
-        if snapshot.failure or snapshot.errors:
-            raise RuntimeError(f"renewals failed: {snapshot.failure or snapshot.errors[0]}")
+        if snapshot.failure:
+            raise RuntimeError(f"renewals failed: {snapshot.failure}")
+        if snapshot.errors:  # the time is worth having all the same, and so is what a stage measures next
+            self.wanted.notes.append(f"renewals failed beside what was measured: {snapshot.errors[0]}")
+            return took, math.inf
         return took, snapshot.operations[0].latency.percentile(99) / 1e9
 
     def p99_alone(self) -> float:
-        """Of renewals while nothing else is done."""
-        return self.beside(lambda: time.sleep(self.seconds(_LOOK_SECONDS)))[1]
+        """Of renewals while nothing else is done. What is left to do of the objects that were just written must not
+        count as usual, so it is that of a second look."""
+        for _ in range(2):
+            _, p99 = self.beside(lambda: time.sleep(self.seconds(_LOOK_SECONDS)))
+        if math.isinf(p99):
+            raise RuntimeError("renewals fail while nothing else is done")
+        return p99
 
     def compact(self, revision: int) -> float:
         """Until what was before it is off the leader's disk; how long that took."""
@@ -155,7 +163,6 @@ def million(cluster: Cluster, wanted: Wanted) -> Figures:
     nodes = Nodes(cluster, wanted, wanted.calls(_MILLION))
     nodes.have(OBJECTS)
     nodes.have(LEASES)
-    nodes.p99_alone()  # what is left to do of all that must not count as usual
     alone = nodes.p99_alone()
     found: Figures = {"million-memory": cluster.resident_bytes(shared=not cluster.has_ring) / len(cluster.members)}
     follower = next(one for one in cluster.members if one.endpoint != str(nodes.target.endpoints[0]))
@@ -252,7 +259,6 @@ def pages(cluster: Cluster, wanted: Wanted) -> Figures:
     """One client that lists a million leases in pages while they are renewed: keys a second, and what the renewals' p99
     comes to."""
     nodes = Nodes(cluster, wanted, wanted.calls(_MILLION))
-    nodes.p99_alone()  # what is left to do of the leases that were just written must not count as usual
     alone = nodes.p99_alone()
     found, slowest = Figures(), 0.0
     for page in 500, 10_000:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -50,4 +51,4 @@ def test_a_stage_measures_the_figures_of_its_rows(
     # What is the difference of two costs may be lost in the noise of so short a trial.
     assert wanted - {"watcher", "watcher-growth", "member-cost"} <= set(found)
     assert found.pop("full-waits", 0.0) == 0
-    assert all(value > 0 for value in found.values())
+    assert all(0 < value < math.inf for value in found.values())
