@@ -2,8 +2,8 @@
 
     releases.py [VERSION ...]
 
-Each has an environment of its own with the requirements that were locked then. What is there is used again; all
-share the checkout's cargo folder, so that the engine's dependencies are built once.
+Each has an environment of its own with the requirements that were locked then. What is there is used again. Each has
+a cargo folder of its own, too: in the checkout's, its engine would replace today's and go into the next build.
 """
 
 from __future__ import annotations
@@ -76,12 +76,8 @@ class Release:
 
 def _run(*command: str | Path) -> None:
     """Interpreted: compiling the turn's modules takes minutes, and changes neither files nor frames."""
-    environment = {
-        **os.environ,
-        "RAFTKV_INTERPRETED": "1",
-        "CARGO_TARGET_DIR": str(ROOT / "node" / "native" / "target"),
-        "PYO3_PYTHON": sys.executable,  # else what depends on it is built again for each environment
-    }
+    environment = {**os.environ, "RAFTKV_INTERPRETED": "1"}
+    environment.pop("CARGO_TARGET_DIR", None)
     subprocess.run(list(map(str, command)), cwd=ROOT, env=environment, timeout=BUILD_SECONDS, check=True)
 
 
