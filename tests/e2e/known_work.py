@@ -12,6 +12,8 @@ from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
 PUTS, RANGES, REFUSED, VALUE_BYTES = 200, 100, 5, 10_000
 """Calls of each kind to every member; those that are refused are puts without a key."""
+_PAUSE_SECONDS = 0.025
+"""After each put, so that they go on for several scrapes: a gauge shows nothing of work between two of them."""
 
 
 @dataclass
@@ -65,6 +67,7 @@ def _call(pod: str, address: str, puts: int, ranges: int, refused: int) -> float
             began = time.monotonic()
             stub.Put(rpc_pb2.PutRequest(key=f"{pod}/{number}".encode(), value=bytes(VALUE_BYTES)), timeout=30)
             took.append(time.monotonic() - began)
+            time.sleep(_PAUSE_SECONDS)
         for number in range(ranges):
             assert stub.Range(rpc_pb2.RangeRequest(key=f"{pod}/{number}".encode()), timeout=30).count == 1
         for _ in range(refused):
