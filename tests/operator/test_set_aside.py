@@ -11,6 +11,7 @@ from hypothesis import strategies as st
 from operator_world import NAME, World, sample, settled
 from raftkv_operator.act import setbacks
 from raftkv_operator.observe.seams import CLAIMS, PODS, STATEFUL_SETS, KubeError, MemberError
+from raftkv_operator.status.events import transitions
 from test_properties import OPERATIONS, SETTINGS, Life
 
 QUANTITY = (
@@ -62,6 +63,15 @@ def test_what_is_refused_is_told_in_the_api_servers_words_until_it_succeeds() ->
     world.settle(loop)
     world.check_settled()
     assert QUANTITY not in str(world.status)
+
+
+def test_a_cause_is_not_told_again_when_the_member_that_it_was_told_of_has_left() -> None:
+    def status(member: str, cause: str) -> dict[str, Any]:
+        message = f'Updating {member}: Invalid (422): StatefulSet.apps "{member}" is invalid: {cause}'
+        return {"conditions": [{"type": "Ready", "status": "False", "reason": "ReconcileError", "message": message}]}
+
+    assert not list(transitions(status("demo-2", "above 1Gi"), status("demo-11", "above 1Gi")))
+    assert len(list(transitions(status("demo-2", "above 2Gi"), status("demo-2", "above 1Gi")))) == 1
 
 
 def test_what_is_refused_is_tried_ever_more_rarely_and_writes_nothing_in_between() -> None:

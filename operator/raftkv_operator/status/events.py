@@ -8,6 +8,7 @@ and not a second Event.
 from __future__ import annotations
 
 import hashlib
+import re
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from datetime import datetime
@@ -51,6 +52,7 @@ _MOVE: Final[dict[str, tuple[str, bool]]] = {
     "Done": ("CutoverDone", False),
 }
 """Words of ``status.follow`` that are worth an Event when they first hold."""
+_MEMBER_NUMBER: Final = re.compile(r"(?<=\w)-\d+\b")
 _MOVED: Final = "VersionReached"
 _QUORUM: Final[dict[str, str]] = {"Critical": "QuorumCritical", "Lost": "QuorumLost"}
 
@@ -126,8 +128,13 @@ def _errors(status: Mapping[str, Any], before: Mapping[str, Mapping[str, Any]]) 
     if ready.get("reason") != RECONCILE_ERROR:
         return
     told = before.get("Ready", {})
-    if told.get("reason") != RECONCILE_ERROR or told["message"] != ready["message"]:
+    if told.get("reason") != RECONCILE_ERROR or _cause(told["message"]) != _cause(ready["message"]):
         yield Event(RECONCILE_ERROR, ready["message"], warning=True)
+
+
+def _cause(message: str) -> str:
+    """Without the numbers of members: a cause that meets many is told of the first, and which one that is may change."""
+    return _MEMBER_NUMBER.sub("", message)
 
 
 def event_object(event: Event, seen: Observed, moment: datetime) -> Object:
