@@ -18,8 +18,9 @@ NODE = "node/raftkv_node"
 COMPILED = {
     "raft": "__init__ configuration core elections errors invariants log membership messages progress quorum raft "
     "reading reads ready replication snapshots types",
-    "store": "accounts ahead catchup chunk commands deletion encoding index intervals keyranges leases leasing mvcc "
-    "parcels permissions permits prefixes purge sessions store swaps txn validate watch watchcodec watchers",
+    "store": "accounts ahead cache catchup chunk commands deletion encoding entry index intervals keyranges leases "
+    "leasing mvcc parcels permissions permits prefixes purge sessions store swaps txn validate watch watchcodec "
+    "watchers",
     "server": "member node",
     "server/consensus": "ahead applier reads replica sweeping writes",
     "server/leases": "keep_alives lessor",

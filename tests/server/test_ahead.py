@@ -433,7 +433,7 @@ def test_d17_one_entry_is_bounded_in_records_and_bytes(bench: Bench, monkeypatch
     bench.foreign(*[rpc_pb2.PutRequest(key=b"n%03d" % n, value=VALUE) for n in ids])
     bench.apply()
     bench.commit()
-    newest = [bench.store.mvcc.index.entries[b"n%03d" % n][0] for n in ids]
+    newest = [bench.store.mvcc.index.entries[b"n%03d" % n].rid for n in ids]
     assert len(bench.store.read_records(newest)) == 3
 
 
@@ -448,7 +448,7 @@ def test_d17_an_entry_that_was_replaced_is_looked_at_again(bench: Bench) -> None
     bench.pool.run()
     bench.apply()
     assert bench.store.applied_index == old.index
-    versions = [bench.store.mvcc.index.entries[key][2] for key in (b"k003", b"k004")]
+    versions = [bench.store.mvcc.index.entries[key].version for key in (b"k003", b"k004")]
     assert versions == [1, 2], "the old entry was not applied, neither by its bytes nor by its parsed requests"
     assert bench.misses == 0
     assert bench.ahead.held_bytes == 0

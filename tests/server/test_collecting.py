@@ -1,4 +1,4 @@
-"""What the garbage collector has to look at stays little, however many keys are written again."""
+"""What the garbage collector has to look at stays little, however many objects take the place of others."""
 
 from __future__ import annotations
 
@@ -9,15 +9,13 @@ import sys
 _RENEWALS = """
 import gc
 from raftkv_node.server.process.collecting import FREEZE_SECONDS, Collecting
-from raftkv_node.store.encoding import record_id
-from raftkv_node.store.index import Index
 
-index, keys = Index(), [b"%d" % number for number in range(100_000)]
+table, keys = {}, [b"%d" % number for number in range(100_000)]
 collecting, most = Collecting(0.0), 0
 for turn in range(3):
     for number, key in enumerate(keys):
         revision = turn * len(keys) + number + 1
-        index.put(key, record_id(revision), revision)
+        table[key] = (revision, turn)
         if not number % 100:
             collecting.look(revision / 20_000)
     if not turn:
@@ -28,6 +26,6 @@ print(most)
 """
 
 
-def test_entries_that_take_the_place_of_others_do_not_gather() -> None:
+def test_objects_that_take_the_place_of_others_do_not_gather() -> None:
     done = subprocess.run([sys.executable, "-c", _RENEWALS], capture_output=True, text=True, timeout=120, check=True)
     assert int(done.stdout) < 2_000

@@ -73,7 +73,7 @@ def load(driver: Driver, source: Driver, size: int = 7) -> None:
     assert step(driver, LOADING).taken
     here = driver.store.mvcc.index
     there = dict(records_of(source))
-    gone = [key for key, entry in here.entries.items() if entry[2] and entry[0] not in there]
+    gone = [key for key, entry in here.entries.items() if entry.version and entry.rid not in there]
     if gone:
         assert step(driver, LOADING, gone=gone).taken
     left = records_of(source, driver.store.following.position)

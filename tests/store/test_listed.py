@@ -26,7 +26,7 @@ def _counted(driver: Driver) -> dict[bytes, tuple[int, int]]:
     found = {}
     for prefix in PREFIXES:
         mine = [(rid, data) for rid, data in records if record_key(data).startswith(prefix)]
-        live = sum(key.startswith(prefix) and entry[2] > 0 for key, entry in mvcc.index.entries.items())
+        live = sum(key.startswith(prefix) and entry.version > 0 for key, entry in mvcc.index.entries.items())
         found[prefix] = live, sum(len(rid) + len(data) for rid, data in mine)
     return found
 

@@ -77,10 +77,12 @@ class Pair:
             self.write(rpc_pb2.CompactionRequest(revision=self.model.revision))
             driver.sweep()
         elif moment == "forget":
-            driver.store.mvcc.cache_limit_bytes, limit = 0, driver.store.mvcc.cache_limit_bytes
-            driver.store.mvcc.evict()
-            driver.store.mvcc.cache_limit_bytes = limit
-            assert not driver.store.mvcc.cache and driver.store.mvcc.cache_bytes == 0
+            cache = driver.store.mvcc.cache
+            cache.limit_bytes, limit = 0, cache.limit_bytes
+            cache.evict()
+            cache.limit_bytes = limit
+            assert cache.records == cache.used_bytes == 0
+            assert all(entry.record is None for entry in driver.store.mvcc.index.entries.values())
         elif moment == "crash":
             self.driver = driver.reopen()
             for requests in self.log[self.driver.index :]:
@@ -333,9 +335,9 @@ def test_recovery_from_every_commit_boundary(requests: list[Any], data: st.DataO
 
 def _index(driver: Driver) -> dict[bytes, Any]:
     index = driver.store.mvcc.index
-    assert index.live.slice(b"", None) == sorted(key for key, entry in index.entries.items() if entry[2])
-    assert index.dead.slice(b"", None) == sorted(key for key, entry in index.entries.items() if not entry[2])
-    return dict(index.entries)
+    assert index.live.slice(b"", None) == sorted(key for key, entry in index.entries.items() if entry.version)
+    assert index.dead.slice(b"", None) == sorted(key for key, entry in index.entries.items() if not entry.version)
+    return {key: (one.rid, one.create, one.version, one.older_ids()) for key, one in index.entries.items()}
 
 
 @settings(SETTINGS, max_examples=40)

@@ -156,7 +156,10 @@ def _apply(store: Store, requests: list[bytes | None], want: bool, parse: bool) 
 def _state(store: Store) -> object:
     mvcc = store.mvcc
     chunks = [(chunk.records, chunk.record_bytes, chunk.revision) for chunk in store.backend.chunks]
-    return store.metrics(), chunks, mvcc.cache, mvcc.index.entries, mvcc.index.versioned, mvcc.leases.lease_of
+    entries = {
+        key: (one.rid, one.create, one.version, one.history, one.record) for key, one in mvcc.index.entries.items()
+    }
+    return store.metrics(), chunks, entries, [one.key for one in mvcc.index.versioned], mvcc.leases.lease_of
 
 
 def test_a_lease_that_is_not_there_is_refused_only_if_the_key_is_put(driver: Driver) -> None:

@@ -147,11 +147,9 @@ class _Cold:
 
     def key(self, key: bytes) -> None:
         """The newest record of a key."""
-        mvcc = self._mvcc
-        if key not in mvcc.cache:
-            entry = mvcc.index.entries.get(key)
-            if entry is not None and entry[2]:
-                self.add(entry[0])
+        entry = self._mvcc.index.entries.get(key)
+        if entry is not None and entry.version and entry.record is None:
+            self.add(entry.rid)
 
     def span(self, key: bytes, end: bytes | None, limit: int = 0) -> None:
         """The newest records of an interval, or the first `limit` (0: all) of them."""
@@ -169,8 +167,8 @@ class _Cold:
         bound = max(1, self.room)
         keys = [key] if end == key + b"\0" else mvcc.index.candidates(key, end, bound)
         rows = mvcc.index.select([one for one in keys if one in mvcc.index.entries], revision)
-        for one, rid, newest in rows[: limit or None]:
-            if not newest or one not in mvcc.cache:
+        for one, rid in rows[: limit or None]:
+            if mvcc.hot(one, rid) is None:
                 self.add(rid)
 
 

@@ -80,7 +80,7 @@ def _count(found: Shares, mvcc: Mvcc, records: Iterable[tuple[bytes, bytes]], re
     keyed = [(rid, record_key(data), len(rid) + len(data)) for rid, data in records]
     with mvcc.lock:
         entries = mvcc.index.entries
-        newest = [(entry := entries.get(key)) is not None and entry[0] == rid for rid, key, _ in keyed]
+        newest = [(entry := entries.get(key)) is not None and entry.rid == rid for rid, key, _ in keyed]
     for (rid, key, size), is_newest in zip(keyed, newest, strict=True):
         share = found.of(key)
         if is_newest and not rid[11] & 1:

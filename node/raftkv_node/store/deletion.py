@@ -2,7 +2,7 @@
 
 A deletion of very many keys is one revision, and what is applied behind it has to wait.  Nothing else has: while its
 entry is the next one to be applied, it is worked out between other work, and readers see the revision before.  What is
-left for its own turn are operations on whole tables.
+left for its own turn are some numbers in each entry, and operations on whole tables.
 
 That may be so because nothing else changes the key space meanwhile: entries are applied in order, and a compaction's
 sweep waits (`Store.background`).  Only puts of the same entry may come first.  They are known; should it all the same
@@ -19,8 +19,8 @@ from raftkv_node.pb import rpc_pb2
 
 from . import commands
 from .encoding import MAX_SUB_REVISION, RECORD_ID, RECORD_ID_BYTES, TOMBSTONE, simple_put, tombstone_records
+from .entry import Entry, History, longer
 from .errors import CommandError, StoreError
-from .index import Entry, longer
 from .mvcc import Event, Mvcc
 from .permissions import decode_caller, may_delete
 from .ranges import interval_end
@@ -40,7 +40,7 @@ class Deletion:
         "_collects",
         "_entries",
         "_events",
-        "_grown",
+        "_histories",
         "_leased",
         "_main",
         "_mvcc",
@@ -65,9 +65,9 @@ class Deletion:
         self._sub = sub
         self._want_prev = want_prev
         self._worked = 0
-        self._entries: dict[bytes, Entry] = {}
-        self._grown: list[tuple[bytes, bytes]] = []
-        """Keys with long histories, which are not copied but grow where they are, and their tombstones."""
+        self._entries: list[Entry] = []
+        self._histories: list[History] = []
+        """What theirs will be; `None` for long ones, which are not copied but grow where they are."""
         self._leased: list[bytes] = []
         """Keys that live by leases."""
         self._records: dict[bytes, bytes] = {}
@@ -102,7 +102,8 @@ class Deletion:
         self._records.update(zip(ids, records, strict=True))
         self._record_bytes += sum(map(len, records))
         collects, collects_prev = self._collects
-        prev = mvcc.newest_records(keys) if self._want_prev or (collects and collects_prev) else []
+        entries = [mvcc.index.entries[key] for key in keys]
+        prev = [mvcc.record_of(entry) for entry in entries] if self._want_prev or (collects and collects_prev) else []
         if self._want_prev:
             self.prev.extend(prev)
         if collects:
@@ -113,17 +114,11 @@ class Deletion:
         lease_of = mvcc.leases.lease_of
         if lease_of:
             self._leased += [key for key in keys if key in lease_of]
-        known, entries = mvcc.index.entries, self._entries
-        for key, rid in zip(keys, ids, strict=True):
-            newest, _, _, history = known[key]
-            if history is None:
-                entries[key] = (rid, 0, 0, newest)
-            elif len(history) <= COPIED_HISTORY_BYTES:
-                entries[key] = (rid, 0, 0, longer(bytes(history), newest))
-            else:
-                self._grown.append((key, rid))
-        mvcc.index.versioned.update(keys)  # too early by a moment, in which nobody asks
-        mvcc.forget(keys)
+        for entry in entries:
+            self._histories.append(_copied_history(entry))
+            mvcc.index.await_compaction(entry)  # too early by a moment, in which nobody asks
+            mvcc.cache.forget(entry)
+        self._entries += entries
         return self._worked == len(self.keys)
 
     def show(self) -> None:
@@ -135,7 +130,12 @@ class Deletion:
             return
         mvcc.sub += len(self.keys)
         mvcc.deletes_total += len(self.keys)
-        index.delete_run(self.keys, self._entries, self._grown)
+        for at, entry in enumerate(self._entries):
+            history = self._histories[at]
+            entry.history = longer(entry.history, entry.rid) if history is None else history
+            entry.main, entry.sub, entry.create, entry.version = self._main, self._sub + at, 0, 0
+        index.live.remove_run(self.keys)
+        index.dead.add_run(self.keys)
         for key in self._leased:
             mvcc.leases.detach(key)
         chunk = mvcc.chunk
@@ -145,6 +145,14 @@ class Deletion:
             chunk.records = self._records
         chunk.record_bytes += self._record_bytes
         mvcc.add_events(self._events)
+
+
+def _copied_history(entry: Entry) -> History:
+    """With the record that is the newest now; `None` if that is long."""
+    history = entry.history
+    if history is None:
+        return entry.rid
+    return longer(bytes(history), entry.rid) if len(history) <= COPIED_HISTORY_BYTES else None
 
 
 def foreseen(mvcc: Mvcc, data: bytes, want_results: bool) -> Deletion | None:

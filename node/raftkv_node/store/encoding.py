@@ -54,6 +54,11 @@ def main_of(rid: bytes) -> int:
     return int.from_bytes(rid[:8], "big")
 
 
+def sub_of(rid: bytes) -> int:
+    """The sub-revision of a record id."""
+    return rid[8] << 23 | rid[9] << 15 | rid[10] << 7 | rid[11] >> 1
+
+
 def is_tombstone(rid: bytes) -> bool:
     """Whether the record says that its key was deleted."""
     return rid[11] & TOMBSTONE == TOMBSTONE

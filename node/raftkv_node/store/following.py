@@ -185,9 +185,7 @@ class Following:
         chunk.record_bytes += sum(len(data) for _, data in records) + len(self.position)
         ids: list[bytes] = []
         for key in step.gone:
-            ids += mvcc.index.drop(key)
-            mvcc.forget((key,))
-            mvcc.leases.detach(key)
+            ids += mvcc.drop(key)
         for lease in step.leases:
             mvcc.leases.take(lease.id, lease.granted_seconds, chunk)
         self.staged += records

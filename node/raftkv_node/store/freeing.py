@@ -21,15 +21,20 @@ class Lifetime:
     __slots__ = ("__weakref__",)
 
 
-def free_after(lifetime: Lifetime, tables: Sequence[dict[bytes, Any]], orders: Sequence[KeyOrder]) -> None:
+def free_after(
+    lifetime: Lifetime, tables: Sequence[dict[bytes, Any]], orders: Sequence[KeyOrder], lists: Sequence[list[Any]]
+) -> None:
     """Have a thread take these apart once `lifetime` is over; at the end of the process nothing needs to be."""
-    weakref.finalize(lifetime, _free_slowly, tables, orders).atexit = False
+    weakref.finalize(lifetime, _free_slowly, tables, orders, lists).atexit = False
 
 
-def _free_slowly(tables: Sequence[dict[bytes, Any]], orders: Sequence[KeyOrder]) -> None:
+def _free_slowly(tables: Sequence[dict[bytes, Any]], orders: Sequence[KeyOrder], lists: Sequence[list[Any]]) -> None:
     def free() -> None:
         for order in orders:
             order.take_apart()
+        for one in lists:
+            while one:
+                one.pop()
         for table in tables:
             while table:
                 table.popitem()

@@ -1,7 +1,7 @@
 """A sorted set of keys for many insertions and few, but large, range reads.
 
 Keys are kept in sorted chunks, with the first key of each chunk in a table beside them, so that a position is found
-by two bisections.  New keys wait in an unordered set and are merged when somebody asks for an order, or when
+by two bisections.  New keys wait apart and are merged when somebody asks for an order, or when
 `MERGE_THRESHOLD_KEYS` of them have gathered (whoever adds them sees to that), a chunk at a time: inserting is then
 about as cheap as adding to a set, and asking never pays for more than a bounded number of merges.  Ranks (how many keys
 lie in an interval) come from the running total of chunk lengths, which is rebuilt when asked for after a change: one
@@ -51,9 +51,9 @@ class KeyOrder:
     def __init__(self) -> None:
         self._chunks: list[list[bytes]] = []
         self._firsts: list[bytes] = []
-        self.fresh: set[bytes] = set()
-        """Keys that wait to be merged.  The hot path adds new keys here by itself; they must not be in the set
-        already.
+        self.fresh: dict[bytes, None] = {}
+        """Keys that wait to be merged, as they came: often nearly in order, and then quickly sorted.  The hot path adds
+        new keys here by itself; they must not be in the set already.
         """
         self._ranks: list[int] | None = None
 
@@ -62,12 +62,12 @@ class KeyOrder:
 
     def add(self, key: bytes) -> None:
         """Adds a key that is not in the set."""
-        self.fresh.add(key)
+        self.fresh[key] = None
 
     def remove(self, key: bytes) -> None:
         """Removes a key that is in the set."""
         if key in self.fresh:
-            self.fresh.remove(key)
+            del self.fresh[key]
             return
         at = bisect_right(self._firsts, key) - 1
         chunk = self._chunks[at] if at >= 0 else []

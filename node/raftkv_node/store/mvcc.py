@@ -8,26 +8,29 @@ and hands its events to whoever watches.  A revision without a change is not con
 from __future__ import annotations
 
 import threading
-from collections import deque
-from collections.abc import Sequence
 from typing import Final, final
 
 from mypy_extensions import mypyc_attr
 
 from .accounts import Accounts
 from .backend import Backend
+from .cache import ValueCache
 from .chunk import Chunk
 from .encoding import (
     MAX_SUB_REVISION,
     RECORD_ID,
+    RECORD_ID_BYTES,
     is_tombstone,
+    main_of,
     record,
     record_key,
     record_lease,
     record_numbers,
+    sub_of,
     tombstone_record,
     varint,
 )
+from .entry import Entry
 from .errors import StoreError
 from .freeing import Lifetime, free_after
 from .index import Index
@@ -35,8 +38,7 @@ from .keyorder import MERGE_THRESHOLD_KEYS
 from .leases import Leases
 from .totals import Totals
 
-CACHE_ENTRY_OVERHEAD_BYTES: Final = 200
-"""What a cached value costs beside its bytes (object headers, the table, the queue)."""
+_pack_id: Final = RECORD_ID.pack
 
 
 @final
@@ -81,11 +83,7 @@ class Mvcc:
         self.revision = 1
         self.compact_revision = -1
         self.lock = threading.Lock()
-        self.cache: dict[bytes, bytes] = {}
-        """Newest records by key, oldest insertions evicted first."""
-        self.cache_limit_bytes = value_cache_bytes
-        self.cache_bytes = 0
-        self._cache_queue: deque[bytes] = deque()
+        self.cache = ValueCache(value_cache_bytes)
         self.no_chunk = Chunk(0, 0, 2)
         """Stands where no entry is being applied: empty for ever."""
         self.chunk = self.no_chunk
@@ -107,18 +105,16 @@ class Mvcc:
         self.accounts = Accounts()
         self.totals = Totals()
         self._lifetime = Lifetime()
-        self.evicted = False
-        """Whether the cache has ever been too small: before, every newest record is in it."""
 
-    def retire(self) -> None:
+    def retire(self, sweep: list[Entry]) -> None:
         """Another state takes this one's place; readers may go on in it. What was large in it is taken apart when the
         last of them has let go, by a thread of its own and in small steps: to free millions of keys at once would stop
-        all threads for as long as that takes.
+        all threads for as long as that takes. `sweep`: what a compaction has yet to look at.
         """
         index = self.index
-        if len(index.entries) + len(self.cache) >= SLOWLY_FREED_KEYS:
-            tables = (index.entries, self.cache, self._lease_of)
-            free_after(self._lifetime, tables, (index.live, index.dead))
+        if len(index.entries) >= SLOWLY_FREED_KEYS:
+            tables = (index.entries, self._lease_of)
+            free_after(self._lifetime, tables, (index.live, index.dead), (index.versioned, self.cache.queue, sweep))
 
     # One revision.
 
@@ -142,20 +138,21 @@ class Mvcc:
         """The revision that a read inside the open revision sees."""
         return self.main if self.sub else self.revision
 
-    def _next_id(self, tombstone: int) -> bytes:
+    def _next_sub(self) -> int:
         sub = self.sub
         if sub > MAX_SUB_REVISION:
             raise StoreError("more changes in one revision than the format can number")
         self.sub = sub + 1
-        return RECORD_ID.pack(self.main, sub << 1 | tombstone)
+        return sub
 
     def put(self, key: bytes, value: bytes, lease: int) -> None:
         """Writes a key in the open revision."""
-        rid = self._next_id(0)
-        create, version = self.index.put(key, rid, self.main)
-        self._store(key, rid, record(key, create, self.main, version, value=value, lease=lease), version == 1)
+        entry = self.index.put(key, self.main, self._next_sub())
+        data = record(key, entry.create, self.main, entry.version, value=value, lease=lease)
+        self._show(entry, data)
+        self._write(entry.rid, data)
         if lease:
-            self.leases.attach(key, lease)
+            self.leases.attach(entry.key, lease)
         elif self._lease_of:
             self.leases.detach(key)
         self.puts_total += 1
@@ -167,63 +164,46 @@ class Mvcc:
         The same as `begin`, `put`, `end`, without the detours: nearly every write goes this way.
         """
         main = self.revision + 1
-        rid = RECORD_ID.pack(main, 0)
         encoded = varint(main)
-        index = self.index
-        entries = index.entries
+        entry = self.index.put(key, main, 0)
         if lease:
             tail += b"\x30" + varint(lease)
-            self.leases.attach(key, lease)
+            self.leases.attach(entry.key, lease)
         elif self._lease_of:
             self.leases.detach(key)
-        if key in entries:
-            create, version = index.put(key, rid, main)
-            created = version == 1
-            data = b"".join((head, b"\x10", varint(create), b"\x18", encoded, b"\x20", varint(version), b"\x2a", tail))
-        else:
-            entries[key] = (rid, main, 1, None)
-            index.live.fresh.add(key)
+        created = entry.version == 1
+        if created:
             data = b"".join((head, b"\x10", encoded, b"\x18", encoded, b"\x20\x01\x2a", tail))
-            created = True
-        self.puts_total += 1
-        cache = self.cache
-        old = cache.get(key)
-        cache[key] = data
-        if old is None:
-            self._cache_queue.append(key)
-            self.cache_bytes += len(data) + CACHE_ENTRY_OVERHEAD_BYTES
         else:
-            self.cache_bytes += len(data) - len(old)
-        chunk = self.chunk
-        chunk.records[rid] = data
-        chunk.record_bytes += len(data)
+            create, version = varint(entry.create), varint(entry.version)
+            data = b"".join((head, b"\x10", create, b"\x18", encoded, b"\x20", version, b"\x2a", tail))
+        self.puts_total += 1
         if self.collect_events:
-            prev = (old or self._read_before_newest(key)) if self.collect_prev and not created else None
-            self.events.append((main, [Event(key, data, False, created, prev)]))
+            self.events.append((main, [self._event(entry, data)]))
+        self.cache.keep(entry, data)
+        self._write(_pack_id(main, 0), data)
         self.revision = main
         return encoded
 
-    def _store(self, key: bytes, rid: bytes, data: bytes, created: bool) -> None:
-        """Puts a live record where it belongs: event, cache, chunk."""
-        self._show(key, data, created)
-        self.chunk.records[rid] = data
-        self.chunk.record_bytes += len(data)
+    def _write(self, rid: bytes, data: bytes) -> None:
+        chunk = self.chunk
+        chunk.records[rid] = data
+        chunk.record_bytes += len(data)
 
-    def _show(self, key: bytes, data: bytes, created: bool) -> None:
+    def _show(self, entry: Entry, data: bytes) -> None:
         """A live record is the newest of its key."""
-        cache = self.cache
-        old = cache.get(key)
         if self.collect_events:
-            prev = None
-            if self.collect_prev and not created:
-                prev = old if old is not None else self._read_before_newest(key)
-            self._open_events.append(Event(key, data, False, created, prev))
-        cache[key] = data
-        if old is None:
-            self._cache_queue.append(key)
-            self.cache_bytes += len(data) + CACHE_ENTRY_OVERHEAD_BYTES
-        else:
-            self.cache_bytes += len(data) - len(old)
+            self._open_events.append(self._event(entry, data))
+        self.cache.keep(entry, data)
+
+    def _event(self, entry: Entry, data: bytes) -> Event:
+        """Of a put that the index knows already, and the cache not yet."""
+        created, prev, history = entry.version == 1, None, entry.history
+        if self.collect_prev and not created:
+            prev = entry.record
+            if prev is None and history is not None:
+                prev = self.read(bytes(history[-RECORD_ID_BYTES:]))
+        return Event(entry.key, data, False, created, prev)
 
     def take(self, rid: bytes, data: bytes) -> int:
         """What another cluster has made of a key, in the open revision; the lease that it lives by from now on. A chunk
@@ -235,96 +215,80 @@ class Mvcc:
             if self.collect_events:
                 prev = self.newest(key) if self.collect_prev else None
                 self._open_events.append(Event(key, data, True, False, prev))
-            self.index.take(key, rid, 0, 0)
-            self.forget((key,))
+            self.cache.forget(self.index.take(key, rid, 0, 0))
             self.leases.detach(key)
             self.deletes_total += 1
             return 0
         key, create, _, version = record_numbers(data)
-        self.index.take(key, rid, create, version)
-        self._show(key, data, version == 1)
+        self._show(self.index.take(key, rid, create, version), data)
         self.leases.detach(key)
         self.puts_total += 1
         return record_lease(data)
 
     def delete(self, key: bytes) -> None:
         """Deletes a live key in the open revision.  (Many at a time: see `deletion`.)"""
-        rid = self._next_id(1)
+        entry, sub = self.index.entries[key], self._next_sub()
         data = tombstone_record(key, self.main)
         if self.collect_events:
             prev = self.newest(key) if self.collect_prev else None
             self._open_events.append(Event(key, data, True, False, prev))
-        self.index.delete(key, rid)
-        self.forget((key,))
+        self.index.delete(entry, self.main, sub)
+        self.cache.forget(entry)
         if self._lease_of:
             self.leases.detach(key)
-        self.chunk.records[rid] = data
-        self.chunk.record_bytes += len(data)
+        self._write(entry.rid, data)
         self.deletes_total += 1
+
+    def drop(self, key: bytes) -> list[bytes]:
+        """Forgets a key as if it had never been, if there is such a one; the ids of its records."""
+        entry = self.index.entries.get(key)
+        if entry is None:
+            return []
+        self.cache.forget(entry)
+        self.leases.detach(key)
+        return self.index.drop(entry)
 
     def add_events(self, events: list[Event]) -> None:
         """Changes of the open revision that watchers are to be told."""
         self._open_events += events
 
-    def forget(self, keys: Sequence[bytes]) -> None:
-        """Takes the records of keys out of the cache.  Their places in its queue stay behind; eviction passes over
-        them.
-        """
-        cache = self.cache
-        for key in keys:
-            old = cache.pop(key, None)
-            if old is not None:
-                self.cache_bytes -= len(old) + CACHE_ENTRY_OVERHEAD_BYTES
-
     def settle(self) -> None:
         """After a batch: the cache is brought back under its limit, and many new keys into order."""
-        self.evict()
+        self.cache.evict()
         for order in (self.index.live, self.index.dead):
             if len(order.fresh) >= MERGE_THRESHOLD_KEYS:
                 order.merge()
 
-    def evict(self) -> None:
-        """Brings the cache back under its limit."""
-        queue, cache = self._cache_queue, self.cache
-        if self.cache_bytes > self.cache_limit_bytes:
-            self.evicted = True
-        while self.cache_bytes > self.cache_limit_bytes and queue:
-            old = cache.pop(queue.popleft(), None)
-            if old is not None:
-                self.cache_bytes -= len(old) + CACHE_ENTRY_OVERHEAD_BYTES
-        if len(queue) > 2 * len(cache) + 1024:
-            self._cache_queue = deque(cache)
-
-    def warm(self, key: bytes, data: bytes | None) -> None:
-        """Caches (or, with `None`, forgets) a record while the store is opened."""
-        old = self.cache.pop(key, None)
-        if old is not None:
-            self.cache_bytes -= len(old) + CACHE_ENTRY_OVERHEAD_BYTES
-        if data is not None:
-            self.cache[key] = data
-            self._cache_queue.append(key)
-            self.cache_bytes += len(data) + CACHE_ENTRY_OVERHEAD_BYTES
+    def restore(self, rid: bytes, data: bytes) -> Entry:
+        """Takes in the next record while the store is opened.  `ValueError` or `IndexError` when it is none."""
+        if is_tombstone(rid):
+            entry = self.index.restore(record_key(data), rid, 0, 0)
+            self.cache.forget(entry)
+            return entry
+        key, create, mod, version = record_numbers(data)
+        entry = self.index.restore(key, rid, create, version)
+        if mod != entry.main or not version:
+            raise ValueError("revision and content differ")
+        self.cache.keep(entry, data)
+        self.cache.evict()
+        return entry
 
     # Reading, by the thread that applies.
 
+    def cached(self, key: bytes) -> bytes | None:
+        """The current record of a key, if it is in memory."""
+        entry = self.index.entries.get(key)
+        return None if entry is None else entry.record
+
     def newest(self, key: bytes) -> bytes | None:
         """The current record of a key, or `None`."""
-        found = self.cache.get(key)
-        if found is not None:
-            return found
         entry = self.index.entries.get(key)
-        if entry is None or not entry[2]:
-            return None
-        return self.read(entry[0])
+        return None if entry is None or not entry.version else self.record_of(entry)
 
-    def newest_records(self, keys: Sequence[bytes]) -> list[bytes]:
-        """The current records of live keys."""
-        cached, entries = self.cache.get, self.index.entries
-        return [cached(key) or self.read(entries[key][0]) for key in keys]
-
-    def _read_before_newest(self, key: bytes) -> bytes | None:
-        history = self.index.entries[key][3]
-        return self.read(bytes(history[-12:])) if history else None
+    def record_of(self, entry: Entry) -> bytes:
+        """The current record of a live key."""
+        found = entry.record
+        return self.read(entry.rid) if found is None else found
 
     def read(self, rid: bytes) -> bytes:
         """A record by id: from the chunk being filled, what was fetched ahead, the queue or LMDB.
@@ -341,7 +305,7 @@ class Mvcc:
 
     def hot(self, key: bytes, rid: bytes) -> bytes | None:
         """A record if it is in memory and newest; needs `lock` in a worker."""
-        found = self.cache.get(key)
-        if found is not None and self.index.entries[key][0] == rid:
-            return found
-        return None
+        entry = self.index.entries.get(key)
+        if entry is None or entry.record is None or entry.main != main_of(rid) or entry.sub != sub_of(rid):
+            return None
+        return entry.record

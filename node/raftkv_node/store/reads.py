@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, NamedTuple, cast
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.pb.kv_pb2 import KeyValue
 
-from .encoding import field, main_of
+from .encoding import field
 from .txn import Path, check_ranges, range_in_path, txn_response
 
 if TYPE_CHECKING:
@@ -77,9 +77,9 @@ def rows_at(
         entries = index.entries
         keys = index.live.slice(key, end, limit)
         total = index.live.count(key, end) if limit and len(keys) == limit else len(keys)
-        return [(k, entries[k][0]) for k in keys], total
+        return [(k, entries[k].rid) for k in keys], total
     found = index.select(index.candidates(key, end, 0), revision)
-    return [(k, rid) for k, rid, _ in (found[:limit] if limit else found)], len(found)
+    return (found[:limit] if limit else found), len(found)
 
 
 class Rows(NamedTuple):
@@ -116,20 +116,11 @@ class Rows(NamedTuple):
 
 def look_up(mvcc: Mvcc, start: bytes, end: bytes | None, revision: int, keys_wanted: int) -> Rows:
     """The next `keys_wanted` keys of [start, end) at a revision; fewer may exist there.  Needs the lock in a worker."""
-    index, cached = mvcc.index, mvcc.cache.get
-    if revision >= mvcc.read_revision:
-        # Nothing was written since: what lives is what is asked for, and what is cached is its record.
-        keys = index.live.slice(start, end, keys_wanted)
-        looked_at, records = keys, list(map(cached, keys))
-        entries = index.entries
-        gone = [key for key, one in zip(keys, records, strict=True) if one is None] if None in records else []
-        missing = [entries[key][0] for key in gone]
-    else:
-        looked_at = index.candidates(start, end, keys_wanted)
-        rows = index.select(looked_at, revision)
-        keys = [row[0] for row in rows]
-        records = [cached(key) if newest else None for key, _, newest in rows]
-        missing = [row[1] for row, one in zip(rows, records, strict=True) if one is None]
+    index = mvcc.index
+    # Where nothing was written since, what lives is what is asked for.
+    among = index.live.slice if revision >= mvcc.read_revision else index.candidates
+    looked_at = among(start, end, keys_wanted)
+    keys, records, missing = index.rows(looked_at, revision)
     return Rows(keys, records, missing, looked_at[-1] if len(looked_at) == keys_wanted else None)
 
 
@@ -159,9 +150,9 @@ class ApplyView:
 
     def numbers(self, key: bytes) -> tuple[int, int, int] | None:
         entry = self._mvcc.index.entries.get(key)
-        if entry is None or not entry[2]:
+        if entry is None or not entry.version:
             return None
-        return entry[1], main_of(entry[0]), entry[2]
+        return entry.create, entry.main, entry.version
 
 
 class PinnedView:
@@ -223,7 +214,7 @@ class PinnedView:
         while start is not None:
             with mvcc.lock:
                 keys = mvcc.index.candidates(start, end, SLICE_KEYS)
-                total += len(mvcc.index.select(keys, revision))
+                total += mvcc.index.count(keys, revision)
             start = keys[-1] + b"\0" if len(keys) == SLICE_KEYS else None
             time.sleep(0)
         return total

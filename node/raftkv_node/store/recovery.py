@@ -29,7 +29,7 @@ from .backend import (
     check_version,
     reading_failed,
 )
-from .encoding import LEASE, LEASE_ID, main_of, record_id, record_key, record_lease, record_numbers, signed
+from .encoding import LEASE, LEASE_ID, main_of, record_id, record_lease, signed
 from .errors import StoreCorrupt
 from .following import FOLLOWING, Following
 from .mvcc import Mvcc
@@ -113,46 +113,35 @@ def _recover(backend: Backend, mvcc: Mvcc) -> Recovered:
             gc.enable()
     if newest > mvcc.revision + found.following.active:
         raise StoreCorrupt(f"the backend holds revision {newest}, but its newest one should be {mvcc.revision}")
-    mvcc.evict()
+    mvcc.cache.evict()
     return found
 
 
 def _load_records(backend: Backend, mvcc: Mvcc, following: Following) -> int:
     """Rebuilds the index with one scan; the newest main revision found."""
     seen = record_id(mvcc.revision + 1) if following.phase == FOLLOWING else b"\xff"
-    index, warm, leases = mvcc.index, mvcc.warm, mvcc.leases
+    index, restore, leases = mvcc.index, mvcc.restore, mvcc.leases
     lease_of: dict[bytes, int] = {}
     has_leases = bool(leases)
     rid = b""
     try:
         with backend.all_records() as records:
-            for count, (rid, data) in enumerate(records):
+            for rid, data in records:
                 if rid >= seen:
                     following.staged.append((rid, data))
                     continue
-                if rid[11] & 1:
-                    key = record_key(data)
-                    index.restore(key, rid, 0, 0)
-                    warm(key, None)
-                    lease = 0
-                else:
-                    key, create, mod, version = record_numbers(data)
-                    if mod != main_of(rid) or not version:
-                        raise ValueError("revision and content differ")
-                    index.restore(key, rid, create, version)
-                    warm(key, data)
-                    lease = record_lease(data) if has_leases else 0
-                if lease:
-                    lease_of[key] = lease
+                entry = restore(rid, data)
+                if not has_leases:
+                    continue
+                if lease := record_lease(data) if entry.version else 0:
+                    lease_of[entry.key] = lease
                 elif lease_of:
-                    lease_of.pop(key, None)
-                if not count & 0xFFF:
-                    mvcc.evict()
+                    lease_of.pop(entry.key, None)
     except (ValueError, IndexError) as error:
         raise StoreCorrupt(f"the backend's record {rid.hex()} cannot be read: {error}") from error
     # Here and in `keyorder`, not in a compiled module: a snapshot's index is built beside the turn.
-    index.live.build(key for key, entry in index.entries.items() if entry[2])
-    index.dead.build(key for key, entry in index.entries.items() if not entry[2])
+    index.live.build(key for key, entry in index.entries.items() if entry.version)
+    index.dead.build(key for key, entry in index.entries.items() if not entry.version)
     for key, lease in lease_of.items():
         if lease not in leases:
             raise StoreCorrupt(f"the key {key.hex()} lives by the lease {lease:x}, which there is not")

@@ -31,6 +31,7 @@ from .chunk import Chunk
 from .deletion import Deletion, foreseen
 from .encoding import HeaderEncoder, simple_put, varint
 from .encoding import field as encode_field
+from .entry import Entry
 from .errors import (
     COMPACTED,
     FUTURE_REVISION,
@@ -154,7 +155,7 @@ class Store:
         self._caller: Caller | None = None
         """Who has made the requests that are applied now."""
         self._pins = Pins()
-        self._sweep: set[bytes] = set()
+        self._sweep: list[Entry] = []
         """Keys of which a compaction may have left something."""
         self._sweep_again = False
         """Whether there was another compaction since these keys were taken."""
@@ -229,7 +230,7 @@ class Store:
         """
         if other.applied_index <= self.applied_index:
             raise StoreError(f"a snapshot at {other.applied_index} is no news for a store at {self.applied_index}")
-        old, before = self.backend, self.mvcc
+        old, before, swept = self.backend, self.mvcc, self._sweep
         mvcc = other.mvcc
         mvcc.collect_events, mvcc.collect_prev = before.collect_events, before.collect_prev
         mvcc.puts_total += before.puts_total
@@ -249,7 +250,7 @@ class Store:
         self._chunks_added, self._purge_done_at, self._sweep_again = 0, None, False
         self._deletion, self._foreseen_index = None, 0
         self.set_term(other.applied_term)
-        before.retire()
+        before.retire(swept)
         if old.started:
             self.backend.start()
         return old
@@ -658,9 +659,8 @@ class Store:
         """One begins when all that the last has found is on its way off the disk.  Else compactions that follow each
         other closely would keep it looking at keys for ever, and nothing would go."""
         if self._sweep_again and not self._sweep and not self._purge.waiting:
-            # The two sets change places: the garbage collector would walk a new one, with all its keys.
+            # The two lists change places: the garbage collector would walk a new one, with all its entries.
             index = self.mvcc.index
-            self._sweep.clear()
             self._sweep, index.versioned, self._sweep_again = index.versioned, self._sweep, False
 
     def _apply_follow(self, payload: bytes) -> bytes:
@@ -694,7 +694,7 @@ class Store:
 
         (History that a transaction's range asks for may be on disk before that; such a range is then read on the turn.)
         """
-        return self.mvcc.evicted
+        return self.mvcc.cache.evicted
 
     def needs_of(self, batch: commands.Batch, want_results: bool) -> ahead.Needs | None:
         """What applying the batch may read; `None` when nothing."""
@@ -730,9 +730,8 @@ class Store:
         if sweep:
             before = self._purge.waiting
             with mvcc.lock:
-                compact_key = mvcc.index.compact_key
                 for _ in range(min(keys, len(sweep))):
-                    self._purge.add(compact_key(sweep.pop(), compact))
+                    self._purge.add(mvcc.index.compact(sweep.pop(), compact))
                     if self._purge.waiting - before >= SWEEP_RECORDS:
                         break
             self.compacted_keys_total += self._purge.waiting - before
@@ -775,7 +774,7 @@ class Store:
         self.ranges_total += 1
         if not request.range_end and request.revision <= 0 and not (request.keys_only or request.count_only):
             # One key as it is now: nearly every read.
-            record = mvcc.cache.get(request.key)
+            record = mvcc.cached(request.key)
             if record is not None and not has_filters(request):
                 return b"".join((self._header.field(mvcc.revision), b"\x12", varint(len(record)), record, b"\x20\x01"))
         current = mvcc.revision
@@ -884,7 +883,7 @@ class Store:
             "revision": mvcc.revision,
             "compact_revision": mvcc.compact_revision,
             "compacted_records_total": self.compacted_keys_total,
-            "cache_bytes": mvcc.cache_bytes,
+            "cache_bytes": mvcc.cache.used_bytes,
             "cache_misses_total": mvcc.cache_misses_total,
             "buffered_bytes": backend.buffered_bytes,
             "commits_total": backend.commits_total,

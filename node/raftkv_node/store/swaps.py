@@ -184,13 +184,7 @@ def _read_key(swap: Swap, at: i64) -> bool:
 def is_unchanged(swap: Swap, mvcc: Mvcc) -> bool:
     """Whether the key is as the swap wants it."""
     entry = mvcc.index.entries.get(swap.compared)
-    if entry is None or not entry[2]:
-        return swap.revision == 0
-    rid, changed, at = entry[0], i64(0), i64(0)
-    while at < 8:  # `main_of`, without objects where this is compiled
-        changed = changed << 8 | rid[at]
-        at += 1
-    return swap.revision == changed
+    return swap.revision == (0 if entry is None or not entry.version else entry.main)
 
 
 def apply_swap(swap: Swap, mvcc: Mvcc, header: HeaderEncoder, want: bool) -> bytes:

@@ -109,9 +109,9 @@ def delete_in_revision(mvcc: Mvcc, delete: rpc_pb2.DeleteRangeRequest, want_prev
         deletion.show()
         return len(keys), deletion.prev
     entry = mvcc.index.entries.get(key)
-    if entry is None or not entry[2]:
+    if entry is None or not entry.version:
         return 0, []
-    prev = mvcc.newest_records((key,)) if want_prev else []
+    prev = [mvcc.record_of(entry)] if want_prev else []
     mvcc.delete(key)
     return 1, prev
 

@@ -133,7 +133,7 @@ def _errors(status: Mapping[str, Any], before: Mapping[str, Mapping[str, Any]]) 
 
 
 def _cause(message: str) -> str:
-    """Without the numbers of members: a cause that meets many is told of the first, and which one that is may change."""
+    """Without numbers of members: a cause that meets many is told of the first, and that may be another later."""
     return _MEMBER_NUMBER.sub("", message)
 
 

@@ -3,9 +3,9 @@
 Reference counts free nearly everything; a full collection would only walk the index, in one long pause. So what has
 lived for a while is put out of the collector's sight.
 
-Left to itself it begins when more objects were made than freed. A key that is written again gets a new entry in the
-index in the place of its old one, which counts as none: they gather unseen, and the next collection takes a second for
-a million of them. So the young ones are collected by the clock.
+Left to itself it begins when more objects were made than freed. One that takes the place of another in a table
+counts as none: such gather unseen, and the next collection takes a second for a million of them. So the young ones are
+collected by the clock.
 """
 
 from __future__ import annotations

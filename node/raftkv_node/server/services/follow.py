@@ -38,5 +38,5 @@ def _tell_keys(member: Member, call: Call, after: bytes, error: EtcdError | None
         return
     index = member.store.mvcc.index
     keys = index.live.slice(after + b"\0" if after else b"", None, KEYS_AT_ONCE)
-    answer = admin_pb2.FollowedKeysResponse(keys=keys, ids=b"".join([index.entries[key][0] for key in keys]))
+    answer = admin_pb2.FollowedKeysResponse(keys=keys, ids=b"".join([index.entries[key].rid for key in keys]))
     call.ok(answer.SerializeToString())

@@ -1,0 +1,79 @@
+"""Which newest records stay in memory: those that came last, up to a limit.  They stand in their keys' entries."""
+
+from __future__ import annotations
+
+from typing import Final, final
+
+from mypy_extensions import mypyc_attr
+
+from .entry import Entry
+
+RECORD_OVERHEAD_BYTES: Final = 50
+"""What a cached record costs beside its bytes: the object's header, rounding, its place in the queue."""
+_SPARE_PLACES: Final = 1024
+
+
+@final
+@mypyc_attr(acyclic=True)
+class ValueCache:
+    """For the thread that applies, which holds `Mvcc.lock` meanwhile."""
+
+    __slots__ = ("_first", "evicted", "limit_bytes", "queue", "records", "used_bytes")
+
+    def __init__(self, limit_bytes: int) -> None:
+        self.limit_bytes = limit_bytes
+        self.used_bytes = 0
+        self.records = 0
+        self.evicted = False
+        """Whether it has ever been too small: before, every newest record is in it."""
+        self.queue: list[Entry] = []
+        """From `_first` on in the order of their coming, each once.  Who was forgotten keeps its place for a while."""
+        self._first = 0
+
+    def keep(self, entry: Entry, record: bytes) -> None:
+        """The key has a new record."""
+        old = entry.record
+        entry.record = record
+        if old is not None:
+            self.used_bytes += len(record) - len(old)
+            return
+        self.records += 1
+        self.used_bytes += len(record) + RECORD_OVERHEAD_BYTES
+        if not entry.queued:
+            entry.queued = True
+            self.queue.append(entry)
+
+    def forget(self, entry: Entry) -> None:
+        """Takes a key's record out, if it is in."""
+        old = entry.record
+        if old is not None:
+            entry.record = None
+            self.records -= 1
+            self.used_bytes -= len(old) + RECORD_OVERHEAD_BYTES
+
+    def evict(self) -> None:
+        """Comes back under the limit."""
+        queue = self.queue
+        while self.used_bytes > self.limit_bytes:
+            self.evicted = True
+            entry = queue[self._first]
+            self._first += 1
+            entry.queued = False
+            self.forget(entry)
+        if len(queue) - self._first > 2 * self.records + _SPARE_PLACES:
+            self._drop_forgotten()
+        elif self._first > len(queue) // 16 + _SPARE_PLACES:
+            # Often, and so a few at a time: each entry that is let go of is a miss of the processor's caches.
+            del queue[: self._first]
+            self._first = 0
+
+    def _drop_forgotten(self) -> None:
+        """Else the queue would hold on to the entries of all keys that ever came and went."""
+        kept: list[Entry] = []
+        for at in range(self._first, len(self.queue)):
+            entry = self.queue[at]
+            if entry.record is None:
+                entry.queued = False
+            else:
+                kept.append(entry)
+        self.queue, self._first = kept, 0

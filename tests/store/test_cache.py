@@ -1,0 +1,58 @@
+"""The value cache counts what it holds, stays under its limit, and holds on to nothing that has gone."""
+
+from __future__ import annotations
+
+from hypothesis import given, settings
+from hypothesis import strategies as st
+from raftkv_node.store.cache import RECORD_OVERHEAD_BYTES, ValueCache
+from raftkv_node.store.encoding import MAX_SUB_REVISION, record_id
+from raftkv_node.store.entry import Entry
+from raftkv_node.store.index import Index
+
+
+def _entry(number: int) -> Entry:
+    return Entry(b"%d" % number, 2, 0, 2, 1)
+
+
+@settings(max_examples=200, derandomize=True, deadline=None)
+@given(st.integers(0, 600), st.lists(st.tuples(st.integers(0, 7), st.none() | st.binary(min_size=1, max_size=200))))
+def test_what_is_counted_is_what_is_held(limit_bytes, steps) -> None:
+    cache, entries = ValueCache(limit_bytes), [_entry(number) for number in range(8)]
+    for number, record in steps:
+        if record is None:
+            cache.forget(entries[number])
+        else:
+            cache.keep(entries[number], record)
+        cache.evict()
+        held = [one.record for one in entries if one.record is not None]
+        assert cache.records == len(held)
+        assert cache.used_bytes == sum(len(one) + RECORD_OVERHEAD_BYTES for one in held) <= limit_bytes
+
+
+def test_those_that_came_last_stay() -> None:
+    cache, entries = ValueCache(100 * (1 + RECORD_OVERHEAD_BYTES)), [_entry(number) for number in range(10_000)]
+    for entry in entries:
+        cache.keep(entry, b"v")
+        cache.evict()
+    assert [one for one in entries if one.record is not None] == entries[-100:]
+    assert cache.evicted and len(cache.queue) < 2_000
+
+
+def test_keys_that_come_and_go_leave_nothing_in_the_queue() -> None:
+    cache, stays = ValueCache(1 << 20), _entry(0)
+    cache.keep(stays, b"v")
+    for number in range(1, 10_000):
+        entry = _entry(number)
+        cache.keep(entry, b"v")
+        cache.forget(entry)
+        cache.evict()
+    assert len(cache.queue) < 2_000 and stays.record == b"v" and not cache.evicted
+    cache.limit_bytes = 0
+    cache.evict()
+    assert stays.record is None
+
+
+def test_an_entry_holds_every_id_that_the_format_has() -> None:
+    for version in 0, 1:
+        rid = record_id((1 << 63) - 1, MAX_SUB_REVISION, tombstone=not version)
+        assert Index().restore(b"key", rid, version, version).rid == rid
