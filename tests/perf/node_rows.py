@@ -3,7 +3,7 @@
 make bench ROWS=million-memory,million-compacts,million-compaction
 make bench ROWS=million-restart,million-restart-p99,million-joins,million-joins-p99
 make bench ROWS=full-rate,full-compacts,full-disk,full-size,full-quota,full-waits
-make bench ROWS=watcher,watchers-behind,watcher-growth
+make bench ROWS=watcher,watcher-full,watchers-behind,watcher-growth
 make bench ROWS=pages-500,pages-10000,pages-renewals
 make bench ROWS=key-growth,history-growth,member-growth,leader-growth
 """
@@ -95,6 +95,7 @@ NODE_ROWS: list[Row] = [
     ),
     _beside_etcd("full-rate", "full-waits", "the same: how often a log buffer was full", "", 0.0),
     _over_etcd("lease-watchers", "watcher", "10 watchers of all leases: CPU for an event and watcher", "us", 0.5),
+    _over_etcd("lease-watchers", "watcher-full", "the same at the full rate of renewals", "us", 0.5),
     _beside_etcd(
         "lease-watchers", "watchers-behind", "the same at full rate: last event after last renewal", "ms", 100
     ),

@@ -236,6 +236,8 @@ def lease_watchers(cluster: Cluster, wanted: Wanted) -> Figures:
                 wanted.notes.append(f"what {watchers} watchers cost was lost in the noise")
     if {"watcher", "watchers-100"} <= set(found):
         found["watcher-growth"] = found["watchers-100"] / found["watcher"]
+    if wanted.any(["watcher-full"]):
+        found |= _watcher_at_full_rate(nodes, seconds)
     if wanted.any(["watchers-behind"]):
         snapshot = nodes.renew(seconds, rate=None, watchers=_WATCHERS, may_miss_events=True).snapshot
         missing = snapshot.events_expected - snapshot.events.count
@@ -246,6 +248,24 @@ def lease_watchers(cluster: Cluster, wanted: Wanted) -> Figures:
         behind = snapshot.events_elapsed_seconds - snapshot.elapsed_seconds
         found["watchers-behind"] = math.inf if missing else max(1e-6, behind)
     return found
+
+
+def _watcher_at_full_rate(nodes: Nodes, seconds: float) -> Figures:
+    """Where one message carries many events. Counted for those that came: a member that lets its watchers fall behind
+    has not had the work."""
+    leader = nodes.cluster.leader()
+
+    def alone() -> float:
+        return _cpu(leader, lambda: nodes.renew(seconds, rate=None))
+
+    before, began = alone(), leader.cpu_seconds()
+    outcome = nodes.renew(seconds, rate=None, watchers=_WATCHERS, may_miss_events=True)
+    used = (leader.cpu_seconds() - began) * 1e6
+    more = used - (before + alone()) / 2 * outcome.all_latencies().count
+    if more <= 0 or not outcome.snapshot.events.count:
+        nodes.wanted.notes.append("what watchers cost at the full rate was lost in the noise")
+        return {}
+    return {"watcher-full": more / outcome.snapshot.events.count}
 
 
 def _cpu(who: Cluster | Member, load: Callable[[], Outcome]) -> float:

@@ -49,6 +49,6 @@ def test_a_stage_measures_the_figures_of_its_rows(
     wanted = frozenset(row.figure for row in NODE_ROWS if row.stage == stage)
     found = _MEASURED[stage](members, Wanted(wanted, 0.001))
     # What is the difference of two costs may be lost in the noise of so short a trial.
-    assert wanted - {"watcher", "watcher-growth", "member-cost"} <= set(found)
+    assert wanted - {"watcher", "watcher-full", "watcher-growth", "member-cost"} <= set(found)
     assert found.pop("full-waits", 0.0) == 0
     assert all(0 < value < math.inf for value in found.values())
