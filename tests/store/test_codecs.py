@@ -135,7 +135,8 @@ def test_batches_that_cannot_be() -> None:
 
 
 key_steps = st.lists(
-    st.tuples(st.sampled_from(["add", "add", "add", "remove", "merge"]), st.integers(0, 300)), max_size=120
+    st.tuples(st.sampled_from(["add", "add", "add", "remove", "remove run", "merge"]), st.integers(0, 300)),
+    max_size=120,
 )
 
 
@@ -147,6 +148,8 @@ def test_key_order(steps: list[tuple[str, int]], reads: list[tuple[int, int, int
 
 def test_key_order_with_small_chunks(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(keyorder, "CHUNK_KEYS", 4)
+    monkeypatch.setattr(keyorder, "UNSORTED_KEYS", 3)
+    monkeypatch.setattr(keyorder, "_BISECTED_SHARE", 3)
 
     @settings(deadline=None, max_examples=200)
     @given(key_steps, st.lists(st.tuples(st.integers(0, 300), st.integers(0, 300), st.integers(0, 5)), max_size=10))
@@ -154,6 +157,27 @@ def test_key_order_with_small_chunks(monkeypatch: pytest.MonkeyPatch) -> None:
         _check_order(steps, reads, merged_at=7)
 
     check()
+
+
+def test_key_order_with_many_keys_at_random() -> None:
+    """Chunks of their real size, read and changed while their ends are not sorted."""
+    chance, order, model = random.Random(1), KeyOrder(), set()
+    for _ in range(60):
+        for key in {b"%06d" % chance.randrange(10**6) for _ in range(chance.choice((3, 40, 1500)))} - model:
+            order.add(key)
+            model.add(key)
+        order.merge()
+        start = b"%06d" % chance.randrange(10**6)
+        behind = sorted(key for key in model if key >= start)
+        match chance.randrange(3):
+            case 0:
+                assert order.count(start, None) == len(behind)
+            case 1:
+                assert order.slice(start, None, 2500) == behind[:2500]
+            case 2 if behind:
+                order.remove_run(run := behind[: chance.choice((1, 2500))])
+                model.difference_update(run)
+    assert len(model) > 4 * keyorder.CHUNK_KEYS and order.slice(b"", None) == sorted(model)
 
 
 def _check_order(steps: list[tuple[str, int]], reads: list[tuple[int, int, int]], merged_at: int) -> None:
@@ -173,6 +197,10 @@ def _check_order(steps: list[tuple[str, int]], reads: list[tuple[int, int, int]]
             else:
                 with pytest.raises(KeyError):
                     order.remove(key)
+        elif action == "remove run":
+            if run := sorted(one for one in model if one >= key)[: number % 11]:
+                order.remove_run(run)
+                model.difference_update(run)
         elif action == "merge":
             order.merge()
         assert len(order) == len(model)

@@ -38,25 +38,25 @@ class Deletion:
 
     __slots__ = (
         "_collects",
+        "_end",
         "_entries",
         "_events",
         "_histories",
         "_leased",
         "_main",
         "_mvcc",
+        "_next",
         "_record_bytes",
         "_records",
         "_sub",
         "_want_prev",
-        "_worked",
         "keys",
         "prev",
     )
 
-    def __init__(self, mvcc: Mvcc, keys: list[bytes], main: int, sub: int, want_prev: bool) -> None:
-        if sub + len(keys) > MAX_SUB_REVISION:
-            raise StoreError("more changes in one revision than the format can number")
-        self.keys: Final = keys
+    def __init__(self, mvcc: Mvcc, span: tuple[bytes, bytes | None], main: int, sub: int, want_prev: bool) -> None:
+        self.keys: Final[list[bytes]] = []
+        """Those that are worked out."""
         self.prev: Final[list[bytes]] = []
         """The records that the keys had, if they are wanted."""
         self._mvcc = mvcc
@@ -64,7 +64,9 @@ class Deletion:
         self._collects = (mvcc.collect_events, mvcc.collect_prev)
         self._sub = sub
         self._want_prev = want_prev
-        self._worked = 0
+        self._next: bytes | None = span[0]
+        """Where the next slice begins; `None`: all is worked out."""
+        self._end = span[1]
         self._entries: list[Entry] = []
         self._histories: list[History] = []
         """What theirs will be; `None` for long ones, which are not copied but grow where they are."""
@@ -83,7 +85,7 @@ class Deletion:
         """Whether it can be shown in the revision that is open."""
         mvcc = self._mvcc
         return (
-            self._worked == len(self.keys)
+            self._next is None
             and (mvcc.main, mvcc.sub) == (self._main, self._sub)
             and self.is_current
             and (self._want_prev or not want_prev)
@@ -94,9 +96,8 @@ class Deletion:
         it meanwhile gets it from the backend.
         """
         mvcc, main = self._mvcc, self._main
-        keys = self.keys[self._worked : self._worked + SLICE_KEYS]
-        first = self._sub + self._worked
-        self._worked += len(keys)
+        first = self._sub + len(self.keys)
+        keys = self._next_keys()
         records = tombstone_records(keys, main)
         ids = [RECORD_ID.pack(main, at << 1 | TOMBSTONE) for at in range(first, first + len(keys))]
         self._records.update(zip(ids, records, strict=True))
@@ -119,7 +120,18 @@ class Deletion:
             mvcc.index.await_compaction(entry)  # too early by a moment, in which nobody asks
             mvcc.cache.forget(entry)
         self._entries += entries
-        return self._worked == len(self.keys)
+        return self._next is None
+
+    def _next_keys(self) -> list[bytes]:
+        """They are looked for a slice at a time, too: the index may have to sort them first."""
+        if self._next is None:
+            return []
+        keys = self._mvcc.index.live.slice(self._next, self._end, SLICE_KEYS + 1)
+        self._next = keys.pop() if len(keys) > SLICE_KEYS else None
+        self.keys.extend(keys)
+        if self._sub + len(self.keys) > MAX_SUB_REVISION:
+            raise StoreError("more changes in one revision than the format can number")
+        return keys
 
     def show(self) -> None:
         """The deletion takes place, in the open revision."""
@@ -184,5 +196,4 @@ def foreseen(mvcc: Mvcc, data: bytes, want_results: bool) -> Deletion | None:
         puts += 1
     if mvcc.accounts.enabled and not may_delete(mvcc.accounts, caller, request):
         return None
-    keys = mvcc.index.live.slice(key, end)
-    return Deletion(mvcc, keys, mvcc.revision + 1 + puts, 0, want_results and request.prev_kv)
+    return Deletion(mvcc, (key, end), mvcc.revision + 1 + puts, 0, want_results and request.prev_kv)

@@ -1,11 +1,13 @@
 """A sorted set of keys for many insertions and few, but large, range reads.
 
-Keys are kept in sorted chunks, with the first key of each chunk in a table beside them, so that a position is found
-by two bisections.  New keys wait apart and are merged when somebody asks for an order, or when
-`MERGE_THRESHOLD_KEYS` of them have gathered (whoever adds them sees to that), a chunk at a time: inserting is then
-about as cheap as adding to a set, and asking never pays for more than a bounded number of merges.  Ranks (how many keys
-lie in an interval) come from the running total of chunk lengths, which is rebuilt when asked for after a change: one
-addition for each ~1,000 keys.
+Keys are kept in chunks that follow each other, with the least key of each in a table beside them, so that a position is
+found by two bisections.  Ranks (how many keys lie in an interval) come from the running total of chunk lengths, which
+is rebuilt when asked for after a change: one addition for each chunk.
+
+A new key finds its place in two steps, each shared with others.  It waits apart until somebody asks for an order, or
+until `MERGE_THRESHOLD_KEYS` have gathered (whoever adds them sees to that).  Then it is put at the end of its chunk,
+which is sorted when it is read or `UNSORTED_KEYS` stand there.  To bisect a chunk for each key instead would take
+more than twice as long: every key that is compared is a miss of the processor's caches.
 
 Never compiled (`docs/internals/map.md`): other threads than the turn's spend their time here, too.
 """
@@ -20,6 +22,9 @@ from typing import Final
 CHUNK_KEYS: Final = 1024
 """A chunk is split at twice this length."""
 MERGE_THRESHOLD_KEYS: Final = 1024
+UNSORTED_KEYS: Final = 512
+_BISECTED_SHARE: Final = 48
+"""Keys that are fewer than one in so many of their chunk find their places one by one: a sort looks at all."""
 SORTED_AT_ONCE_KEYS: Final = 20_000
 """More keys are sorted in parts. A sort is one call that lets no other thread run, and the index of a snapshot that is
 being installed is built beside the turn."""
@@ -43,14 +48,22 @@ def _chunked(ordered: Iterator[bytes]) -> list[list[bytes]]:
     return list(iter(lambda: list(islice(ordered, CHUNK_KEYS)), []))
 
 
+def _split(chunk: list[bytes]) -> list[list[bytes]]:
+    """Into equal pieces of at least `CHUNK_KEYS`: a small rest would be one more chunk for each that is full."""
+    pieces = len(chunk) // CHUNK_KEYS
+    return [chunk[len(chunk) * at // pieces : len(chunk) * (at + 1) // pieces] for at in range(pieces)]
+
+
 class KeyOrder:
     """A set of keys in byte order.  An end of `None` means unbounded.  Not safe for concurrent use."""
 
-    __slots__ = ("_chunks", "_firsts", "_ranks", "fresh")
+    __slots__ = ("_chunks", "_firsts", "_ranks", "_unsorted", "fresh")
 
     def __init__(self) -> None:
         self._chunks: list[list[bytes]] = []
         self._firsts: list[bytes] = []
+        self._unsorted: list[int] = []
+        """Of each chunk: so many keys at its end have not found their places."""
         self.fresh: dict[bytes, None] = {}
         """Keys that wait to be merged, as they came: often nearly in order, and then quickly sorted.  The hot path adds
         new keys here by itself; they must not be in the set already.
@@ -70,14 +83,14 @@ class KeyOrder:
             del self.fresh[key]
             return
         at = bisect_right(self._firsts, key) - 1
-        chunk = self._chunks[at] if at >= 0 else []
+        chunk = self._sorted(at) if at >= 0 else []
         position = bisect_left(chunk, key)
         if position == len(chunk) or chunk[position] != key:
             raise KeyError(key)
         del chunk[position]
         self._ranks = None
         if not chunk:
-            del self._chunks[at], self._firsts[at]
+            self._replace(at, at + 1, [])
         elif position == 0:
             self._firsts[at] = chunk[0]
 
@@ -86,30 +99,46 @@ class KeyOrder:
         self.merge()
         begin = max(bisect_right(self._firsts, keys[0]) - 1, 0)
         end = bisect_right(self._firsts, keys[-1])
-        touched = self._chunks[begin:end]
-        left = touched[0][: bisect_left(touched[0], keys[0])] + touched[-1][bisect_right(touched[-1], keys[-1]) :]
-        if sum(map(len, touched)) - len(left) != len(keys):
+        first, last = self._sorted(begin), self._sorted(end - 1)
+        left = first[: bisect_left(first, keys[0])] + last[bisect_right(last, keys[-1]) :]
+        if sum(map(len, self._chunks[begin:end])) - len(left) != len(keys):
             raise KeyError(keys[0])
-        pieces = [left] if 0 < len(left) < 2 * CHUNK_KEYS else _chunked(iter(left))
-        self._chunks[begin:end] = pieces
-        self._firsts[begin:end] = [piece[0] for piece in pieces]
-        self._ranks = None
+        self._replace(begin, end, [left] if 0 < len(left) < 2 * CHUNK_KEYS else _chunked(iter(left)))
 
     def build(self, keys: Iterable[bytes]) -> None:
         """Replaces the whole set."""
-        self._chunks = _chunked(chain.from_iterable(map(sorted, parts_in_order(keys))))
-        self._firsts = [chunk[0] for chunk in self._chunks]
+        self._replace(0, len(self._chunks), _chunked(chain.from_iterable(map(sorted, parts_in_order(keys)))))
         self.fresh.clear()
+
+    def _replace(self, begin: int, end: int, pieces: list[list[bytes]]) -> None:
+        """Sorted chunks take the place of others."""
+        self._chunks[begin:end] = pieces
+        self._firsts[begin:end] = [piece[0] for piece in pieces]
+        self._unsorted[begin:end] = [0] * len(pieces)
         self._ranks = None
+
+    def _sorted(self, at: int) -> list[bytes]:
+        """A chunk, with all its keys in their places."""
+        chunk, unsorted = self._chunks[at], self._unsorted[at]
+        if unsorted:
+            self._unsorted[at] = 0
+            if unsorted * _BISECTED_SHARE >= len(chunk):
+                chunk.sort()
+            else:
+                keys = chunk[-unsorted:]
+                del chunk[-unsorted:]
+                for key in keys:
+                    insort(chunk, key)
+        return chunk
 
     def take_apart(self) -> None:
         """Empty it a chunk at a time; it must not be in use any more."""
         while self._chunks:
             self._chunks.pop()
-        self._firsts = []
+        self._firsts, self._unsorted = [], []
 
     def merge(self) -> None:
-        """Brings waiting keys into order."""
+        """Brings waiting keys into their chunks."""
         if not self.fresh:
             return
         keys = sorted(self.fresh)
@@ -119,27 +148,22 @@ class KeyOrder:
     def add_run(self, keys: list[bytes]) -> None:
         """Adds keys that are in order and not in the set."""
         self._ranks = None
-        if not self._chunks:
-            self._chunks = _chunked(iter(keys))
-            self._firsts = [chunk[0] for chunk in self._chunks]
+        chunks, firsts, unsorted = self._chunks, self._firsts, self._unsorted
+        if not chunks:
+            self._replace(0, 0, _chunked(iter(keys)))
             return
-        chunks, firsts = self._chunks, self._firsts
-        position, count = 0, len(keys)
+        if keys and keys[0] < firsts[0]:
+            firsts[0] = keys[0]
+        position, count, at = 0, len(keys), 0
         while position < count:
-            at = max(bisect_right(firsts, keys[position]) - 1, 0)
+            at = bisect_right(firsts, keys[position], at) - 1
             end = bisect_left(keys, firsts[at + 1], position) if at + 1 < len(firsts) else count
-            chunk = chunks[at]
-            if end - position < 24:
-                for key in keys[position:end]:
-                    insort(chunk, key)
-            else:
-                chunk += keys[position:end]
-                chunk.sort()
-            firsts[at] = chunk[0]
-            if len(chunk) >= 2 * CHUNK_KEYS:
-                pieces = [chunk[i : i + CHUNK_KEYS] for i in range(0, len(chunk), CHUNK_KEYS)]
-                chunks[at : at + 1] = pieces
-                firsts[at : at + 1] = [piece[0] for piece in pieces]
+            chunks[at] += keys[position:end]
+            unsorted[at] += end - position
+            if len(chunks[at]) >= 2 * CHUNK_KEYS:
+                self._replace(at, at + 1, _split(self._sorted(at)))
+            elif unsorted[at] >= UNSORTED_KEYS:
+                self._sorted(at)
             position = end
 
     def count(self, start: bytes, end: bytes | None) -> int:
@@ -156,10 +180,10 @@ class KeyOrder:
         if not chunks or (end is not None and end <= start):
             return []
         at = max(bisect_right(self._firsts, start) - 1, 0)
-        low = bisect_left(chunks[at], start)
+        low = bisect_left(self._sorted(at), start)
         found: list[bytes] = []
         while at < len(chunks):
-            chunk = chunks[at]
+            chunk = self._sorted(at)
             last = end is not None and chunk[-1] >= end
             high = bisect_left(chunk, end) if last and end is not None else len(chunk)
             if limit and len(found) + high - low >= limit:
@@ -176,7 +200,7 @@ class KeyOrder:
         at = bisect_right(self._firsts, key) - 1
         if at < 0:
             return 0
-        return self._totals()[at] + bisect_left(self._chunks[at], key)
+        return self._totals()[at] + bisect_left(self._sorted(at), key)
 
     def _totals(self) -> list[int]:
         if self._ranks is None:

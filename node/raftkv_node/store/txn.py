@@ -102,12 +102,11 @@ def delete_in_revision(mvcc: Mvcc, delete: rpc_pb2.DeleteRangeRequest, want_prev
     mvcc.delete_ranges_total += 1
     key = delete.key
     if delete.range_end:
-        keys = mvcc.index.live.slice(key, interval_end(delete.range_end, key))
-        deletion = Deletion(mvcc, keys, mvcc.main, mvcc.sub, want_prev)
+        deletion = Deletion(mvcc, (key, interval_end(delete.range_end, key)), mvcc.main, mvcc.sub, want_prev)
         while not deletion.work():
             give_way()
         deletion.show()
-        return len(keys), deletion.prev
+        return len(deletion.keys), deletion.prev
     entry = mvcc.index.entries.get(key)
     if entry is None or not entry.version:
         return 0, []
