@@ -68,10 +68,11 @@ def test_what_is_refused_is_told_in_the_api_servers_words_until_it_succeeds() ->
 def test_a_cause_is_not_told_again_when_the_member_that_it_was_told_of_has_left() -> None:
     def status(member: str, cause: str) -> dict[str, Any]:
         message = f'Updating {member}: Invalid (422): StatefulSet.apps "{member}" is invalid: {cause}'
-        return {"conditions": [{"type": "Ready", "status": "False", "reason": "ReconcileError", "message": message}]}
+        ready = {"type": "Ready", "status": "False", "reason": "ReconcileError", "message": message}
+        return {"conditions": [ready], "members": [{"name": "demo-2"}]}
 
     assert not list(transitions(status("demo-2", "above 1Gi"), status("demo-11", "above 1Gi")))
-    assert len(list(transitions(status("demo-2", "above 2Gi"), status("demo-2", "above 1Gi")))) == 1
+    assert len(list(transitions(status("demo-2", "no class fast-2"), status("demo-2", "no class fast-1")))) == 1
 
 
 def test_what_is_refused_is_tried_ever_more_rarely_and_writes_nothing_in_between() -> None:

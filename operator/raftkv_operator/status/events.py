@@ -52,7 +52,6 @@ _MOVE: Final[dict[str, tuple[str, bool]]] = {
     "Done": ("CutoverDone", False),
 }
 """Words of ``status.follow`` that are worth an Event when they first hold."""
-_MEMBER_NUMBER: Final = re.compile(r"(?<=\w)-\d+\b")
 _MOVED: Final = "VersionReached"
 _QUORUM: Final[dict[str, str]] = {"Critical": "QuorumCritical", "Lost": "QuorumLost"}
 
@@ -128,13 +127,17 @@ def _errors(status: Mapping[str, Any], before: Mapping[str, Mapping[str, Any]]) 
     if ready.get("reason") != RECONCILE_ERROR:
         return
     told = before.get("Ready", {})
-    if told.get("reason") != RECONCILE_ERROR or _cause(told["message"]) != _cause(ready["message"]):
+    members = [member["name"] for member in status.get("members", ())]
+    if told.get("reason") != RECONCILE_ERROR or _cause(told["message"], members) != _cause(ready["message"], members):
         yield Event(RECONCILE_ERROR, ready["message"], warning=True)
 
 
-def _cause(message: str) -> str:
-    """Without numbers of members: a cause that meets many is told of the first, and that may be another later."""
-    return _MEMBER_NUMBER.sub("", message)
+def _cause(message: str, members: list[str]) -> str:
+    """Without names of members: a cause that meets many is told of the first, and that may be another later."""
+    if not members:
+        return message
+    cluster = members[0].rpartition("-")[0]
+    return re.sub(rf"\b{re.escape(cluster)}-\d+\b", "", message)
 
 
 def event_object(event: Event, seen: Observed, moment: datetime) -> Object:
