@@ -11,6 +11,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.store import Store, commands, deletion
+from raftkv_node.store.errors import EtcdError
 from raftkv_node.store.keyorder import KeyOrder
 from raftkv_node.store.mvcc import RevisionEvents
 from store_driver import KINDS, TERM, Driver, batch_of, fast_folder
@@ -117,6 +118,22 @@ def test_a_watcher_that_comes_meanwhile_is_told(driver: Driver, late: bool) -> N
     assert revision == store.revision
     assert [event.key for event in events] == KEYS
     assert all(event.deleted and event.prev is not None for event in events)
+
+
+def test_one_that_did_not_fit_is_not_taken_for_the_next(driver: Driver) -> None:
+    """The put is refused, so the revision that was foreseen for the first deletion is that of the second."""
+    store = filled(driver).store
+    driver.put(b"z", b"v")
+    full = rpc_pb2.AlarmRequest(action=rpc_pb2.AlarmRequest.ACTIVATE, alarm=rpc_pb2.NOSPACE, memberID=1)
+    store.apply(
+        store.applied_index + 1, TERM, commands.Batch(1, 1, bytes([commands.ALARM]), [full.SerializeToString()])
+    )
+    requests = Put(key=b"a", value=b"v"), ALL, Delete(key=b"z")
+    assert prepare(store, *requests) > 1
+    refused, *answers = store.apply(store.applied_index + 1, TERM, batch_of(*requests)).results
+    assert isinstance(refused, EtcdError)
+    assert [rpc_pb2.DeleteRangeResponse.FromString(one).deleted for one in answers] == [len(KEYS), 1]
+    assert store.keys_total == 0
 
 
 def test_small_ones_are_not_worked_out_beforehand(driver: Driver) -> None:

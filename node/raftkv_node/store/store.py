@@ -156,9 +156,9 @@ class Store:
         """Who has made the requests that are applied now."""
         self._pins = Pins()
         self._sweep: list[Entry] = []
-        """Keys of which a compaction may have left something."""
+        """Of keys of which a compaction may have left something."""
         self._sweep_again = False
-        """Whether there was another compaction since these keys were taken."""
+        """Whether there was another compaction since these were taken."""
         self._purge = Purge()
         self._deletion: Deletion | None = None
         """What is being worked out for the entry that is applied next."""
@@ -613,7 +613,8 @@ class Store:
         mvcc = self.mvcc
         mvcc.begin()
         want_prev = want and request.prev_kv
-        prepared = self._deletion
+        # It is of the entry's first deletion. Where it does not fit that, it might fit the next, and delete wrong keys.
+        prepared, self._deletion = self._deletion, None
         if prepared is not None and prepared.fits(want_prev):
             mvcc.delete_ranges_total += 1
             prepared.show()
