@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import bisect
 import random
+import threading
 from typing import Any
 
 import pytest
@@ -178,6 +180,28 @@ def test_key_order_with_many_keys_at_random() -> None:
                 order.remove_run(run := behind[: chance.choice((1, 2500))])
                 model.difference_update(run)
     assert len(model) > 4 * keyorder.CHUNK_KEYS and order.slice(b"", None) == sorted(model)
+
+
+@pytest.mark.parametrize(
+    "count", [len, lambda order: order.count(b"", None), lambda order: len(order.slice(b"", None))]
+)
+def test_who_reads_while_another_sorts_misses_no_key(count, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The turn reads without the store's lock, while a worker may be in the middle of a chunk."""
+    order, seen = KeyOrder(), []
+    order.build(b"%04d" % number for number in range(3000))
+    order.add_run([b"0001+", b"0002+"])
+    beside = threading.Thread(target=lambda: seen.append(count(order)))
+
+    def insort(chunk: list[bytes], key: bytes) -> None:
+        if key == b"0001+":
+            beside.start()
+            beside.join(0.05)
+        bisect.insort(chunk, key)
+
+    monkeypatch.setattr(keyorder, "insort", insort)
+    order.slice(b"", None, 1)
+    beside.join()
+    assert seen == [3002] and order.count(b"", None) == 3002
 
 
 def _check_order(steps: list[tuple[str, int]], reads: list[tuple[int, int, int]], merged_at: int) -> None:

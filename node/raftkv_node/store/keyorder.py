@@ -14,6 +14,7 @@ Never compiled (`docs/internals/map.md`): other threads than the turn's spend th
 
 from __future__ import annotations
 
+import threading
 from bisect import bisect_left, bisect_right, insort
 from collections.abc import Iterable, Iterator
 from itertools import accumulate, chain, islice
@@ -55,9 +56,13 @@ def _split(chunk: list[bytes]) -> list[list[bytes]]:
 
 
 class KeyOrder:
-    """A set of keys in byte order.  An end of `None` means unbounded.  Not safe for concurrent use."""
+    """A set of keys in byte order.  An end of `None` means unbounded.
 
-    __slots__ = ("_chunks", "_firsts", "_ranks", "_unsorted", "fresh")
+    Who changes it must exclude all others.  Readers need not exclude each other, although they sort: that is seen to
+    here, since the turn reads without the store's lock while workers do with it.
+    """
+
+    __slots__ = ("_chunks", "_firsts", "_ranks", "_reading", "_unsorted", "fresh")
 
     def __init__(self) -> None:
         self._chunks: list[list[bytes]] = []
@@ -69,9 +74,11 @@ class KeyOrder:
         new keys here by itself; they must not be in the set already.
         """
         self._ranks: list[int] | None = None
+        self._reading = threading.Lock()
 
     def __len__(self) -> int:
-        return self._totals()[-1] + len(self.fresh)
+        with self._reading:
+            return self._totals()[-1] + len(self.fresh)
 
     def add(self, key: bytes) -> None:
         """Adds a key that is not in the set."""
@@ -168,14 +175,17 @@ class KeyOrder:
 
     def count(self, start: bytes, end: bytes | None) -> int:
         """How many keys are in [start, end)."""
-        self.merge()
-        if end is None:
-            return max(self._totals()[-1] - self._rank(start), 0)
-        return max(self._rank(end) - self._rank(start), 0)
+        with self._reading:
+            self.merge()
+            return max((self._totals()[-1] if end is None else self._rank(end)) - self._rank(start), 0)
 
     def slice(self, start: bytes, end: bytes | None, limit: int = 0) -> list[bytes]:
         """The keys in [start, end), in order; the first `limit` of them when that is not 0."""
-        self.merge()
+        with self._reading:
+            self.merge()
+            return self._slice(start, end, limit)
+
+    def _slice(self, start: bytes, end: bytes | None, limit: int) -> list[bytes]:
         chunks = self._chunks
         if not chunks or (end is not None and end <= start):
             return []
