@@ -46,10 +46,34 @@ def test_keys_that_come_and_go_leave_nothing_in_the_queue() -> None:
         cache.keep(entry, b"v")
         cache.forget(entry)
         cache.evict()
-    assert len(cache.queue) < 2_000 and stays.record == b"v" and not cache.evicted
+    assert len(cache.queue) < 3_000 and stays.record == b"v" and not cache.evicted
     cache.limit_bytes = 0
     cache.evict()
     assert stays.record is None
+
+
+def test_after_a_large_deletion_the_queue_shrinks_a_slice_at_a_time() -> None:
+    cache, entries = ValueCache(1 << 30), [_entry(number) for number in range(50_000)]
+    for entry in entries:
+        cache.keep(entry, b"v")
+        cache.evict()
+    for entry in entries[10:]:
+        cache.forget(entry)
+    cache.evict()
+    assert sum(one.queued for one in entries) > 45_000
+    for _ in range(100):
+        cache.evict()
+    assert len(cache.queue) < 3_000 and all(one.queued and one.record for one in entries[:10])
+
+
+def test_a_key_that_has_gone_leaves_no_history_in_the_queue() -> None:
+    index = Index()
+    for revision in range(2, 100):
+        compacted, dropped = index.put(b"a", revision, 0), index.put(b"b", revision, 1)
+    index.delete(compacted, 100, 0)
+    index.compact(compacted, 101)
+    index.drop(dropped)
+    assert not index.entries and compacted.history is None and dropped.history is None
 
 
 def test_an_entry_holds_every_id_that_the_format_has() -> None:

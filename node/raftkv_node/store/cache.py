@@ -11,6 +11,7 @@ from .entry import Entry
 RECORD_OVERHEAD_BYTES: Final = 50
 """What a cached record costs beside its bytes: the object's header, rounding, its place in the queue."""
 _SPARE_PLACES: Final = 1024
+_TIDIED_PER_NEW: Final = 4
 
 
 @final
@@ -18,7 +19,7 @@ _SPARE_PLACES: Final = 1024
 class ValueCache:
     """For the thread that applies, which holds `Mvcc.lock` meanwhile."""
 
-    __slots__ = ("_first", "evicted", "limit_bytes", "queue", "records", "used_bytes")
+    __slots__ = ("_first", "_new", "evicted", "limit_bytes", "queue", "records", "used_bytes")
 
     def __init__(self, limit_bytes: int) -> None:
         self.limit_bytes = limit_bytes
@@ -26,9 +27,11 @@ class ValueCache:
         self.records = 0
         self.evicted = False
         """Whether it has ever been too small: before, every newest record is in it."""
-        self.queue: list[Entry] = []
+        self.queue: Final[list[Entry]] = []
         """From `_first` on in the order of their coming, each once.  Who was forgotten keeps its place for a while."""
         self._first = 0
+        self._new = 0
+        """Places that were taken since `evict`."""
 
     def keep(self, entry: Entry, record: bytes) -> None:
         """The key has a new record."""
@@ -42,6 +45,7 @@ class ValueCache:
         if not entry.queued:
             entry.queued = True
             self.queue.append(entry)
+            self._new += 1
 
     def forget(self, entry: Entry) -> None:
         """Takes a key's record out, if it is in."""
@@ -61,19 +65,21 @@ class ValueCache:
             entry.queued = False
             self.forget(entry)
         if len(queue) - self._first > 2 * self.records + _SPARE_PLACES:
-            self._drop_forgotten()
-        elif self._first > len(queue) // 16 + _SPARE_PLACES:
+            self._drop_forgotten(_SPARE_PLACES + _TIDIED_PER_NEW * self._new)
+        self._new = 0
+        if self._first > len(queue) // 16 + _SPARE_PLACES:
             # Often, and so a few at a time: each entry that is let go of is a miss of the processor's caches.
             del queue[: self._first]
             self._first = 0
 
-    def _drop_forgotten(self) -> None:
-        """Else the queue would hold on to the entries of all keys that ever came and went."""
-        kept: list[Entry] = []
-        for at in range(self._first, len(self.queue)):
-            entry = self.queue[at]
+    def _drop_forgotten(self, places: int) -> None:
+        """Among so many of the first; the others go to the end.  Else the queue would hold on to the entries of all
+        keys that ever came and went."""
+        queue = self.queue
+        for _ in range(min(places, len(queue) - self._first)):
+            entry = queue[self._first]
+            self._first += 1
             if entry.record is None:
                 entry.queued = False
             else:
-                kept.append(entry)
-        self.queue, self._first = kept, 0
+                queue.append(entry)

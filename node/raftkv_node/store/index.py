@@ -77,6 +77,7 @@ class Index:
         (self.live if entry.version else self.dead).remove(entry.key)
         entry.versioned = False  # where it still stands, a sweep passes over it
         ids = entry.older_ids() + entry.rid
+        entry.history = None  # the cache's queue may hold on to the entry for a while
         return [ids[at : at + _N] for at in range(0, len(ids), _N)]
 
     def restore(self, key: bytes, rid: bytes, create: int, version: int) -> Entry:
@@ -175,6 +176,7 @@ class Index:
         if kept * _N == len(ids):
             del self.entries[entry.key]
             self.dead.remove(entry.key)
+            entry.history = None  # as in `drop`
         else:
             rest = ids[kept * _N : -_N] if len(ids) == (kept + 2) * _N else bytearray(ids[kept * _N : -_N])
             entry.history = rest or None
