@@ -11,7 +11,7 @@ from typing import Final, final
 
 from mypy_extensions import i32, mypyc_attr
 
-from .encoding import RECORD_ID, RECORD_ID_BYTES, TOMBSTONE, record_id
+from .encoding import RECORD_ID, RECORD_ID_BYTES, TOMBSTONE, is_tombstone, record_id
 
 History = bytes | bytearray | None
 """Record ids, oldest first: one as it is, more in a byte array.  They order bytewise, so that they can be bisected."""
@@ -83,7 +83,7 @@ class Entry:
     def at(self, revision: int) -> bytes | None:
         """The id of the record that the key has at a revision, or `None` when it is absent there."""
         rid = self.newest_at(revision)
-        return None if rid is None or rid[11] & TOMBSTONE else rid
+        return None if rid is None or is_tombstone(rid) else rid
 
     def older_ids(self) -> bytes:
         """The history, one id behind the other."""

@@ -12,7 +12,7 @@ from __future__ import annotations
 from heapq import merge
 from typing import Final
 
-from .encoding import RECORD_ID_BYTES, TOMBSTONE, main_of, sub_of
+from .encoding import RECORD_ID_BYTES, is_tombstone, main_of, sub_of
 from .entry import Entry, longer, visible
 from .keyorder import KeyOrder
 
@@ -106,7 +106,7 @@ class Index:
         """The one record of at most revision `compact` that a compaction there keeps of `key`, or `None`."""
         entry = self.entries.get(key)
         rid = None if entry is None else entry.newest_at(compact)
-        return None if rid is None or (rid[11] & TOMBSTONE and main_of(rid) < compact) else rid
+        return None if rid is None or (is_tombstone(rid) and main_of(rid) < compact) else rid
 
     def candidates(self, start: bytes, end: bytes | None, limit: int) -> list[bytes]:
         """The first `limit` (0: all) keys in [start, end), live or dead, in order."""
@@ -170,7 +170,7 @@ class Index:
         kept = visible(ids, compact) - 1
         if kept >= 0:
             rid = ids[kept * _N : kept * _N + _N]
-            if rid[11] & TOMBSTONE and main_of(rid) < compact:
+            if is_tombstone(rid) and main_of(rid) < compact:
                 kept += 1
         kept = max(kept, 0)
         if kept * _N == len(ids):

@@ -230,7 +230,7 @@ class Mvcc:
         entry, sub = self.index.entries[key], self._next_sub()
         data = tombstone_record(key, self.main)
         if self.collect_events:
-            prev = self.newest(key) if self.collect_prev else None
+            prev = self.record_of(entry) if self.collect_prev else None
             self._open_events.append(Event(key, data, True, False, prev))
         self.index.delete(entry, self.main, sub)
         self.cache.forget(entry)

@@ -113,7 +113,6 @@ def _recover(backend: Backend, mvcc: Mvcc) -> Recovered:
             gc.enable()
     if newest > mvcc.revision + found.following.active:
         raise StoreCorrupt(f"the backend holds revision {newest}, but its newest one should be {mvcc.revision}")
-    mvcc.cache.evict()
     return found
 
 
