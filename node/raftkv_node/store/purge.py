@@ -13,44 +13,70 @@ from __future__ import annotations
 from heapq import heappop, heappush
 from typing import Final, final
 
-from mypy_extensions import mypyc_attr
+from mypy_extensions import i64, mypyc_attr
 
-from .encoding import RECORD_ID_BYTES
+from .encoding import RECORD_ID, RECORD_ID_BYTES
 
-_PLACE_BYTES: Final = 7
-"""Of a record's id: 256 revisions are kept together until their turn comes."""
+_N: Final = RECORD_ID_BYTES
+_pack: Final = RECORD_ID.pack
 
 
 @final
 @mypyc_attr(acyclic=True)
 class Purge:
-    """See the module's text.  For the turn."""
+    """See the module's text.  For the turn.
 
-    __slots__ = ("_lowest", "_places", "waiting")
+    256 revisions are a *place*, and are kept together until their turn comes.  Nearly every record is a put that was
+    the first change of its revision: of such a one a byte is kept.  No page becomes free before all keys were looked
+    at, and the file grows meanwhile, so that `add` has to be quick.
+    """
+
+    __slots__ = ("_firsts", "_lowest", "_others", "waiting")
 
     def __init__(self) -> None:
-        self._places: dict[bytes, bytearray] = {}
-        self._lowest: list[bytes] = []
+        self._firsts: dict[int, bytearray] = {}
+        """Of every place that waits: the last bytes of the revisions of such puts."""
+        self._others: dict[int, bytearray] = {}
+        """Whole ids."""
+        self._lowest: list[int] = []
         self.waiting = 0
         """So many records."""
 
     def add(self, ids: bytes) -> None:
         """Some of one key, all that go."""
-        places = self._places
-        for at in range(0, len(ids), RECORD_ID_BYTES):
-            place = ids[at : at + _PLACE_BYTES]
-            there = places.get(place)
-            if there is None:
-                there = places[place] = bytearray()
+        at: i64 = 0
+        while at < len(ids):
+            place = _place(ids, at)
+            firsts = self._firsts.get(place)
+            if firsts is None:
+                firsts = self._firsts[place] = bytearray()
                 heappush(self._lowest, place)
-            there += ids[at : at + RECORD_ID_BYTES]
-        self.waiting += len(ids) // RECORD_ID_BYTES
+            if ids[at + 8] or ids[at + 9] or ids[at + 10] or ids[at + 11]:
+                self._others.setdefault(place, bytearray()).extend(ids[at : at + _N])
+            else:
+                firsts.append(ids[at + 7])
+            at += _N
+        self.waiting += len(ids) // _N
 
     def take(self, least: int) -> list[bytes]:
         """The ids of the next ones, so many at least if there are."""
         found: list[bytes] = []
         while self._lowest and len(found) < least:
-            there = bytes(self._places.pop(heappop(self._lowest)))
-            found += sorted([there[at : at + RECORD_ID_BYTES] for at in range(0, len(there), RECORD_ID_BYTES)])
+            place = heappop(self._lowest)
+            ids = [_pack(place << 8 | last, 0) for last in sorted(self._firsts.pop(place))]
+            if place in self._others:
+                others = bytes(self._others.pop(place))
+                ids += [others[at : at + _N] for at in range(0, len(others), _N)]
+                ids.sort()
+            found += ids
         self.waiting -= len(found)
         return found
+
+
+def _place(ids: bytes, start: i64) -> int:
+    place: i64 = 0
+    at = start
+    while at < start + 7:
+        place = place << 8 | ids[at]
+        at += 1
+    return int(place)
