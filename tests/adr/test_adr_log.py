@@ -155,6 +155,25 @@ class Operations(Files):
         self.seen.append(("sync", path))
 
 
+def test_only_the_end_of_the_log_is_kept_in_the_page_cache(either: Member) -> None:
+    told: list[int] = []
+
+    class Told(Files):
+        def uncache(self, fd: int, size_bytes: int) -> None:
+            super().uncache(fd, size_bytes)
+            told.append(size_bytes)
+
+    log, _ = either.open(files=Told(), adr_size_bytes=4 << 20, segment_size_bytes=64 << 20)
+    value = b"v" * (256 * KIB)
+    for index in range(1, 42):
+        durably(log, [entry(1, index, 0, value)])
+        if isinstance(log, RingLog):
+            log.drain()
+    assert told == [2 << 20, 4 << 20, 6 << 20]
+    assert log.read_entries(1, 2, 1 << 20)[0].payload == value
+    log.close()
+
+
 def test_a_power_cut_in_a_release_leaves_no_hole(member: Member) -> None:
     """An older segment must not come back beside a later one that is gone."""
     files = Operations()

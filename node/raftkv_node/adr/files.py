@@ -74,6 +74,11 @@ class Files:
         except OSError as error:
             raise SyncFailed(error.errno, error.strerror) from error
 
+    def uncache(self, fd: int, size_bytes: int) -> None:
+        """The kernel need not keep the first bytes of a file in memory. Advice only: it changes nothing."""
+        with contextlib.suppress(OSError, AttributeError):  # not every system takes it
+            os.posix_fadvise(fd, 0, size_bytes, os.POSIX_FADV_DONTNEED)
+
     def close(self, fd: int) -> None:
         os.close(fd)
 

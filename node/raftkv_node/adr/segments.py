@@ -43,6 +43,10 @@ REBUILT_SUFFIX = ".seg.new"
 #: How far zeros are written ahead in disk mode. Less, and more flushes pay for it; more, and those that do take longer
 #: (docs/internals/performance.md).
 ZERO_AHEAD_BYTES = 256 << 10
+#: The log is written once and seldom read. Behind so much of its end the kernel is told to let go of it, a step at a
+#: time: else it takes new memory for all of it, and the backend's pages go in its place.
+CACHED_BYTES = 4 << 20
+UNCACHE_STEP_BYTES = 2 << 20
 #: Durations of syncs kept for the exporter between two scrapes; older ones are dropped.
 DURATIONS_KEPT = 4096
 
@@ -401,8 +405,12 @@ class Segments:
             self.rebuilds += 1
         self.sync_seconds.append(time.monotonic() - began)
         self._unsynced = False
+        steps_before = segment.offset(segment.end_lsn) // UNCACHE_STEP_BYTES
         with self._lock:
             segment.end_lsn = end_lsn
+        reached = segment.offset(end_lsn) // UNCACHE_STEP_BYTES * UNCACHE_STEP_BYTES
+        if reached > max(steps_before * UNCACHE_STEP_BYTES, CACHED_BYTES):
+            self._files.uncache(self._fd, reached - CACHED_BYTES)
 
     def _rebuild(self, segment: Segment) -> None:
         """A new file with what was synced of the last segment, beside the suspect one. The rest is the caller's."""
