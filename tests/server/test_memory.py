@@ -1,7 +1,8 @@
-"""What a node tells the allocator: see `lifecycle._tune_malloc`."""
+"""What a node tells the allocator: see `server/process/heap.py`."""
 
 from __future__ import annotations
 
+import platform
 import subprocess
 import sys
 
@@ -9,10 +10,10 @@ import pytest
 
 PROGRAM = """
 import resource, sys
-from raftkv_node.server import lifecycle
+from raftkv_node.server.process import heap
 
 if sys.argv[1] == "tuned":
-    lifecycle._tune_malloc()
+    heap.keep_free_blocks()
 before = 0
 for number in range(60):
     if number == 10:
@@ -34,3 +35,29 @@ def test_the_memory_of_a_large_answer_is_kept_for_the_next_one() -> None:
     plain, tuned = faults("plain"), faults("tuned")
     assert tuned < 6000, "the pages of one answer, once; all fifty need more than a hundred thousand"
     assert tuned < plain or plain < 6000, "where the allocator keeps them anyway there is nothing to win"
+
+
+AT_REST = """
+import time
+from raftkv_node.server.process import heap
+
+def resident_mib():
+    return int(open("/proc/self/statm").read().split()[1]) >> 8
+
+heap.keep_free_blocks()
+held = [b"x" * (1 << 20) for _ in range(24)]
+trimming = heap.Trimming(0.0)
+del held
+began = time.process_time()
+while time.process_time() - began < 2 * heap.BUSY_PROCESSORS * heap.LOOK_SECONDS:
+    pass
+trimming.look(heap.LOOK_SECONDS)
+busy = resident_mib()
+trimming.look(2 * heap.LOOK_SECONDS)
+print(busy - resident_mib())
+"""
+
+
+@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="glibc's allocator")
+def test_free_memory_goes_back_at_rest_and_not_before() -> None:
+    assert int(subprocess.run([sys.executable, "-c", AT_REST], check=True, capture_output=True).stdout) >= 20

@@ -12,7 +12,6 @@ store) ends the process at once with code 72, as a crash would.
 from __future__ import annotations
 
 import contextlib
-import ctypes
 import errno
 import faulthandler
 import os
@@ -70,6 +69,7 @@ from raftkv_node.server.process import losses, newer, unfinished
 from raftkv_node.server.process.certificates import Certificates
 from raftkv_node.server.process.collecting import Collecting
 from raftkv_node.server.process.descriptors import raise_limit
+from raftkv_node.server.process.heap import Trimming, keep_free_blocks
 from raftkv_node.server.process.huge_pages import HugePages
 from raftkv_node.server.process.identity import DISOWNED, FILE_NAME, Identity, IdentityError, load_or_format, save
 from raftkv_node.server.process.listening import listen_everywhere, tls_for
@@ -86,10 +86,6 @@ GRPC_OVERHEAD_BYTES = 512 << 10
 """What a message may have beside a request of the largest size, as with etcd."""
 TRANSFER_SECONDS = 2.0
 DRAIN_SECONDS = 3.0
-KEPT_FREE_BYTES = 32 << 20
-"""Free memory at the end of a heap that the system does not get back, and the largest block that is taken from a heap
-(glibc allows no more)."""
-_M_TRIM_THRESHOLD, _M_MMAP_THRESHOLD = -1, -3
 SWITCH_SECONDS = 0.0005
 """How long another thread may keep the turn from running (the interpreter's default is 5 ms)."""
 
@@ -123,7 +119,7 @@ def _main(arguments: Sequence[str]) -> int:
     logger = Logger(config.log_level, config.log_format)
     for one in unheeded(arguments):
         logger.warn("a setting has no effect", setting=",".join(one.names), reason=one.reason)
-    _tune_malloc()
+    keep_free_blocks()
     raise_limit()
     try:
         node = _start(config, logger)
@@ -350,14 +346,16 @@ def _run(node: Node, logger: Logger) -> int:
     signal.signal(signal.SIGINT, stop)
     with contextlib.suppress(ValueError, OSError):
         faulthandler.register(signal.SIGUSR1, descriptor_that_fails(sys.stderr))
-    collecting = Collecting(monotonic())
+    collecting, trimming = Collecting(monotonic()), Trimming(monotonic())
     sys.setswitchinterval(SWITCH_SECONDS)
     with contextlib.suppress(AttributeError, OSError, RuntimeError):  # no libc to load, no thread to be had
         HugePages(logger, node.metrics).start()
     try:
         while not node.stopping:
             node.turn()
-            collecting.look(monotonic())
+            now = monotonic()
+            collecting.look(now)
+            trimming.look(now)
         return _end(node, logger)
     except LostLogError as error:
         _note_loss(node.config, node.identity, str(error), logger)
@@ -381,17 +379,6 @@ def _run(node: Node, logger: Logger) -> int:
         logger.error("cannot go on", reason=repr(error))
         traceback.print_exc()
         return _crash(EXIT_FAILED)
-
-
-def _tune_malloc() -> None:
-    """Keep what a large answer was made in for the next one. By default glibc gives such blocks back at once, and a
-    third of a large range's time goes into getting the same pages again, zeroed. Other C libraries are left alone.
-    """
-    with contextlib.suppress(OSError, AttributeError, TypeError):
-        library = ctypes.CDLL(None)
-        library.gnu_get_libc_version  # noqa: B018  # no such name: not glibc, and its numbers mean something else
-        library.mallopt(_M_MMAP_THRESHOLD, KEPT_FREE_BYTES)
-        library.mallopt(_M_TRIM_THRESHOLD, KEPT_FREE_BYTES)
 
 
 def _crash(code: int) -> int:

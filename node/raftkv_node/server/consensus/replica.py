@@ -38,8 +38,10 @@ from raftkv_node.store.store import Store
 
 WINDOW_BYTES: Final = 16 << 20
 """Entries kept in memory for members that lag a little; more lag is served from the log's files."""
+FOLLOWER_WINDOW_BYTES: Final = 2 << 20
+"""Of a member that sends to nobody: enough for those who are nearly as far as it is, should it come to lead."""
 WINDOW_ENTRIES: Final = 20_000
-"""The same bound in entries."""
+"""The bound of both in entries."""
 COMPACT_EVERY_ENTRIES: Final = 1_000
 
 
@@ -259,7 +261,7 @@ class Replica:
         base = raft.window_base_index
         if index - base > WINDOW_ENTRIES + COMPACT_EVERY_ENTRIES:
             raft.compact(index - WINDOW_ENTRIES)
-        elif raft.window_bytes > WINDOW_BYTES and index - base > 1:
+        elif raft.window_bytes > (WINDOW_BYTES if raft.is_leader else FOLLOWER_WINDOW_BYTES) and index - base > 1:
             raft.compact(base + (index - base + 1) // 2)
 
     # -- old entries --------------------------------------------------------------------------------------------------

@@ -22,6 +22,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from time import perf_counter, process_time, sleep
 
+from raftkv_node.server.process.heap import BUSY_PROCESSORS
 from raftkv_node.server.process.log import Logger
 from raftkv_node.server.process.metrics import Metrics
 from raftkv_node.threads import daemon
@@ -36,8 +37,6 @@ REST_PER_WORK = 19.0
 """For how long to rest after a collapse, as a multiple of what it took."""
 BUSY_REST_PER_WORK = 99.0
 """The same, while the process has work."""
-BUSY_PROCESSORS = 0.1
-"""A process that uses more is busy; heartbeats of one at rest take a fifth of that."""
 MIN_REST_SECONDS = 0.01
 MAX_COLLAPSES = 1000
 """In one pass: 2 GiB."""
