@@ -18,7 +18,11 @@ import os
 import sys
 import threading
 from collections.abc import Callable
+from concurrent.futures import Future
 from pathlib import Path
+from typing import TypeVar
+
+_T = TypeVar("_T")
 
 _NAME_BYTES = 15
 """The kernel keeps so much of a thread's name (proc(5))."""
@@ -45,3 +49,18 @@ def daemon(name: str, target: Callable[[], None]) -> threading.Thread:
         target()
 
     return threading.Thread(target=run, name=name, daemon=True)
+
+
+def nicely(name: str, work: Callable[[], _T]) -> _T:
+    """Does something after the others, and waits for it. In a thread of its own: one that was nice cannot go back."""
+    outcome: Future[_T] = Future()
+
+    def run() -> None:
+        be_nice()
+        try:
+            outcome.set_result(work())
+        except BaseException as error:
+            outcome.set_exception(error)
+
+    daemon(name, run).start()
+    return outcome.result()

@@ -27,11 +27,13 @@ from raftkv_node.store import (
     install,
     keyorder,
     reads,
+    recovery,
     totals,
 )
 from raftkv_node.store import errors as e
 from raftkv_node.store import store as store_module
 from raftkv_node.store.encoding import record_id
+from raftkv_node.threads import NICE
 from store_driver import CLUSTER, MEMBER, TERM, Driver, batch_of
 
 RangeRequest, Compare, RequestOp = rpc_pb2.RangeRequest, rpc_pb2.Compare, rpc_pb2.RequestOp
@@ -790,3 +792,28 @@ def test_history_goes_faster_than_it_is_made_however_slow_commits_are(driver: Dr
     write(written)
     driver.sweep()
     assert driver.store.backend.queued_deletes > written
+
+
+def test_a_large_backend_is_opened_after_others_and_its_damage_is_told(
+    make_driver: Callable[..., Driver], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    driver = make_driver()
+    driver.put(b"key", b"value")
+    driver.commit()
+    driver.close()
+    load, nice = recovery._load_records, []
+
+    def loading(*arguments: Any) -> int:
+        nice.append(os.getpriority(os.PRIO_PROCESS, 0))
+        if len(nice) > 1:
+            raise StoreCorrupt("damaged")
+        return load(*arguments)
+
+    monkeypatch.setattr(recovery, "LARGE_BYTES", 0)
+    monkeypatch.setattr(recovery, "_load_records", loading)
+    before, driver = os.getpriority(os.PRIO_PROCESS, 0), make_driver()
+    assert driver.range(b"key").kvs[0].value == b"value"
+    assert nice == [min(before + NICE, 19)] and os.getpriority(os.PRIO_PROCESS, 0) == before
+    driver.close()
+    with pytest.raises(StoreCorrupt, match="damaged"):
+        make_driver()

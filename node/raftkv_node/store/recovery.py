@@ -7,11 +7,15 @@ from __future__ import annotations
 
 import gc
 import struct
+import threading
 from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 
 import lmdb
 from google.protobuf.message import DecodeError
+
+from raftkv_node.threads import nicely
 
 from .alarms import Alarms
 from .backend import (
@@ -34,6 +38,8 @@ from .errors import StoreCorrupt
 from .following import FOLLOWING, Following
 from .mvcc import Mvcc
 
+LARGE_BYTES = 64 << 20
+"""To go through such a backend keeps a processor busy for long: members that serve on the same machine come first."""
 _INDEX_BYTES = 8
 """A configuration's index stands before it."""
 
@@ -107,7 +113,10 @@ def _recover(backend: Backend, mvcc: Mvcc) -> Recovered:
     collecting = gc.isenabled()
     gc.disable()  # A million new entries, none of them garbage.
     try:
-        newest = _load_records(backend, mvcc, found.following)
+        load = partial(_load_records, backend, mvcc, found.following)
+        # Not on a worker: there a nicer thread would keep the interpreter from a turn that goes on.
+        at_start = threading.current_thread() is threading.main_thread()
+        newest = nicely("store-opening", load) if at_start and backend.size_in_use_bytes >= LARGE_BYTES else load()
     finally:
         if collecting:
             gc.enable()
