@@ -323,20 +323,22 @@ def large_range(cluster: Cluster, wanted: Wanted) -> Figures:
 
 def range_stream(cluster: Cluster, wanted: Wanted) -> Figures:
     """One client that reads 100,000 keys of 1 KiB: by RangeStream where there is one (etcd has it from 3.7 on), else by
-    Range; and what the member's memory grew by meanwhile, at most."""
+    Range; and what the member's memory grew by meanwhile, at most, without the pages of its database's file: those
+    are the kernel's to keep or not."""
     look_at_fresh(cluster)
     session = Session(cluster, wanted)
     session.fill(100_000, value_bytes=1024)
     session.settle()
     leader = cluster.leader()
     leader.forget_peak()
-    before = leader.resident_bytes()
+    before, mapped = leader.resident_bytes(), leader.mapped_bytes()
     plan = loads.read(serializable=False, limit=0, stream=cluster.range_stream)
     result = session.load(plan, 1, 50, seed=29)
     received = result.outcome.snapshot.operations[0].answer_bytes
     if received < result.ok * session.keys * 1024:
         raise RuntimeError(f"{received} bytes cannot be {result.ok} answers of {session.keys} keys")
-    return {"range-stream": result.p50_us / 1e6, "range-stream-memory": leader.peak_bytes() - before}
+    grown = leader.peak_bytes() - before - (leader.mapped_bytes() - mapped)
+    return {"range-stream": result.p50_us / 1e6, "range-stream-memory": grown}
 
 
 def watch_latency(cluster: Cluster, wanted: Wanted) -> Figures:

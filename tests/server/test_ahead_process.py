@@ -63,6 +63,9 @@ def test_d17_members_without_a_cache_agree_and_fetch_ahead(
             assert all(clients.map(lambda n: swap(n, b"two", b"three"), range(KEYS)))
             assert not any(clients.map(lambda n: swap(n, b"two", b"four"), range(KEYS)))
             wait_committed(made.members, node.metric("etcd_server_proposals_applied_total"))
+            reads = [kv.Range.future(rpc_pb2.RangeRequest(key=b"k%03d" % n), timeout=30) for n in range(KEYS + 1)]
+            found = [[(one.key, one.value) for one in read.result().kvs] for read in reads]
+            assert found == [*([(b"k%03d" % n, b"three")] for n in range(KEYS)), []]
             for one in made.members:
                 fetched = one.metric("raftkv_apply_fetched_records_total")
                 assert fetched > KEYS / 2

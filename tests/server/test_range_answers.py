@@ -12,7 +12,7 @@ from raftkv_node.api.methods import Method
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.process.answers import Answers
 from raftkv_node.server.process.workers import Workers
-from raftkv_node.server.services.kv import cold_job
+from raftkv_node.server.services.cold_reads import cold_job
 from raftkv_node.server.streams import range_answers, range_streams
 from raftkv_node.server.streams.range_answers import MAX_IN_PARTS, TOO_LARGE, WHOLE_ANSWERS_BYTES, RangeAnswers
 from raftkv_node.server.streams.watches import STREAM_QUEUE_HIGH_BYTES

@@ -29,7 +29,7 @@ from raftkv_node.server.process.identity import IdentityError, load_or_format
 from raftkv_node.server.process.log import Logger
 from raftkv_node.server.process.metrics import Metrics
 from raftkv_node.server.process.workers import MAX_QUEUED_JOBS, Workers
-from raftkv_node.server.services.kv import cold_job
+from raftkv_node.server.services.cold_reads import cold_job
 from raftkv_node.store import commands
 from raftkv_node.store.backend import Backend
 from raftkv_node.store.errors import NO_SPACE

@@ -53,6 +53,14 @@ def records(driver: Driver) -> list[tuple[bytes, bytes]]:
         return list(found)
 
 
+def test_a_key_that_was_read_meanwhile_is_gone_too(driver: Driver) -> None:
+    prepare(filled(driver).store, ALL)
+    assert driver.range(KEYS[0]).kvs
+    driver.apply(ALL)
+    assert not driver.range(KEYS[0]).kvs
+    assert driver.store.mvcc.cache.records == 0
+
+
 def test_nobody_sees_half_of_it(driver: Driver) -> None:
     store, before = filled(driver).store, driver.range(b"k", b"l")
     driver.compact(store.revision - 1)

@@ -78,9 +78,9 @@ class Pair:
             driver.sweep()
         elif moment == "forget":
             cache = driver.store.mvcc.cache
-            cache.limit_bytes, limit = 0, cache.limit_bytes
+            cache.room_bytes, room = 0, cache.room_bytes
             cache.evict()
-            cache.limit_bytes = limit
+            cache.room_bytes = room
             assert cache.records == cache.used_bytes == 0
             assert all(entry.record is None for entry in driver.store.mvcc.index.entries.values())
         elif moment == "crash":

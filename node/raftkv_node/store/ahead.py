@@ -68,14 +68,12 @@ def needs_of(batch: Batch, want: bool, mvcc: Mvcc) -> Needs | None:
     """What the batch may read; `None` when nothing."""
     payloads, kinds = batch.payloads, batch.kinds
     prev = mvcc.collect_prev
-    if prev:
-        suspects: Sequence[int] = range(len(payloads))
-    else:
-        suspects = [at for at, one in enumerate(payloads) if kinds[at] != commands.PUT or one.endswith(_PUT_FLAGS)]
     needs = Needs(want, prev)
-    for at in suspects:
+    for at, payload in enumerate(payloads):
+        if not prev and kinds[at] == commands.PUT and not _ends_in_flag(payload):
+            continue
         try:
-            request = _look(needs, kinds[at], payloads[at], mvcc)
+            request = _look(needs, kinds[at], payload, mvcc)
         except DecodeError:
             continue
         if request is not None:
@@ -83,6 +81,10 @@ def needs_of(batch: Batch, want: bool, mvcc: Mvcc) -> Needs | None:
                 needs.decoded = [None] * len(payloads)
             needs.decoded[at] = request
     return needs if needs.keys or needs.spans or needs.txns or needs.leases else None
+
+
+def _ends_in_flag(put: bytes) -> bool:
+    return len(put) > 1 and put[-1] == 1 and put.endswith(_PUT_FLAGS)
 
 
 def _look(needs: Needs, kind: int, payload: bytes, mvcc: Mvcc) -> Message | None:

@@ -1,4 +1,8 @@
-"""Which newest records stay in memory: those that came last, up to a limit.  They stand in their keys' entries."""
+"""Which newest records stay in memory: those that came last.  They stand in their keys' entries.
+
+The cache begins small, and grows by what is missed in it, up to its limit.  So a member keeps as much as its clients
+and watchers have use for, and one that nobody reads from does not fill its memory with values.
+"""
 
 from __future__ import annotations
 
@@ -10,6 +14,8 @@ from .entry import Entry
 
 RECORD_OVERHEAD_BYTES: Final = 50
 """What a cached record costs beside its bytes: the object's header, rounding, its place in the queue."""
+FIRST_ROOM_BYTES: Final = 8 << 20
+"""What is kept although nothing was ever missed."""
 _SPARE_PLACES: Final = 1024
 _TIDIED_PER_NEW: Final = 4
 
@@ -17,12 +23,14 @@ _TIDIED_PER_NEW: Final = 4
 @final
 @mypyc_attr(acyclic=True)
 class ValueCache:
-    """For the thread that applies, which holds `Mvcc.lock` meanwhile."""
+    """For whoever holds `Mvcc.lock`.  Only the thread that applies takes anything out."""
 
-    __slots__ = ("_first", "_new", "evicted", "limit_bytes", "queue", "records", "used_bytes")
+    __slots__ = ("_first", "_new", "evicted", "limit_bytes", "queue", "records", "room_bytes", "used_bytes")
 
     def __init__(self, limit_bytes: int) -> None:
         self.limit_bytes = limit_bytes
+        self.room_bytes = min(FIRST_ROOM_BYTES, limit_bytes)
+        """How much of the limit it has grown to."""
         self.used_bytes = 0
         self.records = 0
         self.evicted = False
@@ -47,6 +55,22 @@ class ValueCache:
             self.queue.append(entry)
             self._new += 1
 
+    def missed(self, record: bytes) -> None:
+        """A newest record had to be read from the backend: there is room for one more like it."""
+        self.room_bytes = min(self.room_bytes + len(record) + RECORD_OVERHEAD_BYTES, self.limit_bytes)
+
+    def has_space(self, record: bytes) -> bool:
+        """Whether the limit leaves space for it."""
+        return self.used_bytes + len(record) + RECORD_OVERHEAD_BYTES <= self.limit_bytes
+
+    def bring_back(self, entry: Entry, record: bytes) -> None:
+        """The newest record of a live key was missed.  It never displaces another: one list of many keys would drive
+        out all that writes are about to need."""
+        if entry.record is None:
+            self.missed(record)
+            if self.has_space(record):
+                self.keep(entry, record)
+
     def forget(self, entry: Entry) -> None:
         """Takes a key's record out, if it is in."""
         old = entry.record
@@ -56,9 +80,9 @@ class ValueCache:
             self.used_bytes -= len(old) + RECORD_OVERHEAD_BYTES
 
     def evict(self) -> None:
-        """Comes back under the limit."""
+        """Comes back into its room."""
         queue = self.queue
-        while self.used_bytes > self.limit_bytes:
+        while self.used_bytes > self.room_bytes:
             self.evicted = True
             entry = queue[self._first]
             self._first += 1

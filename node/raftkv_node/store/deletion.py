@@ -146,6 +146,7 @@ class Deletion:
             history = self._histories[at]
             entry.history = longer(entry.history, entry.rid) if history is None else history
             entry.main, entry.sub, entry.create, entry.version = self._main, self._sub + at, 0, 0
+            mvcc.cache.forget(entry)  # a read may have brought its record back since it was worked on
         index.live.remove_run(self.keys)
         index.dead.add_run(self.keys)
         for key in self._leased:

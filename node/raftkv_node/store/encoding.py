@@ -220,3 +220,8 @@ class HeaderEncoder:
 def inner_header(revision: int) -> bytes:
     """The header of a response inside a txn's: it carries only the revision."""
     return field(b"\x0a", b"\x18" + varint(revision))
+
+
+def one_record_response(header: bytes, record: bytes) -> bytes:
+    """The RangeResponse for one key that is there."""
+    return b"".join((header, b"\x12", varint(len(record)), record, b"\x20\x01"))

@@ -11,7 +11,7 @@ from typing import Final, final
 
 from mypy_extensions import i32, mypyc_attr
 
-from .encoding import RECORD_ID, RECORD_ID_BYTES, TOMBSTONE, is_tombstone, record_id
+from .encoding import RECORD_ID, RECORD_ID_BYTES, TOMBSTONE, is_tombstone, main_of, record_id, sub_of
 
 History = bytes | bytearray | None
 """Record ids, oldest first: one as it is, more in a byte array.  They order bytewise, so that they can be bisected."""
@@ -69,6 +69,10 @@ class Entry:
     def rid(self) -> bytes:
         """The id of the newest record."""
         return _pack(self.main, int(self.sub) << 1 | (0 if self.version else TOMBSTONE))
+
+    def is_newest(self, rid: bytes) -> bool:
+        """Whether that is the id of the newest record."""
+        return self.main == main_of(rid) and self.sub == sub_of(rid)
 
     def newest_at(self, revision: int) -> bytes | None:
         """The id of the last record of at most that revision, which may be a tombstone."""

@@ -21,12 +21,10 @@ from .encoding import (
     RECORD_ID,
     RECORD_ID_BYTES,
     is_tombstone,
-    main_of,
     record,
     record_key,
     record_lease,
     record_numbers,
-    sub_of,
     tombstone_record,
     varint,
 )
@@ -203,6 +201,7 @@ class Mvcc:
             prev = entry.record
             if prev is None and history is not None:
                 prev = self.read(bytes(history[-RECORD_ID_BYTES:]))
+                self.cache.missed(prev)
         return Event(entry.key, data, False, created, prev)
 
     def take(self, rid: bytes, data: bytes) -> int:
@@ -253,7 +252,7 @@ class Mvcc:
         self._open_events += events
 
     def settle(self) -> None:
-        """After a batch: the cache is brought back under its limit, and many new keys into order."""
+        """After a batch: the cache is brought back into its room, and many new keys into order."""
         self.cache.evict()
         for order in (self.index.live, self.index.dead):
             if len(order.fresh) >= MERGE_THRESHOLD_KEYS:
@@ -275,15 +274,14 @@ class Mvcc:
 
     # Reading, by the thread that applies.
 
-    def cached(self, key: bytes) -> bytes | None:
-        """The current record of a key, if it is in memory."""
-        entry = self.index.entries.get(key)
-        return None if entry is None else entry.record
-
     def newest(self, key: bytes) -> bytes | None:
         """The current record of a key, or `None`."""
         entry = self.index.entries.get(key)
-        return None if entry is None or not entry.version else self.record_of(entry)
+        if entry is None or not entry.version:
+            return None
+        found = self.record_of(entry)
+        self.cache.bring_back(entry, found)
+        return found
 
     def record_of(self, entry: Entry) -> bytes:
         """The current record of a live key."""
@@ -306,6 +304,15 @@ class Mvcc:
     def hot(self, key: bytes, rid: bytes) -> bytes | None:
         """A record if it is in memory and newest; needs `lock` in a worker."""
         entry = self.index.entries.get(key)
-        if entry is None or entry.record is None or entry.main != main_of(rid) or entry.sub != sub_of(rid):
-            return None
-        return entry.record
+        return None if entry is None or entry.record is None or not entry.is_newest(rid) else entry.record
+
+    def bring_back(self, rids: list[bytes], records: list[bytes]) -> None:
+        """Records of keys that lived, read from the backend: those that are still the newest come into the cache.
+        Needs `lock` in a worker."""
+        cache, entries = self.cache, self.index.entries
+        for at, data in enumerate(records):
+            if not cache.has_space(data):
+                return
+            entry = entries.get(record_key(data))
+            if entry is not None and entry.is_newest(rids[at]):
+                cache.bring_back(entry, data)

@@ -10,6 +10,7 @@ Never compiled (`docs/internals/map.md`): other threads than the turn's spend th
 
 from __future__ import annotations
 
+import sys
 import time
 from collections import deque
 from collections.abc import Callable
@@ -124,6 +125,15 @@ def look_up(mvcc: Mvcc, start: bytes, end: bytes | None, revision: int, keys_wan
     return Rows(keys, records, missing, looked_at[-1] if len(looked_at) == keys_wanted else None)
 
 
+def read_missed(mvcc: Mvcc, rids: list[bytes], room_bytes: int = sys.maxsize) -> list[bytes]:
+    """`Backend.read_some` for a worker that has not found these records in the cache: they come into it."""
+    records = mvcc.backend.read_some(rids, room_bytes)
+    if records and mvcc.cache.has_space(records[0]):
+        with mvcc.lock:
+            mvcc.bring_back(rids, records)
+    return records
+
+
 class ApplyView:
     """The state as the thread that applies sees it, open revision included.  Misses read LMDB at once, and are
     counted.
@@ -141,7 +151,12 @@ class ApplyView:
     def rows(self, key: bytes, end: bytes | None, revision: int, limit: int) -> tuple[list[bytes], int]:
         mvcc = self._mvcc
         pairs, total = rows_at(mvcc, key, end, revision, limit)
-        return [mvcc.hot(k, rid) or mvcc.read(rid) for k, rid in pairs], total
+        return [mvcc.hot(k, rid) or self._missed(rid) for k, rid in pairs], total
+
+    def _missed(self, rid: bytes) -> bytes:
+        record = self._mvcc.read(rid)
+        self._mvcc.bring_back([rid], [record])
+        return record
 
     def count(self, key: bytes, end: bytes | None, revision: int) -> int:
         if revision >= self._mvcc.read_revision:
@@ -179,7 +194,7 @@ class PinnedView:
             with mvcc.lock:
                 rid = mvcc.index.at(key, revision)
                 hot = mvcc.hot(key, rid) if rid is not None else None
-            return ([], 0) if rid is None else ([hot or mvcc.backend.read_some([rid])[0]], 1)
+            return ([], 0) if rid is None else ([hot or read_missed(mvcc, [rid])[0]], 1)
         known = self._known(key, end, revision)
         records: list[bytes] = []
         total = 0
@@ -194,7 +209,7 @@ class PinnedView:
             if after is None:  # otherwise the rest is only counted
                 if limit:
                     rows = rows.cut(limit - len(records))
-                records += rows.filled(mvcc.backend.read_some(rows.missing))
+                records += rows.filled(read_missed(mvcc, rows.missing))
                 if limit and len(records) == limit:
                     after = rows.keys[-1] + b"\0"
             time.sleep(0)

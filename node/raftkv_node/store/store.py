@@ -28,8 +28,9 @@ from .accounts import Accounts
 from .alarms import Alarms
 from .backend import Backend
 from .chunk import Chunk
+from .coldkeys import ColdKeys
 from .deletion import Deletion, foreseen
-from .encoding import HeaderEncoder, simple_put, varint
+from .encoding import HeaderEncoder, one_record_response, simple_put
 from .encoding import field as encode_field
 from .entry import Entry
 from .errors import (
@@ -771,13 +772,28 @@ class Store:
         """A range of the applied state: the encoded response, or a read for a worker.  Raises `EtcdError` as an
         answer.
         """
+        found = self.start_one_of_many(request)
+        return self._start_any_range(request) if isinstance(found, Entry) else found
+
+    def start_one_of_many(self, request: rpc_pb2.RangeRequest) -> bytes | ColdRead | Entry:
+        """The same; but where only the record of one key is missing, its entry: for `start_keys`, before anything is
+        applied."""
         mvcc = self.mvcc
         self.ranges_total += 1
         if not request.range_end and request.revision <= 0 and not (request.keys_only or request.count_only):
             # One key as it is now: nearly every read.
-            record = mvcc.cached(request.key)
-            if record is not None and not has_filters(request):
-                return b"".join((self._header.field(mvcc.revision), b"\x12", varint(len(record)), record, b"\x20\x01"))
+            entry = mvcc.index.entries.get(request.key)
+            if entry is not None and entry.version and not has_filters(request):
+                record = entry.record
+                return entry if record is None else one_record_response(self._header.field(mvcc.revision), record)
+        return self._start_any_range(request)
+
+    def start_keys(self, entries: list[Entry]) -> ColdKeys:
+        """Reads of these keys as they are now, for a worker."""
+        return ColdKeys(self.mvcc, self.header(), [entry.rid for entry in entries], self.pin(self.revision))
+
+    def _start_any_range(self, request: rpc_pb2.RangeRequest) -> bytes | ColdRead:
+        mvcc = self.mvcc
         current = mvcc.revision
         revision = resolve_revision(request.revision, current, mvcc.compact_revision)
         header = self._header.field(current)

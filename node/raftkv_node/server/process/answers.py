@@ -61,6 +61,14 @@ class Answers:
         else:
             self._engine.reply((call_id,), (message,))
 
+    def many_ok_now(self, call_ids: Sequence[int], messages: Sequence[bytes]) -> None:
+        """The same for several."""
+        if min(call_ids) >= 0:
+            self._engine.reply(call_ids, messages)
+            return
+        for call_id, message in zip(call_ids, messages, strict=True):
+            self.ok_now(call_id, message)
+
     def error_now(self, call_id: int, error: EtcdError) -> None:
         """Ends a call at once; from any thread."""
         if call_id < 0:

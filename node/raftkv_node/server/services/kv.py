@@ -26,10 +26,12 @@ from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.consensus.writes import bytes_of
 from raftkv_node.server.member import Member
 from raftkv_node.server.process.answers import Answers
-from raftkv_node.server.process.faults import faults_told
 from raftkv_node.server.process.metrics import Metrics
 from raftkv_node.server.process.workers import Workers
+from raftkv_node.server.services.cold_reads import answer_keys, cold_job
 from raftkv_node.store import commands
+from raftkv_node.store.coldkeys import ColdKeys
+from raftkv_node.store.entry import Entry
 from raftkv_node.store.errors import TOO_MANY_REQUESTS, EtcdError
 from raftkv_node.store.permissions import encode_caller, permit_read
 from raftkv_node.store.reads import ColdRead
@@ -158,6 +160,8 @@ class KeySpace:
         accounts = store.accounts
         ids: list[int] = []
         messages: list[bytes] = []
+        cold_ids: list[int] = []
+        cold_entries: list[Entry] = []
         for call_id, request in reads:
             try:
                 if accounts.enabled:
@@ -165,19 +169,32 @@ class KeySpace:
                         user = user_now(call_id)
                     permit_read(accounts, store.leases, user, request)
                 if isinstance(request, rpc_pb2.RangeRequest):
-                    found = store.start_range(request)
+                    found = store.start_one_of_many(request)
                 else:
                     found = store.start_txn(request)
             except EtcdError as failure:
                 self._refuse(method, [(call_id, failure)])
                 continue
-            if isinstance(found, ColdRead):
-                self.run_cold(method, call_id, found, request, user)
-            else:
+            if isinstance(found, bytes):
                 ids.append(call_id)
                 messages.append(found)
+            elif isinstance(found, Entry):
+                cold_ids.append(call_id)
+                cold_entries.append(found)
+            else:
+                self.run_cold(method, call_id, found, request, user)
         self._answers.ok(ids, messages)
         self._metrics.handled(method, 0, len(ids))
+        if cold_ids:
+            self._run_cold_keys(cold_ids, store.start_keys(cold_entries))
+
+    def _run_cold_keys(self, call_ids: list[int], cold: ColdKeys) -> None:
+        try:
+            self._workers.submit(partial(answer_keys, cold, call_ids, self._answers))
+            self._metrics.handled(Method.RANGE, 0, len(call_ids))
+        except Full:
+            cold.close()
+            self._refuse(Method.RANGE, [(call_id, TOO_MANY_REQUESTS) for call_id in call_ids])
 
     def run_cold(
         self, method: int, call_id: int, cold: ColdRead, request: rpc_pb2.RangeRequest | rpc_pb2.TxnRequest, user: str
@@ -192,18 +209,3 @@ class KeySpace:
         except Full:
             cold.close()
             self._refuse(method, [(call_id, TOO_MANY_REQUESTS)])
-
-
-def cold_job(cold: ColdRead, method: int, call_id: int, answers: Answers) -> Callable[[], None]:
-    """What a worker does for a read: run it and answer directly, off the turn."""
-
-    def job() -> None:
-        try:
-            with faults_told(method, partial(answers.error_now, call_id)):
-                message = cold.run()
-        except EtcdError as error:
-            answers.error_now(call_id, error)
-        else:
-            answers.ok_now(call_id, message)
-
-    return job
