@@ -45,6 +45,7 @@ class Pins:
 
     def add(self, revision: int) -> None:
         """Compaction keeps what reads at `revision` need, until it is released as often as it was added."""
+        self._take_released()  # else they would gather until the next compaction
         self._counts[revision] = self._counts.get(revision, 0) + 1
 
     def release(self, revision: int) -> None:
@@ -53,6 +54,10 @@ class Pins:
 
     def lowest(self) -> int | None:
         """The lowest revision still needed."""
+        self._take_released()
+        return min(self._counts, default=None)
+
+    def _take_released(self) -> None:
         while self._released:
             revision = self._released.popleft()
             left = self._counts[revision] - 1
@@ -60,7 +65,6 @@ class Pins:
                 self._counts[revision] = left
             else:
                 del self._counts[revision]
-        return min(self._counts, default=None)
 
     def __len__(self) -> int:
         return sum(self._counts.values()) - len(self._released)
