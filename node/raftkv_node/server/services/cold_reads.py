@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
+from queue import Full
 
 from raftkv_node.api.methods import Method
 from raftkv_node.server.process.answers import Answers
 from raftkv_node.server.process.faults import faults_told
+from raftkv_node.server.process.workers import MAX_QUEUED_JOBS, Workers
 from raftkv_node.store.coldkeys import ColdKeys
 from raftkv_node.store.errors import EtcdError
 from raftkv_node.store.reads import ColdRead
@@ -28,18 +31,39 @@ def cold_job(cold: ColdRead, method: int, call_id: int, answers: Answers) -> Cal
     return job
 
 
-def answer_keys(cold: ColdKeys, call_ids: list[int], answers: Answers) -> None:
-    """For calls of Range, one for each of the keys."""
-    waiting = list(call_ids)
+class ColdKeyReads:
+    """Calls of Range for one key each, many in a job.  As many may wait as if each were a job of its own."""
 
-    def tell(error: EtcdError) -> None:
-        for call_id in waiting:
-            answers.error_now(call_id, error)
+    def __init__(self, workers: Workers, answers: Answers) -> None:
+        self._workers = workers
+        self._answers = answers
+        self._waiting = 0
 
-    try:
-        with faults_told(Method.RANGE, tell):
-            for messages in cold.responses():
-                answers.many_ok_now(waiting[: len(messages)], messages)
-                del waiting[: len(messages)]
-    finally:
+    def start(self, call_ids: list[int], cold: ColdKeys) -> bool:
+        """For the turn.  False: too many wait, and these will not be answered."""
+        if self._waiting + len(call_ids) <= MAX_QUEUED_JOBS:
+            with suppress(Full):
+                self._workers.submit(partial(self._answer, call_ids, cold))
+                self._waiting += len(call_ids)
+                return True
         cold.close()
+        return False
+
+    def _answer(self, call_ids: list[int], cold: ColdKeys) -> None:
+        left = list(call_ids)
+
+        def tell(error: EtcdError) -> None:
+            for call_id in left:
+                self._answers.error_now(call_id, error)
+
+        try:
+            with faults_told(Method.RANGE, tell):
+                for messages in cold.responses():
+                    self._answers.many_ok_now(left[: len(messages)], messages)
+                    del left[: len(messages)]
+        finally:
+            cold.close()
+            self._workers.done.append(partial(self._answered, len(call_ids)))
+
+    def _answered(self, calls: int) -> None:
+        self._waiting -= calls

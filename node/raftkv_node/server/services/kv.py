@@ -28,9 +28,8 @@ from raftkv_node.server.member import Member
 from raftkv_node.server.process.answers import Answers
 from raftkv_node.server.process.metrics import Metrics
 from raftkv_node.server.process.workers import Workers
-from raftkv_node.server.services.cold_reads import answer_keys, cold_job
+from raftkv_node.server.services.cold_reads import ColdKeyReads, cold_job
 from raftkv_node.store import commands
-from raftkv_node.store.coldkeys import ColdKeys
 from raftkv_node.store.entry import Entry
 from raftkv_node.store.errors import TOO_MANY_REQUESTS, EtcdError
 from raftkv_node.store.permissions import encode_caller, permit_read
@@ -58,6 +57,7 @@ class KeySpace:
         self._answers = answers
         self._workers = workers
         self._metrics = metrics
+        self._cold_keys = ColdKeyReads(workers, answers)
         self._new_lease_id = partial(random.SystemRandom().randrange, 1, 1 << 63)
         self._to_serve: deque[tuple[int, Sequence[Read], str, UserNow | None]] = deque()
 
@@ -186,15 +186,10 @@ class KeySpace:
         self._answers.ok(ids, messages)
         self._metrics.handled(method, 0, len(ids))
         if cold_ids:
-            self._run_cold_keys(cold_ids, store.start_keys(cold_entries))
-
-    def _run_cold_keys(self, call_ids: list[int], cold: ColdKeys) -> None:
-        try:
-            self._workers.submit(partial(answer_keys, cold, call_ids, self._answers))
-            self._metrics.handled(Method.RANGE, 0, len(call_ids))
-        except Full:
-            cold.close()
-            self._refuse(Method.RANGE, [(call_id, TOO_MANY_REQUESTS) for call_id in call_ids])
+            if self._cold_keys.start(cold_ids, store.start_keys(cold_entries)):
+                self._metrics.handled(method, 0, len(cold_ids))
+            else:
+                self._refuse(method, [(call_id, TOO_MANY_REQUESTS) for call_id in cold_ids])
 
     def run_cold(
         self, method: int, call_id: int, cold: ColdRead, request: rpc_pb2.RangeRequest | rpc_pb2.TxnRequest, user: str

@@ -1,0 +1,71 @@
+"""Reads of single keys that are not cached: each call of a job gets its own answer, once, or an error."""
+
+from __future__ import annotations
+
+from collections import deque
+
+import pytest
+from raftkv_node.server.process.answers import Answers
+from raftkv_node.server.process.faults import INTERNAL_FAULT, RequestFault
+from raftkv_node.server.process.workers import MAX_QUEUED_JOBS
+from raftkv_node.server.services.cold_reads import ColdKeyReads
+
+
+class Around:
+    """Engine and workers."""
+
+    def __init__(self):
+        self.told, self.jobs, self.done = [], deque(), deque()
+        self.submit = self.jobs.append
+        self.answers = Answers(self)
+        self.reads = ColdKeyReads(self, self.answers)
+
+    def reply(self, call_ids, messages):
+        self.told += zip(call_ids, messages, strict=True)
+
+    def reply_errors(self, errors):
+        self.told += [(call_id, text) for call_id, _, text in errors]
+
+    def work(self):
+        for queue in self.jobs, self.done:
+            while queue:
+                queue.popleft()()
+
+
+class Keys:
+    def __init__(self, *parts):
+        self.parts, self.closed = parts, False
+
+    def responses(self):
+        for part in self.parts:
+            if isinstance(part, Exception):
+                raise part
+            yield part
+
+    def close(self):
+        self.closed = True
+
+
+def test_a_call_of_the_member_itself_among_those_of_clients():
+    around, own = Around(), []
+    keys = Keys([b"a", b"b"], [b"c"])
+    assert around.reads.start([1, around.answers.expect(own.append), 3], keys)
+    around.work()
+    around.answers.flush()
+    assert (around.told, own, keys.closed) == ([(1, b"a"), (3, b"c")], [b"b"], True)
+
+
+def test_a_fault_in_the_middle_is_told_to_those_who_still_wait():
+    around, keys = Around(), Keys([b"a"], ValueError())
+    around.reads.start([1, 2, 3], keys)
+    with pytest.raises(RequestFault):
+        around.work()
+    assert around.told == [(1, b"a"), (2, INTERNAL_FAULT.message), (3, INTERNAL_FAULT.message)] and keys.closed
+
+
+def test_calls_are_counted_against_the_bound_and_not_jobs():
+    around, refused = Around(), Keys([b"a"])
+    assert around.reads.start(list(range(MAX_QUEUED_JOBS)), Keys([b"a"] * MAX_QUEUED_JOBS))
+    assert not around.reads.start([MAX_QUEUED_JOBS], refused) and refused.closed
+    around.work()
+    assert around.reads.start([MAX_QUEUED_JOBS], Keys([b"a"]))
