@@ -231,7 +231,8 @@ def test_d17_the_way_of_a_transaction_is_known_from_revisions(bench: Bench) -> N
     (call,) = bench.own(
         rpc_pb2.TxnRequest(compare=[guarded], success=[put_op(b"k003", b"x")], failure=[range_op(b"k004")])
     )
-    assert bench.pool.fetches == 1
+    bench.apply()
+    assert bench.pool.fetches == 1 and call not in bench.answers.answers
     bench.pool.run()
     bench.apply()
     answer = rpc_pb2.TxnResponse.FromString(bench.answers.answers[call])

@@ -22,7 +22,7 @@ from raftkv_node.raft import (
     initial_configuration,
 )
 from raftkv_node.raft.messages import EntryBlock
-from raftkv_node.server.consensus.replica import EntriesGone, Replica
+from raftkv_node.server.consensus.replica import FOLLOWER_WINDOW_BYTES, EntriesGone, Replica
 from raftkv_node.server.process.metrics import Metrics
 
 RING_BYTES = 8192 + (16 << 10)
@@ -158,5 +158,22 @@ def test_old_entries_are_found_however_large_the_one_before_them_is(tmp_path: Pa
             assert [one.index for one in found.entries] == [first]
         with pytest.raises(EntriesGone, match="entry 5"):
             replica._read(FetchRequest(2, 5, 1000))
+    finally:
+        log.close(clean=False)
+
+
+def test_a_follower_keeps_little_of_what_it_has_applied(tmp_path: Path) -> None:
+    (tmp_path / "data").mkdir()
+    log, _ = adr.Log.open(adr.LogOptions(data_dir=tmp_path / "data", identity=adr.Identity(1, 2, 2, bytes(16))))
+    try:
+        entries = [Entry(1, index, 0, bytes(256 << 10)) for index in range(1, 33)]
+        state = InitialState(HardState(1, 0, 32), 0, 0, initial_configuration((1, 2, 3)), 0, entries, 0)
+        raft = Raft(Config(2, random.Random(1).randint), state)
+        workers: Any = None
+        replica = Replica(raft, log, lambda _: None, workers, Metrics())
+        for _ in entries:
+            replica.advance()
+            replica.applied(replica.committed[-1][0].index)
+        assert FOLLOWER_WINDOW_BYTES / 4 < raft.window_bytes <= FOLLOWER_WINDOW_BYTES
     finally:
         log.close(clean=False)

@@ -39,8 +39,9 @@ def test_what_nobody_reads_does_not_fill_memory(driver) -> None:
         lambda driver: driver.read_txn(rpc_pb2.TxnRequest(success=[Op(request_range=Get(key=b"k", range_end=b"l"))])),
         lambda driver: driver.txn(rpc_pb2.TxnRequest(success=[Op(request_range=Get(key=b"k", range_end=b"l"))])),
         lambda driver: [driver.put(key, key + VALUE, prev_kv=True) for key in KEYS],
+        write_all,
     ],
-    ids=["keys", "range", "txn", "txn-in-the-log", "prev_kv"],
+    ids=["keys", "range", "txn", "txn-in-the-log", "prev_kv", "written-again"],
 )
 def test_what_was_missed_stays(driver, read) -> None:
     read(write_all(driver))
@@ -73,7 +74,7 @@ def test_a_record_that_was_replaced_while_it_was_read_stays_out(driver) -> None:
     driver.put(KEYS[0], b"new")
     driver.delete(KEYS[1])
     for key in KEYS[2:]:
-        driver.put(key, VALUE)
+        driver.put(b"new-" + key, VALUE)
     assert KEYS[0] not in cached(driver)
     for read, key in (changed, KEYS[0]), (deleted, KEYS[1]):
         assert rpc_pb2.RangeResponse.FromString(read.run()).kvs[0].value == key + VALUE
@@ -100,3 +101,11 @@ def test_many_keys_are_read_as_they_were_asked_for_a_part_at_a_time(driver) -> N
     cold.close()
     driver.sweep()
     assert not store.compacting
+
+
+def test_reads_that_are_over_leave_nothing_behind_without_a_compaction(make_driver) -> None:
+    driver = make_driver(value_cache_bytes=0)
+    for _ in range(100):
+        driver.put(b"key", b"value")
+        assert driver.range(b"key").count == 1
+    assert len(driver.store._pins._counts) <= 1 and len(driver.store._pins._released) <= 1

@@ -11,11 +11,12 @@ from hypothesis import strategies as st
 from raftkv_node.api.kv import sort_txns
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.store import Batch, Store, commands
+from raftkv_node.store.ahead import is_plain
 from raftkv_node.store.encoding import field, varint
 from raftkv_node.store.errors import LEASE_NOT_FOUND, REQUEST_TOO_LARGE, TOO_MANY_OPERATIONS, EtcdError
 from raftkv_node.store.swaps import read_swap
 from raftkv_node.store.validate import check_txn, is_read_only
-from store_driver import TERM, Driver, batch_of, fast_folder
+from store_driver import KINDS, TERM, Driver, batch_of, fast_folder
 
 LEASE = 7
 KEYS = (b"a", b"b", b"k" * 120, b"k" * 200)
@@ -197,3 +198,27 @@ def test_limits_hold_for_swaps() -> None:
     assert sort_txns([1], [request], len(request), 0).writes.errors == [(1, TOO_MANY_OPERATIONS)]
     mixed = sort_txns([1, 2, 3], [request, b"\x0a\x00", request], 1000, 128)
     assert mixed.writes.call_ids == [1, 3]
+
+
+plain_or_not = st.one_of(
+    st.builds(swap, st.sampled_from(KEYS), st.integers(0, 300), read=st.sampled_from([b"", b"a"])),
+    st.builds(rpc_pb2.PutRequest, key=st.just(b"a"), value=st.binary(max_size=3), ignore_lease=st.booleans()),
+    st.just(rpc_pb2.DeleteRangeRequest(key=b"a")),
+)
+
+
+@settings(max_examples=500, derandomize=True, deadline=None)
+@given(st.lists(st.tuples(plain_or_not, st.sampled_from([0, 0, 0, 1, 3])), min_size=1, max_size=4))
+def test_an_entry_is_plain_as_a_whole_if_each_request_is_by_itself(requests) -> None:
+    """Also where one is cut short, and the next one's bytes follow."""
+    kinds = [KINDS[type(one)][0] for one, _ in requests]
+    payloads = [one.SerializeToString()[: -cut or None] for one, cut in requests]
+    expected = all(
+        not one.endswith((b"\x20\x01", b"\x28\x01", b"\x30\x01"))
+        if kind == commands.PUT
+        else kind == commands.TXN and read_swap(one) is not None
+        for kind, one in zip(kinds, payloads, strict=True)
+    )
+    data = commands.encode_batch(1, 1, kinds, payloads)
+    assert is_plain(data) == expected
+    assert not any(is_plain(data[:size]) for size in range(22))

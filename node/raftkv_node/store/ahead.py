@@ -17,6 +17,7 @@ import time
 from collections.abc import Sequence
 
 from google.protobuf.message import DecodeError, Message
+from mypy_extensions import i64
 
 from raftkv_node.pb import rpc_pb2
 
@@ -28,7 +29,7 @@ from .encoding import simple_put
 from .leasing import EXPIRY_BYTES, lease_that_expires
 from .mvcc import Mvcc
 from .ranges import interval_end, scan_limit
-from .swaps import is_unchanged, read_swap
+from .swaps import Swap, is_unchanged, read_swap, read_swap_within
 from .view import View
 
 AHEAD_ENTRY_RECORDS = 10_000
@@ -64,13 +65,40 @@ class Needs:
         """Requests that had to be parsed, by position: `Store.apply` takes them."""
 
 
+def is_plain(data: bytes) -> bool:
+    """Whether an entry has nothing but puts without flags, and swaps, as nearly all have.  It then reads only for
+    watchers of previous records, and for the client of a swap that fails.  To take it apart for that would cost a
+    tenth of applying it."""
+    kinds_at, count = commands.tables_of(data)
+    kind_at: i64 = kinds_at
+    length_at: i64 = kinds_at + count
+    start: i64 = kinds_at + 5 * count
+    kinds_end, swap = length_at, Swap(data)
+    try:
+        while kind_at < kinds_end:
+            end = start + _length_at(data, length_at)
+            if data[kind_at] == commands.PUT:
+                if _ends_in_flag(data, start, end):
+                    return False
+            elif data[kind_at] != commands.TXN or not read_swap_within(swap, start, end):
+                return False
+            kind_at, length_at, start = kind_at + 1, length_at + 4, end
+    except IndexError:
+        return False
+    return count > 0
+
+
+def _length_at(data: bytes, at: i64) -> i64:
+    return i64(data[at]) << 24 | i64(data[at + 1]) << 16 | i64(data[at + 2]) << 8 | i64(data[at + 3])
+
+
 def needs_of(batch: Batch, want: bool, mvcc: Mvcc) -> Needs | None:
     """What the batch may read; `None` when nothing."""
     payloads, kinds = batch.payloads, batch.kinds
     prev = mvcc.collect_prev
     needs = Needs(want, prev)
     for at, payload in enumerate(payloads):
-        if not prev and kinds[at] == commands.PUT and not _ends_in_flag(payload):
+        if not prev and kinds[at] == commands.PUT and not _ends_in_flag(payload, 0, len(payload)):
             continue
         try:
             request = _look(needs, kinds[at], payload, mvcc)
@@ -83,8 +111,8 @@ def needs_of(batch: Batch, want: bool, mvcc: Mvcc) -> Needs | None:
     return needs if needs.keys or needs.spans or needs.txns or needs.leases else None
 
 
-def _ends_in_flag(put: bytes) -> bool:
-    return len(put) > 1 and put[-1] == 1 and put.endswith(_PUT_FLAGS)
+def _ends_in_flag(data: bytes, start: i64, end: i64) -> bool:
+    return end - start > 1 and data[end - 1] == 1 and data[end - 2 : end] in _PUT_FLAGS
 
 
 def _look(needs: Needs, kind: int, payload: bytes, mvcc: Mvcc) -> Message | None:

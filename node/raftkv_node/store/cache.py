@@ -1,7 +1,7 @@
 """Which newest records stay in memory: those that came last.  They stand in their keys' entries.
 
-The cache begins small, and grows by what is missed in it, up to its limit.  So a member keeps as much as its clients
-and watchers have use for, and one that nobody reads from does not fill its memory with values.
+The cache begins small, and grows by what is missed in it, up to its limit.  So a member keeps what is read or written
+again, and does not fill its memory with values that were written once.
 """
 
 from __future__ import annotations
@@ -44,10 +44,21 @@ class ValueCache:
     def keep(self, entry: Entry, record: bytes) -> None:
         """The key has a new record."""
         old = entry.record
-        entry.record = record
         if old is not None:
+            entry.record = record
             self.used_bytes += len(record) - len(old)
-            return
+        else:
+            self._add(entry, record)
+
+    def written(self, entry: Entry, record: bytes) -> None:
+        """The same while the store serves.  A key that is written again has been missed, too: watchers want what
+        it was before, and it would go in and out with every write."""
+        if entry.record is None and entry.version > 1:
+            self._grow(record)
+        self.keep(entry, record)
+
+    def _add(self, entry: Entry, record: bytes) -> None:
+        entry.record = record
         self.records += 1
         self.used_bytes += len(record) + RECORD_OVERHEAD_BYTES
         if not entry.queued:
@@ -55,8 +66,7 @@ class ValueCache:
             self.queue.append(entry)
             self._new += 1
 
-    def missed(self, record: bytes) -> None:
-        """A newest record had to be read from the backend: there is room for one more like it."""
+    def _grow(self, record: bytes) -> None:
         self.room_bytes = min(self.room_bytes + len(record) + RECORD_OVERHEAD_BYTES, self.limit_bytes)
 
     def has_space(self, record: bytes) -> bool:
@@ -67,9 +77,9 @@ class ValueCache:
         """The newest record of a live key was missed.  It never displaces another: one list of many keys would drive
         out all that writes are about to need."""
         if entry.record is None:
-            self.missed(record)
+            self._grow(record)
             if self.has_space(record):
-                self.keep(entry, record)
+                self._add(entry, record)
 
     def forget(self, entry: Entry) -> None:
         """Takes a key's record out, if it is in."""

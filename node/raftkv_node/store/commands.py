@@ -150,11 +150,17 @@ def _no_batch(data: bytes) -> CommandError:
     return CommandError(f"a command batch of {len(data)} bytes that begins with {data[:1].hex()}")
 
 
+def tables_of(data: bytes) -> tuple[int, int]:
+    """Where the kinds of a batch stand, and how many they are; lengths and payloads follow.  0, 0: it is no batch."""
+    if len(data) < _HEADER_BYTES or data[0] != VERSION:
+        return 0, 0
+    return _HEADER_BYTES, int.from_bytes(data[17:_HEADER_BYTES], "big")
+
+
 def holds(data: bytes, kind: int) -> bool:
     """Whether a batch has a request of that kind, without taking it apart."""
-    if len(data) < _HEADER_BYTES or data[0] != VERSION:
-        return False
-    return data.find(kind, _HEADER_BYTES, _HEADER_BYTES + int.from_bytes(data[17:_HEADER_BYTES], "big")) >= 0
+    at, count = tables_of(data)
+    return data.find(kind, at, at + count) >= 0
 
 
 def decode_batch(data: bytes) -> Batch:

@@ -46,7 +46,7 @@ def longer(history: History, old: bytes) -> bytes | bytearray:
 @final
 @mypyc_attr(acyclic=True)
 class Entry:
-    """See the module's text.  Workers read one only while they hold `Mvcc.lock`: else it changes under them."""
+    """See the module's text.  Workers touch one only while they hold `Mvcc.lock`: else it changes under them."""
 
     __slots__ = ("create", "history", "key", "main", "queued", "record", "sub", "version", "versioned")
 

@@ -73,7 +73,7 @@ SLOWLY_FREED_KEYS = 20_000
 
 
 class Mvcc:
-    """See the module's text.  Mutated by one thread; `lock` excludes readers in workers."""
+    """See the module's text.  Changed by one thread; `lock` excludes workers, which read and bring records back."""
 
     def __init__(self, backend: Backend, value_cache_bytes: int) -> None:
         self.backend = backend
@@ -178,7 +178,7 @@ class Mvcc:
         self.puts_total += 1
         if self.collect_events:
             self.events.append((main, [self._event(entry, data)]))
-        self.cache.keep(entry, data)
+        self.cache.written(entry, data)
         self._write(_pack_id(main, 0), data)
         self.revision = main
         return encoded
@@ -192,7 +192,7 @@ class Mvcc:
         """A live record is the newest of its key."""
         if self.collect_events:
             self._open_events.append(self._event(entry, data))
-        self.cache.keep(entry, data)
+        self.cache.written(entry, data)
 
     def _event(self, entry: Entry, data: bytes) -> Event:
         """Of a put that the index knows already, and the cache not yet."""
@@ -201,7 +201,6 @@ class Mvcc:
             prev = entry.record
             if prev is None and history is not None:
                 prev = self.read(bytes(history[-RECORD_ID_BYTES:]))
-                self.cache.missed(prev)
         return Event(entry.key, data, False, created, prev)
 
     def take(self, rid: bytes, data: bytes) -> int:

@@ -105,20 +105,25 @@ def read_swap(payload: bytes) -> Swap | None:
 
     A pure function of the payload: every member decides alike.
     """
-    if len(payload) < _SHORTEST_BYTES or payload[0] != 0x0A:
-        return None
     swap = Swap(payload)
+    return swap if read_swap_within(swap, 0, len(payload)) else None
+
+
+def read_swap_within(swap: Swap, start: i64, end: i64) -> bool:
+    """Whether that stretch of its payload is one."""
     try:
-        at = _read_put(swap, _read_compare(swap))
-        return swap if at and _read_key(swap, at) else None
+        if end - start < _SHORTEST_BYTES or swap.payload[start] != 0x0A:
+            return False
+        at = _read_put(swap, _read_compare(swap, start))
+        return at > 0 and _read_key(swap, at, end)
     except IndexError:
-        return None
+        return False
 
 
-def _read_compare(swap: Swap) -> i64:
+def _read_compare(swap: Swap, start: i64) -> i64:
     """If: the modification revision (2) of a key is equal (0, left out) to a number.  The position behind it, or 0."""
     payload = swap.payload
-    length, at = _length(payload, 1)
+    length, at = _length(payload, start + 1)
     end = at + length
     if payload[at] != 0x10 or payload[at + 1] != 2 or payload[at + 2] != 0x1A:
         return 0
@@ -162,10 +167,9 @@ def _read_put(swap: Swap, at: i64) -> i64:
     return at if swap.lease >= 0 and at == end else 0
 
 
-def _read_key(swap: Swap, at: i64) -> bool:
+def _read_key(swap: Swap, at: i64, size: i64) -> bool:
     """Else: nothing, or the newest record of a key.  Whether that is all there is."""
     payload = swap.payload
-    size: i64 = len(payload)
     if at == size:
         return True
     if payload[at] != 0x1A:

@@ -19,7 +19,7 @@ from raftkv_node.raft import Entry, EntryType
 from raftkv_node.server.consensus.writes import Writes
 from raftkv_node.server.process.workers import Workers
 from raftkv_node.store import commands
-from raftkv_node.store.ahead import Needs
+from raftkv_node.store.ahead import Needs, is_plain
 from raftkv_node.store.errors import CommandError
 from raftkv_node.store.store import Store
 
@@ -85,8 +85,8 @@ class Ahead:
         self.fetched_total = 0
         """Records that workers have read ahead."""
 
-    def look(self, entries: Iterable[Entry]) -> None:
-        """Entries are in the log, or committed: fetch for those that need it, as far as there is room."""
+    def look(self, entries: Iterable[Entry], waiting: bool = False) -> None:
+        """Entries are in the log, or committed and `waiting`: fetch for those that need it, as far as there is room."""
         if not self._store.may_be_cold:
             return
         for entry in entries:
@@ -96,6 +96,8 @@ class Ahead:
                     return
             plan = self._plans.get(entry.index)
             if plan is None or plan.term != entry.term:
+                if not waiting and self._has_time(entry):
+                    continue
                 plan = self._plan(entry)
             if plan.needs is not None and not plan.looked and self._fetches < MAX_FETCHES:
                 self._fetch(plan)
@@ -129,6 +131,15 @@ class Ahead:
         self._drop(plan)
         return (needs, plan.records) if plan.term == entry.term else (None, None)
 
+    def _has_time(self, entry: Entry) -> bool:
+        """Whether it is enough to look when its turn has come.  Swaps of this member's clients seldom fail, and to find
+        out takes a look at each key: just before apply, which then finds them in the processor's caches, that is
+        nearly free."""
+        data = entry.data
+        if entry.type == EntryType.CONFIG or self._store.mvcc.collect_prev or not commands.holds(data, commands.TXN):
+            return False
+        return commands.origin_of(data)[0] == self._own_id and is_plain(data)
+
     def _plan(self, entry: Entry) -> _Plan:
         prev = self._store.mvcc.collect_prev
         plan = _Plan(entry.term, prev, self._needs(entry))
@@ -144,6 +155,9 @@ class Ahead:
         try:
             origin, first_seq = commands.origin_of(entry.data)
             own = self._writes.find(first_seq) if origin == self._own_id else None
+            answers_txn = own is not None and commands.TXN in own.kinds
+            if not (answers_txn or self._store.mvcc.collect_prev) and is_plain(entry.data):
+                return None
             if own is not None:
                 batch = commands.Batch(origin, first_seq, own.kinds, own.payloads)
             else:

@@ -112,7 +112,7 @@ class Applier:
                 raise UnknownCommand("an entry of the log", f"type {entry.type}")
             if entry.index != self._preparing and not self._ahead.ready(entry):
                 # Look further while it waits, so that many such entries do not wait one after the other.
-                self._ahead.look([one for one, _ in islice(committed, 1, MAX_ENTRIES_AHEAD)])
+                self._ahead.look([one for one, _ in islice(committed, 1, MAX_ENTRIES_AHEAD)], waiting=True)
                 waits = True
                 break
             if commands.holds(entry.data, commands.DELETE_RANGE) and not self._prepare(entry, deadline):
