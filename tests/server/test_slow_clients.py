@@ -17,6 +17,8 @@ VALUE = bytes(500_000)
 MANY = 150
 """So many values are more than a connection may have queued."""
 MIB = 1 << 20
+NOT_ALL_BYTES = 60 * MIB
+"""Less than those values take. Up to 32 MiB of it may be free memory that a worker's heap keeps."""
 
 
 class Watch:
@@ -82,7 +84,7 @@ def test_a_watch_of_the_past_gets_all_however_much_that_is(member: NodeProcess, 
     before = _memory(member)
     watch = Watch(connection, b"past/", start_revision=expected[0][0])
     time.sleep(1)
-    assert _memory(member) < before + 40 * MIB, "what is not read yet is not held"
+    assert _memory(member) < before + NOT_ALL_BYTES, "what is not read yet is not held"
     assert watch.events(MANY) == expected
 
 
@@ -96,7 +98,7 @@ def test_a_deletion_with_all_that_was_there_before(
     request = rpc_pb2.DeleteRangeRequest(key=b"gone/", range_end=b"gone0")
     assert rpc_pb2_grpc.KVStub(connection).DeleteRange(request).deleted == MANY
     time.sleep(1)
-    assert _memory(member) < before + 40 * MIB
+    wait_until("memory of the values that were read for it", lambda: _memory(member) < before + NOT_ALL_BYTES)
     responses = [watch.read()]
     while responses[-1].fragment:
         responses.append(watch.read())
