@@ -193,7 +193,7 @@ _ROWS: list[Row] = [
     ),
     Row(
         "range-stream-memory",
-        "the same: what the member's memory grows by, without pages of files",
+        "the same: what the member's memory grows by",
         *("range-stream", "range-stream-memory", "MiB", "adr", None, 32.0, False),
         beside="etcd",
     ),

@@ -103,11 +103,6 @@ class Member:
         assert self.process is not None
         return process_resident_bytes(self.process.pid, shared=shared)
 
-    def mapped_bytes(self) -> int:
-        """What of it is pages of files."""
-        assert self.process is not None
-        return memory_bytes(self.process.pid, "RssFile")
-
     def forget_peak(self) -> None:
         """Has the peak of resident memory begin anew."""
         assert self.process is not None

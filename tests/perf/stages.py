@@ -323,22 +323,22 @@ def large_range(cluster: Cluster, wanted: Wanted) -> Figures:
 
 def range_stream(cluster: Cluster, wanted: Wanted) -> Figures:
     """One client that reads 100,000 keys of 1 KiB: by RangeStream where there is one (etcd has it from 3.7 on), else by
-    Range; and what the member's memory grew by meanwhile, at most, without the pages of its database's file: those
-    are the kernel's to keep or not."""
+    Range; and what the member's memory grew by meanwhile, at most. Both from the second time on: the first one fills
+    the cache."""
     look_at_fresh(cluster)
     session = Session(cluster, wanted)
     session.fill(100_000, value_bytes=1024)
+    plan = loads.read(serializable=False, limit=0, stream=cluster.range_stream)
+    run_plan(session.target, plan, in_flight=1, requests=1, existing_keys=session.keys)
     session.settle()
     leader = cluster.leader()
     leader.forget_peak()
-    before, mapped = leader.resident_bytes(), leader.mapped_bytes()
-    plan = loads.read(serializable=False, limit=0, stream=cluster.range_stream)
+    before = leader.resident_bytes()
     result = session.load(plan, 1, 50, seed=29)
     received = result.outcome.snapshot.operations[0].answer_bytes
     if received < result.ok * session.keys * 1024:
         raise RuntimeError(f"{received} bytes cannot be {result.ok} answers of {session.keys} keys")
-    grown = leader.peak_bytes() - before - (leader.mapped_bytes() - mapped)
-    return {"range-stream": result.p50_us / 1e6, "range-stream-memory": grown}
+    return {"range-stream": result.p50_us / 1e6, "range-stream-memory": leader.peak_bytes() - before}
 
 
 def watch_latency(cluster: Cluster, wanted: Wanted) -> Figures:

@@ -21,6 +21,12 @@ def write_all(driver):
     return driver
 
 
+def stream_all(driver):
+    cursor = driver.store.open_range(Get(key=b"k", range_end=b"l"))
+    while not cursor.finished:
+        driver.store.start_piece(cursor, 1 << 20).run()
+
+
 def cached(driver):
     return [key for key in KEYS if driver.store.mvcc.index.entries[key].record is not None]
 
@@ -40,8 +46,9 @@ def test_what_nobody_reads_does_not_fill_memory(driver) -> None:
         lambda driver: driver.txn(rpc_pb2.TxnRequest(success=[Op(request_range=Get(key=b"k", range_end=b"l"))])),
         lambda driver: [driver.put(key, key + VALUE, prev_kv=True) for key in KEYS],
         write_all,
+        stream_all,
     ],
-    ids=["keys", "range", "txn", "txn-in-the-log", "prev_kv", "written-again"],
+    ids=["keys", "range", "txn", "txn-in-the-log", "prev_kv", "written-again", "stream"],
 )
 def test_what_was_missed_stays(driver, read) -> None:
     read(write_all(driver))

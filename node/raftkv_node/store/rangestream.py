@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING
 from raftkv_node.pb import rpc_pb2
 
 from .ranges import interval_end, range_piece, stream_piece, without_value
-from .reads import SLICE_KEYS, PinnedView, look_up
+from .reads import SLICE_KEYS, PinnedView, look_up, read_missed
 
 if TYPE_CHECKING:
     from .mvcc import Mvcc
@@ -112,7 +112,7 @@ class RangeCursor:
             most = min(most or self._limit, self._limit - self._sent)
         if most:
             rows = rows.cut(most)
-        records = rows.filled(mvcc.backend.read_some(rows.missing, room_bytes))
+        records = rows.filled(read_missed(mvcc, rows.missing, room_bytes))
         ends = list(accumulate(map(len, records)))
         kept = min(bisect_left(ends, room_bytes) + 1, len(records))
         del records[kept:]
