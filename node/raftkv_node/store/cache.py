@@ -44,11 +44,16 @@ class ValueCache:
     def keep(self, entry: Entry, record: bytes) -> None:
         """The key has a new record."""
         old = entry.record
+        entry.record = record
         if old is not None:
-            entry.record = record
             self.used_bytes += len(record) - len(old)
-        else:
-            self._add(entry, record)
+            return
+        self.records += 1
+        self.used_bytes += len(record) + RECORD_OVERHEAD_BYTES
+        if not entry.queued:
+            entry.queued = True
+            self.queue.append(entry)
+            self._new += 1
 
     def written(self, entry: Entry, record: bytes) -> None:
         """The same while the store serves.  A key that is written again has been missed, too: watchers want what
@@ -56,15 +61,6 @@ class ValueCache:
         if entry.record is None and entry.version > 1:
             self._grow(record)
         self.keep(entry, record)
-
-    def _add(self, entry: Entry, record: bytes) -> None:
-        entry.record = record
-        self.records += 1
-        self.used_bytes += len(record) + RECORD_OVERHEAD_BYTES
-        if not entry.queued:
-            entry.queued = True
-            self.queue.append(entry)
-            self._new += 1
 
     def _grow(self, record: bytes) -> None:
         self.room_bytes = min(self.room_bytes + len(record) + RECORD_OVERHEAD_BYTES, self.limit_bytes)
@@ -79,7 +75,7 @@ class ValueCache:
         if entry.record is None:
             self._grow(record)
             if self.has_space(record):
-                self._add(entry, record)
+                self.keep(entry, record)
 
     def forget(self, entry: Entry) -> None:
         """Takes a key's record out, if it is in."""

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final, final
 
 from mypy_extensions import i64, mypyc_attr
 
-from .encoding import HeaderEncoder, field, inner_header, varint
+from .encoding import HeaderEncoder, field, inner_header, one_record_response
 from .errors import LEASE_NOT_FOUND
 
 if TYPE_CHECKING:
@@ -212,5 +212,5 @@ def apply_swap(swap: Swap, mvcc: Mvcc, header: HeaderEncoder, want: bool) -> byt
     found = inner_header(mvcc.revision)
     record = mvcc.newest(swap.read)
     if record is not None:
-        found += b"\x12" + varint(len(record)) + record + b"\x20\x01"
+        found = one_record_response(found, record)
     return answer + field(b"\x1a", field(b"\x0a", found))
