@@ -158,13 +158,21 @@ class Address:
     scheme: str
     host: str
     port: int
+    path: str = ""
+    """Socket file of a ``unix`` or ``unixs`` URL, whose host is empty and whose port is 0."""
+
+    @property
+    def unix(self) -> bool:
+        return self.scheme in ("unix", "unixs")
 
     @property
     def tls(self) -> bool:
-        return self.scheme == "https"
+        return self.scheme in ("https", "unixs")
 
     @property
     def url(self) -> str:
+        if self.unix:
+            return f"{self.scheme}://{self.path}"
         return f"{self.scheme}://{host_port(self.host, self.port)}"
 
 
@@ -188,6 +196,22 @@ def parse_url(text: str) -> Address:
 
 def _urls(text: str) -> tuple[Address, ...]:
     return tuple(parse_url(part) for part in text.split(",") if part.strip())
+
+
+def parse_client_url(text: str) -> Address:
+    """Like :func:`parse_url`, but also accepts a Unix socket. As in etcd, everything after ``://`` is the file name."""
+    scheme, _, path = text.strip().partition("://")
+    if scheme in ("unix", "unixs") and path:
+        return Address(scheme, "", 0, path)
+    return parse_url(text)
+
+
+def _client_urls(text: str) -> tuple[Address, ...]:
+    return tuple(parse_client_url(part) for part in text.split(",") if part.strip())
+
+
+def _names(text: str) -> tuple[str, ...]:
+    return tuple(part.strip() for part in text.split(",") if part.strip())
 
 
 def _initial_cluster(text: str) -> tuple[tuple[str, tuple[str, ...]], ...]:
@@ -284,11 +308,11 @@ FLAGS: tuple[Flag, ...] = (
     ),
     _etcd("name", str, "default", "Name of this member, for people."),
     _etcd("data-dir", _path, None, "Folder of this member's disk. Default: NAME.raftkv in the current folder."),
-    _etcd("listen-client-urls", _urls, "http://localhost:2379", "URLs on which clients are served."),
+    _etcd("listen-client-urls", _client_urls, "http://localhost:2379", "URLs on which clients are served."),
     _etcd("listen-peer-urls", _urls, "http://localhost:2380", "URLs on which other members are served."),
     _etcd(
         "listen-metrics-urls",
-        _urls,
+        _client_urls,
         "",
         "Further URLs for /metrics, /health, /livez and /readyz, without certificates.",
     ),
@@ -298,7 +322,7 @@ FLAGS: tuple[Flag, ...] = (
         "http://localhost:2380",
         "URLs at which other members reach this one; they make up its id when it is started by hand.",
     ),
-    _etcd("advertise-client-urls", _urls, "http://localhost:2379", "URLs at which clients reach this member."),
+    _etcd("advertise-client-urls", _client_urls, "http://localhost:2379", "URLs at which clients reach this member."),
     _etcd(
         "initial-cluster",
         _initial_cluster,
@@ -382,6 +406,28 @@ FLAGS: tuple[Flag, ...] = (
         switch=True,
     ),
     _etcd("peer-trusted-ca-file", _path, None, "Authorities of members' certificates (PEM)."),
+    _etcd("client-crl-file", _path, None, "Revocation list for client certificates."),
+    _etcd("peer-crl-file", _path, None, "Revocation list for peer certificates."),
+    _etcd("client-cert-file", _path, None, "Certificate for connections to the member's own client port."),
+    _etcd("client-key-file", _path, None, "Key of --client-cert-file."),
+    _etcd("peer-client-cert-file", _path, None, "Certificate for outgoing peer connections."),
+    _etcd("peer-client-key-file", _path, None, "Key of --peer-client-cert-file."),
+    _etcd("client-cert-allowed-hostname", _names, "", "Hostnames of which a client certificate must match one."),
+    _etcd("peer-cert-allowed-cn", _names, "", "Common names of which a peer certificate must have one."),
+    _etcd("peer-cert-allowed-hostname", _names, "", "Hostnames of which a peer certificate must match one."),
+    _etcd("cipher-suites", _names, "", "Allowed TLS 1.2 cipher suites."),
+    _etcd("tls-min-version", _choice("", "TLS1.2", "TLS1.3"), "TLS1.2", "Minimum TLS version."),
+    _etcd("tls-max-version", _choice("", "TLS1.2", "TLS1.3"), "", "Maximum TLS version."),
+    _etcd("auto-tls", _boolean, "false", "Generate a self-signed certificate for clients.", switch=True),
+    _etcd("peer-auto-tls", _boolean, "false", "Generate a self-signed certificate for peers.", switch=True),
+    _etcd("self-signed-cert-validity", _positive, "1", "Validity of generated certificates, in years."),
+    _etcd("enable-grpc-gateway", _boolean, "true", "Serve the JSON gateway.", switch=True),
+    Flag("metrics-client-cert-auth", _boolean, "false", "Require a client certificate for metrics.", switch=True),
+    _etcd("listen-client-http-urls", _client_urls, "", "URLs that serve HTTP instead of the client URLs."),
+    _etcd("grpc-keepalive-min-time", _time_or_none, "5s", "Minimum interval between a client's pings."),
+    _etcd("grpc-keepalive-interval", _time_or_none, "2h", "Idle time after which a client is pinged."),
+    _etcd("grpc-keepalive-timeout", _time_or_none, "20s", "Time to wait for the answer to a ping."),
+    _etcd("max-concurrent-streams", _positive, "4294967295", "Maximum number of streams per client connection."),
     _etcd(
         "bcrypt-cost",
         _bcrypt_cost,
@@ -570,6 +616,28 @@ class NodeConfig:
     peer_key_file: Path | None
     peer_client_cert_auth: bool
     peer_trusted_ca_file: Path | None
+    client_crl_file: Path | None
+    peer_crl_file: Path | None
+    client_cert_file: Path | None
+    client_key_file: Path | None
+    peer_client_cert_file: Path | None
+    peer_client_key_file: Path | None
+    client_cert_allowed_hostname: tuple[str, ...]
+    peer_cert_allowed_cn: tuple[str, ...]
+    peer_cert_allowed_hostname: tuple[str, ...]
+    cipher_suites: tuple[str, ...]
+    tls_min_version: str
+    tls_max_version: str
+    auto_tls: bool
+    peer_auto_tls: bool
+    self_signed_cert_validity: int
+    enable_grpc_gateway: bool
+    metrics_client_cert_auth: bool
+    listen_client_http_urls: tuple[Address, ...]
+    grpc_keepalive_min_time: float
+    grpc_keepalive_interval: float
+    grpc_keepalive_timeout: float
+    max_concurrent_streams: int
     bcrypt_cost: int
     auth_token: AuthToken
     auth_token_ttl: int
@@ -840,12 +908,15 @@ def _check_tls(config: NodeConfig) -> None:
     for side in ("", "peer_"):
         cert, key = getattr(config, f"{side}cert_file"), getattr(config, f"{side}key_file")
         authority, required = getattr(config, f"{side}trusted_ca_file"), getattr(config, f"{side}client_cert_auth")
-        addresses = config.listen_peer_urls if side else config.listen_client_urls + config.listen_metrics_urls
+        clients = config.listen_client_urls + config.listen_client_http_urls + config.listen_metrics_urls
+        addresses = config.listen_peer_urls if side else clients
         prefix = "--" + side.replace("_", "-")
         if (cert is None) != (key is None):
             raise ConfigError(f"{prefix}cert-file and {prefix}key-file need each other")
         if required and authority is None:
             raise ConfigError(f"{prefix}client-cert-auth needs {prefix}trusted-ca-file")
+        if cert is None and getattr(config, f"{side}auto_tls"):
+            continue
         if any(address.tls for address in addresses) and cert is None:
             raise ConfigError(f"an https URL needs {prefix}cert-file and {prefix}key-file")
         for name in ("peer_tls",) if side else ("client_tls", "metrics_tls"):

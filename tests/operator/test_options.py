@@ -70,7 +70,7 @@ def test_every_flag_with_a_field_is_one() -> None:
 def test_every_flag_of_a_node_is_taken_or_has_a_field_or_is_the_operators() -> None:
     crd = (Path(__file__).parents[2] / "deploy" / "crd.yaml").read_text()
     (own,) = re.findall(r"!self\.exists\(one, one\.matches\('(\^--.*)'\)\)", crd)
-    free = {flag.name for flag in FLAGS if not re.match(own, f"--{flag.name}")}
+    free = {flag.name for flag in FLAGS if not re.match(own, f"--{flag.name}")} - options.RESERVED
     assert free == options.EXTRA.keys() | options.FIELDS.keys()
 
 

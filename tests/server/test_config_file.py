@@ -72,7 +72,6 @@ def test_what_means_nothing_here_is_said(sample: Path) -> None:
     assert sorted(said) == [
         ("--snapshot-count",),
         (f"{sample}: max-snapshots",),
-        (f"{sample}: peer-transport-security.auto-tls",),
     ]
 
 

@@ -84,6 +84,33 @@ FIELDS: Final[Mapping[str, str]] = {
     "quota-backend-bytes": "options.quotaBackendBytes",
 }
 """Flags that have a field of their own."""
+RESERVED: Final = frozenset(
+    {
+        "auto-tls",
+        "cipher-suites",
+        "client-cert-allowed-hostname",
+        "client-cert-file",
+        "client-crl-file",
+        "client-key-file",
+        "enable-grpc-gateway",
+        "grpc-keepalive-interval",
+        "grpc-keepalive-min-time",
+        "grpc-keepalive-timeout",
+        "listen-client-http-urls",
+        "max-concurrent-streams",
+        "metrics-client-cert-auth",
+        "peer-auto-tls",
+        "peer-cert-allowed-cn",
+        "peer-cert-allowed-hostname",
+        "peer-client-cert-file",
+        "peer-client-key-file",
+        "peer-crl-file",
+        "self-signed-cert-validity",
+        "tls-max-version",
+        "tls-min-version",
+    }
+)
+"""Flags that ``extraArgs`` refuses for every version, in addition to those that the CRD rejects."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -143,6 +170,8 @@ def _too_large(flags: Mapping[str, str], spec: Mapping[str, Any]) -> str:
 def _complaint(name: str, value: str, version: str) -> str:
     if name in FIELDS:
         return f"options.extraArgs: --{name} is set by {FIELDS[name]}"
+    if name in RESERVED:
+        return f"options.extraArgs: --{name} is no flag that can be set here"
     if name not in EXTRA:
         return "" if older(RELEASE, version) else f"options.extraArgs: --{name} is no flag that can be set here"
     form, words, since = EXTRA[name]
