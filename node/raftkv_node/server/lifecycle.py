@@ -72,7 +72,7 @@ from raftkv_node.server.process.descriptors import raise_limit
 from raftkv_node.server.process.heap import Trimming, keep_free_blocks
 from raftkv_node.server.process.huge_pages import HugePages
 from raftkv_node.server.process.identity import DISOWNED, FILE_NAME, Identity, IdentityError, load_or_format, save
-from raftkv_node.server.process.listening import listen_everywhere, tls_for
+from raftkv_node.server.process.listening import ListenError, connection_limits, open_listeners
 from raftkv_node.server.process.log import Logger
 from raftkv_node.server.process.output import descriptor_that_fails, outputs, settle
 from raftkv_node.server.services.door import CAPTURED_METADATA
@@ -193,9 +193,11 @@ def _start(config: NodeConfig, logger: Logger) -> Node | None:
         stream_queue_high_bytes=STREAM_QUEUE_HIGH_BYTES,
         capture_metadata=CAPTURED_METADATA,
         deferrable_frames=DEFERRABLE_FRAMES,
+        **connection_limits(config),
     )
     engine.register_methods(registrations())
-    engine.register_gateway(gateway.routes(), gateway.descriptors())
+    if config.enable_grpc_gateway:
+        engine.register_gateway(gateway.routes(), gateway.descriptors())
     certificates = _load_certificates(config)
     _listen(config, engine, certificates)
     # The member saves a derived identity once its log is open, and before anybody hears of it: a start that is
@@ -315,20 +317,10 @@ def _load_signed_tokens(config: NodeConfig, logger: Logger) -> SignedTokens | No
 
 def _listen(config: NodeConfig, engine: _engine.Engine, certificates: Certificates) -> None:
     """Binds all ports; nothing is accepted before the engine is started."""
-    listeners = (
-        (config.listen_client_urls, config.client_tls, engine.listen_grpc, certificates.client),
-        (config.listen_peer_urls, config.peer_tls, engine.listen_peer, certificates.peer),
-        (config.listen_metrics_urls, config.metrics_tls, engine.listen_http, certificates.metrics),
-    )
-    for addresses, mode, listen, kept in listeners:
-        tls = kept.tls if kept is not None else None
-        bound: set[tuple[str, int, bool]] = set()
-        for address in addresses:
-            try:
-                listen_everywhere(address, listen, tls_for(address, mode, tls), bound)
-            except OSError as error:
-                reason = error.strerror or str(error)
-                raise StartError(f"cannot listen on {address.url}: {reason}") from None
+    try:
+        open_listeners(config, engine, certificates)
+    except ListenError as error:
+        raise StartError(str(error)) from None
 
 
 # -- run ---------------------------------------------------------------------------------------------------------------

@@ -1,13 +1,14 @@
-"""Listening on a URL: on every address that its host stands for, as ``localhost`` does for two."""
+"""Opens a member's client, peer and metrics listeners."""
 
 from __future__ import annotations
 
 import errno
 import socket
-from typing import Final, Protocol
+from typing import Final, Protocol, TypedDict
 
 from raftkv_node import _engine
-from raftkv_node.config import Address
+from raftkv_node.config import Address, NodeConfig
+from raftkv_node.server.process.certificates import Certificates
 
 ABSENT: Final = frozenset({errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL})
 """This machine has no such address, or no addresses of its family."""
@@ -17,6 +18,42 @@ class Listen(Protocol):
     """One of the engine's ways to listen."""
 
     def __call__(self, host: str, port: int, tls: _engine.TlsConfig | None = None) -> int: ...
+
+
+class ListenError(Exception):
+    """A URL cannot be listened on. The message names the URL and the cause."""
+
+
+class ConnectionLimits(TypedDict):
+    """The engine's options for client connections."""
+
+    max_concurrent_streams: int
+    keepalive_min_interval_seconds: float
+
+
+def connection_limits(config: NodeConfig) -> ConnectionLimits:
+    """Translates the gRPC stream and keep-alive settings into engine options."""
+    return ConnectionLimits(
+        max_concurrent_streams=config.max_concurrent_streams,
+        keepalive_min_interval_seconds=config.grpc_keepalive_min_time,
+    )
+
+
+def open_listeners(config: NodeConfig, engine: _engine.Engine, certificates: Certificates) -> None:
+    """Binds every listen URL. No connection is accepted until the engine starts. Raises :class:`ListenError`."""
+    listeners = (
+        (config.listen_client_urls, config.client_tls, engine.listen_grpc, certificates.client),
+        (config.listen_peer_urls, config.peer_tls, engine.listen_peer, certificates.peer),
+        (config.listen_metrics_urls, config.metrics_tls, engine.listen_http, certificates.metrics),
+    )
+    for urls, mode, listen, kept in listeners:
+        tls = kept.tls if kept is not None else None
+        bound: set[tuple[str, int, bool]] = set()
+        for url in urls:
+            try:
+                listen_everywhere(url, listen, tls_for(url, mode, tls), bound)
+            except OSError as error:
+                raise ListenError(f"cannot listen on {url.url}: {error.strerror or error}") from None
 
 
 def tls_for(url: Address, mode: str, certificates: _engine.TlsConfig | None) -> _engine.TlsConfig | None:
