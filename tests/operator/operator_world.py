@@ -48,6 +48,7 @@ from raftkv_operator.observe.zones import LABEL_ZONE
 NAMESPACE = "default"
 FIRST_OF_LEVEL = ("0.1.0", "0.2.0")
 """The release that brought each feature level."""
+SIDECAR = "istio-proxy"
 _RUNNER = asyncio.Runner()
 
 
@@ -97,6 +98,10 @@ class World(Machines):
         self.fail_next: list[Exception] = []
         self.refused: dict[str, Exception] = {}
         """Side effects that fail for as long as they stand here, by how their words begin."""
+        self.sidecar = False
+        """Whether a service mesh injects its proxy into new pods, before the member's container."""
+        self.out_of_memory: set[str] = set()
+        """Uids of the claims whose member is OOM-killed at every start."""
         self._count = 0
         self.accounts = FakeAccounts()
         self.move = Move()
@@ -249,7 +254,7 @@ class World(Machines):
         if "deletionTimestamp" in pod["metadata"] or not host or host in self.dead_hosts or not self._pulled(pod):
             return None
         claim = self.claim_of(pod)
-        if claim is None or claim["metadata"]["uid"] in self.refusals:
+        if claim is None or claim["metadata"]["uid"] in (*self.refusals, *self.out_of_memory):
             return None
         if not self._prepared(pod):
             return None
@@ -270,7 +275,7 @@ class World(Machines):
 
     def _pulled(self, pod: Object) -> bool:
         """Whether the pod's image is on its host."""
-        (container,) = pod["status"].get("containerStatuses") or ({"state": {"waiting": {}}},)
+        container = _member_status(pod) or {"state": {"waiting": {}}}
         return "waiting" not in container["state"] or version_of(pod) not in self.bad_versions
 
     def running(self) -> dict[int, Disk]:
@@ -336,6 +341,8 @@ class World(Machines):
         body["metadata"]["name"] = f"{name}-0"
         body["metadata"]["ownerReferences"] = [{"uid": workload["metadata"]["uid"], "controller": True}]
         body["status"] = {}
+        if self.sidecar:
+            body["spec"]["containers"].insert(0, {"name": SIDECAR, "image": "istio/proxyv2:1.24.0"})
         self.schedule(self.store(PODS, body))
 
     def _run_pod(self, pod: Object) -> None:
@@ -349,7 +356,7 @@ class World(Machines):
         status["conditions"] = [{"type": "Ready", "status": "True" if disk and self._ready(disk) else "False"}]
         if disk is not None:
             running = {"startedAt": pod["metadata"]["creationTimestamp"]}
-            status["containerStatuses"] = [{"state": {"running": running}, "lastState": {}, "restartCount": 0}]
+            _report(pod, {"running": running})
             if disk.identity is not None and any("hostPath" in volume for volume in pod["spec"]["volumes"]):
                 disk.ring = host
             return
@@ -357,15 +364,17 @@ class World(Machines):
             return
         if not self._pulled(pod):
             waiting = {"reason": "ErrImagePull", "message": "manifest unknown"}
-            status["containerStatuses"] = [{"state": {"waiting": waiting}, "restartCount": 0}]
+            _report(pod, {"waiting": waiting})
             return
         ended = self._last_words(pod)
         if ended is not None:
-            status["containerStatuses"] = [{"state": {"terminated": ended}, "lastState": {}, "restartCount": 1}]
+            _report(pod, {"terminated": ended})
 
     def _last_words(self, pod: Object) -> Object | None:
         """With which code and message a node on a live host ends."""
         uid = self.claim_uid(pod)
+        if uid in self.out_of_memory:
+            return {"exitCode": 137, "reason": "OOMKilled", "message": "INFO became follower at term 2"}
         if uid in self.refusals:
             code, message = self.refusals[uid]
             return {"exitCode": code, "message": message}
@@ -526,7 +535,24 @@ def sample(replicas: int = 3, **storage: str) -> Object:
 
 def version_of(pod: Object) -> str:
     """The version that a pod runs."""
-    return str(pod["spec"]["containers"][0]["image"].rpartition(":")[2])
+    (member,) = (one for one in pod["spec"]["containers"] if one["name"] == "node")
+    return str(member["image"].rpartition(":")[2])
+
+
+def _member_status(pod: Object) -> Object:
+    return next((one for one in pod["status"].get("containerStatuses") or () if one["name"] == "node"), {})
+
+
+def _report(pod: Object, state: Object) -> None:
+    """Sets the container statuses as a kubelet does: sorted by name, with the last termination kept for ever."""
+    before = _member_status(pod)
+    was = before.get("state", {})
+    last = was if "terminated" in was and "terminated" not in state else before.get("lastState", {})
+    restarts = 1 if "terminated" in state else before.get("restartCount", 0)
+    member = {"state": state, "lastState": last, "started": "running" in state, "restartCount": restarts}
+    sidecar = {"state": {"running": {}}, "lastState": {}, "started": True, "restartCount": 0}
+    names = sorted(one["name"] for one in pod["spec"]["containers"])
+    pod["status"]["containerStatuses"] = [{"name": name, **(member if name == "node" else sidecar)} for name in names]
 
 
 def highest_level(pod: Object) -> int:

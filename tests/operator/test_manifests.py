@@ -775,6 +775,7 @@ def test_a_pods_last_words_are_read() -> None:
         "status": {
             "containerStatuses": [
                 {
+                    "name": "node",
                     "restartCount": 3,
                     "state": {"waiting": {"reason": "CrashLoopBackOff"}},
                     "lastState": {"terminated": {"exitCode": 69, "message": "noise\nraftkv: too weak\n\n"}},

@@ -143,9 +143,9 @@ def test_a_killed_node_is_told_by_what_was_done_to_it() -> None:
     loop = world.operator()
     claim = world.get(CLAIMS, f"data-{NAME}-2")
     assert claim is not None
-    world.refusals[claim["metadata"]["uid"]] = (137, "OOMKilled")
+    world.out_of_memory.add(claim["metadata"]["uid"])
     _steps(world, loop)
-    _assert_told(world, "OOMKilled", "Exit137", 2)
+    _assert_told(world, "OOMKilled", "OOMKilled", 2)
 
 
 def test_phases_tell_what_happens() -> None:

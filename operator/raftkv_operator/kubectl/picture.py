@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from raftkv_operator.api.types import Names, Object
 from raftkv_operator.kubectl.figures import Figures
+from raftkv_operator.observe.containers import MEMBER_CONTAINER, container_status
 
 EVENTS_KEPT: Final = 20
 _TAKEN: Final = (
@@ -109,13 +110,12 @@ def _number(cluster: str, member: str) -> tuple[int, str]:
 
 def _pod(pod: Object) -> Object:
     status = pod.get("status") or {}
-    containers = status.get("containerStatuses") or ()
     return {
         "name": pod["metadata"]["name"],
         "phase": status.get("phase", "Unknown"),
         "ready": any(c.get("type") == "Ready" and c.get("status") == "True" for c in status.get("conditions") or ()),
         "host": (pod.get("spec") or {}).get("nodeName") or "",
-        "restarts": sum(int(one.get("restartCount", 0)) for one in containers),
+        "restarts": int(container_status(pod, MEMBER_CONTAINER).get("restartCount", 0)),
         "deleted": "deletionTimestamp" in pod["metadata"],
     }
 

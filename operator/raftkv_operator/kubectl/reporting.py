@@ -18,6 +18,7 @@ from raftkv_operator.kubectl import text
 from raftkv_operator.kubectl.access import Access
 from raftkv_operator.kubectl.bundle import clean
 from raftkv_operator.kubectl.table import Screen
+from raftkv_operator.observe.containers import MEMBER_CONTAINER, container_status
 from raftkv_operator.observe.seams import CLAIMS, PODS, STATEFUL_SETS, KubeError
 
 LOG_LINES: Final = 20_000
@@ -107,8 +108,7 @@ async def _objects(bundle: Bundle, access: Access, cluster: Object, selector: st
 async def _logs(bundle: Bundle, access: Access, pod: Object, missing: list[str]) -> None:
     """What the node logs now, and what it logged before it was started again."""
     name, namespace = pod["metadata"]["name"], pod["metadata"]["namespace"]
-    containers = (pod.get("status") or {}).get("containerStatuses") or ()
-    again = any(one.get("restartCount") for one in containers)
+    again = container_status(pod, MEMBER_CONTAINER).get("restartCount")
     for previous in (False, True) if again else (False,):
         query = {"tailLines": str(LOG_LINES), "limitBytes": str(LOG_BYTES), "timestamps": "true"}
         lines = access.log(namespace, name, {**query, "previous": "true"} if previous else query)

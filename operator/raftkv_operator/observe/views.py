@@ -24,11 +24,18 @@ from raftkv_operator.api.tls import Stage
 from raftkv_operator.api.types import Latch, Object, hex_id
 from raftkv_operator.api.versions import leads_to, older
 from raftkv_operator.certificates.plan import Certificates
+from raftkv_operator.observe.containers import (
+    MEMBER_CONTAINER,
+    MESSAGE_LIMIT_CHARACTERS,
+    OOM_KILLED,
+    container_spec,
+    container_status,
+    current_termination,
+    exit_message,
+    last_line,
+)
 from raftkv_operator.observe.following import Following
 from raftkv_operator.observe.host import HostView
-
-MESSAGE_LIMIT_CHARACTERS = 300
-"""Longest sentence taken over from a node's termination message, the scheduler, or a kubelet."""
 
 
 def parse_time(text: str | None) -> datetime | None:
@@ -422,8 +429,9 @@ class PodView:
     version: str = ""
     restarts: int = 0
     exit_code: int | None = None
-    """Of the container's last end, if it has ended and is not up and ready since."""
+    """Exit code of the member's container, while that exit is the reason why the member is down."""
     exit_message: str = ""
+    oom_killed: bool = False
     held_up: str = ""
     """What keeps it from running, in the words of the scheduler or the kubelet: no host for it, an image that cannot be
     pulled, a refusal by the host. Empty if nobody says so, and for a node that ran and ended: see ``exit_code``."""
@@ -450,10 +458,12 @@ class PodView:
         number = _number(meta)
         if number is None:
             return None
-        container: Mapping[str, Any] = next(iter(status.get("containerStatuses") or ()), {})
+        container = container_status(raw, MEMBER_CONTAINER)
         state: Mapping[str, Any] = container.get("state") or {}
-        ended = state.get("terminated") or (container.get("lastState") or {}).get("terminated") or {}
         ready = any(c.get("type") == "Ready" and c.get("status") == "True" for c in status.get("conditions") or ())
+        ended = {} if ready else current_termination(container)
+        oom_killed = ended.get("reason") == OOM_KILLED
+        remedy = ". Raise the memory in spec.resources" if oom_killed else ""
         return cls(
             name=meta["name"],
             uid=meta["uid"],
@@ -471,13 +481,14 @@ class PodView:
             template=Template.read(meta.get("annotations") or {}),
             version=_version(raw.get("spec") or {}),
             restarts=int(container.get("restartCount", 0)),
-            exit_code=None if ready else ended.get("exitCode"),
-            exit_message="" if ready else last_words(ended),
+            exit_code=ended.get("exitCode"),
+            exit_message=exit_message(raw, MEMBER_CONTAINER, ended) + remedy,
+            oom_killed=oom_killed,
             held_up="" if ready else held_up(status),
             preparation=(meta.get("annotations") or {}).get(constants.ANNOTATION_PREPARATION, ""),
             preparing=_is_preparing(raw),
             borrows=_claims(raw) > 1,
-            unprepared=_unprepared(status),
+            unprepared=_unprepared(raw),
             resource_version=meta.get("resourceVersion", ""),
         )
 
@@ -623,16 +634,9 @@ def controller_uid(raw: Object) -> str:
     return ""
 
 
-def last_sentence(text: str) -> str:
-    """The last line that says something, cut to ``MESSAGE_LIMIT_CHARACTERS``."""
-    lines = [line.strip() for line in text.splitlines() if line.strip()]
-    return lines[-1][:MESSAGE_LIMIT_CHARACTERS] if lines else ""
-
-
 def _version(pod: Mapping[str, Any]) -> str:
     """The tag of the node's image."""
-    container: Mapping[str, Any] = next(iter(pod.get("containers") or ()), {})
-    return str(container.get("image", "")).partition("@")[0].rpartition(":")[2]
+    return str(container_spec(pod, MEMBER_CONTAINER).get("image", "")).partition("@")[0].rpartition(":")[2]
 
 
 def _named_hosts(pod: Mapping[str, Any], operator: str) -> frozenset[str]:
@@ -673,7 +677,7 @@ def held_up(status: Mapping[str, Any]) -> str:
 def last_words(ended: Mapping[str, Any]) -> str:
     """What a container said at its end, or else what was done to it (``OOMKilled``)."""
     reason = ended.get("reason") or ""
-    return last_sentence(ended.get("message") or "") or (reason if reason not in ("Error", "Completed") else "")
+    return last_line(ended.get("message") or "") or (reason if reason not in ("Error", "Completed") else "")
 
 
 def _claims(pod: Object) -> int:
@@ -681,24 +685,18 @@ def _claims(pod: Object) -> int:
 
 
 def _is_preparing(pod: Object) -> bool:
-    wished = any(one["name"] == constants.PREPARE for one in (pod.get("spec") or {}).get("initContainers") or ())
-    ended = (_preparation(pod.get("status") or {}).get("state") or {}).get("terminated") or {}
+    wished = bool(container_spec(pod.get("spec") or {}, constants.PREPARE))
+    ended = (container_status(pod, constants.PREPARE).get("state") or {}).get("terminated") or {}
     return wished and ended.get("exitCode") != 0
 
 
-def _unprepared(status: Mapping[str, Any]) -> str:
+def _unprepared(pod: Object) -> str:
     """While it runs once more, what it said last still holds."""
-    container = _preparation(status)
+    container = container_status(pod, constants.PREPARE)
     ended = (container.get("state") or {}).get("terminated") or (container.get("lastState") or {}).get("terminated")
     if not ended or not ended.get("exitCode"):
         return ""
-    return last_words(ended) or f"it ended with code {ended['exitCode']}"
-
-
-def _preparation(status: Mapping[str, Any]) -> Mapping[str, Any]:
-    """The status of the init container that prepares the disk; others may have put in some of theirs."""
-    containers = status.get("initContainerStatuses") or ()
-    return next((one for one in containers if one.get("name") == constants.PREPARE), {})
+    return exit_message(pod, constants.PREPARE, ended) or f"it ended with code {ended['exitCode']}"
 
 
 def one_line(text: str) -> str:

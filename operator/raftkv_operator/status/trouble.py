@@ -8,6 +8,7 @@ from datetime import timedelta
 from typing import Final
 
 from raftkv_operator.api import constants
+from raftkv_operator.observe.containers import OOM_KILLED
 from raftkv_operator.observe.views import Observed
 
 REFUSALS: Final[dict[int, tuple[str, str]]] = {
@@ -50,6 +51,8 @@ def trouble(seen: Observed, number: int) -> Trouble:
         word = _WORD.match(held_up)
         waits = "Unschedulable" if pod is not None and not pod.host else "NotStarted"
         return Trouble(word[0] if word else waits, held_up)
+    if pod is not None and pod.oom_killed:
+        return Trouble(OOM_KILLED, pod.exit_message)
     if pod is not None and pod.exit_code and seen.last_exit(pod) is None:
         words = f"version {pod.version} cannot be started here any more, the oldest possible is {seen.oldest_version}"
         return Trouble(

@@ -1,0 +1,76 @@
+"""Containers of a pod, selected by name.
+
+A service mesh or another admission webhook may add containers at any position, and the kubelet sorts their statuses by
+name. An index therefore never identifies a container.
+"""
+
+from __future__ import annotations
+
+import signal
+from collections.abc import Mapping
+from typing import Any, Final
+
+from raftkv_operator.api.types import Object
+
+MEMBER_CONTAINER: Final = "node"
+"""Name of the container that runs a member."""
+OOM_KILLED: Final = "OOMKilled"
+MESSAGE_LIMIT_CHARACTERS: Final = 300
+"""Maximum length of a message taken from a container, the scheduler or a kubelet."""
+
+_OWN_EXIT_CODES: Final = frozenset({1, 2, *range(64, 77)})
+"""Exit codes of ``raftkv`` itself, which prints the cause as its last line (docs/reference/exit-codes.md)."""
+_RUNTIME_FAILURES: Final = ("StartError", "ContainerCannotRun", "ContainerStatusUnknown")
+"""Termination reasons whose message comes from the container runtime or the kubelet."""
+_SIGNAL_EXIT_BASE: Final = 128
+_SIGNAL_NAMES: Final = {one.value: one.name for one in signal.Signals}
+
+
+def container_spec(pod_spec: Mapping[str, Any], name: str) -> Mapping[str, Any]:
+    """The container or init container with this name in a pod spec; empty if there is none."""
+    containers = (*(pod_spec.get("containers") or ()), *(pod_spec.get("initContainers") or ()))
+    return next((one for one in containers if one.get("name") == name), {})
+
+
+def container_status(pod: Object, name: str) -> Mapping[str, Any]:
+    """The status of the container or init container with this name; empty until the kubelet reports it."""
+    status = pod.get("status") or {}
+    statuses = (*(status.get("containerStatuses") or ()), *(status.get("initContainerStatuses") or ()))
+    return next((one for one in statuses if one.get("name") == name), {})
+
+
+def current_termination(status: Mapping[str, Any]) -> Mapping[str, Any]:
+    """The termination that explains why a container is down now; empty if there is none.
+
+    The kubelet keeps ``lastState`` for the life of the pod. It is the present cause only during a crash loop: while the
+    kubelet backs off, and until the restarted container has passed its startup probe.
+    """
+    state = status.get("state") or {}
+    backing_off = (state.get("waiting") or {}).get("reason") == "CrashLoopBackOff"
+    starting = "running" in state and not status.get("started")
+    previous = (status.get("lastState") or {}).get("terminated") if backing_off or starting else None
+    return state.get("terminated") or previous or {}
+
+
+def exit_message(pod: Object, name: str, terminated: Mapping[str, Any]) -> str:
+    """Why the container with this name terminated; empty if only the exit code is known.
+
+    With ``FallbackToLogsOnError`` the kubelet copies the end of the log into the message of every failure. If the
+    process was killed, those lines are unrelated to the cause.
+    """
+    code, reason = terminated.get("exitCode") or 0, terminated.get("reason") or ""
+    if reason == OOM_KILLED:
+        limits = (container_spec(pod.get("spec") or {}, name).get("resources") or {}).get("limits") or {}
+        if "memory" in limits:
+            return f"{OOM_KILLED}: the container ran out of memory, with a limit of {limits['memory']}"
+        return f"{OOM_KILLED}: the host ran out of memory, and the container has no memory limit"
+    if code in _OWN_EXIT_CODES or reason in _RUNTIME_FAILURES:
+        return last_line(terminated.get("message") or "")
+    signal_name = _SIGNAL_NAMES.get(code - _SIGNAL_EXIT_BASE)
+    return f"the container was killed by {signal_name}" if signal_name else ""
+
+
+def last_line(text: str) -> str:
+    """The last line that is not blank, cut to ``MESSAGE_LIMIT_CHARACTERS``."""
+    lines = [line.strip() for line in text.splitlines() if line.strip()]
+    return lines[-1][:MESSAGE_LIMIT_CHARACTERS] if lines else ""
