@@ -586,6 +586,12 @@ spec:
                       type: string
                       minLength: 1
                       maxLength: 253
+                    accessMode:
+                      description: >-
+                        Access mode of new claims. If unset, a cluster keeps the mode of its bound claims. A new cluster uses
+                        ReadWriteOnce, unless the available PersistentVolumes offer only ReadWriteOncePod. Bound claims never change.
+                      type: string
+                      enum: [ReadWriteOnce, ReadWriteOncePod]
                     retentionPolicy:
                       description: What becomes of disks and rings. What was found corrupt is always kept.
                       type: object
@@ -890,6 +896,134 @@ spec:
                       type: object
                       maxProperties: 32
                       additionalProperties: {type: string, maxLength: 4096}
+                    serviceAccountName:
+                      description: >-
+                        ServiceAccount of the members, and of a restore, which runs in the first member's pod. Defaults to the
+                        namespace's default account. Changing it restarts the members.
+                      type: string
+                      maxLength: 253
+                      pattern: ^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$
+                    env:
+                      description: >-
+                        Extra environment variables for the members and for a restore, as in a container. Names that start with
+                        RAFTKV_ or ETCD_ are rejected. Changing them restarts the members.
+                      type: array
+                      maxItems: 32
+                      x-kubernetes-list-type: map
+                      x-kubernetes-list-map-keys: [name]
+                      items:
+                        type: object
+                        required: [name]
+                        x-kubernetes-validations:
+                          - rule: "!self.name.matches('^(RAFTKV_|ETCD_|(POD_IP|POD_NAME|NODE_NAME)$)')"
+                            message: "pod.env: RAFTKV_*, ETCD_*, POD_IP, POD_NAME and NODE_NAME are reserved; set flags in options.extraArgs"
+                          - rule: "!has(self.value) || !has(self.valueFrom)"
+                            message: "pod.env: a variable has both value and valueFrom; remove one of them"
+                        properties:
+                          name: {type: string, maxLength: 253, pattern: '^[A-Za-z_][A-Za-z0-9_]*$'}
+                          value: {type: string, maxLength: 2048}
+                          valueFrom:
+                            type: object
+                            minProperties: 1
+                            maxProperties: 1
+                            properties:
+                              secretKeyRef:
+                                type: object
+                                required: [name, key]
+                                properties:
+                                  name: {type: string, minLength: 1, maxLength: 253}
+                                  key: {type: string, minLength: 1, maxLength: 253}
+                                  optional: {type: boolean}
+                              configMapKeyRef:
+                                type: object
+                                required: [name, key]
+                                properties:
+                                  name: {type: string, minLength: 1, maxLength: 253}
+                                  key: {type: string, minLength: 1, maxLength: 253}
+                                  optional: {type: boolean}
+                              fieldRef:
+                                type: object
+                                required: [fieldPath]
+                                properties:
+                                  apiVersion: {type: string, enum: [v1]}
+                                  fieldPath: {type: string, minLength: 1, maxLength: 512}
+                              resourceFieldRef:
+                                type: object
+                                required: [resource]
+                                properties:
+                                  resource: {type: string, minLength: 1, maxLength: 253}
+                                  divisor: {type: string, maxLength: 32}
+                helperPods:
+                  description: >-
+                    Settings for the pods that are not members: backup, backup deletion, archive and follower pods. Changing them
+                    restarts no member.
+                  type: object
+                  properties:
+                    labels:
+                      description: Extra labels for helper pods, for example sidecar.istio.io/inject. The operator's own labels take precedence.
+                      type: object
+                      maxProperties: 32
+                      additionalProperties: {type: string, maxLength: 63}
+                      x-kubernetes-validations:
+                        - rule: >-
+                            self.all(k, k.matches('^([a-z0-9]([-.a-z0-9]*[a-z0-9])?/)?[A-Za-z0-9]([-_.A-Za-z0-9]{0,61}[A-Za-z0-9])?$') &&
+                            self[k].matches('^([A-Za-z0-9]([-_.A-Za-z0-9]*[A-Za-z0-9])?)?$') && !k.startsWith('raftkv.dev/'))
+                          message: "helperPods.labels must be valid Kubernetes labels without the prefix raftkv.dev/"
+                    annotations:
+                      description: Extra annotations for helper pods, for example linkerd.io/inject.
+                      type: object
+                      maxProperties: 32
+                      additionalProperties: {type: string, maxLength: 4096}
+                    serviceAccountName:
+                      description: >-
+                        ServiceAccount of helper pods, for example an account bound to a cloud role that may access the backup
+                        bucket. Defaults to the namespace's default account.
+                      type: string
+                      maxLength: 253
+                      pattern: ^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$
+                    resources:
+                      description: Compute resources of each container. A backup's own spec.resources takes precedence.
+                      type: object
+                      x-kubernetes-validations:
+                        - rule: >-
+                            !has(self.requests) || !has(self.limits) || ['cpu', 'memory'].all(k, !(k in self.requests) ||
+                            !(k in self.limits) || !isQuantity(string(self.requests[k])) || !isQuantity(string(self.limits[k])) ||
+                            quantity(string(self.requests[k])).compareTo(quantity(string(self.limits[k]))) <= 0)
+                          message: "resources: no request can be above its limit"
+                      properties:
+                        requests:
+                          description: Resources reserved for each helper container.
+                          type: object
+                          maxProperties: 16
+                          x-kubernetes-validations:
+                            - rule: "self.all(k, type(self[k]) == int ? self[k] >= 0 : isQuantity(self[k]) && !self[k].startsWith('-'))"
+                              message: "resources.requests are amounts such as 500m, 2Gi or 2G"
+                          additionalProperties:
+                            anyOf: [{type: integer}, {type: string}]
+                            x-kubernetes-int-or-string: true
+                        limits:
+                          description: Maximum resources that each helper container may use.
+                          type: object
+                          maxProperties: 16
+                          x-kubernetes-validations:
+                            - rule: "self.all(k, type(self[k]) == int ? self[k] >= 0 : isQuantity(self[k]) && !self[k].startsWith('-'))"
+                              message: "resources.limits are amounts such as 500m, 2Gi or 2G"
+                          additionalProperties:
+                            anyOf: [{type: integer}, {type: string}]
+                            x-kubernetes-int-or-string: true
+                    tolerations:
+                      description: Tolerations of helper pods. Defaults to scheduling.tolerations.
+                      type: array
+                      maxItems: 32
+                      x-kubernetes-list-type: atomic
+                      items:
+                        type: object
+                        properties:
+                          key: {type: string, maxLength: 317}
+                          operator: {type: string, enum: [Exists, Equal]}
+                          value: {type: string, maxLength: 63}
+                          effect: {type: string, enum: [NoSchedule, PreferNoSchedule, NoExecute]}
+                          tolerationSeconds: {type: integer, format: int64}
                 service:
                   description: The Service for clients, named after the cluster.
                   type: object
@@ -915,6 +1049,123 @@ spec:
                       type: object
                       maxProperties: 32
                       additionalProperties: {type: string, maxLength: 4096}
+                networkPolicy:
+                  description: >-
+                    If set, the operator maintains a NetworkPolicy for the members. Only members may connect to the peer port.
+                    Requires a network plugin that enforces policies.
+                  type: object
+                  required: [clients]
+                  properties:
+                    clients:
+                      description: >-
+                        Sources that may connect to the client port, as in a NetworkPolicy's from list. The operator, the members
+                        and the cluster's helper pods are always allowed. An empty list allows no other client.
+                      type: array
+                      maxItems: 32
+                      x-kubernetes-list-type: atomic
+                      items:
+                        type: object
+                        minProperties: 1
+                        x-kubernetes-validations:
+                          - rule: "!has(self.ipBlock) || (!has(self.podSelector) && !has(self.namespaceSelector))"
+                            message: "networkPolicy: ipBlock cannot be combined with a selector; list them as separate entries"
+                        properties:
+                          podSelector:
+                            type: object
+                            properties:
+                              matchLabels:
+                                type: object
+                                maxProperties: 32
+                                additionalProperties: {type: string, maxLength: 63}
+                              matchExpressions:
+                                type: array
+                                maxItems: 16
+                                x-kubernetes-list-type: atomic
+                                items:
+                                  type: object
+                                  required: [key, operator]
+                                  properties:
+                                    key: {type: string, minLength: 1, maxLength: 317}
+                                    operator: {type: string, enum: [In, NotIn, Exists, DoesNotExist]}
+                                    values: {type: array, maxItems: 64, items: {type: string, maxLength: 63}}
+                          namespaceSelector:
+                            type: object
+                            properties:
+                              matchLabels:
+                                type: object
+                                maxProperties: 32
+                                additionalProperties: {type: string, maxLength: 63}
+                              matchExpressions:
+                                type: array
+                                maxItems: 16
+                                x-kubernetes-list-type: atomic
+                                items:
+                                  type: object
+                                  required: [key, operator]
+                                  properties:
+                                    key: {type: string, minLength: 1, maxLength: 317}
+                                    operator: {type: string, enum: [In, NotIn, Exists, DoesNotExist]}
+                                    values: {type: array, maxItems: 64, items: {type: string, maxLength: 63}}
+                          ipBlock:
+                            type: object
+                            required: [cidr]
+                            properties:
+                              cidr: {type: string, maxLength: 49, pattern: '^[0-9a-fA-F:.]+/[0-9]{1,3}$'}
+                              except: {type: array, maxItems: 32, items: {type: string, maxLength: 49, pattern: '^[0-9a-fA-F:.]+/[0-9]{1,3}$'}}
+                    metrics:
+                      description: Sources that may connect to the metrics port, in the same format. If unset, every source is allowed.
+                      type: array
+                      maxItems: 32
+                      x-kubernetes-list-type: atomic
+                      items:
+                        type: object
+                        minProperties: 1
+                        x-kubernetes-validations:
+                          - rule: "!has(self.ipBlock) || (!has(self.podSelector) && !has(self.namespaceSelector))"
+                            message: "networkPolicy: ipBlock cannot be combined with a selector; list them as separate entries"
+                        properties:
+                          podSelector:
+                            type: object
+                            properties:
+                              matchLabels:
+                                type: object
+                                maxProperties: 32
+                                additionalProperties: {type: string, maxLength: 63}
+                              matchExpressions:
+                                type: array
+                                maxItems: 16
+                                x-kubernetes-list-type: atomic
+                                items:
+                                  type: object
+                                  required: [key, operator]
+                                  properties:
+                                    key: {type: string, minLength: 1, maxLength: 317}
+                                    operator: {type: string, enum: [In, NotIn, Exists, DoesNotExist]}
+                                    values: {type: array, maxItems: 64, items: {type: string, maxLength: 63}}
+                          namespaceSelector:
+                            type: object
+                            properties:
+                              matchLabels:
+                                type: object
+                                maxProperties: 32
+                                additionalProperties: {type: string, maxLength: 63}
+                              matchExpressions:
+                                type: array
+                                maxItems: 16
+                                x-kubernetes-list-type: atomic
+                                items:
+                                  type: object
+                                  required: [key, operator]
+                                  properties:
+                                    key: {type: string, minLength: 1, maxLength: 317}
+                                    operator: {type: string, enum: [In, NotIn, Exists, DoesNotExist]}
+                                    values: {type: array, maxItems: 64, items: {type: string, maxLength: 63}}
+                          ipBlock:
+                            type: object
+                            required: [cidr]
+                            properties:
+                              cidr: {type: string, maxLength: 49, pattern: '^[0-9a-fA-F:.]+/[0-9]{1,3}$'}
+                              except: {type: array, maxItems: 32, items: {type: string, maxLength: 49, pattern: '^[0-9a-fA-F:.]+/[0-9]{1,3}$'}}
                 scheduling:
                   description: Which hosts may carry members.
                   type: object
@@ -944,6 +1195,63 @@ spec:
                             self.all(k, k.matches('^([a-z0-9]([-.a-z0-9]*[a-z0-9])?/)?[A-Za-z0-9]([-_.A-Za-z0-9]{0,61}[A-Za-z0-9])?$') &&
                             self[k].matches('^([A-Za-z0-9]([-_.A-Za-z0-9]*[A-Za-z0-9])?)?$'))
                           message: "scheduling.nodeSelector must be labels: names and values of at most 63 characters"
+                    nodeAffinity:
+                      description: Node affinity of the members, as in a pod but without matchFields. Changing it restarts the members.
+                      type: object
+                      properties:
+                        requiredDuringSchedulingIgnoredDuringExecution:
+                          description: Members run only on nodes that match.
+                          type: object
+                          required: [nodeSelectorTerms]
+                          properties:
+                            nodeSelectorTerms:
+                              description: A member's node must match at least one of these terms. Terms support matchExpressions only.
+                              type: array
+                              minItems: 1
+                              maxItems: 8
+                              x-kubernetes-list-type: atomic
+                              items:
+                                type: object
+                                required: [matchExpressions]
+                                properties:
+                                  matchExpressions:
+                                    type: array
+                                    minItems: 1
+                                    maxItems: 16
+                                    x-kubernetes-list-type: atomic
+                                    items:
+                                      type: object
+                                      required: [key, operator]
+                                      properties:
+                                        key: {type: string, minLength: 1, maxLength: 317}
+                                        operator: {type: string, enum: [In, NotIn, Exists, DoesNotExist, Gt, Lt]}
+                                        values: {type: array, maxItems: 64, items: {type: string, maxLength: 63}}
+                        preferredDuringSchedulingIgnoredDuringExecution:
+                          description: Weighted terms for the nodes that the scheduler should prefer, as in a pod.
+                          type: array
+                          maxItems: 8
+                          x-kubernetes-list-type: atomic
+                          items:
+                            type: object
+                            required: [weight, preference]
+                            properties:
+                              weight: {type: integer, format: int32, minimum: 1, maximum: 100}
+                              preference:
+                                type: object
+                                required: [matchExpressions]
+                                properties:
+                                  matchExpressions:
+                                    type: array
+                                    minItems: 1
+                                    maxItems: 16
+                                    x-kubernetes-list-type: atomic
+                                    items:
+                                      type: object
+                                      required: [key, operator]
+                                      properties:
+                                        key: {type: string, minLength: 1, maxLength: 317}
+                                        operator: {type: string, enum: [In, NotIn, Exists, DoesNotExist, Gt, Lt]}
+                                        values: {type: array, maxItems: 64, items: {type: string, maxLength: 63}}
                     priorityClassName:
                       description: How important the pods are, by a PriorityClass.
                       type: string

@@ -168,3 +168,9 @@ MESSAGE_RETENTION: Final = "options.autoCompaction.retention must be a whole num
 MESSAGE_TLS_SOURCE: Final = "tls.issuerRef and tls.secretName exclude each other"
 MESSAGE_TLS_SECRETS: Final = "tls.secretName and tls.clientSecretName go together"
 MESSAGE_HOST_PATH: Final = "logBuffer.source.hostPath.path must be absolute, without '..'"
+MESSAGE_RESERVED_ENV: Final = (
+    "pod.env: RAFTKV_*, ETCD_*, POD_IP, POD_NAME and NODE_NAME are reserved; set flags in options.extraArgs"
+)
+MESSAGE_ENV_VALUE: Final = "pod.env: a variable has both value and valueFrom; remove one of them"
+MESSAGE_HELPER_LABELS: Final = "helperPods.labels must be valid Kubernetes labels without the prefix raftkv.dev/"
+MESSAGE_POLICY_PEER: Final = "networkPolicy: ipBlock cannot be combined with a selector; list them as separate entries"

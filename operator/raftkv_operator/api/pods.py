@@ -9,6 +9,7 @@ from typing import Any, Final, Self
 from raftkv_operator.api.objects import Object
 
 PULL_SECRETS: Final = "pullSecrets"
+REQUIRED_AFFINITY: Final = "requiredDuringSchedulingIgnoredDuringExecution"
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,6 +23,9 @@ class PodWishes:
     annotations: Mapping[str, str] = field(default_factory=dict)
     priority_class: str = ""
     spread: tuple[Object, ...] = ()
+    service_account: str = ""
+    env: tuple[Object, ...] = ()
+    node_affinity: Object = field(default_factory=dict)
 
     @classmethod
     def parse(cls, spec: Mapping[str, Any]) -> Self:
@@ -35,10 +39,21 @@ class PodWishes:
             annotations=dict(pod.get("annotations", {})),
             priority_class=scheduling.get("priorityClassName", ""),
             spread=tuple(scheduling.get("topologySpreadConstraints", ())),
+            service_account=pod.get("serviceAccountName", ""),
+            env=tuple(pod.get("env", ())),
+            node_affinity=dict(scheduling.get("nodeAffinity", {})),
         )
 
+    @property
+    def required_node_terms(self) -> tuple[Object, ...]:
+        """Node selector terms of which a member's node must match at least one. Empty if every node qualifies."""
+        return tuple(self.node_affinity.get(REQUIRED_AFFINITY, {}).get("nodeSelectorTerms", ()))
+
     def settings(self) -> Object | None:
-        """What is set, for comparing; None if nothing is."""
+        """The fields that release 0.2.0 knows, for comparing. None if none is set.
+
+        That release compares the whole value, so newer fields have their own entries in ``api.template.SETTINGS``.
+        """
         found = {
             "digest": self.digest,
             PULL_SECRETS: list(self.pull_secrets),
@@ -54,6 +69,8 @@ class PodWishes:
         found: Object = {}
         if self.pull_secrets:
             found["imagePullSecrets"] = [{"name": name} for name in self.pull_secrets]
+        if self.service_account:
+            found["serviceAccountName"] = self.service_account
         if self.priority_class:
             found["priorityClassName"] = self.priority_class
         if self.spread:
@@ -77,3 +94,20 @@ class ServiceWishes:
         return cls(
             service.get("type", "ClusterIP"), dict(service.get("labels", {})), dict(service.get("annotations", {}))
         )
+
+
+@dataclass(frozen=True, slots=True)
+class NetworkPolicySpec:
+    """``spec.networkPolicy``. Each source is a Kubernetes NetworkPolicyPeer."""
+
+    clients: tuple[Object, ...] = ()
+    metrics: tuple[Object, ...] | None = None
+    """Sources that may read metrics. None allows every source."""
+
+    @classmethod
+    def parse(cls, spec: Mapping[str, Any]) -> Self | None:
+        """Reads a whole validated ``spec``. Returns None if it asks for no policy."""
+        policy = spec.get("networkPolicy")
+        if policy is None:
+            return None
+        return cls(tuple(policy["clients"]), tuple(policy["metrics"]) if "metrics" in policy else None)

@@ -49,6 +49,9 @@ SETTINGS: Final[Mapping[str, Callable[[ClusterSpec], Any]]] = {
     "options.quotaBackendBytes": lambda spec: spec.quota_bytes or None,
     "options": lambda spec: dict(spec.options.flags) or None,
     "pod": lambda spec: spec.pod.settings(),
+    "pod.serviceAccountName": lambda spec: spec.pod.service_account or None,
+    "pod.env": lambda spec: list(spec.pod.env) or None,
+    "scheduling.nodeAffinity": lambda spec: dict(spec.pod.node_affinity) or None,
     "securityContext": lambda spec: None if spec.security_context == OWN_USER else spec.security_context,
     "tls": lambda spec: spec.stage.setting(),
 }
@@ -57,6 +60,7 @@ not set, or every member restarts for it: pods that were made before do not carr
 
 UNKNOWN_TO_FIRST: Final = frozenset(
     {"options", "pod", "options.autoCompaction", "options.quotaBackendBytes", "securityContext", "tls"}
+    | {"pod.serviceAccountName", "pod.env", "scheduling.nodeAffinity"}
 )
 """Those that release 0.1.0 does not know: its hash says nothing of them, and its pods have none."""
 

@@ -20,7 +20,7 @@ from raftkv_operator.api.auth import Auth
 from raftkv_operator.api.beginning import Defaults, complete, left_open
 from raftkv_operator.api.follow import Follow
 from raftkv_operator.api.options import NodeOptions
-from raftkv_operator.api.pods import PodWishes, ServiceWishes
+from raftkv_operator.api.pods import NetworkPolicySpec, PodWishes, ServiceWishes
 from raftkv_operator.api.quantities import mebibytes, whole_bytes
 from raftkv_operator.api.recovery import Recovery
 from raftkv_operator.api.restore import Restore
@@ -107,6 +107,8 @@ class ClusterSpec:
     ring_host_path: str | None = None
     storage_size: str = "1Gi"
     storage_class: str | None = None
+    access_mode: str = ""
+    """Access mode of new claims. If empty, the operator chooses it."""
     when_deleted: str = "Retain"
     when_scaled: str = "Delete"
     replace_after_milliseconds: int = 600_000
@@ -122,7 +124,10 @@ class ClusterSpec:
     auth: Auth | None = None
     """Users and roles; None: the operator leaves them alone."""
     pod: PodWishes = field(default_factory=PodWishes)
+    helper_pods: Object = field(default_factory=dict)
+    """``spec.helperPods`` as written. ``resources.helpers.customize`` applies it."""
     service: ServiceWishes = field(default_factory=ServiceWishes)
+    network_policy: NetworkPolicySpec | None = None
     finalize_after_seconds: int = 86_400
     """The cluster's feature level rises when every member could do more for so long; 0: it is held."""
     security_context: Mapping[str, int] | None = None
@@ -179,6 +184,7 @@ class ClusterSpec:
             ring_host_path=buffer.get("source", {}).get("hostPath", {}).get("path"),
             storage_size=str(storage.get("size", cls.storage_size)),
             storage_class=storage.get("storageClassName"),
+            access_mode=storage.get("accessMode", cls.access_mode),
             when_deleted=retention.get("whenDeleted", cls.when_deleted),
             when_scaled=retention.get("whenScaled", cls.when_scaled),
             replace_after_milliseconds=_duration(
@@ -191,7 +197,9 @@ class ClusterSpec:
             options=NodeOptions.parse(spec, spec.get("version", cls.version)),
             auth=Auth.parse(spec),
             pod=PodWishes.parse(spec),
+            helper_pods=dict(spec.get("helperPods", {})),
             service=ServiceWishes.parse(spec),
+            network_policy=NetworkPolicySpec.parse(spec),
             finalize_after_seconds=_finalize_after(spec.get("upgrade", {}).get("finalizeAfter")),
             security_context=dict(spec["securityContext"]) if "securityContext" in spec else None,
             resources=dict(spec.get("resources", {})),

@@ -6,6 +6,7 @@ They carry none of the labels by which a cluster's own loop, its Services and it
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from copy import deepcopy
 from typing import Final
 
 from raftkv_operator.api import constants
@@ -15,20 +16,52 @@ from raftkv_operator.api.versions import older
 
 RESULT_FILE: Final = "/dev/termination-log"
 SCRATCH_DIR: Final = "/scratch"
+SETTINGS: Final = "helperPods"
+"""Key of the user's settings in the result of ``runs_as``."""
 
 
 def runs_as(spec: ClusterSpec) -> Object:
-    """What such a pod has of the members."""
+    """The cluster's settings for helper pods, as plain JSON that a backup can store in its status."""
     # An older node does not know the flags; it is a client of the members, and need not be of their release.
     ours = ClusterSpec.version
     image = f"{spec.image_repository}:{ours}" if older(spec.version, ours) else spec.image
     secrets = [{"name": name} for name in spec.pod.pull_secrets]
+    settings = {**({"tolerations": list(spec.tolerations)} if spec.tolerations else {}), **spec.helper_pods}
     return {
         "image": image,
+        **({SETTINGS: settings} if settings else {}),
         **({"imagePullSecrets": secrets} if secrets else {}),
         "imagePullPolicy": spec.image_pull_policy,
         "securityContext": dict(OWN_USER if spec.security_context is None else spec.security_context),
     }
+
+
+def customize(template: Object, user: Object) -> Object:
+    """Returns a copy of a complete Pod or pod template with ``spec.helperPods`` applied. ``user`` is from ``runs_as``.
+
+    Labels, annotations and container resources that the template already has take precedence.
+    """
+    settings = user.get(SETTINGS, {})
+    result = deepcopy(template)
+    metadata, spec = result["metadata"], result["spec"]
+    for part in ("labels", "annotations"):
+        if settings.get(part):
+            metadata[part] = {**settings[part], **metadata.get(part, {})}
+    spec.update({key: settings[key] for key in ("serviceAccountName", "tolerations") if key in settings})
+    # A ResourceQuota also checks init containers.
+    for one in (*spec.get("initContainers", ()), *spec["containers"]):
+        one["resources"] = one.get("resources") or settings.get("resources", {})
+    return result
+
+
+def phase(raw: Object, container_name: str) -> str:
+    """The phase of a run-to-completion pod, ignoring injected sidecars, which keep the pod Running indefinitely."""
+    status = raw.get("status") or {}
+    for one in status.get("containerStatuses") or ():
+        terminated = (one.get("state") or {}).get("terminated")
+        if one.get("name") == container_name and terminated:
+            return "Succeeded" if terminated.get("exitCode") == 0 else "Failed"
+    return str(status.get("phase", "Pending"))
 
 
 def pod(user: Object, volumes: Iterable[Object]) -> Object:

@@ -12,6 +12,7 @@ import json
 from dataclasses import replace
 
 from raftkv_operator.api import constants
+from raftkv_operator.api.pods import REQUIRED_AFFINITY
 from raftkv_operator.api.preparation import Preparation
 from raftkv_operator.api.template import OWN_USER, Template, settings
 from raftkv_operator.api.tls import Stage
@@ -64,7 +65,7 @@ def stateful_set(
     pod = _pod_template(spec, owner, number, host if pinned else "")
     pod["metadata"]["annotations"].update(made_from.annotations())
     if preparation is not None:
-        pod = prepared(pod, preparation)
+        pod = prepared(pod, preparation, spec.pod.env)
     notes = {constants.ANNOTATION_TEMPLATE: made_from.first}
     if host:
         notes[constants.ANNOTATION_HOST] = host
@@ -201,6 +202,8 @@ def _container(spec: ClusterSpec, names: Names, number: int, mounts: list[Object
             {"name": "POD_NAME", "valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}}},
             {"name": "NODE_NAME", "valueFrom": {"fieldRef": {"fieldPath": "spec.nodeName"}}},
             *_later_flags(spec),
+            # Last, because the kubelet expands $(NAME) only from earlier entries: none can alter a checked flag.
+            *spec.pod.env,
         ],
         "ports": [
             {"name": "client", "containerPort": constants.CLIENT_PORT, "protocol": "TCP"},
@@ -274,11 +277,18 @@ def _affinity(spec: ClusterSpec, names: Names, host: str) -> Object:
         if spec.anti_affinity == "Required"
         else {"preferredDuringSchedulingIgnoredDuringExecution": [{"weight": 100, "podAffinityTerm": term}]}
     )
-    found: Object = {"podAntiAffinity": apart}
+    nodes = _node_affinity(spec, host)
+    return {"podAntiAffinity": apart, **({"nodeAffinity": nodes} if nodes else {})}
+
+
+def _node_affinity(spec: ClusterSpec, host: str) -> Object:
+    """The user's node affinity, restricted to ``host`` or to the nodes that are not in ``leaveHosts``."""
+    found = dict(spec.pod.node_affinity)
     # A member whose log buffer is on a host that is to be left must first go back to it. An expression names one host.
     named = [("In", host)] if host else [("NotIn", one) for one in sorted(spec.leave_hosts)]
     if named:
         fields = [{"key": "metadata.name", "operator": operator, "values": [one]} for operator, one in named]
-        terms = {"nodeSelectorTerms": [{"matchFields": fields}]}
-        found["nodeAffinity"] = {"requiredDuringSchedulingIgnoredDuringExecution": terms}
+        # Terms are alternatives, so each of them needs the restriction.
+        terms = spec.pod.required_node_terms or ({},)
+        found[REQUIRED_AFFINITY] = {"nodeSelectorTerms": [{**term, "matchFields": fields} for term in terms]}
     return found

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import Final
 
 from raftkv_operator.api import constants
@@ -14,16 +15,18 @@ _DATA: Final = ("data", "ring")
 """The node's mounts that hold what it keeps; the token and the like are of no use here."""
 
 
-def prepared(template: Object, preparation: Preparation) -> Object:
+def prepared(template: Object, preparation: Preparation, extra_env: Sequence[Object] = ()) -> Object:
     """The pod template with the preparation in it; the given one is left as it is."""
     pod, meta = template["spec"], template["metadata"]
     (node,) = pod["containers"]
+    # What is fetched first lies here, since the root file system is read-only.
+    env = [{"name": "TMPDIR", "value": SCRATCH_DIR}, *preparation.environment]
+    reserved = {variable["name"] for variable in env}
     container = {
         "name": constants.PREPARE,
         **{key: node[key] for key in _OF_THE_NODE if key in node},
         "args": list(preparation.arguments),
-        # What is fetched first lies here, since the root file system is read-only.
-        "env": [{"name": "TMPDIR", "value": SCRATCH_DIR}, *preparation.environment],
+        "env": [*env, *(variable for variable in extra_env if variable["name"] not in reserved)],
         "volumeMounts": [
             *(mount for mount in node["volumeMounts"] if mount["name"] in _DATA),
             {"name": "scratch", "mountPath": SCRATCH_DIR},
