@@ -122,12 +122,13 @@ spec:
                   properties:
                     identity:
                       description: >-
-                        What to do when disks of an earlier cluster of this name are there and it is not plain whose they
-                        are: 'Adopt CLUSTER-ID' goes on with that cluster, 'New' begins another one beside them (obeyed
-                        once). Not needed otherwise.
+                        Selects the data to use when claims of an earlier cluster of this name exist. 'Adopt CLUSTER-ID'
+                        continues that cluster. 'New' creates another cluster and keeps the claims. If the claims came from
+                        the same request, the cluster stalls, and 'Supersede CLUSTER-ID' confirms that a new cluster
+                        replaces that one. Read only while status.identity is unset.
                       type: string
                       maxLength: 32
-                      pattern: ^(New|Adopt [0-9a-f]{16})$
+                      pattern: ^(New|(Adopt|Supersede) [0-9a-f]{16})$
                     restore:
                       description: >-
                         What a new cluster begins with: a snapshot of etcd or RaftKV, or an archive. Read until the first member
@@ -250,8 +251,14 @@ spec:
                           type: boolean
                         sourceIsClosed:
                           description: >-
-                            A person's word that no client reaches the source any more, where this cluster still does. Else no
-                            lease ends before all endpoints are closed.
+                            Confirms during a cutover that no client can reach the source. If unset, no lease expires until
+                            every endpoint refuses connections. A DNS failure or a timeout does not count as a refusal.
+                          type: boolean
+                        promote:
+                          description: >-
+                            Makes this replica cluster accept writes without contacting the source, for example after the
+                            source's site is lost. Writes that were not replicated are lost, and the source is not fenced.
+                            Cannot be undone. Takes precedence over cutover.
                           type: boolean
                         caSecretName:
                           description: Secret whose ca.crt has the authorities for the source's certificates.
@@ -1431,8 +1438,9 @@ spec:
                           expires: {type: string, format: date-time}
                 follow:
                   description: >-
-                    How far the cluster is with bootstrap.follow: phase (Waiting, Loading, Following, CuttingOver, CutoverFailed,
-                    TakingOver, Done or Ignored) and since when, what to do next, and how many revisions it is behind.
+                    Progress of bootstrap.follow: the phase (Waiting, Loading, Following, CuttingOver, CutoverFailed,
+                    TakingOver, Promoting, PromotionFailed, Done or Ignored), its start time, the next step, and the lag in
+                    revisions.
                   type: object
                   nullable: true
                   properties:
@@ -1442,6 +1450,21 @@ spec:
                     revision: {type: integer, format: int64}
                     sourceRevision: {type: integer, format: int64}
                     behind: {type: integer, format: int64}
+                secrets:
+                  description: The Secrets that hold the cluster's CA and the users' passwords.
+                  type: array
+                  nullable: true
+                  x-kubernetes-list-type: map
+                  x-kubernetes-list-map-keys: [name]
+                  items:
+                    type: object
+                    required: [name]
+                    properties:
+                      name: {description: Name of the Secret., type: string}
+                      deletedAt:
+                        description: Time at which the operator last found the Secret deleted and created it again.
+                        type: string
+                        format: date-time
                 currentOperation:
                   description: What is under way, about which member, since when; null at rest.
                   type: object

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 
 from raftkv_operator.act.certificates import CertificateWriter
 from raftkv_operator.api import constants, last_backup
+from raftkv_operator.api.bootstrap_requests import encode_requests
 from raftkv_operator.api.types import ClusterSpec, Latch, Names, Object, hex_id
 from raftkv_operator.decide import actions as do
 from raftkv_operator.observe.seams import (
@@ -17,6 +18,7 @@ from raftkv_operator.observe.seams import (
     CLUSTERS,
     DISRUPTION_BUDGETS,
     PODS,
+    SECRETS,
     STATEFUL_SETS,
     Kube,
     KubeError,
@@ -24,7 +26,7 @@ from raftkv_operator.observe.seams import (
 )
 from raftkv_operator.observe.views import Observed
 from raftkv_operator.resources import member as member_objects
-from raftkv_operator.resources.common import Owner
+from raftkv_operator.resources.common import Owner, owner_reference
 from raftkv_operator.resources.shared import Shared, in_place, not_wished, shared_objects
 
 
@@ -59,6 +61,8 @@ class Executor:
             await self._shared(action)
         elif isinstance(action, (do.WriteCertificate, do.AskForCertificate)):
             await self._certificate(action)
+        elif isinstance(action, do.SetSecretOwners):
+            await self._set_secret_owners(action)
         elif isinstance(action, do.AllowEvictions):
             name = Names(self.seen.namespace, self.seen.name).disruption_budget
             patch = {"spec": {"maxUnavailable": action.number}}
@@ -105,6 +109,15 @@ class Executor:
             await self.kube.create(wished.resource, namespace, wished.body)
         elif not in_place(actual, wished):
             await self.kube.merge(wished.resource, namespace, wished.name, _correction(wished, actual))
+
+    async def _set_secret_owners(self, action: do.SetSecretOwners) -> None:
+        owners = [
+            *([owner_reference(self._owner())] if action.controlled else []),
+            *({"apiVersion": "v1", "kind": CLAIMS.kind, "name": name, "uid": uid} for name, uid in action.claims),
+            *action.secret.other_owners,
+        ]
+        patch = {"metadata": {"resourceVersion": action.secret.resource_version, "ownerReferences": owners}}
+        await self.kube.merge(SECRETS, self.seen.namespace, action.secret.name, patch)
 
     async def _make_last_backup(self, action: do.MakeLastBackup) -> None:
         owner = self._owner()
@@ -163,6 +176,10 @@ class Executor:
                     notes[constants.ANNOTATION_OLDEST] = oldest
                 if action.clients:
                     notes[constants.ANNOTATION_CLIENTS] = action.clients
+                await self.kube.merge(CLAIMS, namespace, name, {"metadata": {"uid": uid, "annotations": notes}})
+            case do.RecordBootstrapRequests(claim_uid=uid, requests=requests):
+                name = Names(namespace, self.seen.name).claim(action.number)
+                notes = {constants.ANNOTATION_BOOTSTRAP_REQUESTS: encode_requests(requests)}
                 await self.kube.merge(CLAIMS, namespace, name, {"metadata": {"uid": uid, "annotations": notes}})
             case do.GrowDisk():
                 await self._grow(action)

@@ -53,6 +53,8 @@ ANNOTATION_DEFAULTS: Final = f"{GROUP}/defaults"
 ANNOTATION_DECLINED: Final = f"{GROUP}/declined"
 # Annotation of claims: their own cluster id, once a person has given that cluster up.
 ANNOTATION_GIVEN_UP: Final = f"{GROUP}/given-up"
+# Annotation of claims: the requests in ``spec.bootstrap`` that produced their data, as a JSON list.
+ANNOTATION_BOOTSTRAP_REQUESTS: Final = f"{GROUP}/bootstrap-requests"
 # Annotations of pods: what they were made from (``api.template``). Release 0.1.0 knows the first only, and looks for it
 # on StatefulSets, too.
 ANNOTATION_TEMPLATE: Final = f"{GROUP}/template-hash"

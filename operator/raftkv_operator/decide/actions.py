@@ -14,6 +14,7 @@ from typing import ClassVar, Literal
 from raftkv_operator.api.location import BackupLocation
 from raftkv_operator.api.preparation import Preparation
 from raftkv_operator.api.types import Condemned, Latch, hex_id
+from raftkv_operator.observe.secrets import SecretView
 from raftkv_operator.observe.views import NodeIdentity, NotedConfiguration, Retirement, Settings
 
 
@@ -199,6 +200,27 @@ class WriteCertificate(Action):
 
 
 @dataclass(frozen=True, slots=True)
+class SetSecretOwners(Action):
+    """Replaces the owners of a credential Secret, if it has not changed since it was read."""
+
+    secret: SecretView
+    claims: tuple[tuple[str, str], ...]
+    """Name and uid of each claim that is to own it."""
+    controlled: bool
+    """Whether the custom resource is to be its controller."""
+
+    @property
+    def task(self) -> str:
+        """Separate for each Secret, so that one failure does not delay the others."""
+        return f"{self.kind} {self.secret.name}"
+
+    def describe(self) -> str:
+        """One sentence."""
+        verb = "adopting" if self.secret.inherited else "retaining"
+        return f"{verb} Secret {self.secret.name} together with the disks"
+
+
+@dataclass(frozen=True, slots=True)
 class AskForCertificate(Action):
     """Asks cert-manager for a certificate."""
 
@@ -265,6 +287,19 @@ class NoteRecovery(MemberAction):
         """One sentence."""
         what = f"that cluster {hex_id(self.given_up)} was given up" if self.given_up else "the state of spec.recovery"
         return f"writing {what} on the claim of {self.member}"
+
+
+@dataclass(frozen=True, slots=True)
+class RecordBootstrapRequests(MemberAction):
+    """Records on a claim which requests in ``spec.bootstrap`` produced its data (M3)."""
+
+    founding: ClassVar[bool] = True
+    claim_uid: str
+    requests: tuple[str, ...]
+
+    def describe(self) -> str:
+        """One sentence."""
+        return f"recording the origin of the data on the claim of {self.member}"
 
 
 @dataclass(frozen=True, slots=True)
