@@ -50,6 +50,8 @@ class Machines:
         """Versions whose image cannot be pulled."""
         self.local_disks = False
         """Whether new volumes lie on the host on which they are first used."""
+        self.topology_key = HOSTNAME
+        """The Node label by which a local volume names its host. A CSI driver has its own."""
         self.fixed_classes: set[str] = set()
         """Storage classes that let no disk grow."""
         self.largest_disk = ""
@@ -217,7 +219,9 @@ class Machines:
         if claim is None or claim["spec"].get("volumeName"):
             return
         name = f"pv-{self.next()}"
-        here = {"matchExpressions": [{"key": HOSTNAME, "operator": "In", "values": [host]}]}
+        for node in self.of(NODES):
+            node["metadata"]["labels"][self.topology_key] = node["metadata"]["name"]
+        here = {"matchExpressions": [{"key": self.topology_key, "operator": "In", "values": [host]}]}
         spec = {"nodeAffinity": {"required": {"nodeSelectorTerms": [here]}}} if self.local_disks else {}
         self.store(PERSISTENT_VOLUMES, {"metadata": {"name": name}, "spec": spec})
         claim["spec"]["volumeName"] = name

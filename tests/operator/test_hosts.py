@@ -9,33 +9,9 @@ from typing import Any
 import pytest
 from operator_world import NAME, World, settled
 from raftkv_operator.observe.host import HostView
-from raftkv_operator.observe.hosts import KEEP, KEEP_ON_ERROR, Hosts, hostname_of
+from raftkv_operator.observe.hosts import KEEP, KEEP_ON_ERROR, Hosts
 from raftkv_operator.observe.seams import NODES, KubeError
 from raftkv_operator.observe.views import Observed
-
-
-def volume(*terms: dict[str, list[str]]) -> dict[str, Any]:
-    """A volume whose node affinity has these terms, each label to its values."""
-    selected = [
-        {"matchExpressions": [{"key": key, "operator": "In", "values": values} for key, values in term.items()]}
-        for term in terms
-    ]
-    return {"spec": {"nodeAffinity": {"required": {"nodeSelectorTerms": selected}}}}
-
-
-@pytest.mark.parametrize(
-    ("one", "host"),
-    [
-        (volume({"kubernetes.io/hostname": ["n1"]}), "n1"),
-        (volume({"kubernetes.io/hostname": ["n1"], "topology.kubernetes.io/zone": ["a"]}), "n1"),
-        (volume({"kubernetes.io/hostname": ["n1", "n2"]}), None),
-        (volume({"kubernetes.io/hostname": ["n1"]}, {"kubernetes.io/hostname": ["n2"]}), None),
-        (volume({"topology.kubernetes.io/zone": ["a"]}), None),
-        ({"spec": {}}, None),
-    ],
-)
-def test_a_disk_lies_on_a_host_only_if_it_can_be_used_on_no_other(one: dict[str, Any], host: str | None) -> None:
-    assert hostname_of(one) == host
 
 
 def looked(world: World, hosts: Hosts) -> dict[str, HostView]:

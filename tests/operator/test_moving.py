@@ -11,8 +11,8 @@ from operator_hosts import HOSTS
 from operator_world import NAME, World, sample, settled
 from raftkv_operator.api.types import ClusterSpec, Object
 from raftkv_operator.loop import ClusterLoop
+from raftkv_operator.observe.affinity import reaches
 from raftkv_operator.observe.host import HostView
-from raftkv_operator.observe.room import reaches
 from raftkv_operator.observe.seams import CLAIMS, PERSISTENT_VOLUMES, PODS, KubeError, Resource
 
 
@@ -263,7 +263,7 @@ def test_a_taint_closes_a_host_to_who_does_not_bear_it(toleration: Object | None
         (None, True),
         ([{"key": "zone", "operator": "In", "values": ["a", "b"]}], True),
         ([{"key": "zone", "operator": "In", "values": ["b"]}], False),
-        ([{"key": "zone", "operator": "Exists"}], False),
+        ([{"key": "zone", "operator": "Exists"}], True),
         ([], False),
     ],
 )

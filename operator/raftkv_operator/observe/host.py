@@ -8,6 +8,7 @@ from datetime import datetime
 from typing import Any, Final
 
 from raftkv_operator.api.types import ClusterSpec
+from raftkv_operator.observe.affinity import selects
 
 _CLOSED: Final = ("NoSchedule", "NoExecute")
 
@@ -36,6 +37,8 @@ class HostView:
             return "is cordoned"
         if any(self.labels.get(name) != value for name, value in spec.node_selector.items()):
             return "lacks labels that scheduling.nodeSelector wishes"
+        if spec.pod.required_node_terms and not selects(spec.pod.required_node_terms, self.labels):
+            return "does not match scheduling.nodeAffinity"
         taints = (one for one in self.taints if one.get("effect") in _CLOSED and not _is_borne(one, spec.tolerations))
         return next((f"has the taint {one['key']}" for one in taints), "")
 

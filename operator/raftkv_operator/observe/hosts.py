@@ -14,17 +14,19 @@ from datetime import datetime, timedelta
 from typing import Any, Final, TypeVar
 
 from raftkv_operator.api.types import Object
+from raftkv_operator.observe.affinity import is_node_key, locating_labels, reaches
 from raftkv_operator.observe.host import HostView
 from raftkv_operator.observe.seams import NODES, PERSISTENT_VOLUMES, Kube, KubeError
 from raftkv_operator.observe.views import Observed, parse_time
 
-LABEL_HOSTNAME: Final = "kubernetes.io/hostname"
 LOOK_AFTER: Final = timedelta(seconds=10)
 """So long a member has not been ready when its host is looked at: most only start."""
 KEEP: Final = timedelta(seconds=5)
 """An answer is good for so long."""
 KEEP_ON_ERROR: Final = timedelta(seconds=60)
 """And so long while the API server fails to give another, so that a hiccup breaks no evidence."""
+KEEP_LABEL: Final = timedelta(minutes=5)
+"""How long the meaning of a label is cached. Finding it out lists every Node."""
 FORBIDDEN: Final = (401, 403)
 
 V = TypeVar("V")
@@ -51,9 +53,8 @@ class Hosts:
         ]
         for number in late:
             claim, pod, workload = seen.claims.get(number), seen.pods.get(number), seen.sets.get(number)
-            label = await self._place(claim.volume) if claim is not None and claim.volume else None
-            if label is not None:
-                place = await self._ask(("hostname", label), self._by_hostname)
+            if claim is not None and claim.volume:
+                place = await self._ask(("disk", claim.volume), self._disk_host)
                 if place is not None:
                     disk_hosts[number], hosts[place[0]] = place
             for host in {pod.host if pod is not None else "", workload.host if workload is not None else ""} - {""}:
@@ -65,13 +66,15 @@ class Hosts:
             return seen
         return replace(seen, hosts=hosts, disk_hosts=disk_hosts)
 
-    async def _ask(self, key: tuple[str, str], read: Callable[[str], Awaitable[V | None]]) -> V | None:
+    async def _ask(
+        self, key: tuple[str, str], read: Callable[[str], Awaitable[V | None]], keep: timedelta = KEEP
+    ) -> V | None:
         """An answer that is fresh enough, else a new one; None where there is none."""
         now = self._clock()
         value: V | None
         value, read_at = self._known.get(key, (None, None))
         age = now - read_at if read_at is not None else None
-        if age is not None and timedelta(0) <= age < KEEP:
+        if age is not None and timedelta(0) <= age < keep:
             return value
         try:
             value = await read(key[1])
@@ -86,19 +89,41 @@ class Hosts:
         node = await self._kube.get(NODES, "", host)
         return host_view(node) if node is not None else HostView(exists=False)
 
-    async def _by_hostname(self, label: str) -> tuple[str, HostView]:
-        """A volume names its host by a label, which need not be the Node's name."""
-        nodes = await self._kube.select(NODES, "", f"{LABEL_HOSTNAME}={label}")
-        return (nodes[0]["metadata"]["name"], host_view(nodes[0])) if nodes else (label, HostView(exists=False))
+    async def _volume(self, name: str) -> Object | None:
+        return await self._kube.get(PERSISTENT_VOLUMES, "", name)
 
-    async def _place(self, volume: str) -> str | None:
-        """The hostname label of the one host on which a volume can be used; None for any other, and if unknown."""
+    async def _disk_host(self, volume_name: str) -> tuple[str, HostView] | None:
+        """The only host on which a volume can be used. None if there are several, and if that is unknown."""
+        volume = await self._ask(("volume", volume_name), self._volume)
+        labels = locating_labels(volume) if volume is not None else ()
+        if volume is None or not labels:
+            return None
+        nodes: dict[str, Object] = {}
+        for key, value in labels:
+            found = await self._kube.select(NODES, "", f"{key}={value}")
+            nodes |= {node["metadata"]["name"]: node for node in found}
+        if len(nodes) > 1:
+            nodes = {name: node for name, node in nodes.items() if reaches(volume, node)}
+        elif not nodes and len(labels) == 1:
+            return await self._deleted_host(*labels[0])
+        return next(((name, host_view(node)) for name, node in nodes.items() if len(nodes) == 1), None)
 
-        async def read(name: str) -> str | None:
-            found = await self._kube.get(PERSISTENT_VOLUMES, "", name)
-            return hostname_of(found) if found is not None else None
+    async def _deleted_host(self, key: str, value: str) -> tuple[str, HostView] | None:
+        """The host of a volume whose label no Node has, if that label identifies a single Node.
 
-        return await self._ask(("volume", volume), read)
+        Any other label may stand for a group of Nodes that is empty for now, and the disk may outlive them.
+        """
+        if not is_node_key(key) and not await self._ask(("key", key), self._holds_node_names, KEEP_LABEL):
+            return None
+        # A Node that has registered again lacks a CSI driver's labels until the driver runs. Its disks are still there.
+        if await self._kube.get(NODES, "", value) is not None:
+            return None
+        return value, HostView(exists=False)
+
+    async def _holds_node_names(self, key: str) -> bool:
+        """Whether some Nodes have this label, and each has its own name as the value."""
+        metas = [node["metadata"] for node in await self._kube.select(NODES, "", key)]
+        return bool(metas) and all(meta["labels"][key] == meta["name"] for meta in metas)
 
 
 def host_view(node: Object) -> HostView:
@@ -113,17 +138,3 @@ def host_view(node: Object) -> HostView:
         labels=node["metadata"].get("labels") or {},
         taints=tuple(spec.get("taints") or ()),
     )
-
-
-def hostname_of(volume: Object) -> str | None:
-    """The only host of a volume by its node affinity; None if it has several, or lies in a zone."""
-    affinity: Mapping[str, Any] = (volume.get("spec") or {}).get("nodeAffinity") or {}
-    terms = (affinity.get("required") or {}).get("nodeSelectorTerms") or []
-    found = {
-        tuple(one.get("values") or ())
-        for term in terms
-        for one in term.get("matchExpressions") or ()
-        if one.get("key") == LABEL_HOSTNAME and one.get("operator") == "In"
-    }
-    (values,) = found if len(found) == 1 and len(terms) == 1 else ((),)
-    return str(values[0]) if len(values) == 1 else None

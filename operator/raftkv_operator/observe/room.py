@@ -14,6 +14,7 @@ from datetime import datetime, timedelta
 from typing import Final
 
 from raftkv_operator.api.types import ClusterSpec, Object
+from raftkv_operator.observe.affinity import reaches
 from raftkv_operator.observe.hosts import host_view
 from raftkv_operator.observe.seams import NODES, PERSISTENT_VOLUMES, Kube, KubeError
 from raftkv_operator.observe.views import Observed
@@ -96,18 +97,3 @@ def _is_named(spec: ClusterSpec, seen: Observed, number: int) -> bool:
 def _is_open(spec: ClusterSpec, host: Object) -> bool:
     view = host_view(host)
     return view.usable and not view.closed(spec) and host["metadata"]["name"] not in spec.leave_hosts
-
-
-def reaches(volume: Object, host: Object) -> bool:
-    """Whether a volume can be used on a host, by its node affinity. A term with an operator that volumes do not have
-    in practice fits no host."""
-    required = ((volume.get("spec") or {}).get("nodeAffinity") or {}).get("required")
-    labels: Mapping[str, str] = host["metadata"].get("labels") or {}
-    return not required or any(
-        all(
-            one.get("operator") == "In" and labels.get(one["key"]) in (one.get("values") or ())
-            for one in term.get("matchExpressions") or ()
-        )
-        for term in required.get("nodeSelectorTerms") or ()
-        if term.get("matchExpressions") and not term.get("matchFields")
-    )
