@@ -323,7 +323,7 @@ class FakeMembers:
         self._leader(address)
         return self.world.move.state()
 
-    async def describe(self, address: str) -> NodeView:
+    async def describe(self, address: str, peers: Any = None) -> NodeView:
         pod, disk = self._disk(address)
         number = int(pod["metadata"]["labels"][constants.LABEL_NUMBER])
         level = highest_level(pod)
