@@ -31,7 +31,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: operator
-          image: raftkv:0.2.0  # as `make image` has built it and the hosts have loaded it; or yours in a registry
+          image: raftkv:0.3.0  # as `make image` has built it and the hosts have loaded it; or yours in a registry
           args: [operator, --listen=$(POD_IP):8080, --log-format=json]
           env:
             - name: POD_IP

@@ -6,7 +6,7 @@ metadata:
   name: orders
 spec:
   replicas: 5
-  version: 0.2.0
+  version: 0.3.0
   tls: {}                           # members and clients; docs/connect.md says how applications connect
   consensus:
     maxVoters: 5

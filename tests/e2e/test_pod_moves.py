@@ -57,7 +57,7 @@ def _pod(node: str) -> dict[str, Any]:
 
     container = {
         "name": "node",
-        "image": "ghcr.io/raftkv/raftkv:0.2.0",
+        "image": "ghcr.io/raftkv/raftkv:0.3.0",
         "args": arguments,
         "env": [field("POD_IP", "status.podIP"), field("NODE_NAME", "spec.nodeName")],
         "volumeMounts": [{"name": "data", "mountPath": "/data"}, {"name": "ring", "mountPath": "/ring"}],

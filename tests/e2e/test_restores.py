@@ -43,7 +43,7 @@ def save(inside: Kubectl, file: str, endpoint: str) -> None:
     name = f"save-{file.partition('.')[0]}"
     container = {
         "name": "save",
-        "image": "ghcr.io/raftkv/raftkv:0.2.0",
+        "image": "ghcr.io/raftkv/raftkv:0.3.0",
         "args": ["snapshot", "save", f"/backups/{file}", f"--endpoints={endpoint}"],
         "volumeMounts": [{"name": "backups", "mountPath": "/backups"}],
     }

@@ -87,7 +87,7 @@ def test_flags_are_taken_as_people_have_them_for_etcd() -> None:
     ("given", "version", "words"),
     [
         (["--no-such-flag=1"], "0.2.0", "--no-such-flag is no flag that can be set here"),
-        (["--no-such-flag=1"], "0.3.0", ""),
+        (["--no-such-flag=1"], "0.4.0", ""),
         (["--quota-backend-bytes=1"], "0.2.0", "--quota-backend-bytes is set by options.quotaBackendBytes"),
         (["--corrupt-check-time=soon"], "0.2.0", "--corrupt-check-time takes a duration such as 1h, not soon"),
         (["--corrupt-check-time"], "0.2.0", "not nothing"),
@@ -95,7 +95,7 @@ def test_flags_are_taken_as_people_have_them_for_etcd() -> None:
         (["--pre-vote"], "0.1.0", ""),
         (["--auth-token=jwt,sign-method=EdDSA,priv-key=/k"], "0.2.0", "signed tokens need key files"),
         (["--client-tls=url"], "0.2.0", "--client-tls is set by tls.clients"),
-        (["--peer-tls=both"], "0.3.0", "--peer-tls is set by tls"),
+        (["--peer-tls=both"], "0.4.0", "--peer-tls is set by tls"),
     ],
 )
 def test_what_is_said_of_extra_arguments(given: list[str], version: str, words: str) -> None:
@@ -168,7 +168,7 @@ def test_what_a_new_cluster_has_where_its_user_says_nothing(
 ) -> None:
     whole = ClusterSpec.parse(complete({"replicas": 3, **spec}, given(spec, "mirror/raftkv")))
     assert (whole.storage_size, whole.compaction_mode, whole.compaction_retention) == (size, *compaction)
-    assert whole.image == "mirror/raftkv:0.2.0"
+    assert whole.image == "mirror/raftkv:0.3.0"
     assert complete(spec, {}) == spec
 
 
@@ -179,7 +179,7 @@ def test_it_holds_for_ever_whatever_a_later_operator_or_chart_gives(monkeypatch:
     (claim,) = world.of(CLAIMS)
     assert claim["spec"]["resources"]["requests"]["storage"] == "5Gi"
     (pod,) = world.of(PODS)
-    assert pod["spec"]["containers"][0]["image"] == "mirror/raftkv:0.2.0"
+    assert pod["spec"]["containers"][0]["image"] == "mirror/raftkv:0.3.0"
     before = pods(world)
     monkeypatch.setitem(os.environ, "RAFTKV_NODE_IMAGE", "elsewhere/raftkv")
     world.settle(loop)

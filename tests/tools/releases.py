@@ -19,7 +19,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
 BUILD_SECONDS = 1800
-RELEASES = {"0.1.0": "0aa3c5b"}
+RELEASES = {"0.1.0": "0aa3c5b", "0.2.0": "9df22c3"}
 """Version to commit, oldest first. A release is added here when it is out."""
 
 

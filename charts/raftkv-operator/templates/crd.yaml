@@ -72,7 +72,7 @@ spec:
                   type: string
                   maxLength: 64
                   pattern: ^[0-9]+\.[0-9]+\.[0-9]+([-+][0-9A-Za-z.-]+)?$
-                  default: 0.2.0
+                  default: 0.3.0
                 image:
                   description: Where the node's image comes from.
                   type: object

@@ -15,7 +15,7 @@ from typing import Any, Final, Self
 from raftkv_operator.api.quantities import quantity, whole_bytes
 from raftkv_operator.api.versions import older
 
-RELEASE: Final = "0.2.0"
+RELEASE: Final = "0.3.0"
 """Of the flags below. What a later one takes its nodes know better."""
 _LARGEST_SHARE: Final = (3, 8)
 """Of the log buffer that one request may take."""

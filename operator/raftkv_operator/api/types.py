@@ -82,7 +82,7 @@ class ClusterSpec:
 
     replicas: int = 3
     """Members wished; 0: hibernation, in which no member runs and nothing is removed (M17)."""
-    version: str = "0.2.0"
+    version: str = "0.3.0"
     image_repository: str = "ghcr.io/raftkv/raftkv"
     image_pull_policy: str = "IfNotPresent"
     paused: bool = False
