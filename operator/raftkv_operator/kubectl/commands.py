@@ -16,7 +16,7 @@ from typing import Final, TypeVar
 from raftkv_operator.act.kube import NoAccessError
 from raftkv_operator.api import constants
 from raftkv_operator.api.types import Names, Object
-from raftkv_operator.kubectl import backups, certificates, edits, figures, rates, reporting, text
+from raftkv_operator.kubectl import backups, certificates, edits, figures, rates, reporting, staleness, text
 from raftkv_operator.kubectl.access import Access, connect
 from raftkv_operator.kubectl.picture import picture, pod_of
 from raftkv_operator.kubectl.table import Screen
@@ -57,7 +57,12 @@ async def _status(access: Access, options: argparse.Namespace) -> None:
     else:
         found = await access.select(CLUSTERS, "" if options.all_namespaces else options.namespace, "")
     full = options.output == "json" or len(found) == 1
-    pictures = [await look(access, one, asked) if full else picture(one) for one in found]
+    unknown: list[str] = []
+    operators = await _operators(access, unknown) if found else []
+    if full:
+        pictures = [await look(access, one, asked, operators, unknown) for one in found]
+    else:
+        pictures = await _summaries(access, options, found, operators, unknown)
     if options.output == "json":
         print(json.dumps(pictures[0] if options.name else {"clusters": pictures}, indent=2))
     elif not pictures:
@@ -65,18 +70,48 @@ async def _status(access: Access, options: argparse.Namespace) -> None:
         print(f"There is no RaftKVCluster {where}")
     else:
         print(text.show(pictures[0], screen(), datetime.now(UTC)) if full else text.overview(pictures, screen()))
+        for problem in () if full else unknown:
+            print(f"Not known: {problem}", file=sys.stderr)
 
 
-async def look(access: Access, cluster: Object, asked: asyncio.Semaphore) -> Object:
+async def _operators(access: Access, unknown: list[str]) -> list[staleness.Operator]:
+    return await _or_say(staleness.operators(access), "whether the operator is running", unknown) or []
+
+
+async def _summaries(
+    access: Access,
+    options: argparse.Namespace,
+    clusters: list[Object],
+    operators: list[staleness.Operator],
+    unknown: list[str],
+) -> list[Object]:
+    """The status of several clusters, checked against one list of all their pods."""
+    ours = f"{constants.LABEL_MANAGED_BY}={constants.MANAGED_BY}"
+    listed = access.select(PODS, "" if options.all_namespaces else options.namespace, ours)
+    pods = await _or_say(listed, PODS.plural, unknown)
+    by_cluster: dict[tuple[str, str], list[Object]] = {}
+    for pod in pods or ():
+        meta = pod["metadata"]
+        by_cluster.setdefault((meta["namespace"], meta["labels"].get(constants.LABEL_CLUSTER, "")), []).append(pod)
+    return [
+        staleness.marked(one, operators, None if pods is None else by_cluster.get((one["namespace"], one["name"]), []))
+        for one in map(picture, clusters)
+    ]
+
+
+async def look(
+    access: Access, cluster: Object, asked: asyncio.Semaphore, operators: list[staleness.Operator], unread: list[str]
+) -> Object:
     """All that can be known of a cluster. What cannot be read is said, and no reason to show nothing."""
-    meta, unknown = cluster["metadata"], list[str]()
+    meta, unknown = cluster["metadata"], list(unread)
     namespace, selector = meta["namespace"], selects(cluster)
 
     async def figures_of(pod: Object) -> figures.Figures:
         async with asked:
             return figures.read(await access.figures(namespace, pod["metadata"]["name"]))
 
-    pods = await _or_say(access.select(PODS, namespace, selector), PODS.plural, unknown) or []
+    listed = await _or_say(access.select(PODS, namespace, selector), PODS.plural, unknown)
+    pods = listed or []
     claims = await _or_say(access.select(CLAIMS, namespace, selector), CLAIMS.plural, unknown) or []
     events = await _or_say(access.events(namespace, meta["uid"]), "Events", unknown) or []
     running = [pod for pod in pods if (pod.get("status") or {}).get("phase") == "Running"]
@@ -85,7 +120,7 @@ async def look(access: Access, cluster: Object, asked: asyncio.Semaphore) -> Obj
     said = {pod["metadata"]["name"].removesuffix("-0"): a for pod, a in zip(running, answers, strict=True) if a}
     if silent:
         unknown.append(f"lag and log buffer of {len(silent)} of {len(pods)} members, by their own answer: {silent[0]}")
-    return picture(cluster, pods, claims, events, said, unknown)
+    return staleness.marked(picture(cluster, pods, claims, events, said, unknown), operators, listed)
 
 
 async def _top(access: Access, options: argparse.Namespace) -> None:
@@ -247,7 +282,8 @@ async def _print_log(access: Access, options: argparse.Namespace, pod: str, quer
 
 async def _report(access: Access, options: argparse.Namespace) -> None:
     cluster = await _cluster(access, options)
-    looked = await look(access, cluster, asyncio.Semaphore(ASKED_AT_ONCE))
+    unknown: list[str] = []
+    looked = await look(access, cluster, asyncio.Semaphore(ASKED_AT_ONCE), await _operators(access, unknown), unknown)
     path, missing = await reporting.write(access, cluster, looked, selects(cluster), options.file, datetime.now(UTC))
     if options.output == "json":
         _print_json(options, {"file": str(path), "missing": missing})

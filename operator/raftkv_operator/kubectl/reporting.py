@@ -17,6 +17,7 @@ from raftkv_operator.api.types import Object
 from raftkv_operator.kubectl import text
 from raftkv_operator.kubectl.access import Access
 from raftkv_operator.kubectl.bundle import clean
+from raftkv_operator.kubectl.staleness import OPERATORS
 from raftkv_operator.kubectl.table import Screen
 from raftkv_operator.observe.containers import MEMBER_CONTAINER, container_status
 from raftkv_operator.observe.seams import CLAIMS, PODS, STATEFUL_SETS, KubeError
@@ -24,7 +25,6 @@ from raftkv_operator.observe.seams import CLAIMS, PODS, STATEFUL_SETS, KubeError
 LOG_LINES: Final = 20_000
 LOG_BYTES: Final = 8 << 20
 """Of each log at most: the end is what counts."""
-OPERATORS: Final = "app.kubernetes.io/name=raftkv-operator"
 
 
 class FileError(Exception):

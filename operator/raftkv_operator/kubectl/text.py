@@ -16,6 +16,7 @@ _WISHED: Final = {
     "Available": "True",
     "Stalled": "False",
     "QuorumSafe": "True",
+    "VotersSpread": "True",
     "LogBufferReady": "True",
     "CertificatesReady": "True",
     "MembersUpdated": "True",
@@ -51,10 +52,10 @@ def overview(pictures: Sequence[Object], screen: Screen) -> str:
         Column("NAME", 9, [Cell(one["name"]) for one in pictures]),
         Column("READY", 7, [Cell(_ready(one)) for one in pictures]),
         Column("QUORUM", 6, [_quorum(one) for one in pictures]),
-        Column("PHASE", 5, [Cell(one.get("phase", "")) for one in pictures]),
+        Column("PHASE", 5, [_phase(one) for one in pictures]),
         Column("LEADER", 3, [Cell(one.get("leader", "")) for one in pictures]),
         Column("VERSION", 1, [Cell(one.get("version", "")) for one in pictures]),
-        Column("MESSAGE", 0, [Cell(plain(one.get("message", ""))) for one in pictures], least=20),
+        Column("MESSAGE", 0, [Cell(plain(_staleness(one) or one.get("message", ""))) for one in pictures], least=20),
     ]
     return "\n".join(table(columns, screen))
 
@@ -88,12 +89,30 @@ def _quorum(picture: Object) -> Cell:
     return Cell(word, _QUORUM.get(word, ""))
 
 
+def _phase(picture: Object) -> Cell:
+    return Cell("Stale", "bad") if picture.get("stale") else Cell(picture.get("phase", ""))
+
+
+def _staleness(picture: Object) -> str:
+    return f"The status is stale: {'; '.join(picture['stale'])}" if picture.get("stale") else ""
+
+
+def _message(picture: Object) -> str:
+    """The status message without the recovery advice, which has its own section so that the command is not wrapped."""
+    message: str = picture.get("message") or "The operator has said nothing of it yet: does it run?"
+    if picture.get("recovery"):
+        message = message.partition(f". {picture['recovery']['message']}")[0]
+    return f"Last reported ({picture['phase']}): {message}" if picture.get("stale") else message
+
+
 def _head(picture: Object, screen: Screen, now: datetime) -> Iterator[str]:
     name = screen.paint(picture["name"], "title")
     quorum = _quorum(picture)
     said = f", quorum {screen.paint(quorum.text, quorum.colour)}" if quorum.text else ""
-    yield f"{name} in {picture['namespace']}: {picture.get('phase', 'no status')}, {_ready(picture)} ready{said}"
-    yield from screen.wrap(picture.get("message") or "The operator has said nothing of it yet: does it run?")
+    yield f"{name} in {picture['namespace']}: {_phase(picture).text or 'no status'}, {_ready(picture)} ready{said}"
+    if picture.get("stale"):
+        yield from (screen.paint(line, "bad") for line in screen.wrap(_staleness(picture)))
+    yield from screen.wrap(_message(picture))
     yield from (line for text in (*_operation(picture, now), *_remarks(picture)) for line in screen.wrap(text))
 
 

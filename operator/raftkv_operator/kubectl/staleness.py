@@ -1,0 +1,104 @@
+"""Whether a cluster's status still describes the cluster.
+
+Only the operator writes the status. If the operator is down, for example because its hosts have failed together with
+the members', the status keeps its last values. The operator's Lease and the members' pods reveal that.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+from typing import Final
+
+from raftkv_operator.act.lease import DURATION_SECONDS, RETRY_SECONDS
+from raftkv_operator.api.types import Object
+from raftkv_operator.arguments import LEASE_VARIABLE
+from raftkv_operator.observe.seams import DEPLOYMENTS, LEASES, Kube
+from raftkv_operator.observe.views import parse_time
+
+OPERATORS: Final = "app.kubernetes.io/name=raftkv-operator"
+"""Label selector of the operator's Deployment and pods."""
+CONFIRM_SECONDS: Final = 1.5 * RETRY_SECONDS
+"""Wait before an expired Lease is read again. A running operator renews it within this time."""
+
+
+@dataclass(frozen=True, slots=True)
+class Operator:
+    """One installation of the operator."""
+
+    namespaces: tuple[str, ...]
+    """The namespaces that it manages; empty for all."""
+    problem: str
+    """Why it is known to be down; empty if it runs."""
+
+
+async def operators(kube: Kube) -> list[Operator]:
+    """The operators that are installed as a Deployment with a Lease. Raises ``KubeError`` if they cannot be read."""
+    found = []
+    for deployment in await kube.select(DEPLOYMENTS, "", OPERATORS):
+        containers = deployment["spec"]["template"]["spec"]["containers"]
+        words = [word for one in containers for word in one.get("args") or ()]
+        variables = [entry for one in containers for entry in one.get("env") or ()]
+        leases = [entry.get("value", "") for entry in variables if entry["name"] == LEASE_VARIABLE]
+        leases += _flag_values(words, "--lease")
+        if leases and "/" in leases[-1]:
+            found.append(Operator(tuple(_flag_values(words, "--namespace")), await _lease_problem(kube, leases[-1])))
+    return found
+
+
+def marked(picture: Object, installed: Sequence[Operator], pods: Sequence[Object] | None) -> Object:
+    """The document with ``stale``, the reasons why its status is out of date. ``pods`` is None if they are unknown.
+
+    A stale status cannot vouch for the quorum, and the pods decide which members count as ready.
+    """
+    responsible = [one for one in installed if not one.namespaces or picture["namespace"] in one.namespaces]
+    reasons = [one.problem for one in responsible] if all(one.problem for one in responsible) else []
+    ready = {pod["metadata"]["name"].removesuffix("-0") for pod in pods or () if _is_ready(pod)}
+    claimed = [one["name"] for one in picture["members"] if one["ready"]]
+    down = [name for name in claimed if name not in ready] if pods is not None else []
+    if down:
+        reasons.append(f"it reports members as ready whose pods are not: {', '.join(down)}")
+    if not reasons or "phase" not in picture:
+        return {**picture, "stale": []}
+    return {
+        **picture,
+        "stale": reasons,
+        "quorum": "Unknown",
+        "readyReplicas": len(claimed) - len(down),
+        "members": [{**one, "ready": False} if one["name"] in down else one for one in picture["members"]],
+    }
+
+
+def _is_ready(pod: Object) -> bool:
+    conditions = (pod.get("status") or {}).get("conditions") or ()
+    return any(one.get("type") == "Ready" and one.get("status") == "True" for one in conditions)
+
+
+def _flag_values(words: Sequence[str], flag: str) -> Iterator[str]:
+    for previous, word in zip(("", *words), words, strict=False):
+        if previous == flag or word.startswith(f"{flag}="):
+            yield word.removeprefix(f"{flag}=")
+
+
+async def _lease_problem(kube: Kube, place: str) -> str:
+    """Why no operator holds a Lease; empty if one does.
+
+    This machine's clock may be ahead of the operator's. An expired Lease therefore counts only if it does not change.
+    """
+    namespace, _, name = place.partition("/")
+
+    async def read() -> Mapping[str, str]:
+        return (await kube.get(LEASES, namespace, name) or {}).get("spec") or {}
+
+    record = await read()
+    renewed = parse_time(record.get("renewTime"))
+    duration = timedelta(seconds=int(record.get("leaseDurationSeconds") or DURATION_SECONDS))
+    if record.get("holderIdentity") and renewed is not None and datetime.now(UTC) < renewed + duration:
+        return ""
+    await asyncio.sleep(CONFIRM_SECONDS)
+    if await read() != record:
+        return ""
+    state = f"was last renewed at {renewed:%Y-%m-%dT%H:%M:%SZ}" if renewed is not None else "has no holder"
+    return f"the operator is not running (its Lease {place} {state}). Check kubectl get pods -n {namespace}"
