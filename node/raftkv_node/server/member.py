@@ -210,10 +210,11 @@ class Member:
         )
         self.store.set_term(self.raft.term)
         self.store.set_durable_index(self.raft.durable_index)
+        self.resolver = make_resolver(config.resolver)
         self.peers = Peers(
             self._transport,
             self.introductions,
-            resolver=make_resolver(config.resolver),
+            resolver=self.resolver,
             tls=tls or PeerTls(config.peer_cert_file, config.peer_key_file, config.peer_trusted_ca_file),
             metrics=self.metrics,
             logger=self._logger,

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Final, TypeVar
 
 import grpc
@@ -133,9 +133,9 @@ class MemberClient:
         self._metadata = (("authorization", f"Bearer {token}"),)
         self._slots = asyncio.Semaphore(MAX_CALLS_OF_CLUSTER)
 
-    async def describe(self, address: str) -> NodeView:
-        """What the node says of itself."""
-        answer = await self._admin("Describe", address, pb.DescribeRequest(), READ_TIMEOUT_SECONDS)
+    async def describe(self, address: str, peers: Mapping[str, str] | None = None) -> NodeView:
+        """The member's own state. ``peers`` gives it the members' current IP addresses, by host name."""
+        answer = await self._admin("Describe", address, pb.DescribeRequest(peer_addresses=peers), READ_TIMEOUT_SECONDS)
         identity = answer.identity
         try:
             phase = NodePhase(answer.phase)

@@ -10,7 +10,7 @@ from datetime import datetime
 from typing import Any, Final
 
 from raftkv_operator.api import constants
-from raftkv_operator.api.types import Latch, Object, hex_id
+from raftkv_operator.api.types import Latch, Names, Object, hex_id
 from raftkv_operator.api.versions import latest
 from raftkv_operator.observe.seams import REFUSED, MemberError, Members
 from raftkv_operator.observe.views import (
@@ -62,7 +62,7 @@ async def observe(objects: Objects, members: Members | None, now: datetime, extr
     conf: Configuration | None = None
     refusing = frozenset(number for number, pod in pods.items() if pod.ready)
     if members is not None:
-        nodes, refusing = await describe_all(members, pods)
+        nodes, refusing = await describe_all(members, pods, Names(meta["namespace"], meta["name"]))
         conf = await read_configuration(members, pods, nodes)
     return Observed(
         now=now,
@@ -135,10 +135,17 @@ def _oldest_version(
     return latest(found)
 
 
-async def describe_all(members: Members, pods: Mapping[int, PodView]) -> tuple[dict[int, NodeView], frozenset[int]]:
-    """What each running node says of itself, asked all at once; and which refuse the token."""
+async def describe_all(
+    members: Members, pods: Mapping[int, PodView], names: Names
+) -> tuple[dict[int, NodeView], frozenset[int]]:
+    """The state of each running member, requested concurrently, and the numbers of those that reject the token.
+
+    Each request carries the pods' addresses, so that restarted members find each other before DNS caches expire.
+    """
+    peers = {names.host(number): pod.ip for number, pod in pods.items() if pod.ip}
     asked = {n: p for n, p in pods.items() if p.ip and p.running}
-    answers = dict(zip(asked, await asyncio.gather(*(_describe(members, p) for p in asked.values())), strict=True))
+    replies = await asyncio.gather(*(_describe(members, pod, peers) for pod in asked.values()))
+    answers = dict(zip(asked, replies, strict=True))
     refusing = frozenset(n for n, one in answers.items() if isinstance(one, MemberError) and one.code == REFUSED)
     return {n: one for n, one in answers.items() if isinstance(one, NodeView)}, refusing
 
@@ -169,9 +176,9 @@ def _likely_leaders(nodes: Iterable[tuple[int, NodeView]]) -> list[int]:
     return first + itself
 
 
-async def _describe(members: Members, pod: PodView) -> NodeView | MemberError:
+async def _describe(members: Members, pod: PodView, peers: Mapping[str, str]) -> NodeView | MemberError:
     try:
-        return await members.describe(pod.client_address)
+        return await members.describe(pod.client_address, peers)
     except MemberError as error:
         return error
 

@@ -6,6 +6,7 @@ whole life of a cluster, with a crash at every side effect, runs in one thread w
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, Protocol
 
@@ -44,6 +45,7 @@ LEASES = Resource("coordination.k8s.io", "v1", "leases", "Lease")
 PERSISTENT_VOLUMES = Resource("", "v1", "persistentvolumes", "PersistentVolume")
 EVENTS = Resource("", "v1", "events", "Event")
 CERTIFICATES = Resource("cert-manager.io", "v1", "certificates", "Certificate")
+NETWORK_POLICIES = Resource("networking.k8s.io", "v1", "networkpolicies", "NetworkPolicy")
 DISRUPTION_BUDGETS = Resource("policy", "v1", "poddisruptionbudgets", "PodDisruptionBudget")
 
 
@@ -121,8 +123,8 @@ class Members(Protocol):
     """The administration API of a cluster's members; an address is ``IP:PORT``, with ``https://`` in front where TLS is
     spoken. Every method raises ``MemberError``."""
 
-    async def describe(self, address: str) -> NodeView:
-        """What the node says of itself."""
+    async def describe(self, address: str, peers: Mapping[str, str] | None = None) -> NodeView:
+        """The member's own state. ``peers`` gives it the members' current IP addresses, by host name."""
 
     async def configuration(self, address: str) -> Configuration:
         """The committed configuration; only the leader answers."""

@@ -416,7 +416,7 @@ class Peers:
     def tick(self, now: float) -> None:
         """Resolve names again where links are down; measure round trips now and then."""
         self._last_tick = now
-        if any(member_id not in self._way or member_id not in self._link_of for member_id in self._urls):
+        if len(self._link_of) < len(self._urls) or not all(link.up for link in self._links.values()):
             self._connect_missing()
         if self._refusals and self._forget_refusals is None:
             self._forget_refusals = now + REFUSALS_REPEATED_SECONDS

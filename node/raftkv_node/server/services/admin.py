@@ -114,8 +114,11 @@ class AdminService(UnaryService):
 
     # -- what this node is --------------------------------------------------------------------------------------------
 
-    def _describe(self, call: Call, _request: Message, _now: float) -> None:
+    def _describe(self, call: Call, request: admin_pb2.DescribeRequest, _now: float) -> None:
         host, member = self._host, self._host.member
+        # Only the operator may redirect links. On a standalone member this service can be open to every client.
+        if member is not None and host.config.operated and request.peer_addresses:
+            member.resolver.set_hints(request.peer_addresses)
         answer = admin_pb2.DescribeResponse(
             phase=admin_pb2.PHASE_WAITING,
             identity=to_proto(host.identity),
