@@ -384,8 +384,16 @@ def test_names(name: str, good: bool) -> None:
 @pytest.mark.parametrize("path", sorted((ROOT / "deploy/samples").glob("*.yaml")), ids=lambda p: p.stem)
 def test_samples_are_valid(path: Path) -> None:
     for document in yaml.safe_load_all(path.read_text()):
-        assert (document["apiVersion"], document["kind"]) == (constants.API_VERSION, constants.KIND)
-        assert _validate(document["spec"], name=document["metadata"]["name"]) == []
+        assert document["apiVersion"] == constants.API_VERSION
+        if document["kind"] == constants.KIND:
+            assert _validate(document["spec"], name=document["metadata"]["name"]) == []
+            continue
+        definitions = yaml.safe_load_all((ROOT / "deploy/crd-backups.yaml").read_text())
+        (crd,) = (one for one in definitions if one["spec"]["names"]["kind"] == document["kind"])
+        schema = crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["spec"]
+        spec = _defaulted(schema, document["spec"])
+        jsonschema_rs.validator_for(_json_schema(schema)).validate(spec)
+        assert list(_broken_rules(schema, spec, None)) == []
 
 
 def test_defaults_of_the_crd_and_of_the_code_agree() -> None:
@@ -499,7 +507,9 @@ def test_the_nodes_command_line_is_understood(address: str) -> None:
         words = [w.replace("$(POD_IP)", address) for w in member_objects.arguments(spec, OWNER.names, 3)]
         config = parse_arguments(words[1:], {})
         listeners = config.listen_client_urls + config.listen_peer_urls + config.listen_metrics_urls
-        assert [(one.host, one.port) for one in listeners] == [(address, 2379), (address, 2380), (address, 2381)]
+        on_loopback = {("127.0.0.1", 2379), ("127.0.0.1", 2381)}
+        on_pod = {(address, 2379), (address, 2380), (address, 2381)}
+        assert {(one.host, one.port) for one in listeners} == on_pod | on_loopback
         assert (config.operated, config.number, config.cluster_name) == (True, 3, "demo")
         assert (config.adr_path is not None) == (spec.ring_host_path is not None)
         assert config.peer_url == "http://demo-3-0.demo-peers.default.svc:2380"

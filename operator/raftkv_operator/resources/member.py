@@ -122,9 +122,9 @@ def arguments(spec: ClusterSpec, names: Names, number: int) -> list[str]:
         f"--cluster-name={names.cluster}",
         f"--data-dir={constants.DATA_DIR}",
         f"--minimum-durability={spec.minimum_durability}",
-        f"--listen-client-urls={clients}://$(POD_IP):{constants.CLIENT_PORT}",
+        f"--listen-client-urls={_pod_and_loopback(clients, constants.CLIENT_PORT)}",
         f"--listen-peer-urls={peers}://$(POD_IP):{constants.PEER_PORT}",
-        f"--listen-metrics-urls=http://$(POD_IP):{constants.METRICS_PORT}",
+        f"--listen-metrics-urls={_pod_and_loopback('http', constants.METRICS_PORT)}",
         f"--advertise-client-urls={clients}://{host}:{constants.CLIENT_PORT}",
         f"--initial-advertise-peer-urls=http://{host}:{constants.PEER_PORT}",
         f"--admin-token-file={constants.TOKEN_DIR}/{constants.TOKEN_KEY}",
@@ -139,6 +139,11 @@ def arguments(spec: ClusterSpec, names: Names, number: int) -> list[str]:
             f"--adr-drain-size={spec.drain_size}",
         ]
     return found
+
+
+def _pod_and_loopback(scheme: str, port: int) -> str:
+    """Listen URLs for a port that users may forward: ``kubectl port-forward`` connects to the pod's loopback."""
+    return f"{scheme}://$(POD_IP):{port},{scheme}://127.0.0.1:{port}"
 
 
 def _pod_template(spec: ClusterSpec, owner: common.Owner, number: int, host: str) -> Object:

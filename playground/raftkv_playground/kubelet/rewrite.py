@@ -5,6 +5,9 @@ stands as a whole path (followed by the end, ``/`` or a separator) at the start 
 ;``, white space or a quote: ``--data-dir=/data/x``, ``a=/data,b=/log``, ``hosts-file:/etc/x``. ``http://host/data``
 and ``/database`` are left alone. The longest mount path wins. Paths that a program has built in cannot be caught:
 that is this kubelet's limit.
+
+Pods also share the host's loopback address. A URL list that names the same port on the pod's address and then on
+127.0.0.1 loses the second URL, because only one pod could bind it.
 """
 
 from __future__ import annotations
@@ -15,6 +18,7 @@ from collections.abc import Mapping
 _BEFORE = r"(?:(?<=^)|(?<=[=,:;\s'\"]))"
 _AFTER = r"(?=$|[/,:;\s'\"])"
 _UNSPECIFIED = re.compile(r"(?:(?<![\d.])0\.0\.0\.0|\[::\])(?=$|[/,:;\s'\"])")
+_ALSO_ON_LOOPBACK = re.compile(r"(?P<url>https?://(?P<host>[\d.]+):(?P<port>\d+)),https?://127\.0\.0\.1:(?P=port)\b")
 
 
 class Rewriter:
@@ -30,6 +34,7 @@ class Rewriter:
     def __call__(self, value: str) -> str:
         if self._pod_ip:
             value = _UNSPECIFIED.sub(self._pod_ip, value)
+            value = _ALSO_ON_LOOPBACK.sub(lambda one: one["url"] if one["host"] == self._pod_ip else one[0], value)
         if self._pattern is None:
             return value
         return self._pattern.sub(lambda match: self._mounts[match[0]], value)
