@@ -1,0 +1,41 @@
+"""Detects changes in the Secrets of a long-running helper pod.
+
+A process never sees a new value in an environment variable, and 0.2.0 reads most credential files only at startup. A
+digest of the Secrets in the pod template makes the Deployment replace its pod when one of them changes.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from typing import Final
+
+from raftkv_operator.api import constants
+from raftkv_operator.api.types import Object
+from raftkv_operator.observe.seams import SECRETS, Kube
+
+ANNOTATION_CREDENTIALS: Final = f"{constants.GROUP}/credentials"
+
+
+def secret_names(pod_spec: Object) -> list[str]:
+    """The Secrets that a pod mounts or reads into environment variables."""
+    names = {one["secret"]["secretName"] for one in pod_spec.get("volumes", ()) if "secret" in one}
+    for container in pod_spec["containers"]:
+        references = (one.get("valueFrom", {}).get("secretKeyRef") for one in container.get("env", ()))
+        names.update(one["name"] for one in references if one)
+    return sorted(names)
+
+
+async def digest(kube: Kube, namespace: str, pod_spec: Object) -> str | None:
+    """A digest of the data in a pod's Secrets, or None if one is missing.
+
+    With None the caller keeps the previous digest: the running pod may still work, and a new one could not start.
+    """
+    parts = []
+    for name in secret_names(pod_spec):
+        secret = await kube.get(SECRETS, namespace, name)
+        if secret is None:
+            return None
+        # The uid is a salt, so that a reader of the pod cannot test password guesses against the digest.
+        parts.append([secret["metadata"]["uid"], secret.get("data") or {}])
+    return hashlib.sha256(json.dumps(parts, sort_keys=True).encode()).hexdigest()[:16]

@@ -1,0 +1,61 @@
+"""Selects the image of a helper pod from the images that the members are known to run.
+
+``spec.image`` is only a request: an upgrade can name an image that cannot be pulled while the members keep serving.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final
+
+from raftkv_operator.api.types import ClusterSpec, Object
+from raftkv_operator.api.versions import older
+from raftkv_operator.observe.containers import MEMBER_CONTAINER, container_spec, container_status
+from raftkv_operator.resources import helpers
+
+OLDEST_HELPER_VERSION: Final = "0.2.0"
+"""The first release with the commands that helper pods run."""
+
+
+def runs_as(spec: ClusterSpec, member_pods: Iterable[Object]) -> Object:
+    """``helpers.runs_as`` with the oldest image that a member runs, so helper pods are upgraded after the last member.
+
+    Ready members take precedence over members that merely started. If no member runs, the spec decides.
+    """
+    requested = helpers.runs_as(spec)
+    running = [pod for pod in member_pods if "running" in (container_status(pod, MEMBER_CONTAINER).get("state") or {})]
+    candidates = [pod for pod in running if container_status(pod, MEMBER_CONTAINER).get("ready")] or running
+    if not candidates:
+        return at_least({**requested, "image": spec.image}, OLDEST_HELPER_VERSION)
+    chosen = min(candidates, key=_image)
+    for pod in candidates:
+        if older(version_of(_image(pod)), version_of(_image(chosen))):
+            chosen = pod
+    found = {**requested, "image": _image(chosen)}
+    # An upgrade that changes the registry may also replace the pull secrets, which the old image still needs.
+    secrets = [*requested.get("imagePullSecrets", ())]
+    if found["image"] != spec.image:
+        secrets += [one for one in chosen["spec"].get("imagePullSecrets") or () if one not in secrets]
+    return at_least({**found, **({"imagePullSecrets": secrets} if secrets else {})}, OLDEST_HELPER_VERSION)
+
+
+def supports(user: Object, version: str) -> bool:
+    """Whether the image in a ``runs_as`` result has the flags of a release. Its pre-releases count as the release."""
+    return not older(version_of(user["image"]), f"{version}-0")
+
+
+def at_least(user: Object, version: str) -> Object:
+    """``user``, with the operator's own release from the same repository if its image is older than ``version``."""
+    if supports(user, version):
+        return user
+    repository = user["image"].partition("@")[0].rpartition(":")[0]
+    return {**user, "image": f"{repository}:{ClusterSpec.version}"}
+
+
+def version_of(image: str) -> str:
+    """The tag of an image."""
+    return image.partition("@")[0].rpartition(":")[2]
+
+
+def _image(pod: Object) -> str:
+    return str(container_spec(pod["spec"], MEMBER_CONTAINER)["image"])

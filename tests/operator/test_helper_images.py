@@ -1,0 +1,46 @@
+"""Helper pods use an image that the members are known to run."""
+
+from __future__ import annotations
+
+import pytest
+from raftkv_operator.api.types import ClusterSpec
+from raftkv_operator.resources import images
+
+
+def _member(image, state="ready", secrets=()):
+    waiting = {"waiting": {"reason": "ImagePullBackOff"}}
+    status = {"name": "node", "ready": state == "ready", "state": waiting if state == "pulling" else {"running": {}}}
+    return {
+        "spec": {
+            "containers": [{"name": "istio-proxy", "image": "proxy:0.0.1"}, {"name": "node", "image": image}],
+            "imagePullSecrets": [{"name": name} for name in secrets],
+        },
+        "status": {"containerStatuses": [{"name": "istio-proxy", "ready": True, "state": {"running": {}}}, status]},
+    }
+
+
+@pytest.mark.parametrize(
+    ("members", "expected"),
+    [
+        ([("r:0.10.0", "pulling"), ("r:0.9.0", "ready")], "r:0.9.0"),
+        ([("r:0.10.0", "ready"), ("r:0.9.0", "ready")], "r:0.9.0"),
+        ([("r:0.10.0", "ready"), ("r:0.9.0", "running")], "r:0.10.0"),
+        ([("r:0.10.0", "pulling"), ("r:0.2.0@sha256:ab", "running")], "r:0.2.0@sha256:ab"),
+        ([("r:0.10.0", "pulling"), ("old:5000/r:0.1.0@sha256:ab", "ready")], f"old:5000/r:{ClusterSpec.version}"),
+        ([("r:0.9.0", "pulling")], "r:0.10.0"),
+    ],
+)
+def test_the_oldest_running_image_is_chosen(members, expected):
+    spec = ClusterSpec(version="0.10.0", image_repository="r")
+    assert images.runs_as(spec, [_member(*one) for one in members])["image"] == expected
+
+
+def test_the_old_image_keeps_its_pull_secrets():
+    spec = ClusterSpec.parse({"replicas": 3, "image": {"repository": "new", "pullSecrets": [{"name": "new"}]}})
+    user = images.runs_as(spec, [_member("old:0.2.0", secrets=["old"])])
+    assert user["imagePullSecrets"] == [{"name": "new"}, {"name": "old"}]
+
+
+def test_a_pre_release_has_the_flags_of_its_release():
+    assert images.supports({"image": "r:0.3.0-rc.1"}, "0.3.0")
+    assert not images.supports({"image": "r:0.2.9"}, "0.3.0")
