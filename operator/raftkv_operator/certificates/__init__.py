@@ -11,7 +11,8 @@ gets to it, up to two minutes later:
 
 1. A new authority is trusted beside the old one.
 2. Certificates that it has signed are shown when everybody knows it. An authority of the cluster's own is known at
-   once: the old one has signed it as well, and that goes along with each certificate.
+   once: the old one has signed it as well, and that goes along with each certificate. If the old CA's Secret
+   was deleted, it cannot sign the new CA, and the members keep their old certificate until step 3 ends.
 3. The old one is trusted for a week more, for clients that have a copy of it.
 
 ``pem`` knows X.509, ``plan`` what is due, ``stored`` how it lies in Secrets. Only the keys are drawn at random.

@@ -21,6 +21,7 @@ KNOWN_AFTER: Final = timedelta(minutes=3)
 """So long after a Secret has changed every pod has what it holds: kubelets look once a minute, and may be late."""
 TRUSTED_FOR: Final = timedelta(days=7)
 """So long an old authority is trusted beside the new one."""
+_CA_CHANGED: Final = "the authority has changed"
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,13 +65,15 @@ class Certificates:
     """All that decisions and status have to know."""
 
     ready: bool = False
-    """Whether members and clients have certificates."""
+    """Whether members and clients have certificates, and trust each other's."""
     changes: tuple[Change, ...] = ()
     requests: tuple[Role, ...] = ()
     """What cert-manager is to be asked for."""
     problem: str = ""
     """Why a certificate is not there, or cannot be renewed."""
     listed: tuple[Listed, ...] = ()
+    missing_names: tuple[str, ...] = ()
+    """The entries of ``spec.tls.names`` that a user-supplied certificate does not include."""
 
     @property
     def expires(self) -> datetime | None:
@@ -127,26 +130,51 @@ def look(wish: Wish, held: Held, now: datetime) -> Certificates:
     authority = held.ours.get("authority") if own else None
     if own:
         changes += _authority(wish, authority, now)
+    unfit = {role: "" if own else _unfit(wish, role, held.given.get(role), held, now) for role in LEAVES}
+    # The pair that would be in use after copying. It is copied only if the two sides accept each other.
+    usable = {role: held.given[role] for role in LEAVES if not own and not unfit[role]}
+    mismatch = _distrust(wish, {**held.ours, **usable}) if usable else ""
     for role in LEAVES:
         if own and (authority is None or any(one.role == "authority" for one in changes)):
             break
         source = authority if own else held.given.get(role)
-        why = _unfit(wish, role, source, held, now) if not own else ""
+        why = unfit[role] or mismatch
         if source is None or why:
             problems.append(why)
             continue
         failure = _failure(held, role)
         if failure:
             problems.append(f"cert-manager has not renewed Certificate {wish.secret(role)}: {failure}")
-        changes += _leaf(wish, role, held.ours.get(role), source, own, now)
+        changes += _leaf(wish, role, held, source, own, now)
     listed = (Listed(one.name, one.expires) for one in held.ours.values() if one.expires is not None)
+    in_use = _distrust(wish, held.ours)
+    supplied = held.given.get("members") if wish.tls.secret and not unfit["members"] else None
     return Certificates(
-        ready=all(role in held.ours for role in LEAVES),
+        ready=all(role in held.ours for role in LEAVES) and not in_use,
         changes=tuple(changes),
         requests=tuple(_requests(wish, held)),
-        problem="; ".join(problems),
+        problem="; ".join(dict.fromkeys(problems)) or in_use,
         listed=tuple(sorted(listed, key=lambda one: (one.until, one.secret))),
+        missing_names=tuple(
+            name for name in wish.tls.names if supplied and not pem.serves(pem.plain(name), supplied.chain[0])
+        ),
     )
+
+
+def _distrust(wish: Wish, secrets: Mapping[Role, Stored]) -> str:
+    """Why members and clients with these Secrets would reject each other; empty if not, or if one is missing."""
+    members, clients = secrets.get("members"), secrets.get("clients")
+    if members is None or clients is None:
+        return ""
+    # Members verify a client's certificate only with clientCertAuth.
+    checks = [(clients, members), *([(members, clients)] if wish.tls.client_cert_auth else [])]
+    for verifier, peer in checks:
+        if peer.chain and not pem.trusted(peer.chain, verifier.authorities):
+            remedy = "Sign both certificates with one CA, or put both CAs into each ca.crt"
+            if wish.tls.issuer is not None:
+                remedy = "Use an issuer that signs both with one CA: a SelfSigned issuer does not"
+            return f"ca.crt in Secret {verifier.name} does not trust the certificate in Secret {peer.name}. {remedy}"
+    return ""
 
 
 def _authority(wish: Wish, stored: Stored | None, now: datetime) -> Iterator[Change]:
@@ -162,18 +190,24 @@ def _authority(wish: Wish, stored: Stored | None, now: datetime) -> Iterator[Cha
         yield Change("authority", secret, f"the authority expires on {stored.expires:%Y-%m-%d}", seen, notes=notes)
 
 
-def _leaf(wish: Wish, role: Role, stored: Stored | None, source: Stored, own: bool, now: datetime) -> Iterator[Change]:
+def _leaf(wish: Wish, role: Role, held: Held, source: Stored, own: bool, now: datetime) -> Iterator[Change]:
     """The order of the package's text: known first, then shown, then the old one is forgotten."""
+    stored, other = held.ours.get(role), held.ours.get("clients" if role == "members" else "members")
     current = source.chain[:1] if own else source.authorities
     secret, noted = wish.secret(role), ((constants.ANNOTATION_MADE_FOR, wish.renew),) if wish.renew else ()
     if stored is None or not stored.chain:
         seen = stored.resource_version if stored is not None else ""
         why = f"{role} need a certificate"
-        yield Change(role, secret, why, seen, source.resource_version, authorities=current, notes=noted)
+        # A Secret that was deleted during a change of CA must go on trusting the old CA, as the other Secret does.
+        old = _former(other, current, now) if own and other is not None else ()
+        if other is not None and old:
+            until = _time(other.notes.get(constants.ANNOTATION_TRUSTED_UNTIL)) or now + TRUSTED_FOR
+            noted += ((constants.ANNOTATION_TRUSTED_UNTIL, until.isoformat(timespec="seconds")),)
+        yield Change(role, secret, why, seen, source.resource_version, authorities=(*current, *old), notes=noted)
         return
     why = _outdated(wish, role, stored, source, now) if own else _renewed(stored, source)
     arrives = any(one not in stored.authorities for one in current)
-    old = tuple(one for one in stored.authorities if one not in current and one.not_valid_after_utc > now)
+    old = _former(stored, current, now)
     since, until = (
         _time(stored.notes.get(name))
         for name in (constants.ANNOTATION_TRUSTED_SINCE, constants.ANNOTATION_TRUSTED_UNTIL)
@@ -182,11 +216,18 @@ def _leaf(wish: Wish, role: Role, stored: Stored | None, source: Stored, own: bo
     # Whoever has not seen the last change yet knows one of the old ones, and has a way from there.
     settled = settled or (own and all(pem.trusted(source.crossed, [one]) for one in old))
     known = not arrives or pem.trusted(source.crossed[:1] if own else source.chain, stored.authorities)
+    # The clients' Secret, which the operator also uses, trusts the old CA for as long as the members' Secret does.
+    needed = own and role == "clients" and other is not None and any(one in other.authorities for one in old)
     if arrives or (old and until is None):
         until = now + TRUSTED_FOR
-    elif until is not None and now >= until and not why:
+    elif until is not None and now >= until and not why and not needed:
         old = ()
-    shown = bool(why) and known and settled
+    # A deleted CA cannot cross-sign its successor. Clients that have only the old CA would reject a new certificate,
+    # so the members present the old one for as long as that CA is trusted.
+    uncrossed = role == "members" and why == _CA_CHANGED and bool(old) and not pem.trusted(source.crossed, old)
+    shown = bool(why) and known and settled and not (uncrossed and until is not None and now < until)
+    if shown and old and until is not None:
+        until = max(until, now + KNOWN_AFTER)  # pods present the old certificate until their kubelets update it
     wished = (*current, *old)
     if not shown and set(wished) == set(stored.authorities):
         return
@@ -202,20 +243,24 @@ def _leaf(wish: Wish, role: Role, stored: Stored | None, source: Stored, own: bo
     )
 
 
+def _former(stored: Stored, current: tuple[pem.Certificate, ...], now: datetime) -> tuple[pem.Certificate, ...]:
+    """The unexpired CAs that a Secret trusts in addition to the current ones."""
+    return tuple(one for one in stored.authorities if one not in current and one.not_valid_after_utc > now)
+
+
 def _outdated(wish: Wish, role: Role, stored: Stored, authority: Stored, now: datetime) -> str:
-    """Why a certificate of the cluster's own authority is to be made anew."""
+    """Why a certificate of the cluster's own CA must be reissued. A change of CA comes last, because it can wait."""
     leaf = stored.chain[0]
     if not pem.fits(leaf, stored.key):
         return "its key does not fit"
-    if not pem.signed_by(leaf, authority.chain[:1]):
-        return "the authority has changed"
-    if leaf.not_valid_after_utc - now < RENEWED_BEFORE:
+    changed = not pem.signed_by(leaf, authority.chain[:1])
+    if leaf.not_valid_after_utc - now < (TRUSTED_FOR if changed else RENEWED_BEFORE):
         return f"the certificate expires on {leaf.not_valid_after_utc:%Y-%m-%d}"
     if role == "members" and pem.names(leaf) != frozenset(wish.hosts):
         return "the names have changed"
     if wish.renew and stored.notes.get(constants.ANNOTATION_MADE_FOR) != wish.renew:
         return f"{constants.ANNOTATION_RENEW} asks for it"
-    return ""
+    return _CA_CHANGED if changed else ""
 
 
 def _renewed(stored: Stored, source: Stored) -> str:
