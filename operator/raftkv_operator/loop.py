@@ -64,6 +64,7 @@ from raftkv_operator.observe.seams import (
     MemberError,
     Members,
 )
+from raftkv_operator.observe.secret_reader import SecretReader
 from raftkv_operator.observe.views import ClaimView, Observed, controller_uid
 from raftkv_operator.observe.zones import Zones
 from raftkv_operator.resources.access import takes_tls
@@ -135,6 +136,7 @@ class ClusterLoop:
         self._teller = Teller(self.kube, self.key)
         self._accounts = AccountKeeper(self.kube)
         self._follower = FollowerKeeper(self.kube)
+        self._secrets = SecretReader(self.kube, Names(*self.key))
         self._certified = Certified(self.kube, Names(*self.key))
         self._room = Room(self.kube, self.clock)
 
@@ -191,6 +193,8 @@ class ClusterLoop:
         that there is nothing to read, to tell or to do."""
         cached = self._cached_objects()
         if cached is None or self._settled is None or time.monotonic() >= self._read_due:
+            return None
+        if await self._secrets.changed(self.clock()):
             return None
         spec, seen = await self._observe(cached, fresh=False)
         drift = self._cached_drift(spec, seen)
@@ -304,7 +308,8 @@ class ClusterLoop:
             budget = self.cache.child(self.key, DISRUPTION_BUDGETS, Names(*self.key).disruption_budget)
             extras = replace(extras, evictions=evictions(budget))
         if fresh and spec is not None:
-            await self._certified.read(spec, objects.cluster, objects.pods)
+            await self._secrets.read(spec, objects.cluster, objects.claims, self.clock())
+            await self._certified.read(spec, objects.cluster, objects.pods, self._secrets.inherited)
         members = self._members() if self._tokens.present else None
         if self._hosts is None:
             self._hosts = Hosts(self.kube, self.clock)
@@ -335,6 +340,7 @@ class ClusterLoop:
         if fresh:
             await self._look_at_accounts(spec, seen, objects.cluster)
         seen = replace(seen, accounts_due=self._accounts.due, accounts_problem=self._accounts.problem)
+        seen = replace(seen, auth_enabled=self._accounts.enabled, secrets=self._secrets.views)
         if seen.configuration is not None and seen.unled_since is None:
             self._led_at = seen.now
         return spec, remember(spec, replace(seen, led_at=self._led_at))
@@ -354,7 +360,10 @@ class ClusterLoop:
         at_work = not spec.paused and not spec.hibernates and seen.deleting_since is None
         # Until it is the cluster's own, it has its source's users.
         at_work = at_work and (seen.following is None or not seen.following.under_way)
-        if spec.auth is not None and at_work and latch is not None and latch.phase == "Opened" and leader:
+        at_work = at_work and latch is not None and latch.phase == "Opened" and bool(leader)
+        if spec.auth is None and at_work:
+            await self._accounts.probe(self._members(), leader)
+        elif spec.auth is not None and at_work:
             owner = self._owner(seen)
             by_tls = takes_tls(spec, (cluster.get("status") or {}).get("members") or ())
             try:

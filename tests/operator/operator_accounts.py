@@ -8,7 +8,7 @@ from typing import Any
 from raftkv_node.pb import rpc_pb2
 from raftkv_operator.observe.seams import MemberError
 
-READS = ("UserList", "UserGet", "RoleList", "RoleGet")
+READS = ("AuthStatus", "UserList", "UserGet", "RoleList", "RoleGet")
 
 
 @dataclass
@@ -31,6 +31,12 @@ class FakeAccounts:
         if self.enabled and token != "root" and rpc != "UserChangePassword":
             raise MemberError("INVALID_ARGUMENT", "etcdserver: user name is empty")
         return getattr(self, f"_{rpc}")(request)
+
+    def _AuthStatus(self, _: Any) -> Any:
+        return rpc_pb2.AuthStatusResponse(enabled=self.enabled)
+
+    def _AuthDisable(self, _: Any) -> None:
+        self.enabled = False
 
     def _UserList(self, _: Any) -> Any:
         return rpc_pb2.AuthUserListResponse(users=list(self.users))

@@ -24,6 +24,7 @@ from raftkv_operator.resources.connection import connection, password_in
 
 NOT_ENABLED: Final = "authentication is not enabled"
 WRONG: Final = "authentication failed"
+_LOGIN_REQUIRED: Final = ("user name is empty", "permission denied", "user name not found", "invalid auth token")
 TRY_AGAIN_SECONDS: Final = 300.0
 """A password that has worked is tried again after so long: somebody may have changed it."""
 TRIED_AGAIN: Final = 20
@@ -40,6 +41,8 @@ class AccountKeeper:
     due: tuple[Step, ...] = ()
     problem: str = ""
     """What a person must do before all can be done, in a sentence."""
+    enabled: bool = False
+    """Whether the last probe found authentication enabled. Probed only while ``spec.auth`` is unset."""
     clock: Callable[[], float] = time.monotonic
     _passwords: dict[str, str] = field(default_factory=dict, repr=False)
     _writes: dict[str, tuple[Object | None, Object]] = field(default_factory=dict, repr=False)
@@ -53,6 +56,7 @@ class AccountKeeper:
         self.due, self.problem, self._writes = (), "", {}
         if auth is None:
             return
+        self.enabled = False
         tls: Mapping[str, str] | None = None
         if by_tls:
             found = await self.kube.get(SECRETS, owner.names.namespace, owner.names.client_tls_secret)
@@ -64,6 +68,14 @@ class AccountKeeper:
         if ROOT in ready:
             wanted = steps(auth, await self._accounts(ready, owner.cluster_id, members, leader))
             self.due += tuple(one for one in wanted if one.kind not in _WITH_PASSWORD or one.name in ready)
+
+    async def probe(self, members: Members, leader: str) -> None:
+        """Finds out whether authentication is enabled, without a password. Keeps the last result on other errors."""
+        try:
+            self.enabled = (await members.auth(leader, "AuthStatus", rpc_pb2.AuthStatusRequest(), "")).enabled
+        except MemberError as error:
+            if any(text in error.message for text in _LOGIN_REQUIRED):
+                self.enabled = True
 
     async def _secret(self, user: User, owner: Owner, tls: Mapping[str, str] | None) -> str:
         namespace, name = owner.names.namespace, owner.names.user_secret(user.name)

@@ -24,6 +24,8 @@ class Follow:
     """Read in a second at most; 0: no bound."""
     cutover: bool = False
     source_is_closed: bool = False
+    promote: bool = False
+    """Whether the replica cluster is to accept writes without contacting its source."""
 
     @classmethod
     def parse(cls, bootstrap: Mapping[str, Any]) -> Self | None:
@@ -39,6 +41,7 @@ class Follow:
             rate_mebibytes=int(group.get("rate", 0)),
             cutover=bool(group.get("cutover", False)),
             source_is_closed=bool(group.get("sourceIsClosed", False)),
+            promote=bool(group.get("promote", False)),
         )
 
     @property

@@ -7,8 +7,11 @@ disk. So it must bear being done again at any time: a pod may be made anew, and 
 from __future__ import annotations
 
 from dataclasses import dataclass
+from typing import Final, Self
 
 from raftkv_operator.api.objects import Object
+
+_PLACEMENT: Final = "placement with claim "
 
 
 @dataclass(frozen=True, slots=True)
@@ -21,8 +24,18 @@ class Preparation:
     remedy: str
     """What a person can do when it fails."""
     arguments: tuple[str, ...]
-    """For the image's program, from the subcommand on."""
+    """For the image's program, from the subcommand on. Empty for a placement, which has no init container."""
     environment: tuple[Object, ...] = ()
     volumes: tuple[Object, ...] = ()
     """Of the pod, besides those of the node."""
     mounts: tuple[Object, ...] = ()
+
+    @classmethod
+    def placement(cls, claim_name: str, volumes: tuple[Object, ...]) -> Self:
+        """Only adds volumes to the pod, which restricts it to the hosts that can mount them."""
+        return cls(f"{_PLACEMENT}{claim_name}", "", (), volumes=volumes)
+
+
+def changes_disk(title: str) -> bool:
+    """Whether a title names a preparation that writes the disk, as opposed to a placement or none."""
+    return bool(title) and not title.startswith(_PLACEMENT)

@@ -34,6 +34,8 @@ class Restore:
     """Up to which; 0: all that there is."""
     bump_revision: int = 0
     """So far above what was restored do revisions go on, and all older ones are compacted."""
+    problem: str = ""
+    """Why the RaftKVBackup cannot be restored; empty if it can, or if it may still complete."""
 
     @classmethod
     def parse(cls, bootstrap: Mapping[str, Any]) -> Self | None:
@@ -65,6 +67,10 @@ class Restore:
     def located(self, backup: Object | None) -> Self:
         """With the place that the RaftKVBackup names; without one as long as that is not completed."""
         status = (backup or {}).get("status") or {}
+        if backup is not None and "deletionTimestamp" in backup.get("metadata", {}):
+            return replace(self, problem=f"RaftKVBackup {self.backup} is being deleted")
+        if status.get("phase") == "Failed":
+            return replace(self, problem=f"RaftKVBackup {self.backup} has failed ({status.get('message', '')})")
         if backup is None or status.get("phase") != "Completed":
             return self
         to = BackupLocation.parse(backup["spec"]["to"])

@@ -37,10 +37,12 @@ from raftkv_operator.decide import (
     membership,
     moving,
     preparing,
+    reapplied,
     recovery,
     replacement,
     restarts,
     rewinding,
+    secret_owners,
     upkeep,
 )
 from raftkv_operator.decide.actions import Answer, Decision, Rest, Wait
@@ -54,6 +56,7 @@ Rule = Callable[[Picture], Answer | Iterable[Answer] | None]
 RULES: Final[tuple[Rule, ...]] = (
     upkeep.shared_objects,
     upkeep.token,
+    secret_owners.adopt,
     encryption.certificates,
     budget.hold,
     formation.numbers,
@@ -63,6 +66,7 @@ RULES: Final[tuple[Rule, ...]] = (
     recovery.stamp,
     rewinding.prepare,
     founding.note_origin,
+    reapplied.record,
     founding.note_steps,
     upkeep.stamps,
     upkeep.witnesses,
@@ -87,6 +91,7 @@ RULES: Final[tuple[Rule, ...]] = (
     disks.grow,
     disks.shrinking,
     accounts.accounts,
+    secret_owners.retain,
     following.follower,
     budget.release,
     restarts.revive,
@@ -113,7 +118,7 @@ def decide(spec: ClusterSpec, seen: Observed) -> Decision:
         return Rest() if spec.hibernates else first(seen, [identity.establish(spec, seen)])
     picture = Picture(spec, seen, seen.latch)
     if spec.hibernates:
-        return first(seen, answers(picture, hibernation.ASLEEP))
+        return first(seen, answers(picture, (secret_owners.adopt, *hibernation.ASLEEP, secret_owners.retain)))
     if recovery.wanted(picture):
         return first(seen, answers(picture, recovery.RULES))
     return first(seen, answers(picture, hibernation.WAKING if seen.latch.asleep else RULES))

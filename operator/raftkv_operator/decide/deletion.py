@@ -4,7 +4,7 @@ Retention policy Retain keeps claims and rings as they are: each node shuts down
 Delete lets every node that can be reached wipe its ring and disk first (``Retire`` with ``cluster_deleted``: a deletion
 timestamp cannot be taken back, so no removal needs to be committed, and a cluster without a quorum can be deleted too),
 then deletes the claims. What was corrupt is kept whatever the policy says, and so is a claim that carries no identity,
-unless it is known to be empty.
+unless it is known to be empty. Credentials stay as long as a claim does (``secret_owners``).
 """
 
 from __future__ import annotations
@@ -14,6 +14,7 @@ from datetime import timedelta
 from typing import Final
 
 from raftkv_operator.api.types import ClusterSpec, Names
+from raftkv_operator.decide import secret_owners
 from raftkv_operator.decide.actions import (
     Answer,
     Decision,
@@ -46,6 +47,7 @@ def _steps(spec: ClusterSpec, seen: Observed) -> Iterator[Answer]:
         _wipe(names, seen, set(ours)) if destroy else (),
         _stop(names, seen, ours),
         _delete_claims(names, seen, destroy=destroy),
+        secret_owners.release(seen) if seen.latch is not None else (),
         (DeleteShared(key) for key in seen.shared),
     )
     for stage in stages:

@@ -12,6 +12,7 @@ from raftkv_operator.decide.evidence import host_lost
 from raftkv_operator.decide.founding import awaited, first_settings, founding
 from raftkv_operator.decide.member import MemberView
 from raftkv_operator.decide.picture import Picture
+from raftkv_operator.decide.restore_placement import member_limit
 from raftkv_operator.observe.views import ClaimView, NodePhase
 
 
@@ -38,8 +39,9 @@ def numbers(picture: Picture) -> Action | Stall | None:
     if latch.phase == "Opened" and picture.configuration is None:
         return None  # who counts is not known, and a new member could not join
     missing = picture.spec.replicas - len(picture.counted)
-    if missing > 0:
-        return _reserve(picture, missing)
+    allowed = member_limit(picture) - len(picture.counted)
+    if allowed > 0:
+        return _reserve(picture, allowed)
     unbound = [m for m in picture.counted if not m.entry.bound]
     useless = [m for m in unbound if _is_useless(picture, m)]
     if useless or (missing < 0 and unbound):
@@ -123,7 +125,7 @@ def bootstrap(picture: Picture) -> Action | Wait | Stall | None:
         return None
     founder = next((m for m in picture.present if m.number == latch.founder), None)
     if founder is None or not founder.entry.bound:
-        return Wait("Starting", "waiting for the first node to start")
+        return awaited(picture) or Wait("Starting", "waiting for the first node to start")
     pod = founder.pod
     lost = (
         founder.other_disk

@@ -13,10 +13,10 @@ from dataclasses import replace
 from typing import Final
 
 from raftkv_operator.api import constants
-from raftkv_operator.api.preparation import Preparation
+from raftkv_operator.api.preparation import Preparation, changes_disk
 from raftkv_operator.api.restore import Restore
 from raftkv_operator.api.types import ClusterSpec, Latch
-from raftkv_operator.decide.actions import Action, Wait, WriteLatch
+from raftkv_operator.decide.actions import Action, Stall, Wait, WriteLatch
 from raftkv_operator.decide.member import MemberView
 from raftkv_operator.decide.picture import Picture
 from raftkv_operator.decide.rewinding import source
@@ -31,7 +31,7 @@ def founding(picture: Picture, member: MemberView) -> Preparation | None:
     latch, restore = picture.latch, source(picture)
     if restore is None or latch.phase != "Latched" or member.number != latch.founder or not member.stamped:
         return None
-    begun = member.set is not None and bool(member.set.preparation)
+    begun = member.set is not None and changes_disk(member.set.preparation)
     if any(m.carries_identity for m in picture.present) or not (member.empty or begun) or restore.location is None:
         return None
     served = _served(latch)
@@ -94,11 +94,13 @@ def note_steps(picture: Picture) -> Action | None:
     return WriteLatch("NoteRevision", replace(latch, revision_steps=steps), f"revisions have come to step {steps}")
 
 
-def awaited(picture: Picture) -> Wait | None:
+def awaited(picture: Picture) -> Wait | Stall | None:
     """A backup that is not there yet, or not any more: the cluster does not begin without it."""
     restore = source(picture)
     if restore is None or restore.location is not None:
         return None
+    if restore.problem:
+        return Stall("PreparationFailed", f"{restore.problem}: {_remedy(picture.latch)}")
     text = f"waiting for the RaftKVBackup {restore.backup} of this namespace to be there and completed"
     return Wait("Preparing", text)
 
@@ -110,7 +112,7 @@ def note_origin(picture: Picture) -> Action | None:
     if (latch.phase != "Latched" and not latch.given_up) or latch.origin or founder is None or founder.pod is None:
         return None
     origin = founder.pod.preparation
-    if not origin or not founder.carries_identity:
+    if not changes_disk(origin) or not founder.carries_identity:
         return None
     return WriteLatch("NoteOrigin", replace(latch, origin=origin), f"{founder.name} was made of {origin}", founder.name)
 

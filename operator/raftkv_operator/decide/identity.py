@@ -10,7 +10,10 @@ cluster lived. In any other case a person says whose data it is, in ``spec.boots
     that cluster goes on, with the claims that carry its id, be they a quorum or not;
 ``New``
     a new cluster begins beside the claims that are there, which nobody touches. It is obeyed once for a custom
-    resource: a claim that was issued for this very object says that the word has been taken.
+    resource: a claim that was issued for this very object says that the word has been taken. If the claims
+    came from the same request of an earlier custom resource, the cluster stalls (``reapplied``);
+``Supersede CLUSTER-ID``
+    like ``New``, but only while that cluster is the most recent one on the claims. It confirms a repeated request.
 
 A cluster that was given up, by the word of its own claims, or superseded by that of another's, counts for nothing here:
 only ``Adopt`` brings it back.
@@ -22,7 +25,9 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
+from raftkv_operator.api.bootstrap_requests import superseded_id
 from raftkv_operator.api.types import ClusterSpec, Latch, LatchedMember, hex_id
+from raftkv_operator.decide import reapplied
 from raftkv_operator.decide.actions import Action, Stall, WriteLatch
 from raftkv_operator.observe.views import ClaimView, Observed
 
@@ -64,7 +69,10 @@ def establish(spec: ClusterSpec, seen: Observed) -> Action | Stall:
     lost = {c.cluster_id for c in _stamped(seen) if wish is not None and c.declined != wish.origin} - given_up
     if wish is not None and wish.cluster_id in lost:
         return _adopt(seen, wish.cluster_id)  # to be given up, be its disks a quorum or not
-    if spec.adopt is not None:
+    stale = reapplied.repeated_adopt(seen, spec.adopt, ids) if spec.adopt is not None else ""
+    if stale and not own:
+        return Stall(IDENTITY_CONFLICT, stale)
+    if spec.adopt is not None and not stale:
         if spec.adopt in {claim.cluster_id for claim in _stamped(seen)}:
             return _adopt(seen, spec.adopt)
         return Stall(
@@ -72,8 +80,9 @@ def establish(spec: ClusterSpec, seen: Observed) -> Action | Stall:
             f"spec.bootstrap.identity wants cluster {hex_id(spec.adopt)} adopted, but no claim carries it; "
             f"{_first(witnesses)}",
         )
-    if spec.bootstrap_identity == "New" and not own and not _runs(seen):
-        return _issue(seen, tuple(sorted(all_ids)))
+    if (spec.bootstrap_identity == "New" or superseded_id(spec) is not None) and not own and not _runs(seen):
+        objection = _objection_to_new(spec, seen, ids)
+        return Stall(IDENTITY_CONFLICT, objection) if objection else _issue(seen, tuple(sorted(all_ids)))
     if not ids:
         return Stall(IDENTITY_CONFLICT, f"{_first(witnesses)}, which was given up for another: {_WAY_OUT}")
     chosen = ids if len(ids) == 1 else own
@@ -83,6 +92,19 @@ def establish(spec: ClusterSpec, seen: Observed) -> Action | Stall:
     if why:
         return Stall(IDENTITY_CONFLICT, f"{_first(witnesses)}, and {why}: {_WAY_OUT}")
     return _adopt(seen, chosen[0])
+
+
+def _objection_to_new(spec: ClusterSpec, seen: Observed, current: list[int]) -> str:
+    """Why no new cluster is created beside the kept claims; empty if one is."""
+    named, newest = superseded_id(spec), reapplied.newest(seen, current)
+    if named is None:
+        return reapplied.repeated_new(spec, seen, current)
+    if named == newest:
+        return ""
+    return (
+        f"spec.bootstrap.identity supersedes cluster {hex_id(named)}, but the most recent data on the kept claims "
+        f"belongs to cluster {hex_id(newest)}. {reapplied.choices(spec, seen, current)}"
+    )
 
 
 def _witnesses(seen: Observed) -> Iterable[tuple[str, int]]:

@@ -10,17 +10,18 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from raftkv_operator.api.preparation import Preparation
+from raftkv_operator.api.preparation import Preparation, changes_disk
 from raftkv_operator.decide.actions import Answer, RestartMember, Stall, Wait
 from raftkv_operator.decide.founding import founding
 from raftkv_operator.decide.member import MemberView
 from raftkv_operator.decide.picture import Picture
 from raftkv_operator.decide.recovery import refounding
+from raftkv_operator.decide.restore_placement import placement, unschedulable
 
 
 def wished(picture: Picture, member: MemberView) -> Preparation | None:
     """What is to be done to a member's disk before its node starts."""
-    return founding(picture, member) or refounding(picture, member)
+    return founding(picture, member) or refounding(picture, member) or placement(picture, member)
 
 
 def prepare(picture: Picture) -> Iterator[Answer]:
@@ -30,7 +31,12 @@ def prepare(picture: Picture) -> Iterator[Answer]:
         title = wish.title if wish is not None else ""
         if pod is None or pod.deleting or workload is None or not workload.replicas or workload.preparation != title:
             continue
-        if pod.preparing and pod.preparation != title:
+        if pod.preparation == title and (conflict := unschedulable(picture, member)):
+            yield conflict
+        elif title and not changes_disk(title):
+            if pod.preparation != title and not member.entry.bound:
+                yield RestartMember(member.number, member.name, pod.uid, "it must run where the backup's volume is")
+        elif pod.preparing and pod.preparation != title:
             why = f"its disk is to be made of {title}" if title else "its disk is to be left as it is"
             yield RestartMember(member.number, member.name, pod.uid, why)
         elif wish is None:
@@ -39,7 +45,7 @@ def prepare(picture: Picture) -> Iterator[Answer]:
         elif pod.unprepared:
             text = f"{member.name} cannot be made of {title}: {pod.unprepared}; {wish.remedy}"
             yield Stall("PreparationFailed", text)
-        elif member.empty and not pod.preparation:
+        elif member.empty and not changes_disk(pod.preparation):
             yield RestartMember(member.number, member.name, pod.uid, f"its disk is made of {title}")
         else:
             yield Wait("Preparing", f"making the disk of {member.name} of {title}", member.name)

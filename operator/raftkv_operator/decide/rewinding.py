@@ -61,7 +61,7 @@ def source(picture: Picture) -> Restore | None:
 def lacking(back_to: Restore) -> str:
     """Why a cluster cannot go back there, as far as it can be seen before; empty if nothing speaks against it."""
     if back_to.location is None:
-        return f"there is no RaftKVBackup {back_to.backup} in this namespace that is completed"
+        return back_to.problem or f"there is no RaftKVBackup {back_to.backup} in this namespace that is completed"
     return ""
 
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
-from dataclasses import dataclass, field
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import dataclass, field, replace
 from datetime import datetime
 
 from raftkv_operator.api import constants
@@ -24,8 +24,10 @@ class Certified:
     names: Names
     _held: Held = field(default_factory=Held)
 
-    async def read(self, spec: ClusterSpec, cluster: Object, pods: Iterable[Object]) -> None:
-        """Reads what there is, if the cluster has anything to do with TLS."""
+    async def read(
+        self, spec: ClusterSpec, cluster: Object, pods: Iterable[Object], inherited: Collection[str] = ()
+    ) -> None:
+        """Reads the Secrets, if the cluster uses TLS. Those in ``inherited`` count as its own before their adoption."""
         wish, uid = self._wish(spec, cluster), cluster["metadata"]["uid"]
         if spec.tls is None and not any(map(_speaks_tls, pods)):
             self._held = Held()
@@ -38,7 +40,10 @@ class Certified:
         everything: tuple[Role, ...] = ("authority", *LEAVES)
         ours = {role: await self._secret(wish.secret(role), uid) for role in everything}
         given = {role: await self._secret(wish.given(role), "") for role in LEAVES if wish.given(role)}
-        self._held = Held(_there(ours), _there(given), requests)
+        own = {
+            role: replace(one, foreign=False) if one.name in inherited else one for role, one in _there(ours).items()
+        }
+        self._held = Held(own, _there(given), requests)
 
     async def _secret(self, name: str, uid: str) -> Stored | None:
         raw = await self.kube.get(SECRETS, self.names.namespace, name)

@@ -17,6 +17,7 @@ from raftkv_operator.api import constants
 from raftkv_operator.api.addresses import host_port
 from raftkv_operator.api.auth import Step
 from raftkv_operator.api.beginning import Defaults, read_defaults
+from raftkv_operator.api.bootstrap_requests import decode_requests
 from raftkv_operator.api.last_backup import LastBackup
 from raftkv_operator.api.quantities import quantity
 from raftkv_operator.api.template import Template
@@ -36,6 +37,7 @@ from raftkv_operator.observe.containers import (
 )
 from raftkv_operator.observe.following import Following
 from raftkv_operator.observe.host import HostView
+from raftkv_operator.observe.secrets import SecretView
 
 
 def parse_time(text: str | None) -> datetime | None:
@@ -257,6 +259,8 @@ class ClaimView:
     """What ``spec.recovery`` named when it was declined, as in the latch."""
     given_up: bool = False
     """Whether a person has given its cluster up."""
+    bootstrap_requests: tuple[str, ...] | None = None
+    """The requests in ``spec.bootstrap`` that produced its data; None if they were not recorded."""
     configuration: NotedConfiguration | None = None
     oldest_version: str = ""
     """The oldest version that could be started on it when that was last looked at."""
@@ -327,6 +331,7 @@ class ClaimView:
             ),
             declined=notes.get(constants.ANNOTATION_DECLINED, ""),
             given_up=notes.get(constants.ANNOTATION_GIVEN_UP, "") == notes.get(constants.ANNOTATION_CLUSTER_ID),
+            bootstrap_requests=decode_requests(notes.get(constants.ANNOTATION_BOOTSTRAP_REQUESTS)),
             configuration=NotedConfiguration.parse(notes.get(constants.ANNOTATION_CONFIGURATION, "")),
             oldest_version=notes.get(constants.ANNOTATION_OLDEST, ""),
             clients=notes.get(constants.ANNOTATION_CLIENTS, ""),
@@ -542,6 +547,10 @@ class Observed:
     """What is to be done about users and roles."""
     accounts_problem: str = ""
     """Why nothing can be done about them, in a sentence."""
+    auth_enabled: bool = False
+    """Whether clients must log in. Known only while ``spec.auth`` is unset."""
+    secrets: Mapping[str, SecretView] = field(default_factory=dict)
+    """The existing Secrets with the cluster's certificates and passwords, by name."""
     following: Following | None = None
     """How far the cluster is behind another one; None where nobody asks for that."""
     refused_version: str = ""

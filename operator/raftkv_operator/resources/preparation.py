@@ -18,6 +18,10 @@ _DATA: Final = ("data", "ring")
 def prepared(template: Object, preparation: Preparation, extra_env: Sequence[Object] = ()) -> Object:
     """The pod template with the preparation in it; the given one is left as it is."""
     pod, meta = template["spec"], template["metadata"]
+    notes = {**meta["annotations"], constants.ANNOTATION_PREPARATION: preparation.title}
+    if not preparation.arguments:
+        spec = {**pod, "volumes": [*pod["volumes"], *preparation.volumes]}
+        return {**template, "metadata": {**meta, "annotations": notes}, "spec": spec}
     (node,) = pod["containers"]
     # What is fetched first lies here, since the root file system is read-only.
     env = [{"name": "TMPDIR", "value": SCRATCH_DIR}, *preparation.environment]
@@ -33,7 +37,6 @@ def prepared(template: Object, preparation: Preparation, extra_env: Sequence[Obj
             *preparation.mounts,
         ],
     }
-    notes = {**meta["annotations"], constants.ANNOTATION_PREPARATION: preparation.title}
     volumes = [*pod["volumes"], {"name": "scratch", "emptyDir": {}}, *preparation.volumes]
     return {
         **template,

@@ -17,7 +17,9 @@ from raftkv_operator.api.types import REPLACE_AFTER_LEAST, ClusterSpec, Object, 
 from raftkv_operator.observe.views import ClaimView, Configuration, NodePhase, Observed, Role, format_time
 from raftkv_operator.status import encryption, following, upgrade
 from raftkv_operator.status.condition import Condition
+from raftkv_operator.status.credentials import secret_list
 from raftkv_operator.status.events import BOOTSTRAP_IGNORED, RECONCILE_ERROR
+from raftkv_operator.status.notices import notices, with_notices
 from raftkv_operator.status.outlook import Outlook
 from raftkv_operator.status.phase import phase
 from raftkv_operator.status.survey import survey
@@ -39,16 +41,20 @@ def build_status(spec: ClusterSpec | None, seen: Observed, outlook: Outlook, old
     ready_count = sum(1 for m in members if m["ready"])
     updated = upgrade.updated(spec, seen, old)
     text = _sentence(spec, seen, outlook, quorum, members, upgrade.progress(updated.reason, updated.message))
+    secrets = secret_list(spec, seen, old)
+    noticed = notices(spec, seen, secrets)
     conditions = [
         *_conditions(spec, seen, outlook, quorum, members, text),
         updated,
         upgrade.final(spec, seen, old),
         *encryption.condition(seen),
+        *noticed,
     ]
     status: Object = {
         "observedGeneration": seen.generation,
         "phase": phase(spec, seen, outlook, old),
-        "message": text,
+        "message": with_notices(text, noticed),
+        "secrets": secrets,
         "replicas": len(members),
         "readyReplicas": ready_count,
         "selector": f"{constants.LABEL_MANAGED_BY}={constants.MANAGED_BY},{constants.LABEL_CLUSTER}={seen.name}",

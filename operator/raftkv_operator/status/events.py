@@ -17,6 +17,7 @@ from typing import Any, Final
 from raftkv_operator.api import constants
 from raftkv_operator.api.types import Object
 from raftkv_operator.observe.views import Observed, format_time
+from raftkv_operator.status.notices import new_notices
 from raftkv_operator.status.upgrade import FINAL, MOVING, UPDATED, progress
 
 
@@ -48,6 +49,7 @@ _MOVE: Final[dict[str, tuple[str, bool]]] = {
     "Following": ("SourceFollowed", False),
     "CuttingOver": ("CutoverBegun", False),
     "CutoverFailed": ("CutoverFailed", True),
+    "Promoting": ("PromotionBegun", True),
     "TakingOver": ("SourceRefusesWrites", False),
     "Done": ("CutoverDone", False),
 }
@@ -83,6 +85,7 @@ def transitions(status: Mapping[str, Any], old: Mapping[str, Any]) -> Iterator[E
     word = move.get("phase", "")
     if word in _MOVE and word != (old.get("follow") or {}).get("phase"):
         yield Event(_MOVE[word][0], move["message"], _MOVE[word][1])
+    yield from (Event(reason, message, warning=True) for reason, message in new_notices(status, old))
     yield from _members(status, old)
     left: Mapping[str, Any] = status.get("recovery") or {}
     if left and not old.get("recovery"):

@@ -1,0 +1,105 @@
+"""Reads the Secrets that hold a cluster's credentials.
+
+The operator may read Secrets only by name, so no watch reports a change. A cluster at rest polls them instead.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
+from datetime import datetime, timedelta
+from typing import Final
+
+from raftkv_operator.api import constants
+from raftkv_operator.api.auth import ROOT
+from raftkv_operator.api.types import ClusterSpec, Names, Object
+from raftkv_operator.certificates.plan import LEAVES, Wish
+from raftkv_operator.observe.seams import CLAIMS, SECRETS, Kube
+from raftkv_operator.observe.secrets import SecretView, generated
+
+POLL_INTERVAL: Final = timedelta(seconds=15)
+
+
+@dataclass
+class SecretReader:
+    """Reads the credential Secrets of one cluster, and detects changes between reads."""
+
+    kube: Kube
+    names: Names
+    views: Mapping[str, SecretView] = field(default_factory=dict)
+    """The Secrets that the operator writes and that existed at the last read, by name."""
+    _versions: Mapping[str, str] = field(default_factory=dict)
+    _polled_at: datetime | None = None
+
+    async def read(self, spec: ClusterSpec, cluster: Object, claims: Iterable[Object], now: datetime) -> None:
+        """Reads all Secrets. Root's is read even without ``spec.auth``, because authentication may still be on."""
+        wanted, root = _written(spec, self.names), self.names.user_secret(ROOT)
+        polled = (*wanted, *_sources(spec, self.names))
+        found = {name: await self._get(name) for name in dict.fromkeys((*polled, root))}
+        kept = [one["metadata"] for one in claims if "deletionTimestamp" not in one["metadata"]]
+        self.views = {
+            name: self._view(raw, cluster["metadata"]["uid"], kept)
+            for name in (*wanted, root)
+            if (raw := found[name]) is not None
+        }
+        self._versions, self._polled_at = {name: _version(found[name]) for name in polled}, now
+
+    async def changed(self, now: datetime) -> bool:
+        """Whether a Secret was created, changed or deleted since the last read. Polls at most once per interval."""
+        if self._polled_at is None or now - self._polled_at < POLL_INTERVAL:
+            return False
+        for name, version in self._versions.items():
+            if _version(await self._get(name)) != version:
+                return True
+        self._polled_at = now
+        return False
+
+    @property
+    def inherited(self) -> frozenset[str]:
+        """The names of the Secrets that this cluster is about to adopt."""
+        return frozenset(name for name, view in self.views.items() if view.inherited)
+
+    async def _get(self, name: str) -> Object | None:
+        return await self.kube.get(SECRETS, self.names.namespace, name)
+
+    def _view(self, raw: Object, cluster_uid: str, claims: list[Object]) -> SecretView:
+        meta = raw["metadata"]
+        owners, labels = meta.get("ownerReferences") or (), meta.get("labels") or {}
+        claim_uids = frozenset(one["uid"] for one in owners if one.get("kind") == CLAIMS.kind)
+        others = tuple(
+            one
+            for one in owners
+            if one.get("kind") != CLAIMS.kind
+            and (one.get("kind"), one.get("name")) != (constants.KIND, self.names.cluster)
+        )
+        controlled = any(one.get("controller") and one.get("uid") == cluster_uid for one in owners)
+        ours = (
+            labels.get(constants.LABEL_MANAGED_BY) == constants.MANAGED_BY
+            and labels.get(constants.LABEL_CLUSTER) == self.names.cluster
+            and not any(one.get("controller") for one in others)
+        )
+        # Backup tools such as Velero drop owner references, so the cluster ID also links a Secret to its claims.
+        cluster_id = labels.get(constants.LABEL_CLUSTER_ID)
+        has_disks = any(
+            one["uid"] in claim_uids
+            or (cluster_id and (one.get("annotations") or {}).get(constants.ANNOTATION_CLUSTER_ID) == cluster_id)
+            for one in claims
+        )
+        inherited = ours and has_disks and not controlled
+        return SecretView(meta["name"], meta["resourceVersion"], controlled, inherited, claim_uids, others)
+
+
+def _written(spec: ClusterSpec, names: Names) -> tuple[str, ...]:
+    certificates = (names.tls_secret, names.client_tls_secret) if spec.tls is not None else ()
+    return (*generated(spec, names), *certificates)
+
+
+def _sources(spec: ClusterSpec, names: Names) -> list[str]:
+    """The Secrets from which the operator copies certificates and passwords."""
+    certificates = [Wish(spec.tls, names).given(role) for role in LEAVES] if spec.tls is not None else []
+    passwords = [user.password_secret for user in spec.auth.users] if spec.auth is not None else []
+    return [name for name in (*certificates, *passwords) if name]
+
+
+def _version(raw: Object | None) -> str:
+    return str(raw["metadata"]["resourceVersion"]) if raw is not None else ""

@@ -1,0 +1,81 @@
+"""Reports deleted credential Secrets, and authentication that the spec does not declare."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from datetime import timedelta
+from typing import Any, Final
+
+from raftkv_operator.api.auth import ROOT
+from raftkv_operator.api.types import ClusterSpec, Names, Object
+from raftkv_operator.certificates.plan import TRUSTED_FOR
+from raftkv_operator.observe.secrets import generated
+from raftkv_operator.observe.views import Observed, format_time, parse_time
+from raftkv_operator.status.condition import Condition
+
+AUTH_MANAGED: Final = "AuthManaged"
+SECRETS_INTACT: Final = "SecretsIntact"
+USER_SECRET_REPORTED_FOR: Final = timedelta(days=1)
+
+
+def secret_list(spec: ClusterSpec | None, seen: Observed, old: Mapping[str, Any]) -> list[Object] | None:
+    """``status.secrets``. A Secret is listed once it exists, so a listed Secret that is missing has been deleted."""
+    if spec is None or seen.deleting_since is not None:
+        return old.get("secrets")
+    listed = {one["name"]: one for one in old.get("secrets") or ()}
+    found: list[Object] = []
+    for name in generated(spec, Names(seen.namespace, seen.name)):
+        if name in seen.secrets:
+            found.append(listed.get(name, {"name": name}))
+        elif name in listed:
+            # While the Secret stays missing, for example in a paused cluster, the time must not change on every pass.
+            still_missing = _missing_text(name) in _message(old, SECRETS_INTACT)
+            found.append(listed[name] if still_missing else {"name": name, "deletedAt": format_time(seen.now)})
+    return found or None
+
+
+def deleted_secrets(spec: ClusterSpec, seen: Observed, secrets: list[Object]) -> Iterator[str]:
+    """One message for each Secret that is missing, or that was created again recently."""
+    names = Names(seen.namespace, seen.name)
+    users = spec.auth.users if spec.auth is not None else ()
+    supplied = {names.user_secret(user.name) for user in users if user.password_secret}
+    for entry in secrets:
+        name, deleted_at = entry["name"], parse_time(entry.get("deletedAt"))
+        if deleted_at is None:
+            continue
+        if name not in seen.secrets:
+            yield _missing_text(name)
+        elif name == names.authority_secret:
+            if seen.now < deleted_at + TRUSTED_FOR:
+                deadline = format_time(deleted_at + TRUSTED_FOR)
+                yield (
+                    f"Secret {name} was deleted, and the cluster has a new CA. Give clients the ca.crt from Secret "
+                    f"{names.client_tls_secret} before {deadline}, when the old CA is retired"
+                )
+        elif seen.now < deleted_at + USER_SECRET_REPORTED_FOR:
+            effect = "the same password" if name in supplied else "a new password. Give it to the user's clients"
+            yield f"Secret {name} was deleted and has been created again with {effect}"
+
+
+def unmanaged_auth(spec: ClusterSpec, seen: Observed) -> Condition | None:
+    """The condition for a cluster that requires a login although ``spec.auth`` is unset."""
+    if spec.auth is not None or not seen.auth_enabled or seen.latch is None:
+        return None
+    root = seen.secrets.get(Names(seen.namespace, seen.name).user_secret(ROOT))
+    if root is not None and root.controlled and not seen.latch.origin:
+        reason, problem = "AuthRemovedFromSpec", "spec.auth was removed, but authentication stays enabled"
+    elif seen.latch.origin:
+        reason, problem = "AuthNotInSpec", f"authentication is enabled in the data restored from {seen.latch.origin}"
+        problem += ", but spec.auth is unset"
+    else:
+        reason, problem = "AuthNotInSpec", "authentication is enabled, but spec.auth is unset"
+    remedy = "Set spec.auth to manage the users, or set spec.auth.enabled to false to turn authentication off"
+    return Condition(AUTH_MANAGED, "False", reason, f"{problem}, so backups cannot log in. {remedy}")
+
+
+def _missing_text(name: str) -> str:
+    return f"Secret {name} was deleted and will be created again"
+
+
+def _message(status: Mapping[str, Any], condition: str) -> str:
+    return next((one["message"] for one in status.get("conditions", ()) if one["type"] == condition), "")

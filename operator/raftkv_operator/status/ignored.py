@@ -1,0 +1,125 @@
+"""Requests in the spec that have no effect, each with the reason."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+from raftkv_operator.api.bootstrap_requests import NEW, superseded_id
+from raftkv_operator.api.types import ClusterSpec, Latch, hex_id
+from raftkv_operator.observe.following import FollowPhase
+from raftkv_operator.observe.views import Configuration, Observed
+
+
+@dataclass(frozen=True, slots=True)
+class Ignored:
+    """One request without effect."""
+
+    field: str
+    why: str
+    expected: bool = False
+    """Whether this is part of a documented procedure, such as a request that stays in the spec after it was applied."""
+
+    @property
+    def message(self) -> str:
+        """The text for the status."""
+        return f"spec.{self.field} is ignored: {self.why}"
+
+
+def ignored_requests(spec: ClusterSpec, seen: Observed) -> Iterator[Ignored]:
+    """All requests that are known to have no effect now."""
+    yield from _recovery(spec, seen)
+    yield from _follow(spec, seen)
+    yield from _settings(spec, seen)
+    latch, configuration = seen.latch, seen.configuration
+    if latch is None:
+        return
+    yield from _identity(spec, seen, latch)
+    if configuration is not None and configuration.settings.opened:
+        yield from _members(spec, latch, configuration)
+
+
+def _recovery(spec: ClusterSpec, seen: Observed) -> Iterator[Ignored]:
+    request, latch = spec.recovery, seen.latch
+    if request is None:
+        return
+    named = hex_id(request.cluster_id)
+    if latch is None:
+        kept = {claim.cluster_id for claim in seen.claims.values() if claim.stamped}
+        if kept and request.cluster_id not in kept:
+            others = ", ".join(map(hex_id, sorted(kept)))
+            yield Ignored("recovery", f"its clusterID is {named}, but the kept claims belong to {others}")
+        return
+    actual = hex_id(latch.cluster_id)
+    if request.cluster_id == latch.cluster_id:
+        if spec.hibernates:
+            yield Ignored("recovery", "the cluster hibernates. Set spec.replicas above 0")
+        elif latch.phase != "Opened" and not latch.given_up:
+            yield Ignored("recovery", "the cluster has not opened yet, so it has no data to recover")
+    elif request.cluster_id not in latch.superseded:
+        yield Ignored("recovery", f"its clusterID is {named}, but this cluster is {actual}. Correct or remove it")
+    elif request.cluster_id != latch.given_up or (latch.phase == "Opened" and latch.origin):
+        why = f"cluster {named} was already replaced. Remove the field, or set clusterID to {actual} to recover again"
+        other_target = request.back_to is not None and bool(latch.origin) and request.back_to.title != latch.origin
+        yield Ignored("recovery", why, expected=not other_target)
+
+
+def _identity(spec: ClusterSpec, seen: Observed, latch: Latch) -> Iterator[Ignored]:
+    named = spec.adopt if spec.adopt is not None else superseded_id(spec)
+    why = f"it is read only when the object is created, and this cluster is {hex_id(latch.cluster_id)}. Remove it"
+    if spec.adopt is not None and named != latch.cluster_id:
+        yield Ignored("bootstrap.identity", why, expected=named in latch.superseded)
+    elif spec.adopt is None and named is not None and named not in latch.superseded:
+        yield Ignored("bootstrap.identity", why)
+    elif spec.bootstrap_identity == NEW and spec.restore is None and latch.phase == "Opened" and not latch.superseded:
+        claims = seen.member_claims
+        if claims and not any(claim.bootstrap_requests for claim in claims):
+            yield Ignored("bootstrap.identity", why)
+
+
+def _members(spec: ClusterSpec, latch: Latch, configuration: Configuration) -> Iterator[Ignored]:
+    known = {entry.member_id for entry in latch.members} | configuration.removed
+    if unknown := sorted(spec.replace_members - known):
+        why = f"no member has the ID {', '.join(map(hex_id, unknown))}. Use an ID from status.members"
+        yield Ignored("replaceMembers", why)
+    zones = {zone for _, zone in configuration.settings.zones}
+    if empty := [zone for zone in spec.leader_preference if zone not in zones and zone != "Writers"]:
+        yield Ignored(f"consensus.leaderPreference {', '.join(empty)}", "no member is known to run in that zone")
+    move = spec.move_leader
+    if move is None or move.member_id == configuration.leader_id:
+        return
+    if move.term != configuration.term:
+        why = f"it applies only to term {move.term}, which is not status.term. Update or remove it"
+        yield Ignored("consensus.moveLeader", why, expected=move.term < configuration.term)
+    elif move.member_id in spec.replace_members or all(m.member_id != move.member_id for m in configuration.voters):
+        yield Ignored("consensus.moveLeader", f"{hex_id(move.member_id)} is not a voter that stays in the cluster")
+
+
+def _follow(spec: ClusterSpec, seen: Observed) -> Iterator[Ignored]:
+    follow, state = spec.follow, seen.following.state if seen.following is not None else None
+    if follow is None or state is None:
+        return
+    if state.phase is FollowPhase.TAKING_OVER and follow.promote and not follow.source_is_closed:
+        yield Ignored("bootstrap.follow.promote", "a cutover is under way. Set sourceIsClosed to finish it")
+    if state.phase is not FollowPhase.FOLLOWING:
+        return
+    if follow.promote and follow.cutover:
+        yield Ignored("bootstrap.follow.cutover", "promote takes precedence")
+    elif follow.source_is_closed and not follow.cutover and not follow.promote:
+        yield Ignored("bootstrap.follow.sourceIsClosed", "it applies only during a cutover")
+    if spec.auth is not None:
+        yield Ignored("auth", "a replica cluster has its source's users until it accepts writes", expected=True)
+
+
+def _settings(spec: ClusterSpec, seen: Observed) -> Iterator[Ignored]:
+    log_buffer = {
+        "size": spec.ring_size != ClusterSpec.ring_size,
+        "drain.size": spec.drain_size != ClusterSpec.drain_size,
+        "drain.interval": spec.drain_milliseconds != ClusterSpec.drain_milliseconds,
+    }
+    for name, changed in log_buffer.items():
+        if changed and spec.ring_host_path is None:
+            yield Ignored(f"logBuffer.{name}", "medium Disk has no log buffer")
+    if seen.certificates is not None and seen.certificates.missing_names:
+        names = ", ".join(seen.certificates.missing_names)
+        yield Ignored("tls.names", f"the certificate in tls.secretName does not include {names}. Reissue it")

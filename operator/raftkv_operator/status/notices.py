@@ -1,0 +1,53 @@
+"""Notices: problems that do not stop the operator, but that the user would otherwise not learn about.
+
+A notice is a condition that is present only while it is False. Its message is also appended to ``status.message`` in
+every phase, and each new part of it causes one Warning event.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from typing import Any, Final
+
+from raftkv_operator.api.types import ClusterSpec, Object
+from raftkv_operator.observe.views import Observed
+from raftkv_operator.status.condition import Condition
+from raftkv_operator.status.credentials import AUTH_MANAGED, SECRETS_INTACT, deleted_secrets, unmanaged_auth
+from raftkv_operator.status.ignored import ignored_requests
+
+SPEC_APPLIED: Final = "SpecApplied"
+_NOT_APPLICABLE: Final = "RequestNotApplicable"
+"""Reason while every ignored request is an expected one. It causes no event."""
+_SEPARATOR: Final = "; "
+
+
+def notices(spec: ClusterSpec | None, seen: Observed, secrets: list[Object] | None) -> list[Condition]:
+    """The current notices. ``secrets`` is the new ``status.secrets``."""
+    if spec is None or seen.deleting_since is not None:
+        return []
+    found = []
+    if ignored := list(ignored_requests(spec, seen)):
+        reason = _NOT_APPLICABLE if all(one.expected for one in ignored) else "RequestIgnored"
+        found.append(Condition(SPEC_APPLIED, "False", reason, _SEPARATOR.join(one.message for one in ignored)))
+    if auth := unmanaged_auth(spec, seen):
+        found.append(auth)
+    if deleted := list(deleted_secrets(spec, seen, secrets or [])):
+        found.append(Condition(SECRETS_INTACT, "False", "SecretDeleted", _SEPARATOR.join(deleted)))
+    return found
+
+
+def with_notices(message: str, found: Iterable[Condition]) -> str:
+    """``status.message`` with the notices appended."""
+    return _SEPARATOR.join([message, *(one.message for one in found)])
+
+
+def new_notices(status: Mapping[str, Any], old: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
+    """Reason and message of each warning that the old status did not contain."""
+    before = set(_warnings(old))
+    return (warning for warning in _warnings(status) if warning not in before)
+
+
+def _warnings(status: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
+    for condition in status.get("conditions", ()):
+        if condition["type"] in (SPEC_APPLIED, AUTH_MANAGED, SECRETS_INTACT) and condition["reason"] != _NOT_APPLICABLE:
+            yield from ((condition["reason"], part) for part in condition["message"].split(_SEPARATOR))
