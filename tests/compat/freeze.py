@@ -25,6 +25,7 @@ def main() -> None:
     found["Python name"] = {
         name: what for name, what in found["Python name"].items() if public_surface.in_the_manual(name)
     }
+    found["condition or Event reason"] = public_surface.reasons(public_surface.REASON_SOURCES)
     shown.parent.mkdir(exist_ok=True)
     shown.write_text(public_surface.written(found))
     print(f"{__version__}: {data}, {shown}")

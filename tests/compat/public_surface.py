@@ -1,13 +1,14 @@
 """What users hold on to, read from code and manifests: `make freeze-release` keeps it, and no later release breaks it.
 
 `surface` tells it as nested dictionaries; `broken` says what of an older one has gone or means something else.
-Additions are free, unless they must be given. It runs with the interpreter of the release that is frozen, so it uses
-only what 0.1.0 has, too.
+Additions are free, unless they must be given. It runs with the interpreter of the release that is frozen.
 """
 
 from __future__ import annotations
 
 import argparse
+import ast
+import importlib
 import inspect
 import json
 import re
@@ -33,7 +34,15 @@ from raftkv_node.server import lifecycle
 
 ROOT = Path(raftkv_node.__file__).parents[2]
 """Of the sources that are installed."""
-COMMANDS = ("adr", "bench", "operator", "playground")
+COMMANDS = (
+    *("adr", "archive", "bench", "contents", "follow", "operator", "playground"),
+    *("snapshot save", "snapshot status", "snapshot restore", "snapshot verify", "snapshot delete"),
+    *("backup", "certificates", "hibernate", "leave-hosts", "logs", "move-leader", "replace", "report", "restart"),
+    *("status", "top", "wake"),
+)
+OPERATOR = ROOT / "operator" / "raftkv_operator"
+REASON_SOURCES = ("status/*.py", "decide/*.py", "backups/*.py", "api/constants.py", "loop.py")
+"""The modules of the operator that name condition types, condition reasons, Event reasons and phases."""
 BOUNDS = {"minimum": 1, "minLength": 1, "minItems": 1, "maximum": -1, "maxLength": -1, "maxItems": -1}
 """Bounds of a field, and into which direction they get narrower."""
 
@@ -47,20 +56,42 @@ def surface() -> Surface:
             f"--{one.name}": {"default": str(one.default), "variables": list(one.variables)} for one in config.FLAGS
         },
         "command": {f"raftkv {name}": command(name) for name in COMMANDS},
-        "custom resource": resource(),
+        "custom resource": resource("RaftKVCluster"),
+        "backup resource": {kind: resource(kind) for kind in ("RaftKVBackup", "RaftKVBackupSchedule")},
+        "condition or Event reason": reasons(),
+        "export": exports(),
         "metric": {**node_metrics(), **operator_metrics()},
         "exit code": exit_codes(),
-        "call": {method.path: {} for method in Method} if hasattr(Method.RANGE, "path") else old_calls(),
+        "call": {method.path: {} for method in Method},
         "admin protocol": protocol(),
         "Python name": {name: python_name(getattr(adr, name)) for name in adr.__all__},
     }
 
 
-def old_calls() -> Surface:
-    """0.1.0 has a table of them."""
-    from raftkv_node.api.methods import METHODS  # type: ignore[attr-defined]
+def reasons(sources: tuple[str, ...] = ("**/*.py",)) -> Surface:
+    """The CamelCase string literals in modules of the operator. Reasons are spelled that way, and have no registry.
 
-    return {info.path: {} for info in METHODS.values()}
+    A release freezes those of `REASON_SOURCES`. Later releases may keep each of them in any module.
+    """
+    found: Surface = {}
+    for path in {path for pattern in sources for path in OPERATOR.glob(pattern)}:
+        tree = ast.parse(path.read_text())
+        exported = {id(part) for node in tree.body if "__all__" in ast.unparse(node)[:7] for part in ast.walk(node)}
+        for node in ast.walk(tree):
+            text = node.value if isinstance(node, ast.Constant) and id(node) not in exported else None
+            if isinstance(text, str) and re.fullmatch(r"([A-Z][a-z]+)+", text):
+                found[text] = {}
+    return found
+
+
+def exports() -> Surface:
+    """The names in `__all__` of each package."""
+    found: Surface = {}
+    for path in ROOT.glob("*/raftkv_*/**/__init__.py"):
+        if "__all__" in path.read_text():
+            package = ".".join(path.parent.relative_to(ROOT).parts[1:])
+            found[package] = {name: {} for name in importlib.import_module(package).__all__}
+    return found
 
 
 def in_the_manual(name: str) -> bool:
@@ -86,7 +117,7 @@ def command(name: str) -> Surface:
 
     with mock.patch.object(argparse.ArgumentParser, "parse_known_args", take):
         try:
-            cli.main([name])
+            cli.main(name.split())
         except _Taken as taken:
             return options(taken.parser)
     raise AssertionError(f"raftkv {name} has no parser")
@@ -110,9 +141,10 @@ def options(parser: argparse.ArgumentParser) -> Surface:
 # -- the rest ---------------------------------------------------------------------------------------------------------
 
 
-def resource() -> Surface:
+def resource(kind: str) -> Surface:
     """The schema of spec and status."""
-    crd = yaml.safe_load((ROOT / "deploy" / "crd.yaml").read_text())["spec"]
+    crds = [one["spec"] for path in (ROOT / "deploy").glob("crd*.yaml") for one in yaml.safe_load_all(path.read_text())]
+    crd = next(one for one in crds if one["names"]["kind"] == kind)
     schema = crd["versions"][0]["schema"]["openAPIV3Schema"]["properties"]
     return {
         "name": crd["names"]["plural"] + "." + crd["group"],

@@ -23,6 +23,7 @@ from raftkv_node.server.process import losses, newer
 from raftkv_node.server.process.identity import load_or_format
 from raftkv_node.store import Store, decode_batch, install
 from recorded import DATA, Recorded, manifest_of, unpack
+from releases import RELEASES
 from test_transfers import Workers
 
 ARCHIVES = sorted(DATA.glob("*/*.tar.xz"))
@@ -38,7 +39,7 @@ def name(archive: Path) -> str:
 
 def test_each_release_left_a_member_in_each_state() -> None:
     releases = {path.parent.name for path in ARCHIVES}
-    assert "0.1.0" in releases
+    assert releases == set(RELEASES)
     assert len(ARCHIVES) == len(releases) * len({state(path) for path in ARCHIVES})
 
 

@@ -27,7 +27,7 @@ def today() -> Surface:
 @pytest.mark.parametrize("release", FROZEN, ids=lambda path: path.stem)
 def test_nothing_has_gone_or_means_something_else(release: Path, today: Surface) -> None:
     frozen = json.loads(release.read_text())
-    assert len(frozen) == 8 and all(frozen.values())
+    assert len(frozen) == (8 if release.stem == "0.1.0" else len(today)) and all(frozen.values())
     found = [sentence for part, names in frozen.items() for sentence in broken(part, names, today[part])]
     found = [sentence for sentence in found if sentence not in CHOSEN_WHEN_MADE]
     assert not found, "since " + release.stem + ":\n" + "\n".join(found)
