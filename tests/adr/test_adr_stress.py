@@ -19,6 +19,7 @@ from typing import Any, cast
 
 import pytest
 from adr_harness import KIB, Member
+from fixed_seeds import choose_seed
 from raftkv_node._engine import Ring, RingFull
 from raftkv_node.adr import Files, Log, Record, configuration, entry, hard_state
 from raftkv_node.adr.files import SyncFailed
@@ -214,7 +215,7 @@ def eager_switches() -> Iterator[None]:
 
 
 def test_append_drain_reads_and_releases_beside_each_other(either: Member) -> None:
-    first = int(os.environ.get("STRESS_SEED") or random.randrange(1 << 31))
+    first = int(os.environ.get("STRESS_SEED") or choose_seed())
     for seed in range(first, first + ROUNDS):
         print("STRESS_SEED", seed)
         member = Member(Path(f"{either.folder}/{seed}"), either.machine, ring=either.ring).make()

@@ -5,14 +5,13 @@ run is the seed, which a failure prints."""
 
 from __future__ import annotations
 
-import random
-
 import pytest
 from adr_crash import Disk, Inode
 from crash_generations import explore as explore_generations
 from crash_plants import PLANTS, Plant, explore
 from crash_scenarios import SCENARIOS, Scenario, run
 from crash_states import EMPTY, Allowed, Bounds, State, Tree, Violation
+from fixed_seeds import choose_seed
 from raftkv_node.adr import entry, hard_state, snapshot
 
 QUICK = Bounds(exhaustive=16, samples=2, second_every=40, second_moments=4)
@@ -25,7 +24,7 @@ def named(item: Scenario | Plant) -> str:
 @pytest.mark.parametrize("scenario", SCENARIOS, ids=named)
 def test_every_crash_state_recovers_what_was_acknowledged(scenario: Scenario) -> None:
     """D2 to D9: in each of them all that was acknowledged is there, nothing else is, and nobody is refused."""
-    seed = random.randrange(1 << 31)
+    seed = choose_seed()
     tally = run(scenario, seed, QUICK, worlds=1)
     assert not tally.violations, tally.violations
     assert tally.states > 30 and tally.recoveries > 10, tally

@@ -7,6 +7,7 @@ import time
 import tracemalloc
 
 import pytest
+from fixed_seeds import choose_seed
 from fuzz_targets import BYTES_MORE, BYTES_PER_BYTE, TARGETS, Target, mutated
 
 MUTATIONS = 300
@@ -18,7 +19,7 @@ PATIENCE_SECONDS = 20.0
 
 @pytest.mark.parametrize("name", TARGETS)
 def test_any_bytes_do_no_harm(name: str) -> None:
-    seed = random.randrange(1 << 31)
+    seed = choose_seed()
     rng = random.Random(seed)
     for data in (*TARGETS[name].seeds, b"", bytes(100), b"\xff" * 100):
         TARGETS[name].run(data)

@@ -1,6 +1,6 @@
 """Released versions, built from the repository's own history into ``build/releases/COMMIT``.
 
-    releases.py [VERSION ...]
+    releases.py [--previous | VERSION ...]
 
 Each has an environment of its own with the requirements that were locked then. What is there is used again. Each has
 a cargo folder of its own, too: in the checkout's, its engine would replace today's and go into the next build.
@@ -21,6 +21,7 @@ ROOT = Path(__file__).parents[2]
 BUILD_SECONDS = 1800
 RELEASES = {"0.1.0": "0aa3c5b", "0.2.0": "9df22c3"}
 """Version to commit, oldest first. A release is added here when it is out."""
+PREVIOUS = list(RELEASES)[-1]
 
 
 @dataclass(frozen=True)
@@ -103,7 +104,7 @@ def program(version: str) -> list[str]:
 
 
 def main() -> int:
-    for version in sys.argv[1:] or RELEASES:
+    for version in [PREVIOUS] if sys.argv[1:] == ["--previous"] else sys.argv[1:] or RELEASES:
         begin = time.monotonic()
         print(f"{version}: {release(version).raftkv}, after {time.monotonic() - begin:.0f} s")
     return 0

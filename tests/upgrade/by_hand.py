@@ -6,38 +6,40 @@
 from __future__ import annotations
 
 import os
-import random
 from pathlib import Path
 
 import pytest
 from chaos_load import Record
 from chaos_members import Patience
 from chaos_witnesses import Witnesses
+from fixed_seeds import choose_seed
 from history_checker import check
 from processes import Cluster, cluster
-from releases import RELEASES
-from upgrade_members import PRESENT, RETENTION, Journey, Member, program
+from upgrade_members import PRESENT, RETENTION, TESTED_RELEASES, Journey, Member, is_outgrown, program
 
-OLDEST = next(iter(RELEASES))
 KINDS = [(3, "adr")] if "SHORT" in os.environ else [(3, "adr"), (3, "disk"), (5, "adr"), (5, "disk")]
 
 
+@pytest.mark.parametrize("released", TESTED_RELEASES)
 @pytest.mark.parametrize(("size", "mode"), KINDS)
-def test_an_upgrade_can_be_taken_back_until_it_is_final_and_loses_nothing(tmp_path: Path, size: int, mode: str) -> None:
-    seed = os.environ.get("SEED") or ("1" if "SHORT" in os.environ else str(random.SystemRandom().randrange(1 << 32)))
+def test_an_upgrade_can_be_taken_back_until_it_is_final_and_loses_nothing(
+    tmp_path: Path, size: int, mode: str, released: str
+) -> None:
+    seed = os.environ.get("SEED") or str(choose_seed())
     print(f"SEED={seed}")
-    program(OLDEST)
+    program(released)
     record = Record()
-    with cluster(tmp_path, size, mode, RETENTION, lambda *place: Member(*place, version=OLDEST)) as made:
+    with cluster(tmp_path, size, mode, RETENTION, lambda *place: Member(*place, version=released)) as made:
         journey = Journey(made, record, seed)
-        for leg, version in enumerate((PRESENT, OLDEST, PRESENT)):
+        for leg, version in enumerate((PRESENT, released, PRESENT)):
             with Witnesses(f"{seed}/{leg}", made, record) as witnesses:
                 journey.go(version)
                 witnesses.settle()
             _agree(made)
         with Witnesses(f"{seed}/final", made, record) as witnesses:
             journey.make_final()
-            journey.is_refused(OLDEST)
+            if is_outgrown(released):
+                journey.is_refused(released)
             witnesses.settle()
         _agree(made)
         print(check(record.history))

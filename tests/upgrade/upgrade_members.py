@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import random
 from dataclasses import dataclass
 
@@ -11,7 +12,10 @@ from chaos_members import Patience
 from processes import Cluster, NodeProcess, channel, wait_until
 from raftkv_node import __version__ as PRESENT
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
-from releases import program
+from raftkv_node.releases import FEATURE_LEVEL, FIRST_RELEASE
+from releases import PREVIOUS, RELEASES, program
+
+TESTED_RELEASES = [PREVIOUS] if "SHORT" in os.environ else list(RELEASES)
 
 RETENTION = ("--log-retention-bytes", "256Ki")
 """So short that a few large values while a member is away make it need a snapshot."""
@@ -22,6 +26,11 @@ CALL_SECONDS = 10.0
 REFUSALS = (65, 67, 73)
 """Newer files are missing or damaged ones to 0.1.0, and *newer* to all later releases."""
 TURNED_AWAY = "peer refuses this member"
+
+
+def is_outgrown(version: str) -> bool:
+    """Whether a finalized cluster has a feature level that this release does not support."""
+    return list(RELEASES).index(version) < [*RELEASES, PRESENT].index(FIRST_RELEASE[FEATURE_LEVEL])
 
 
 @dataclass
