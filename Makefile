@@ -1,7 +1,10 @@
-# RaftKV's commands. Each works on a clean clone with Python 3.11+, cargo, a C compiler and make.
+# RaftKV's commands. Each works on a clean clone with Python 3.11+, cargo, a C compiler, OpenSSL 3 headers, pkg-config and make.
 #
 #   make up      the playground with a sample cluster, until Ctrl-C
-#   make test    all tests that fit in CI
+#   make check   lint and unit tests
+#   make test    what CI runs: the short form of most suites
+#   make test-all [SUITES=NAME,...]
+#                every suite in its long form, with a summary table
 #   make compiled
 #                what a wheel and the image have, into build/compiled: the turn's modules compiled (docs/internals/map.md)
 #   make package-test [SHORT=1]
@@ -73,7 +76,7 @@ CRATES := node/native $(dir $(wildcard tests/*/*/Cargo.toml))
 # Tests start thousands of Python processes. Where this is set, as in many images, each would compile all that it imports.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: venv compiled docs wheel image package-test test test-compiled test-compiled-node test-compiled-core lint format up demo e2e test-upgrade test-moves clients conformance conformance-k8s kubernetes crash-states fuzz alerts charts chaos test-dax soak bench bench-plots dashboard-pictures bench-engine bench-operator packages clean protocol freeze-release
+.PHONY: check test-all test-unit test-sources test-rust releases venv compiled docs wheel image package-test test test-compiled test-compiled-node test-compiled-core lint format up demo e2e test-upgrade test-moves clients conformance conformance-k8s kubernetes crash-states fuzz alerts charts chaos test-dax soak bench bench-plots dashboard-pictures bench-engine bench-operator packages clean protocol freeze-release
 
 venv: $(VENV)/.built
 
@@ -98,27 +101,35 @@ $(COMPILED)/.built: $(VENV)/.built setup.py $(shell find node operator playgroun
 	$(WITH_COMPILED) $(BIN)/raftkv --version | grep compiled
 	touch $@
 
-# With AGAIN=1 a test that fails beside others on a busy machine is run once more, alone. It is a finding all the same: it is
-# printed twice. What fails again, fails.
-alone = $(if $(AGAIN),|| { echo "what failed is run once more"; $(1) $(BIN)/python -m pytest --last-failed --last-failed-no-failures none $(2); })
+# tests/tools/suites.py lists the suites of each level, runs them, and prints a summary table.
+check test test-all: venv
+	@MAKE="$(MAKE)" $(BIN)/python tests/tools/suites.py $@ $(if $(SUITES),--only $(SUITES))
 
-# What `make test-compiled` runs, too. With ONCE=1 `make test` leaves it out, but for what only sources can be tested with.
+PYTEST := $(BIN)/python -m pytest --durations 25 $(if $(REPORTS),--junitxml=$(REPORTS)/$$$$.xml)
+# A script exits with 77 when this machine lacks one of its prerequisites. That is a failure only in CI.
+OR_SKIP := $(if $(filter true 1,$(CI)),,|| { code=$$?; [ $$code -eq 77 ] || exit $$code; })
+
+UNIT := tests/raft tests/store tests/operator tests/histories tests/playground/apiserver tests/test_*.py
+test-unit: venv
+	$(PYTEST) -n 2 --dist worksteal -m 'not slow' $(UNIT)
+
+# These tests run on the compiled modules, as wheels and images ship them. With ONCE=1, test-sources leaves them out.
 ON_COMPILED := tests/raft/ tests/store/ tests/server/ tests/histories/ tests/chaos/ tests/perf/test_instructions.py
-test: venv
-	$(if $(ONCE),TESTED_COMPILED="$(ON_COMPILED) tests/simulation/") $(BIN)/python -m pytest -n 2 --dist loadfile --no-loadscope-reorder --durations 25 $(call alone)
+test-sources: venv
+	$(if $(ONCE),TESTED_COMPILED="$(ON_COMPILED) tests/simulation/") $(PYTEST) -n 2 --dist loadfile --no-loadscope-reorder
+
+test-rust:
 	cargo test --quiet --locked --no-default-features --manifest-path node/native/Cargo.toml
 	cargo test --quiet --locked --release --manifest-path tests/tools/slowfs/Cargo.toml
 
-# The simulation puts pieces of its own into the places of the server's: there only the consensus core is compiled.
+# The simulation replaces parts of the server, so only the consensus core is compiled for it.
 test-compiled: test-compiled-node test-compiled-core
 
 test-compiled-node: compiled
-	TEST_COMPILED=all $(WITH_COMPILED) $(BIN)/python -m pytest -n 2 --dist loadfile --no-loadscope-reorder --durations 25 $(ON_COMPILED) \
-	  $(call alone,TEST_COMPILED=all $(WITH_COMPILED))
+	TEST_COMPILED=all $(WITH_COMPILED) $(PYTEST) -n 2 --dist loadfile --no-loadscope-reorder $(ON_COMPILED)
 
 test-compiled-core: compiled
-	TEST_COMPILED=core PYTHONPATH=$(COMPILED_CORE) $(BIN)/python -m pytest -n 2 --dist worksteal --durations 25 tests/simulation \
-	  $(call alone,TEST_COMPILED=core PYTHONPATH=$(COMPILED_CORE))
+	TEST_COMPILED=core PYTHONPATH=$(COMPILED_CORE) $(PYTEST) -n 2 --dist worksteal tests/simulation
 
 package-test: venv
 	$(BIN)/python tests/tools/package_run.py
@@ -173,7 +184,7 @@ demo: compiled
 
 # The short scenarios are in `make test`, too. ONLY= chooses by names, as pytest's -k does.
 e2e: venv
-	E2E=all AWAY_SECONDS=$(or $(AWAY_SECONDS),600) $(if $(REAL),$(BIN)/python tests/kubernetes/whole_cluster.py --operator) $(BIN)/python -m pytest -q tests/e2e $(if $(ONLY),-k '$(ONLY)') $(if $(JOBS),-n $(JOBS) --dist loadfile)
+	LONG=1 E2E=all AWAY_SECONDS=$(or $(AWAY_SECONDS),600) $(if $(REAL),$(BIN)/python tests/kubernetes/whole_cluster.py --operator) $(BIN)/python -m pytest -q tests/e2e $(if $(ONLY),-k '$(ONLY)') $(if $(JOBS),-n $(JOBS) --dist loadfile)
 
 # The short form is in `make test`.
 test-moves: venv
@@ -182,11 +193,11 @@ test-moves: venv
 # Against Debian's newest etcd, which is unpacked into .cache. ONLY=N,N,... repeats what was found; exit code 77: there is no etcd.
 conformance: venv
 	$(BIN)/python tests/conformance/etcd/compared_run.py $(if $(OPERATIONS),--operations $(OPERATIONS)) \
-	  $(if $(SEED),--seed $(SEED)) $(if $(ONLY),--only $(ONLY)) || { code=$$?; [ $$code -eq 77 ] || exit $$code; }
+	  $(if $(SEED),--seed $(SEED)) $(if $(ONLY),--only $(ONLY)) $(OR_SKIP)
 
 # Their sources come by name from PyPI and crates.io into .cache/clients. Exit code 77: this machine cannot run them.
 clients: venv
-	$(BIN)/python tests/clients/suites_run.py $(if $(ONLY),--only $(ONLY)) || { code=$$?; [ $$code -eq 77 ] || exit $$code; }
+	$(BIN)/python tests/clients/suites_run.py $(if $(ONLY),--only $(ONLY)) $(OR_SKIP)
 
 # The playground's API server against a recording of a real one: make conformance-k8s RECORDING=DIR
 conformance-k8s: venv
@@ -215,24 +226,23 @@ chaos: compiled
 
 # Exit code 77: there is no Prometheus for this machine.
 alerts: venv
-	$(BIN)/python tests/alerts/alerts_run.py $(if $(ONLY),--only $(ONLY)) || { code=$$?; [ $$code -eq 77 ] || exit $$code; }
+	$(BIN)/python tests/alerts/alerts_run.py $(if $(ONLY),--only $(ONLY)) $(OR_SKIP)
 
-# Its notes on what failed are its own, since it may run beside other tests.
-UPGRADES = PYTEST_ADDOPTS="-o cache_dir=.pytest_cache/upgrade" $(if $(SHORT),SHORT=1) $(if $(SEED),SEED=$(SEED)) TEST_COMPILED=all $(WITH_COMPILED)
-UPGRADE_TESTS := tests/upgrade/by_hand.py tests/upgrade/by_resource.py
+# Released versions beside this one, standalone and under the operator. SHORT=1: only the previous release. SEED= repeats a run.
+releases: venv
+	$(BIN)/python tests/tools/releases.py $(if $(SHORT),--previous)
 
-# Released versions against this one, by hand and by the operator. SEED= repeats a run's plan.
-test-upgrade: compiled
-	$(UPGRADES) $(BIN)/python -m pytest -s $(UPGRADE_TESTS) $(call alone,$(UPGRADES),$(UPGRADE_TESTS))
+test-upgrade: compiled releases
+	$(if $(SHORT),SHORT=1) $(if $(SEED),SEED=$(SEED)) TEST_COMPILED=all $(WITH_COMPILED) \
+	  $(PYTEST) $(if $(SHORT),-n 3,-s) tests/upgrade/by_hand.py tests/upgrade/by_resource.py
 
 # Power cuts on a real DAX file system. Exit code 77 says that this machine cannot run it, and why.
 test-dax: venv
 	$(BIN)/python -m compileall -q node/raftkv_node
-	$(BIN)/python tests/dax/dax_cuts.py --cuts $(CUTS) $(if $(PLANT),--plant $(PLANT)) $(if $(SEED),--seed $(SEED)) \
-	  || { code=$$?; [ $$code -eq 77 ] || exit $$code; }
+	$(BIN)/python tests/dax/dax_cuts.py --cuts $(CUTS) $(if $(PLANT),--plant $(PLANT)) $(if $(SEED),--seed $(SEED)) $(OR_SKIP)
 
 freeze-release: venv
-	$(BIN)/python tests/compat/freeze.py
+	PYTHONPATH=client $(BIN)/python tests/compat/freeze.py
 
 bench: compiled
 	$(WITH_COMPILED) $(BIN)/python tests/perf/bars.py $(if $(ROWS),--rows $(ROWS)) $(if $(ROUNDS),--rounds $(ROUNDS)) $(if $(SCALE),--scale $(SCALE))
@@ -252,7 +262,7 @@ bench-engine: venv
 
 # Debian's packages that the tests drive: etcdctl, h2load, QEMU and what a virtual
 # machine with persistent memory needs, valgrind to count instructions, a browser, zsh, kubectl where there is none.
-PACKAGES := busybox-static chromium debootstrap e2fsprogs etcd-client fuse3 libpython3-dev ndctl nghttp2-client python3-dev python3-venv \
+PACKAGES := busybox-static chromium debootstrap e2fsprogs etcd-client fuse3 libpython3-dev libssl-dev ndctl nghttp2-client pkg-config python3-dev python3-venv \
   qemu-system-x86 valgrind zsh
 packages:
 	command -v apt-get >/dev/null || { echo "no apt-get here: install $(PACKAGES) and kubectl by hand"; exit 1; }

@@ -1,0 +1,93 @@
+"""CI cannot pass by skipping tests or by retrying a data-safety check (`tests/tools/run_policy.py`)."""
+
+import os
+import subprocess
+import sys
+from fnmatch import fnmatchcase
+from pathlib import Path
+
+import fixed_seeds
+import pytest
+import run_policy
+import suites
+
+ROOT = Path(__file__).parents[1]
+TIMING_FILE = "tests/server/test_memory.py"
+FAILS_ONCE = """
+import pathlib
+
+class LostWritesError(Exception): ...
+
+def test_it():
+    marker = pathlib.Path("ran")
+    if not marker.exists():
+        marker.touch()
+        raise {error}("first attempt")
+"""
+
+
+def run(directory, source, name="tests/test_sample.py", **variables):
+    path = directory / name
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.write_text(f"import pytest\n{source}")
+    (directory / "pytest.ini").write_text("[pytest]\nmarkers = long\n")
+    environment = {"PATH": os.environ["PATH"], "PYTHONPATH": str(ROOT / "tests" / "tools"), **variables}
+    environment["PYTEST_DISABLE_PLUGIN_AUTOLOAD"] = "1"
+    command = [sys.executable, "-m", "pytest", "-q", "-p", "run_policy", "-p", "rerunfailures"]
+    done = subprocess.run(command, cwd=directory, env=environment, capture_output=True, text=True, check=False)
+    return done.stdout.splitlines()[-1].partition(" in ")[0]
+
+
+@pytest.mark.parametrize(
+    ("source", "in_ci"),
+    [
+        ("def test_it(): pytest.skip('there is no etcd')", "1 failed"),
+        ("@pytest.mark.skipif(True, reason='no Helm')\ndef test_it(): ...", "1 error"),
+        ("pytest.importorskip('not_installed')", "1 error"),
+        ("def test_it(): pytest.skip('no IPv6 here')", "1 skipped"),
+    ],
+)
+def test_a_missing_prerequisite_fails_only_in_ci(tmp_path, source, in_ci):
+    assert run(tmp_path, source) == "1 skipped"
+    assert run(tmp_path, source, CI="true") == in_ci
+
+
+@pytest.mark.parametrize(
+    ("name", "error", "outcome"),
+    [
+        (TIMING_FILE, "AssertionError", "1 passed, 1 rerun"),
+        (TIMING_FILE, "LostWritesError", "1 failed"),
+        ("tests/adr/test_crash_states.py", "AssertionError", "1 failed"),
+    ],
+)
+def test_only_timing_failures_of_listed_tests_are_retried(tmp_path, name, error, outcome):
+    assert run(tmp_path, FAILS_ONCE.format(error=error), name, CI="true") == outcome
+
+
+def test_long_tests_run_only_on_request(tmp_path):
+    source = "@pytest.mark.long\ndef test_it(): ..."
+    assert run(tmp_path, source) == "1 deselected"
+    assert run(tmp_path, source, LONG="1") == "1 passed"
+
+
+def test_the_timing_list_names_existing_files_outside_the_safety_suites():
+    files = [str(path.relative_to(ROOT)) for path in (ROOT / "tests").rglob("test_*.py")]
+    safety = ("adr", "chaos", "compat", "dax", "fuzz", "histories", "moves", "raft", "simulation", "store")
+    for pattern in run_policy.TIMING_TESTS:
+        matched = [file for file in files if fnmatchcase(file, pattern.partition("::")[0])]
+        assert matched, pattern
+        assert not [file for file in matched if file.split("/")[1] in safety], pattern
+
+
+def test_seeds_change_only_with_fresh(monkeypatch):
+    monkeypatch.delenv("FRESH", raising=False)
+    assert len({fixed_seeds.choose_seed() for _ in range(5)}) == 1
+    monkeypatch.setenv("FRESH", "1")
+    assert len({fixed_seeds.choose_seed() for _ in range(5)}) > 1
+
+
+def test_a_failed_suite_fails_the_level_and_the_later_suites_still_run(capfd):
+    assert suites.run({"first": ["false"], "second": ["true"]}) == 1
+    table = [line.split()[:2] for line in capfd.readouterr().out.splitlines()[-3:]]
+    assert table == [["first", "FAILED"], ["second", "passed"], ["total", "FAILED"]]
+    assert suites.run({"only": ["true"]}) == 0
