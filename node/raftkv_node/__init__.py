@@ -10,3 +10,8 @@ def compiled(module: str = "raftkv_node.server.node") -> bool:
     """Whether this installation has the modules of the turn compiled (`docs/internals/map.md`), by one of them."""
     spec = find_spec(module)
     return spec is not None and spec.origin is not None and not spec.origin.endswith(".py")
+
+
+def version_line() -> str:
+    """The output of ``--version``."""
+    return f"raftkv {__version__} ({'compiled' if compiled() else 'interpreted'})"

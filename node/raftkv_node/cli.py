@@ -18,7 +18,7 @@ from importlib.util import find_spec
 from pathlib import Path
 from typing import TextIO
 
-from . import __version__, compiled
+from . import version_line
 from .config import EXIT_USAGE
 from .summaries import ON_KUBERNETES, SUMMARIES
 from .unheeded import nearest
@@ -112,7 +112,7 @@ def _completion(arguments: Sequence[str]) -> int:
 
 
 def _version(_arguments: Sequence[str]) -> int:
-    print(f"raftkv {__version__} ({'compiled' if compiled() else 'interpreted'})")
+    print(version_line())
     return 0
 
 

@@ -14,7 +14,7 @@ from importlib.metadata import entry_points
 from pkgutil import resolve_name
 from typing import Final
 
-from .config import EXIT_USAGE, FLAGS
+from .config import ACTIONS, EXIT_USAGE, FLAGS
 from .summaries import ON_KUBERNETES
 from .usage import flags, subcommands
 
@@ -146,7 +146,7 @@ def following(command: str | None = None) -> dict[str, list[str]]:
     found = {
         "": [*names, "help", "--help", "--version"],
         " help": names,
-        " node": [*(f"--{flag.name}" for flag in FLAGS), "--help", "--version"],
+        " node": [*(f"--{flag.name}" for flag in FLAGS), *(f"--{action}" for action in ACTIONS)],
     }
     for path, maker in PARSERS.items():
         if path.partition(" ")[0] not in wanted:

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 from operator_world import World, settled
-from raftkv_node.config import FLAGS, WITHOUT_EFFECT, ConfigError, parse_arguments
+from raftkv_node.config import FLAGS, MAX_REQUEST_BYTES, SETTINGS, ConfigError, Treatment, parse_arguments
 from raftkv_operator.api import options
 from raftkv_operator.api.beginning import complete, given
 from raftkv_operator.api.options import NodeOptions
@@ -27,10 +27,18 @@ GOOD = {
     "auth-token": ["simple"],
     "auth-token-ttl": ["300"],
     "bcrypt-cost": ["4", "31"],
+    "cipher-suites": ["TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256,TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305"],
     "compact-hash-check-enabled": ["true", "F"],
     "compact-hash-check-time": ["1m30s"],
     "corrupt-check-time": ["0", "0s", "1.5h"],
     "feature-gates": ["InitialCorruptCheck=true", "CompactHashCheck=T,StopGRPCServiceOnDefrag=false"],
+    "enable-grpc-gateway": ["false"],
+    "grpc-keepalive-interval": ["0", "30s"],
+    "grpc-keepalive-min-time": ["1s"],
+    "grpc-keepalive-timeout": ["10s"],
+    "max-concurrent-streams": ["0", "1000", "4294967295"],
+    "tls-max-version": ["TLS1.2", "TLS1.3"],
+    "tls-min-version": ["TLS1.2", "TLS1.3"],
     "initial-corrupt-check": ["TRUE", "0"],
     "log-format": ["json"],
     "max-learners": ["2"],
@@ -42,6 +50,11 @@ GOOD = {
 
 
 WRONG = {
+    "cipher-suites": ["TLS_ECDHE_RSA_WITH_ROT13"],
+    "log-format": ["perhaps"],
+    "max-concurrent-streams": ["", "-1", "4294967296"],
+    "tls-max-version": ["TLS1.1", "1.3"],
+    "tls-min-version": ["TLS1.1", "1.3"],
     "feature-gates": ["InitialCorruptCheck", "InitialCorruptCheck=perhaps"],
     "metrics-prefixes": [r"/a\b", "x" * 257, ",".join(map(str, range(51)))],
 }
@@ -70,17 +83,36 @@ def test_every_flag_with_a_field_is_one() -> None:
 def test_every_flag_of_a_node_is_taken_or_has_a_field_or_is_the_operators() -> None:
     crd = (Path(__file__).parents[2] / "deploy" / "crd.yaml").read_text()
     (own,) = re.findall(r"!self\.exists\(one, one\.matches\('(\^--.*)'\)\)", crd)
-    free = {flag.name for flag in FLAGS if not re.match(own, f"--{flag.name}")} - options.RESERVED
+    free = {flag.name for flag in FLAGS if not re.match(own, f"--{flag.name}")}
+    free = {name for name in free if not options.RESERVED.fullmatch(name)}
     assert free == options.EXTRA.keys() | options.FIELDS.keys()
 
 
 def test_flags_are_taken_as_people_have_them_for_etcd() -> None:
     for flag in FLAGS:
-        if flag.former:
+        if flag.former and flag.name in GOOD:
             value = GOOD[flag.name][0]
             assert parsed({"extraArgs": [f"--{flag.former}={value}"]}) == NodeOptions({flag.name: value})
-    for name in WITHOUT_EFFECT:
-        assert parsed({"extraArgs": [f"--{name}=10000"]}) == NodeOptions()
+
+
+def test_flags_without_effect_are_recorded_and_not_passed_to_members() -> None:
+    ignored = [flag for flag in SETTINGS if flag.treatment is Treatment.IGNORED and "." not in flag.name]
+    accepted = [flag for flag in ignored if not options.RESERVED.fullmatch(flag.name)]
+    assert {flag.name.removeprefix("experimental-") for flag in accepted} == options.WITHOUT_EFFECT
+    for name in (name for flag in accepted for name in flag.names):
+        found = parsed({"extraArgs": [f"--{name}=1"]})
+        assert (found.flags, found.complaint, found.ignored) == ({}, "", (name,))
+
+
+@pytest.mark.parametrize("version", ["0.1.0", "0.2.0", options.RELEASE, "99.0.0"])
+def test_settings_for_directories_identity_and_certificates_are_refused_for_every_version(version: str) -> None:
+    names = [name for flag in SETTINGS if flag.treatment is Treatment.REFUSED for name in flag.names]
+    names += ["wal-dir", "log-outputs", "log-output", "discovery-password", "listen-client-http-urls"]
+    names += ["auto-tls", "peer-auto-tls", "self-signed-cert-validity", "metrics-client-cert-auth"]
+    names += [f"{side}-cert-allowed-{kind}" for side in ("client", "peer") for kind in ("cn", "hostname")]
+    names += ["client-crl-file", "peer-crl-file", "client-cert-file", "peer-client-cert-file", "peer-client-key-file"]
+    for name in names:
+        assert "which the operator manages" in parsed({"extraArgs": [f"--{name}=x"]}, version).complaint, name
 
 
 @pytest.mark.parametrize(
@@ -93,6 +125,8 @@ def test_flags_are_taken_as_people_have_them_for_etcd() -> None:
         (["--corrupt-check-time"], "0.2.0", "not nothing"),
         (["--corrupt-check-time=1h"], "0.1.0", "version 0.1.0 has no --corrupt-check-time"),
         (["--pre-vote"], "0.1.0", ""),
+        (["--tls-min-version=TLS1.3"], "0.2.0", "version 0.2.0 has no --tls-min-version"),
+        (["--tls-min-version=TLS1.3", "--tls-max-version=TLS1.2"], "0.3.0", "higher than --tls-max-version"),
         (["--auth-token=jwt,sign-method=EdDSA,priv-key=/k"], "0.2.0", "signed tokens need key files"),
         (["--client-tls=url"], "0.2.0", "--client-tls is set by tls.clients"),
         (["--peer-tls=both"], "0.4.0", "--peer-tls is set by tls"),
@@ -105,7 +139,10 @@ def test_what_is_said_of_extra_arguments(given: list[str], version: str, words: 
 
 
 def test_a_request_fits_into_the_log_buffer() -> None:
-    assert "three eighths of the log buffer (64Mi)" in parsed({"maxRequestBytes": "25Mi"}).complaint
+    assert "three eighths of the log buffer (64Mi)" in parsed({"maxRequestBytes": "25Mi"}, "0.2.0").complaint
+    assert options.MAX_REQUEST_BYTES == MAX_REQUEST_BYTES
+    assert parsed({"maxRequestBytes": "48Mi"}).complaint == ""
+    assert "maximum of 48Mi" in parsed({"maxRequestBytes": "49Mi"}).complaint
     ring = {"medium": "PersistentMemory", "source": {"hostPath": {"path": "/mnt"}}, "size": "8Mi"}
     assert "(8Mi)" in parsed({"maxRequestBytes": "4Mi"}, logBuffer=ring).complaint
     assert parsed({"maxRequestBytes": "3Mi"}, logBuffer=ring).complaint == ""

@@ -16,7 +16,7 @@ def parse(*arguments: str, **environment: str) -> NodeConfig:
 
 
 def test_every_flag_has_a_field_and_every_field_a_flag() -> None:
-    assert [field.name for field in fields(NodeConfig)] == [flag.field for flag in FLAGS]
+    assert [field.name for field in fields(NodeConfig)] == [*(flag.field for flag in FLAGS), "bootstrap_refusal"]
 
 
 def test_without_flags_it_is_one_member_alone_as_with_etcd() -> None:
@@ -86,7 +86,8 @@ def test_an_ipv6_address_needs_no_brackets_before_its_port(written: str) -> None
         ),
         (["--cert-file", "x"], "need each other"),
         (["--pre-vote=perhaps"], "neither true nor false"),
-        (["--adr-size", "4Mi", "--max-request-bytes", "1572865"], "more than three eighths of --adr-size"),
+        (["--adr-path=p", "--adr-size=4Mi", "--max-request-bytes=1572865"], "more than three eighths of --adr-size"),
+        ([f"--max-request-bytes={(48 << 20) + 1}"], "more than the maximum of 50331648"),
     ],
 )
 def test_what_cannot_be_used_is_said_in_one_sentence(arguments: list[str], sentence: str) -> None:

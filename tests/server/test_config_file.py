@@ -70,8 +70,11 @@ def test_etcds_sample_is_understood(sample: Path) -> None:
 def test_what_means_nothing_here_is_said(sample: Path) -> None:
     said = {one.names: one.reason for one in unheeded([f"--config-file={sample}"], {})}
     assert sorted(said) == [
-        ("--snapshot-count",),
+        (f"{sample}: enable-pprof",),
         (f"{sample}: max-snapshots",),
+        (f"{sample}: peer-transport-security.auto-tls",),
+        (f"{sample}: peer-transport-security.client-cert-auth",),
+        (f"{sample}: snapshot-count",),
     ]
 
 

@@ -291,10 +291,13 @@ def _check_durability(opened: Opened, ring_probe: Probe | None) -> Probe:
             "cluster a local disk, or a volume that is a block device"
         )
     probe = ring_probe if ring_probe is not None else disk
-    weaker = min((probe, disk), key=lambda item: item.level.rank)
+    places = [(probe, options.adr_path or options.data_dir), (disk, options.data_dir)]
+    if (segments := options.drain_dir) is not None:
+        existing = next(path for path in (segments, *segments.absolute().parents) if is_folder(path))
+        places.append((options.environment.probe_disk(existing), segments))
+    weaker, where = min(places, key=lambda place: place[0].level.rank)
     opened.level, opened.medium, opened.bad_sectors = weaker.level, probe.medium, probe.bad_sectors
     if weaker.level.rank < options.minimum_durability.rank:
-        where = options.data_dir if weaker is disk else options.adr_path
         why = f", {weaker.because}" if weaker.because else ""
         raise DurabilityTooLow(
             f"{where} ({weaker.file_system}{why}) gives durability level {weaker.level}, weaker than the minimum "
@@ -338,7 +341,7 @@ def _check_segments(options: LogOptions, previous: Manifest) -> None:
     raise Refused(
         Refusal.ABSENT,
         f"the log's segments are not in {options.segment_folder}: mount what belongs there, or correct "
-        "--adr-drain-dir, and start again",
+        "--wal-dir or --adr-drain-dir, and start again",
         remedy=f"if they are lost, {REPLACE}",
     )
 

@@ -25,7 +25,7 @@ from pathlib import Path
 from time import monotonic
 from typing import TYPE_CHECKING
 
-from raftkv_node import __version__, _engine, compiled
+from raftkv_node import __version__, _engine, compiled, version_line
 from raftkv_node.adr import (
     EXIT_CORRUPT,
     EXIT_MISMATCH,
@@ -52,11 +52,10 @@ from raftkv_node.config import (
     EXIT_USAGE,
     ConfigError,
     NodeConfig,
+    Settings,
     check_founding,
     flags_help,
-    parse_arguments,
-    settings_given,
-    unheeded,
+    requested_actions,
 )
 from raftkv_node.raft import Configuration, ConfigurationTooNew, InvariantViolation, LostLogError
 from raftkv_node.server.anew import found_anew
@@ -65,15 +64,25 @@ from raftkv_node.server.member import Failure
 from raftkv_node.server.membership.members import founders
 from raftkv_node.server.node import Node
 from raftkv_node.server.peers.links import DEFERRABLE_FRAMES
-from raftkv_node.server.process import losses, newer, unfinished
+from raftkv_node.server.process import losses, newer, systemd, unfinished, wal_dir
 from raftkv_node.server.process.certificates import Certificates
+from raftkv_node.server.process.check_config import check_config
 from raftkv_node.server.process.collecting import Collecting
 from raftkv_node.server.process.descriptors import raise_limit
 from raftkv_node.server.process.heap import Trimming, keep_free_blocks
 from raftkv_node.server.process.huge_pages import HugePages
-from raftkv_node.server.process.identity import DISOWNED, FILE_NAME, Identity, IdentityError, load_or_format, save
+from raftkv_node.server.process.identity import (
+    DISOWNED,
+    FILE_NAME,
+    Identity,
+    IdentityError,
+    holds_member,
+    load_or_format,
+    save,
+)
 from raftkv_node.server.process.listening import ListenError, connection_limits, open_listeners
 from raftkv_node.server.process.log import Logger
+from raftkv_node.server.process.log_outputs import open_logger
 from raftkv_node.server.process.output import descriptor_that_fails, outputs, settle
 from raftkv_node.server.services.door import CAPTURED_METADATA
 from raftkv_node.server.streams.watches import STREAM_QUEUE_HIGH_BYTES
@@ -86,6 +95,8 @@ GRPC_OVERHEAD_BYTES = 512 << 10
 """What a message may have beside a request of the largest size, as with etcd."""
 TRANSFER_SECONDS = 2.0
 DRAIN_SECONDS = 3.0
+READY_WAIT_SECONDS = 10.0
+"""Maximum wait for a leader before systemd is notified. The first member of a cluster must not time out alone."""
 SWITCH_SECONDS = 0.0005
 """How long another thread may keep the turn from running (the interpreter's default is 5 ms)."""
 
@@ -113,11 +124,22 @@ def main(arguments: Sequence[str]) -> int:
 
 def _main(arguments: Sequence[str]) -> int:
     try:
-        config, given = parse_arguments(arguments), settings_given(arguments)
+        actions = requested_actions(arguments)
+        if actions & {"help", "version"}:
+            print(flags_help() if "help" in actions else version_line())
+            return 0
+        settings = Settings(arguments)
+        if "check-config" in actions:
+            check_config(settings)
+            return 0
+        config = wal_dir.resolve(settings, settings.checked())
+        warnings = settings.warnings(bootstrapping=not holds_member(config.data_dir))
     except ConfigError as error:
         return _refuse(str(error), EXIT_USAGE)
-    logger = Logger(config.log_level, config.log_format)
-    for one in unheeded(arguments):
+    except OSError as error:
+        return _refuse(repairs.sentence(error), EXIT_UNUSABLE)
+    logger = open_logger(config)
+    for one in warnings:
         logger.warn("a setting has no effect", setting=",".join(one.names), reason=one.reason)
     keep_free_blocks()
     raise_limit()
@@ -144,7 +166,7 @@ def _main(arguments: Sequence[str]) -> int:
     if node is None:
         return 0
     # Not before: who is refused gets one sentence.
-    logger.info("started", version=__version__, compiled=compiled(), **given)
+    logger.info("started", version=__version__, compiled=compiled(), **settings.texts())
     return _run(node, logger)
 
 
@@ -170,12 +192,13 @@ def _start(config: NodeConfig, logger: Logger) -> Node | None:
     _make_folder(config.data_dir)
     noted_level(config.data_dir)  # before anything that a newer release may have written
     unfinished.give_up(config.data_dir)
-    identity = load_or_format(config.data_dir, config.number, config.name)
+    identity = load_or_format(config.data_dir, config.number, config.name, wal_dir.configured_entries(config))
     if identity.retired:
         wipe(config, identity)
         logger.info("retired")
         return None
     newer.check_store(config.data_dir)
+    wal_dir.create(config)
     identity = found_anew(config, identity, _say)
     if config.found_anew is not None:
         return None
@@ -343,11 +366,14 @@ def _run(node: Node, logger: Logger) -> int:
     with contextlib.suppress(AttributeError, OSError, RuntimeError):  # no libc to load, no thread to be had
         HugePages(logger, node.metrics).start()
     try:
+        if systemd.is_notified():
+            _notify_ready(node, logger)
         while not node.stopping:
             node.turn()
             now = monotonic()
             collecting.look(now)
             trimming.look(now)
+        systemd.notify("STOPPING=1", logger)
         return _end(node, logger)
     except LostLogError as error:
         _note_loss(node.config, node.identity, str(error), logger)
@@ -371,6 +397,18 @@ def _run(node: Node, logger: Logger) -> int:
         logger.error("cannot go on", reason=repr(error))
         traceback.print_exc()
         return _crash(EXIT_FAILED)
+
+
+def _notify_ready(node: Node, logger: Logger) -> None:
+    """Serve until the member knows a leader, so that a rolling restart with systemctl waits for each member."""
+    deadline = monotonic() + READY_WAIT_SECONDS
+
+    def has_joined() -> bool:
+        return node.member is not None and node.member.opened and bool(node.member.leader_id)
+
+    node.run(until=lambda: node.stopping or has_joined() or monotonic() >= deadline)
+    if not node.stopping:
+        systemd.notify("READY=1", logger)
 
 
 def _crash(code: int) -> int:

@@ -19,10 +19,13 @@ RELEASE: Final = "0.3.0"
 """Of the flags below. What a later one takes its nodes know better."""
 _LARGEST_SHARE: Final = (3, 8)
 """Of the log buffer that one request may take."""
+MAX_REQUEST_BYTES: Final = 48 << 20
+"""Maximum request size without a log buffer, from 0.3.0 on. Older members apply the limit of a 64Mi buffer."""
 
 _WHOLE: Final = r"0*[1-9][0-9]*"
 _DURATION: Final = r"([0-9]+(\.[0-9]+)?(us|ms|s|m|h))+"
 _BOOLEAN: Final = r"(?i:1|t|true|0|f|false)"
+_SUITE: Final = r"TLS_ECDHE_(ECDSA|RSA)_WITH_(AES_128_GCM_SHA256|AES_256_GCM_SHA384|CHACHA20_POLY1305(_SHA256)?)"
 _GATE: Final = f"[A-Za-z0-9]+={_BOOLEAN}"
 _PREFIX: Final = r"([ -#%-+\--\[\]-~]|\\\\|\\x[0-9a-fA-F]{2}){1,256}"
 """No dollar sign: Kubernetes would put a variable in its place."""
@@ -30,12 +33,18 @@ EXTRA: Final[Mapping[str, tuple[str, str, str]]] = {
     "auth-token": ("simple", "simple (signed tokens need key files, which no pod has)", "0.2.0"),
     "auth-token-ttl": (_WHOLE, "a number of seconds", "0.2.0"),
     "bcrypt-cost": (r"[4-9]|[12][0-9]|3[01]", "a number from 4 to 31", "0.2.0"),
+    "cipher-suites": (f"{_SUITE}(,{_SUITE})*", "ECDHE suites with GCM or ChaCha20, separated by commas", "0.3.0"),
     "compact-hash-check-enabled": (_BOOLEAN, "true or false", "0.2.0"),
     "compact-hash-check-time": (_DURATION, "a duration such as 1m", "0.2.0"),
     "corrupt-check-time": (f"0|{_DURATION}", "a duration such as 1h", "0.2.0"),
+    "enable-grpc-gateway": (_BOOLEAN, "true or false", "0.3.0"),
     "feature-gates": (f"{_GATE}(,{_GATE})*", "gates with commas, such as InitialCorruptCheck=true", "0.2.0"),
+    "grpc-keepalive-interval": (f"0|{_DURATION}", "a duration such as 2h", "0.3.0"),
+    "grpc-keepalive-min-time": (f"0|{_DURATION}", "a duration such as 5s", "0.3.0"),
+    "grpc-keepalive-timeout": (f"0|{_DURATION}", "a duration such as 20s", "0.3.0"),
     "initial-corrupt-check": (_BOOLEAN, "true or false", "0.2.0"),
     "log-format": ("text|json", "text or json", "0.1.0"),
+    "max-concurrent-streams": (r"[0-9]{1,9}|4294967295", "a whole number below one billion", "0.3.0"),
     "max-learners": (_WHOLE, "a whole number above 0", "0.1.0"),
     "metrics-prefixes": (
         f"{_PREFIX}(,{_PREFIX}){{0,49}}",
@@ -44,24 +53,28 @@ EXTRA: Final[Mapping[str, tuple[str, str, str]]] = {
     ),
     "pre-vote": (_BOOLEAN, "true or false", "0.1.0"),
     "strict-reconfig-check": (_BOOLEAN, "true or false", "0.1.0"),
+    "tls-max-version": (r"TLS1\.[23]", "TLS1.2 or TLS1.3", "0.3.0"),
+    "tls-min-version": (r"TLS1\.[23]", "TLS1.2 or TLS1.3", "0.3.0"),
     "watch-progress-notify-interval": (f"0|{_DURATION}", "a duration such as 10m", "0.2.0"),
 }
 """What ``extraArgs`` may have: the form of its value, the same in words, and the release that brought it."""
 SWITCHES: Final = frozenset(name for name, (form, _, _) in EXTRA.items() if form == _BOOLEAN)
 """Those that mean true without a value."""
-_FORMER: Final[Mapping[str, str]] = {
-    f"experimental-{name}": name
-    for name in (
-        "compact-hash-check-enabled",
-        "compact-hash-check-time",
-        "corrupt-check-time",
-        "initial-corrupt-check",
-        "watch-progress-notify-interval",
-    )
-}
-"""The names that etcd had for some of them before, which a node takes as well."""
-_WITHOUT_EFFECT: Final = frozenset({"snapshot-count"})
-"""Flags of etcd that a node takes and does nothing for: nobody restarts for them."""
+_WITHOUT_EFFECT_NAMES: Final = """
+    backend-batch-interval backend-batch-limit backend-bbolt-freelist-type bootstrap-defrag-threshold-megabytes
+    cluster-active-size cluster-remove-delay cluster-sync-interval compaction-batch-limit compaction-sleep-interval
+    config cors distributed-tracing-address distributed-tracing-instance-id distributed-tracing-sampling-rate
+    distributed-tracing-service-name downgrade-check-time enable-distributed-tracing enable-lease-checkpoint
+    enable-lease-checkpoint-persist enable-pprof enable-v2 enable-v2v3 force initial-election-tick-advance
+    log-package-levels logger max-result-buffer max-retry-attempts max-snapshots max-wals memory-mlock metrics
+    next-cluster-version-compatible peer-election-timeout peer-heartbeat-interval proxy-dial-timeout
+    proxy-failure-wait proxy-read-timeout proxy-refresh-interval proxy-write-timeout raft-read-timeout
+    raft-write-timeout retry-interval snapshot snapshot-catchup-entries snapshot-count socket-reuse-address
+    socket-reuse-port stop-grpc-service-on-defrag txn-mode-write-with-shared-buffer unsafe-no-fsync v v2-deprecation
+    vv warning-apply-duration warning-unary-request-duration
+"""
+WITHOUT_EFFECT: Final = frozenset(_WITHOUT_EFFECT_NAMES.split())
+"""etcd's flags that a member ignores, without the prefix ``experimental-``. They restart no member."""
 FIELDS: Final[Mapping[str, str]] = {
     "adr-drain-interval": "logBuffer.drain.interval",
     "adr-drain-size": "logBuffer.drain.size",
@@ -70,6 +83,7 @@ FIELDS: Final[Mapping[str, str]] = {
     "auto-compaction-mode": "options.autoCompaction.mode",
     "auto-compaction-retention": "options.autoCompaction.retention",
     "client-tls": "tls.clients",
+    "debug": "options.logLevel",
     "election-timeout": "consensus.electionTimeout",
     "finalize-upgrade-after": "upgrade.finalizeAfter",
     "heartbeat-interval": "consensus.heartbeatInterval",
@@ -84,33 +98,12 @@ FIELDS: Final[Mapping[str, str]] = {
     "quota-backend-bytes": "options.quotaBackendBytes",
 }
 """Flags that have a field of their own."""
-RESERVED: Final = frozenset(
-    {
-        "auto-tls",
-        "cipher-suites",
-        "client-cert-allowed-hostname",
-        "client-cert-file",
-        "client-crl-file",
-        "client-key-file",
-        "enable-grpc-gateway",
-        "grpc-keepalive-interval",
-        "grpc-keepalive-min-time",
-        "grpc-keepalive-timeout",
-        "listen-client-http-urls",
-        "max-concurrent-streams",
-        "metrics-client-cert-auth",
-        "peer-auto-tls",
-        "peer-cert-allowed-cn",
-        "peer-cert-allowed-hostname",
-        "peer-client-cert-file",
-        "peer-client-key-file",
-        "peer-crl-file",
-        "self-signed-cert-validity",
-        "tls-max-version",
-        "tls-min-version",
-    }
+RESERVED: Final = re.compile(
+    r"wal-dir|log-outputs?|enable-log-rotation|log-rotation-config-json|discovery(-.+)?|proxy|host-whitelist"
+    r"|listen-.+|.+-file|(peer-)?auto-tls|self-signed-cert-validity|.+-cert-(auth|allowed-.+)"
+    r"|peer-skip-client-san-verification"
 )
-"""Flags that ``extraArgs`` refuses for every version, in addition to those that the CRD rejects."""
+"""Settings for directories, identity and certificates that are refused for every version. The CRD rejects others."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,6 +113,8 @@ class NodeOptions:
     flags: Mapping[str, str] = field(default_factory=dict)
     complaint: str = ""
     """Why a node would not start with them, in a sentence; empty if it would."""
+    ignored: tuple[str, ...] = field(default=(), compare=False)
+    """Flags in ``extraArgs`` that have no effect and are not passed to the members, without the dashes."""
 
     @classmethod
     def parse(cls, spec: Mapping[str, Any], version: str) -> Self:
@@ -131,17 +126,21 @@ class NodeOptions:
             given = (retention if group else options).get(name)
             if given is not None:
                 flags[flag] = written(given)
-        complaint = _too_large(flags, spec)
+        complaint = _too_large(flags, spec, version)
+        ignored = []
         for argument in options.get("extraArgs", ()):
-            name, _, value = argument.removeprefix("--").partition("=")
-            name = _FORMER.get(name, name)
-            if name in _WITHOUT_EFFECT:
+            written_name, _, value = argument.removeprefix("--").partition("=")
+            name = _current_name(written_name)
+            if name in WITHOUT_EFFECT:
+                ignored.append(written_name)
                 continue
             if "=" not in argument and name in SWITCHES:
                 value = "true"
             complaint = complaint or _complaint(name, value, version)
             flags[name] = value
-        return cls(flags, complaint)
+        if (flags.get("tls-min-version"), flags.get("tls-max-version")) == ("TLS1.3", "TLS1.2"):
+            complaint = complaint or "options.extraArgs: --tls-min-version is higher than --tls-max-version"
+        return cls(flags, complaint, tuple(ignored))
 
     def variables(self) -> dict[str, str]:
         """As variables of a node: it ignores those that it does not know, so that a release can be taken back."""
@@ -158,11 +157,20 @@ _OWN: Final[tuple[tuple[str, bool, str, Callable[[Any], str]], ...]] = (
 """Flag, whether its field is in ``options.logRetention``, the field, and how its value is written."""
 
 
-def _too_large(flags: Mapping[str, str], spec: Mapping[str, Any]) -> str:
+def _current_name(name: str) -> str:
+    """The name of a known flag without etcd's former prefix ``experimental-``."""
+    short = name.removeprefix("experimental-")
+    return short if short in EXTRA or short in WITHOUT_EFFECT or RESERVED.fullmatch(short) else name
+
+
+def _too_large(flags: Mapping[str, str], spec: Mapping[str, Any], version: str) -> str:
     part, of = _LARGEST_SHARE
     buffer: Mapping[str, Any] = spec.get("logBuffer", {})
+    requested = int(flags.get("max-request-bytes", 0))
+    if "source" not in buffer and not older(version, "0.3.0"):
+        return "" if requested <= MAX_REQUEST_BYTES else "options.maxRequestBytes is more than the maximum of 48Mi"
     size = buffer.get("size", "64Mi") if "source" in buffer else "64Mi"
-    if int(flags.get("max-request-bytes", 0)) <= quantity(size) * part // of:
+    if requested <= quantity(size) * part // of:
         return ""
     return f"options.maxRequestBytes is more than three eighths of the log buffer ({size})"
 
@@ -170,8 +178,8 @@ def _too_large(flags: Mapping[str, str], spec: Mapping[str, Any]) -> str:
 def _complaint(name: str, value: str, version: str) -> str:
     if name in FIELDS:
         return f"options.extraArgs: --{name} is set by {FIELDS[name]}"
-    if name in RESERVED:
-        return f"options.extraArgs: --{name} is no flag that can be set here"
+    if RESERVED.fullmatch(name):
+        return f"options.extraArgs: --{name} concerns directories, identity or certificates, which the operator manages"
     if name not in EXTRA:
         return "" if older(RELEASE, version) else f"options.extraArgs: --{name} is no flag that can be set here"
     form, words, since = EXTRA[name]

@@ -16,7 +16,7 @@ import json
 import os
 import re
 import zlib
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from types import MappingProxyType
@@ -259,8 +259,20 @@ def _not_ours(folder: Path, names: list[str]) -> IdentityError:
     return IdentityError(holds)
 
 
-def load_or_format(folder: Path, number: int, name: str) -> Identity:
+def holds_member(folder: Path) -> bool:
+    """Whether a member already exists in the data directory, so that a start does not bootstrap. Writes nothing."""
+    try:
+        return Identity.decode((folder / FILE_NAME).read_bytes()).issued
+    except (FileNotFoundError, NotADirectoryError):
+        return False
+    except (IdentityError, OSError):
+        return True  # The start reports why the file is unusable.
+
+
+def load_or_format(folder: Path, number: int, name: str, ignored: Collection[str] = ()) -> Identity:
     """The identity in the folder; an empty folder is formatted with a random disk uuid first.
+
+    Entries named in `ignored` do not count as content.
 
     Raises :class:`IdentityError` for a damaged file, or for a folder that has content but no identity (its content
     belongs to somebody, and an identity is never guessed); :class:`ForeignFolder` where that is no member of RaftKV.
@@ -270,7 +282,7 @@ def load_or_format(folder: Path, number: int, name: str) -> Identity:
         return Identity.decode(path.read_bytes())
     except FileNotFoundError:
         pass
-    others = sorted(entry.name for entry in folder.iterdir() if entry.name not in ("lost+found", f"{FILE_NAME}.tmp"))
+    others = sorted({entry.name for entry in folder.iterdir()} - {"lost+found", f"{FILE_NAME}.tmp", *ignored})
     if others:
         raise _not_ours(folder, others)
     identity = Identity(disk_uuid=os.urandom(16), number=number, name=name)

@@ -5,10 +5,11 @@ Where lines go nobody is held up by them: `output` sees to that.
 
 from __future__ import annotations
 
+import contextlib
 import json
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
 from typing import Any, TextIO
 
@@ -26,22 +27,22 @@ class Logger:
         form: str = "text",
         stream: TextIO | None = None,
         clock: Callable[[], float] = time.time,
+        copies: Sequence[TextIO] = (),
     ) -> None:
+        """`stream` defaults to standard error. Each of `copies` receives the same lines."""
         self._threshold = _LEVELS[level]
         self._json = form == "json"
-        self._stream = sys.stderr if stream is None else stream
+        self._streams = (sys.stderr if stream is None else stream, *copies)
         self._clock = clock
-        beneath = getattr(self._stream, "buffer", None)
-        self._output = beneath if isinstance(beneath, Output) else None
-        if self._output is not None:
-            self._output.told = lambda lines: self._line(
-                "warn", "log lines were dropped: nobody read them", {"lines": lines}
-            )
+        beneath = [getattr(one, "buffer", None) for one in self._streams]
+        self._outputs = [one for one in beneath if isinstance(one, Output)]
+        for output in self._outputs:
+            output.told = lambda lines: self._line("warn", "log lines were dropped: nobody read them", {"lines": lines})
 
     @property
     def dropped_lines(self) -> int:
         """Lines that nobody could read in time."""
-        return self._output.dropped_lines if self._output is not None else 0
+        return sum(output.dropped_lines for output in self._outputs)
 
     def debug(self, event: str, **fields: Any) -> None:
         self._write("debug", event, fields)
@@ -58,13 +59,13 @@ class Logger:
     def _write(self, level: str, event: str, fields: dict[str, Any]) -> None:
         if _LEVELS[level] < self._threshold:
             return
-        try:
-            self._stream.write(self._line(level, event, fields) + "\n")
-            self._stream.flush()
-        except (OSError, RuntimeError):
+        line = self._line(level, event, fields) + "\n"
+        for stream in self._streams:
             # nobody reads the log any more (a closed pipe, a full disk), or a signal's handler writes in the middle of
             # a line ("reentrant call"): that must not stop the node
-            pass
+            with contextlib.suppress(OSError, RuntimeError):
+                stream.write(line)
+                stream.flush()
 
     def _line(self, level: str, event: str, fields: dict[str, Any]) -> str:
         moment = datetime.fromtimestamp(self._clock(), UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")

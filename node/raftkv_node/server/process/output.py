@@ -30,6 +30,8 @@ MAX_WAITING_BYTES = 1 << 20
 """So much waits for a reader at most, and the write that passes it."""
 SETTLE_SECONDS = 1.0
 """For so long the end of the process waits until everything is out."""
+_LOG_FILES: list[Output] = []
+"""Outputs besides the standard streams that `settle` waits for."""
 
 
 def _told(lines: int) -> str:
@@ -156,6 +158,13 @@ def settle() -> None:
         if isinstance(beneath, Output):
             stream.flush()
             beneath.settle(deadline - monotonic())
+    for output in _LOG_FILES:
+        output.settle(deadline - monotonic())
+
+
+def settle_at_exit(output: Output) -> None:
+    """Make `settle` also wait for this output."""
+    _LOG_FILES.append(output)
 
 
 def descriptor_that_fails(stream: TextIO) -> int:

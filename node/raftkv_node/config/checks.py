@@ -1,0 +1,148 @@
+"""Checks for combinations of settings. Each raises `ConfigError`."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Sequence
+
+from raftkv_node.config.errors import ConfigError
+from raftkv_node.config.node_config import NodeConfig
+from raftkv_node.config.urls import Address
+
+MAX_REQUEST_BYTES = 48 << 20
+"""Maximum of --max-request-bytes without a log buffer. A request must fit into one 64 MiB frame between members."""
+_TLS_FILES = (
+    *("cert_file", "key_file", "trusted_ca_file", "client_crl_file"),
+    *("peer_cert_file", "peer_key_file", "peer_trusted_ca_file", "peer_crl_file"),
+    *("peer_client_cert_file", "peer_client_key_file"),
+)
+
+
+def check(config: NodeConfig, given: Collection[str]) -> None:
+    """Run the checks that apply to every start. `given` holds the names of the settings that were set explicitly."""
+    if not config.name:
+        raise ConfigError("--name is empty")
+    _check_urls(config)
+    _check_times_and_sizes(config)
+    _check_tls(config)
+    if config.force_new_cluster_accept_loss and not config.force_new_cluster:
+        raise ConfigError("--force-new-cluster-accept-loss means nothing without --force-new-cluster")
+    if config.found_anew and not config.operated:
+        raise ConfigError("--found-anew is the operator's; by hand it is --force-new-cluster")
+    if config.operated and "initial-cluster" in given:
+        raise ConfigError("--operated and --initial-cluster exclude each other: the operator gives the identity")
+
+
+def check_founding(config: NodeConfig) -> None:
+    """Whether --initial-cluster makes sense, for a member that follows it: only the first start does, so that a member
+    that has moved need not change it. Raises :class:`ConfigError`."""
+    if config.bootstrap_refusal:
+        raise ConfigError(config.bootstrap_refusal)
+    if not config.operated:
+        check_founders(config.name, config.initial_advertise_peer_urls, config.initial_cluster)
+
+
+def check_founders(
+    name: str, advertised: Iterable[Address], initial_cluster: Sequence[tuple[str, tuple[str, ...]]]
+) -> None:
+    """Whether a member of that name, at these peer URLs, is one of those that found the cluster."""
+    members = dict(initial_cluster)
+    if name not in members:
+        raise ConfigError(f"--initial-cluster does not name this member ({name})")
+    own = sorted(address.url for address in advertised)
+    if sorted(members[name]) != own:
+        raise ConfigError(
+            f"--initial-cluster has {','.join(members[name])} for {name}, "
+            f"--initial-advertise-peer-urls has {','.join(own)}"
+        )
+    urls = [url for _, listed in initial_cluster for url in listed]
+    if len(urls) != len(set(urls)):
+        raise ConfigError("--initial-cluster names a URL twice")
+
+
+def _check_times_and_sizes(config: NodeConfig) -> None:
+    if config.election_timeout < 5 * config.heartbeat_interval:
+        raise ConfigError("--election-timeout is less than five times --heartbeat-interval")
+    if config.election_timeout > 50_000:
+        raise ConfigError("--election-timeout is more than 50000 ms")
+    if not 4 << 20 <= config.adr_size <= 100 << 20:
+        raise ConfigError("--adr-size is not between 4Mi and 100Mi")
+    if not 0 < config.adr_drain_interval <= 60:
+        raise ConfigError("--adr-drain-interval is not between 0 and 60s")
+    if not 64 << 10 <= config.adr_drain_size <= 100 << 20:
+        raise ConfigError("--adr-drain-size is not between 64Ki and 100Mi")
+    if config.log_retention_bytes < 256 << 10:
+        raise ConfigError("--log-retention-bytes is less than 256Ki")
+    if config.quota_backend_bytes > 1 << 40:
+        raise ConfigError("--quota-backend-bytes is more than 1 TiB")
+    if config.auto_compaction_mode == "revision" and not isinstance(config.auto_compaction_retention, int):
+        raise ConfigError("--auto-compaction-mode=revision needs a whole number as --auto-compaction-retention")
+    if config.adr_path is None and config.max_request_bytes > MAX_REQUEST_BYTES:
+        raise ConfigError(f"--max-request-bytes is more than the maximum of {MAX_REQUEST_BYTES} (48 MiB)")
+    if config.adr_path is not None and config.max_request_bytes > config.adr_size * 3 // 8:
+        raise ConfigError("--max-request-bytes is more than three eighths of --adr-size")
+
+
+def _check_urls(config: NodeConfig) -> None:
+    for field in ("listen_client_urls", "listen_peer_urls", "initial_advertise_peer_urls", "advertise_client_urls"):
+        if not getattr(config, field):
+            raise ConfigError(f"{_flag(field)} is empty")
+    grpc = {(url.host, url.port, url.path) for url in config.listen_client_urls}
+    for url in config.listen_client_http_urls:
+        if (url.port or url.unix) and (url.host, url.port, url.path) in grpc:
+            raise ConfigError(f"--listen-client-http-urls: {url.url} is also in --listen-client-urls; use another port")
+
+
+def _check_tls(config: NodeConfig) -> None:
+    if config.tls_min_version == "TLS1.3" and config.tls_max_version == "TLS1.2":
+        raise ConfigError("--tls-min-version is higher than --tls-max-version")
+    _check_certificate(config, "", config.all_client_urls + config.listen_metrics_urls, ("client_tls", "metrics_tls"))
+    _check_certificate(config, "peer_", config.listen_peer_urls, ("peer_tls",))
+    _check_pair(config, "peer_client_")
+    _check_verification(config, "client", "trusted_ca_file", ("client_cert_auth", "metrics_client_cert_auth"))
+    _check_verification(config, "peer", "peer_trusted_ca_file", ("peer_client_cert_auth",))
+    generated = config.peer_auto_tls and config.peer_cert_file is None
+    if config.peer_trusted_ca_file is None and not generated:
+        if config.peer_tls != "url":
+            raise ConfigError(f"--peer-tls={config.peer_tls} needs --peer-trusted-ca-file to check members against")
+        others = [url for name, urls in config.initial_cluster if name != config.name for url in urls]
+        if any(url.startswith("https:") for url in others):
+            raise ConfigError(
+                "an https URL in --initial-cluster needs --peer-trusted-ca-file to check the member against"
+            )
+    for field in _TLS_FILES:
+        path = getattr(config, field)
+        if path is not None and not path.is_file():
+            raise ConfigError(f"{path} cannot be read: no such file")
+
+
+def _check_certificate(config: NodeConfig, side: str, urls: Sequence[Address], modes: Sequence[str]) -> None:
+    """Listeners that use TLS need a certificate."""
+    _check_pair(config, side)
+    if getattr(config, f"{side}cert_file") or getattr(config, f"{side}auto_tls"):
+        return
+    needed = f"{_flag(f'{side}cert_file')} and {_flag(f'{side}key_file')}"
+    if any(url.tls for url in urls):
+        raise ConfigError(f"an https URL needs {needed}")
+    for mode in modes:
+        if getattr(config, mode) != "url":
+            raise ConfigError(f"{_flag(mode)}={getattr(config, mode)} needs {needed}")
+
+
+def _check_pair(config: NodeConfig, prefix: str) -> None:
+    cert, key = f"{prefix}cert_file", f"{prefix}key_file"
+    if (getattr(config, cert) is None) != (getattr(config, key) is None):
+        raise ConfigError(f"{_flag(cert)} and {_flag(key)} need each other")
+
+
+def _check_verification(config: NodeConfig, side: str, ca: str, switches: Sequence[str]) -> None:
+    """Without a CA no certificate is requested, so a restriction on certificates would silently let everybody in."""
+    common_names, hostnames = f"{side}_cert_allowed_cn", f"{side}_cert_allowed_hostname"
+    for field in (*switches, f"{side}_crl_file", common_names, hostnames):
+        if getattr(config, field) and getattr(config, ca) is None:
+            raise ConfigError(f"{_flag(field)} needs {_flag(ca)}")
+    if getattr(config, common_names) and getattr(config, hostnames):
+        raise ConfigError(f"{_flag(common_names)} and {_flag(hostnames)} exclude each other; remove one")
+
+
+def _flag(field: str) -> str:
+    return "--" + field.replace("_", "-")

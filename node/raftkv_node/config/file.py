@@ -1,0 +1,109 @@
+"""etcd's configuration file: YAML whose keys are the flags' names, except in a few sections.
+
+As in etcd, keys are case-insensitive, and a plain number for a duration means nanoseconds. An empty value means unset.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+from raftkv_node.config import values
+from raftkv_node.config.flag import Flag
+from raftkv_node.config.table import SETTINGS
+
+BY_KEY: Final = {key: flag for flag in SETTINGS for key in (*flag.names, *flag.keys)}
+_SECTIONS: Final = {key.rpartition(".")[0] for flag in SETTINGS for key in flag.keys} - {""}
+_FLAG_PREFIXES: Final = {"client-transport-security": "", "peer-transport-security": "peer-"}
+"""In these sections a flag's name without the prefix is also accepted."""
+_GO_FIELDS: Final = {
+    "clienttlsinfo": "client-transport-security",
+    "peertlsinfo": "peer-transport-security",
+    "hostwhitelist": "host-whitelist",
+}
+"""etcd's decoder also fills these undocumented fields. They hold security settings, so they must not be ignored."""
+_DURATIONS: Final = (values.duration, values.progress_interval)
+_LARGEST_BYTES: Final = 1 << 20
+
+
+class Entry(NamedTuple):
+    """One key of the file that has a value."""
+
+    key: str
+    flag: Flag | None
+    """None if the key is unknown."""
+    text: str
+
+
+def read(path: Path) -> list[Entry]:
+    """Return the file's entries, in order of precedence.
+
+    Raises:
+        ValueError: the file cannot be read or parsed.
+    """
+    entries = []
+    for key, value in _leaves(_document(path)):
+        if value in (None, "", [], {}):
+            continue
+        if key.lower() in _GO_FIELDS:
+            raise ValueError(f"{key} is not supported; use {_GO_FIELDS[key.lower()]}")
+        flag = _flag_of(key.lower())
+        text = _text(key, value) if flag is not None else ""
+        if flag is not None and flag.parse in _DURATIONS and type(value) in (int, float):
+            text += "ns"
+        entries.append(Entry(key, flag, text))
+    # etcd reads TLS settings only from the sections, so a top-level key must not override them.
+    return sorted(entries, key=lambda entry: "." not in entry.key)
+
+
+def _flag_of(key: str) -> Flag | None:
+    section, _, name = key.partition(".")
+    if key not in BY_KEY and section in _FLAG_PREFIXES:
+        key = _FLAG_PREFIXES[section] + name
+    return BY_KEY.get(key)
+
+
+def _document(path: Path) -> Mapping[Any, Any]:
+    import yaml  # only who has such a file pays for it
+
+    try:
+        with path.open("rb") as file:
+            text = file.read(_LARGEST_BYTES + 1)
+        if len(text) > _LARGEST_BYTES:
+            raise ValueError("it is larger than 1 MiB")
+        found = yaml.safe_load(text)
+    except OSError as error:
+        raise ValueError(error.strerror or str(error)) from None
+    except yaml.YAMLError as error:
+        raise ValueError(f"it is no YAML: {' '.join(str(error).split())}") from None
+    if not isinstance(found, Mapping):
+        raise ValueError("it has no settings of the form name: value")
+    return found
+
+
+def _leaves(section: Mapping[Any, Any], prefix: str = "") -> Iterator[tuple[str, Any]]:
+    """Yield each key, as ``section.key``, with its value."""
+    for name, value in section.items():
+        key = f"{prefix}{name}"
+        if key.lower() not in _SECTIONS or value is None:
+            yield key, value
+        elif isinstance(value, Mapping):
+            yield from _leaves(value, f"{key}.")
+        else:
+            raise ValueError(f"{key} is no group of settings")
+
+
+def _text(key: str, value: Any) -> str:
+    """As it would stand behind the flag."""
+    if isinstance(value, bool):
+        return str(value).lower()
+    if isinstance(value, list):
+        return ",".join(_text(key, one) for one in value)
+    if isinstance(value, Mapping):
+        return ",".join(f"{name}={_text(key, one)}" for name, one in value.items())
+    if isinstance(value, float) and value.is_integer():
+        return str(int(value))  # Go's YAML encoder writes large integers with an exponent.
+    if isinstance(value, str | int | float):
+        return str(value)
+    raise ValueError(f"{key} is neither a text nor a number")

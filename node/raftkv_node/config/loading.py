@@ -1,0 +1,114 @@
+"""Builds a `NodeConfig` from the given settings, and reports how each of them is treated."""
+
+from __future__ import annotations
+
+import os
+import socket
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import Any, NamedTuple
+
+from raftkv_node.config.checks import check
+from raftkv_node.config.errors import ConfigError
+from raftkv_node.config.flag import Treatment
+from raftkv_node.config.node_config import NodeConfig
+from raftkv_node.config.sources import Finding, Given, Value, collect, parsed
+from raftkv_node.config.table import FLAGS
+
+
+class Settings:
+    """The settings given to ``raftkv node``. Each value is valid, but their combination is not yet checked."""
+
+    def __init__(self, arguments: Sequence[str], environment: Mapping[str, str] | None = None) -> None:
+        """Raises `ConfigError` for an unknown flag or an invalid value. `environment` defaults to the process's."""
+        self._given = collect(arguments, os.environ if environment is None else environment)
+        self.unchecked = _build(self._given)
+        self._findings = {name: self._judge(value) for name, value in self._given.values.items()}
+
+    def _judge(self, value: Value) -> Finding:
+        flag = value.flag
+        usual = flag.treatment, "" if flag.treatment is Treatment.IMPLEMENTED else flag.help
+        verdict = flag.exception(parsed(flag.parse, value.text, value.source), self.unchecked)
+        return Finding((value.source,), *(verdict or usual))
+
+    def checked(self) -> NodeConfig:
+        """Return the configuration. Raises `ConfigError` for a refused setting or an invalid combination."""
+        config = self.unchecked
+        for name, (names, treatment, reason) in self._findings.items():
+            if treatment is Treatment.REFUSED:
+                message = f"{names[0]} is refused. {reason}"
+                if not self._given.values[name].flag.bootstrap_only:
+                    raise ConfigError(message)
+                config = replace(config, bootstrap_refusal=message)
+        check(config, self._given.values)
+        return config
+
+    def ignore(self, name: str, reason: str) -> None:
+        """Record that a given setting has no effect, for a reason that depends on the data directory."""
+        self._findings[name] = Finding(self._findings[name].names, Treatment.IGNORED, reason)
+
+    def findings(self, *, bootstrapping: bool) -> list[Finding]:
+        """The treatment of everything that was given. `bootstrapping`: the data directory holds no member yet."""
+        return sorted([*self._effective(bootstrapping), *self._given.overridden])
+
+    def warnings(self, *, bootstrapping: bool) -> list[Finding]:
+        """The findings to log at the start: settings that are unknown or lack some or all of their effect."""
+        quiet = (Treatment.IMPLEMENTED, Treatment.REFUSED)
+        return sorted(one for one in self._effective(bootstrapping) if one.treatment not in quiet)
+
+    def _effective(self, bootstrapping: bool) -> list[Finding]:
+        found = list(self._given.unused)
+        for name, finding in self._findings.items():
+            exempt = self._given.values[name].flag.bootstrap_only and not bootstrapping
+            if exempt and finding.treatment is Treatment.REFUSED:
+                reason = "It is not supported, and an existing member does not need it. A new member would refuse it."
+                found.append(Finding(finding.names, Treatment.IGNORED, reason))
+            else:
+                found.append(finding)
+        return found
+
+    def texts(self) -> dict[str, str]:
+        """The given values of implemented settings. Other values are omitted because they may be passwords."""
+        return {flag.name: self._given.values[flag.name].text for flag in FLAGS if flag.name in self._given.values}
+
+
+def _build(given: Given) -> NodeConfig:
+    fields: dict[str, Any] = {}
+    for flag in FLAGS:
+        if (value := given.values.get(flag.name)) is not None:
+            fields[flag.field] = parsed(flag.parse, value.text, value.source)
+        else:
+            fields[flag.field] = None if flag.default is None else flag.parse(flag.default)
+    name, data_dir = fields["name"], given.values.get("data-dir")
+    # An empty --data-dir selects the default, as in etcd. Releases up to 0.2.0 used the working directory instead.
+    if data_dir is None or (not data_dir.text and not Path("identity").is_file()):
+        fields["data_dir"] = Path(f"{name}.raftkv")
+    fields["host_name"] = fields["host_name"] or socket.gethostname()
+    if not fields["initial_cluster"]:
+        fields["initial_cluster"] = ((name, tuple(url.url for url in fields["initial_advertise_peer_urls"])),)
+    if fields["debug"]:
+        fields["log_level"] = "debug"
+    return NodeConfig(**fields)
+
+
+def parse_arguments(arguments: Sequence[str], environment: Mapping[str, str] | None = None) -> NodeConfig:
+    """The configuration of ``raftkv node ARGUMENTS``. Raises `ConfigError`."""
+    return Settings(arguments, environment).checked()
+
+
+def settings_given(arguments: Sequence[str], environment: Mapping[str, str] | None = None) -> dict[str, str]:
+    """The given values of implemented settings, by name. Raises `ConfigError`."""
+    return Settings(arguments, environment).texts()
+
+
+class Unheeded(NamedTuple):
+    """Flags, variables or keys that lack some or all of their effect, and the reason."""
+
+    names: tuple[str, ...]
+    reason: str
+
+
+def unheeded(arguments: Sequence[str], environment: Mapping[str, str] | None = None) -> list[Unheeded]:
+    """The settings about which an existing member logs a warning. Raises `ConfigError`."""
+    return [Unheeded(one.names, one.reason) for one in Settings(arguments, environment).warnings(bootstrapping=False)]

@@ -1,0 +1,174 @@
+"""The parsed configuration of a member."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping
+from dataclasses import dataclass
+from pathlib import Path
+
+from raftkv_node.auth_token import AuthToken
+from raftkv_node.config.urls import Address
+from raftkv_node.config.values import LogRotation
+from raftkv_node.found_anew import FoundAnew
+
+
+@dataclass(frozen=True)
+class NodeConfig:
+    """A checked configuration; a field for each flag of the same name. Times in the units of the flag's text."""
+
+    config_file: Path | None
+    name: str
+    data_dir: Path
+    wal_dir: Path | None
+    listen_client_urls: tuple[Address, ...]
+    listen_peer_urls: tuple[Address, ...]
+    listen_metrics_urls: tuple[Address, ...]
+    initial_advertise_peer_urls: tuple[Address, ...]
+    advertise_client_urls: tuple[Address, ...]
+    initial_cluster: tuple[tuple[str, tuple[str, ...]], ...]
+    initial_cluster_state: str
+    initial_cluster_token: str
+    force_new_cluster: bool
+    force_new_cluster_accept_loss: str
+    heartbeat_interval: int
+    election_timeout: int
+    max_request_bytes: int
+    max_txn_ops: int
+    quota_backend_bytes: int
+    auto_compaction_mode: str
+    auto_compaction_retention: int | float
+    watch_progress_notify_interval: float
+    max_learners: int
+    strict_reconfig_check: bool
+    pre_vote: bool
+    cert_file: Path | None
+    key_file: Path | None
+    client_cert_auth: bool
+    trusted_ca_file: Path | None
+    peer_cert_file: Path | None
+    peer_key_file: Path | None
+    peer_client_cert_auth: bool
+    peer_trusted_ca_file: Path | None
+    client_crl_file: Path | None
+    peer_crl_file: Path | None
+    peer_client_cert_file: Path | None
+    peer_client_key_file: Path | None
+    client_cert_allowed_cn: tuple[str, ...]
+    client_cert_allowed_hostname: tuple[str, ...]
+    peer_cert_allowed_cn: tuple[str, ...]
+    peer_cert_allowed_hostname: tuple[str, ...]
+    cipher_suites: tuple[str, ...]
+    tls_min_version: str
+    tls_max_version: str
+    auto_tls: bool
+    peer_auto_tls: bool
+    self_signed_cert_validity: int
+    enable_grpc_gateway: bool
+    metrics_client_cert_auth: bool
+    listen_client_http_urls: tuple[Address, ...]
+    grpc_keepalive_min_time: float
+    grpc_keepalive_interval: float
+    grpc_keepalive_timeout: float
+    max_concurrent_streams: int
+    bcrypt_cost: int
+    auth_token: AuthToken
+    auth_token_ttl: int
+    initial_corrupt_check: bool
+    corrupt_check_time: float
+    compact_hash_check_enabled: bool
+    compact_hash_check_time: float
+    feature_gates: Mapping[str, bool]
+    log_level: str
+    debug: bool
+    log_format: str
+    log_outputs: tuple[str, ...]
+    enable_log_rotation: bool
+    log_rotation_config_json: LogRotation
+    log_retention_entries: int
+    log_retention_bytes: int
+    adr_path: Path | None
+    adr_size: int
+    adr_drain_dir: Path | None
+    adr_drain_interval: float
+    adr_drain_size: int
+    minimum_durability: str
+    client_tls: str
+    peer_tls: str
+    metrics_tls: str
+    metrics_prefixes: tuple[bytes, ...]
+    operated: bool
+    found_anew: FoundAnew | None
+    number: int
+    namespace: str
+    cluster_name: str
+    zone: str
+    admin_token_file: Path | None
+    resolver: str
+    newest_disk_patience: float
+    host_name: str
+    finalize_upgrade_after: float | None
+    bootstrap_refusal: str = ""
+    """The error for a start on an empty data directory, for example because of discovery. Empty if there is none."""
+
+    @property
+    def least_lease_seconds(self) -> int:
+        """A shorter lease is granted for so long: time for an election and a keep-alive, as with etcd."""
+        return math.ceil(3 * self.election_ticks // 2 * self.heartbeat_interval / 1000)
+
+    @property
+    def election_ticks(self) -> int:
+        """The election timeout in heartbeats, at least two."""
+        return max(2, self.election_timeout // self.heartbeat_interval)
+
+    @property
+    def request_timeout_seconds(self) -> float:
+        """How long a request may wait for agreement: etcd's 5 s and two election timeouts."""
+        return 5.0 + 2 * self.election_timeout / 1000
+
+    @property
+    def compaction_seconds(self) -> float:
+        """History that is younger is kept, the rest compacted; 0: it is not compacted by time."""
+        retention = self.auto_compaction_retention
+        if self.auto_compaction_mode != "periodic":
+            return 0.0
+        return retention * 3600.0 if isinstance(retention, int) else retention
+
+    @property
+    def compaction_revisions(self) -> int:
+        """So many revisions are kept, the rest compacted; 0: it is not compacted by their number."""
+        return int(self.auto_compaction_retention) if self.auto_compaction_mode == "revision" else 0
+
+    @property
+    def checks_at_start(self) -> bool:
+        """Whether data are compared before clients are served."""
+        return self.initial_corrupt_check or self.feature_gates.get("InitialCorruptCheck", False)
+
+    @property
+    def checks_compactions(self) -> bool:
+        """Whether data are compared after compactions."""
+        return self.compact_hash_check_enabled or self.feature_gates.get("CompactHashCheck", False)
+
+    @property
+    def max_batch_bytes(self) -> int:
+        """Bytes of requests in one entry. With one request of the largest size beside it, an entry takes less than half
+        of the log buffer, so that it always finds room in one piece once the buffer is drained."""
+        return min(1 << 20, self.adr_size // 16)
+
+    @property
+    def all_client_urls(self) -> tuple[Address, ...]:
+        """The URLs on which the member listens for clients, for gRPC or HTTP."""
+        return self.listen_client_urls + self.listen_client_http_urls
+
+    @property
+    def log_files(self) -> tuple[Path, ...]:
+        """The files among ``--log-outputs``."""
+        return tuple(Path(name) for name in self.log_outputs if name not in ("stderr", "stdout"))
+
+    @property
+    def peer_url(self) -> str:
+        return self.initial_advertise_peer_urls[0].url
+
+    @property
+    def client_urls(self) -> tuple[str, ...]:
+        return tuple(address.url for address in self.advertise_client_urls)

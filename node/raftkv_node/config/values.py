@@ -1,0 +1,228 @@
+"""Parsers for the values of settings. Each raises ValueError with a message that quotes the value."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+
+from raftkv_node.auth_token import AuthToken, parse_auth_token
+from raftkv_node.key_text import key_text, text_key
+from raftkv_node.unheeded import nearest
+
+MOST_PREFIXES = 50
+PREFIX_MAX_BYTES = 256
+"""Of what --metrics-prefixes lists: each is a series, and part of every answer to a scrape."""
+
+_SIZE_UNITS = {"": 1, "k": 1000, "m": 1000**2, "g": 1000**3, "Ki": 1 << 10, "Mi": 1 << 20, "Gi": 1 << 30, "Ti": 1 << 40}
+_NANOSECONDS = {"ns": 1, "us": 1e3, "\u00b5s": 1e3, "ms": 1e6, "s": 1e9, "m": 60e9, "h": 3600e9}
+_MAX_STREAMS = (1 << 32) - 1
+_LOG_LEVELS = {"": "info", "warning": "warn", "dpanic": "error", "panic": "error", "fatal": "error"}
+"""Other names of the four log levels. The reason for an exit is logged at level error, so no level hides it."""
+_CIPHER_SUITES = (
+    *("TLS_AES_128_GCM_SHA256", "TLS_AES_256_GCM_SHA384", "TLS_CHACHA20_POLY1305_SHA256"),
+    *(
+        f"TLS_{exchange}_WITH_{cipher}"
+        for exchange in ("RSA", "ECDHE_RSA", "ECDHE_ECDSA")
+        for cipher in (
+            *("AES_128_GCM_SHA256", "AES_256_GCM_SHA384"),
+            *("AES_128_CBC_SHA", "AES_128_CBC_SHA256", "AES_256_CBC_SHA", "RC4_128_SHA"),
+        )
+    ),
+    *(f"TLS_ECDHE_{key}_WITH_CHACHA20_POLY1305{end}" for key in ("RSA", "ECDSA") for end in ("", "_SHA256")),
+    *("TLS_RSA_WITH_3DES_EDE_CBC_SHA", "TLS_ECDHE_RSA_WITH_3DES_EDE_CBC_SHA"),
+)
+"""The names that etcd accepts."""
+
+
+def size(text: str) -> int:
+    """Bytes of ``64Mi``, ``100m`` or a plain number."""
+    match = re.fullmatch(r"(\d+)(Ki|Mi|Gi|Ti|k|m|g|)", text.strip())
+    if match is None:
+        raise ValueError(f"{text!r} is not a size such as 64Mi")
+    return int(match[1]) * _SIZE_UNITS[match[2]]
+
+
+def integer(text: str) -> int:
+    try:
+        return int(text)
+    except ValueError:
+        raise ValueError(f"{text!r} is not a whole number") from None
+
+
+def positive(text: str) -> int:
+    number = integer(text)
+    if number <= 0:
+        raise ValueError(f"{text!r} is not a positive number")
+    return number
+
+
+def bcrypt_cost(text: str) -> int:
+    cost = integer(text)
+    if not 4 <= cost <= 31:
+        raise ValueError(f"{text!r} is not a number from 4 to 31")
+    return cost
+
+
+def duration(text: str) -> float:
+    """Seconds of a duration in Go's syntax, for example ``100ms``, ``1.5s``, ``1h30m`` or ``0``."""
+    if text.strip() == "0":
+        return 0.0
+    parts = re.findall(r"(\d+\.?\d*|\.\d+)(ns|us|\u00b5s|ms|s|m|h)", text)
+    if not parts or "".join(number + unit for number, unit in parts) != text.strip():
+        raise ValueError(f"{text!r} is not a duration such as 100ms")
+    return sum(float(number) * _NANOSECONDS[unit] for number, unit in parts) / 1e9
+
+
+def duration_or_never(text: str) -> float | None:
+    return None if text == "never" else duration(text)
+
+
+def retention(text: str) -> int | float:
+    """A whole number, whose unit is the mode's, or seconds of a duration: told apart by their types."""
+    if not text:
+        return 0
+    if text.isascii() and text.isdigit():
+        return int(text)
+    try:
+        return duration(text)
+    except ValueError:
+        raise ValueError(f"{text!r} is neither a whole number nor a duration such as 1h") from None
+
+
+def progress_interval(text: str) -> float:
+    """Seconds, as etcd takes them: 0 stands for the default, and less than 100 ms for that."""
+    seconds = duration(text)
+    return max(seconds, 0.1) if seconds else 600.0
+
+
+def boolean(text: str) -> bool:
+    if text.lower() in ("1", "t", "true"):
+        return True
+    if text.lower() in ("0", "f", "false"):
+        return False
+    raise ValueError(f"{text!r} is neither true nor false")
+
+
+def feature_gates(text: str) -> dict[str, bool]:
+    """``A=true,B=false``."""
+    gates = {}
+    for part in filter(None, text.split(",")):
+        name, separator, value = part.partition("=")
+        if not separator:
+            raise ValueError(f"{part!r} is not of the form name=true")
+        gates[name.strip()] = boolean(value.strip())
+    return gates
+
+
+def auth_token(text: str) -> AuthToken:
+    return parse_auth_token(text, duration)
+
+
+def names(text: str) -> tuple[str, ...]:
+    return tuple(part.strip() for part in text.split(",") if part.strip())
+
+
+def choice(*choices: str, **spellings: str) -> Callable[[str], str]:
+    """One of these words; `spellings` are others for them, as elsewhere."""
+
+    def parse(text: str) -> str:
+        text = spellings.get(text, text)
+        if text not in choices:
+            raise ValueError(f"{text!r} is none of {', '.join(choices)}")
+        return text
+
+    return parse
+
+
+def prefixes(text: str) -> tuple[bytes, ...]:
+    """Beginnings of keys, with commas; one in a key is written ``\\x2c``."""
+    found = tuple(dict.fromkeys(text_key(part) for part in text.split(",") if part))
+    if len(found) > MOST_PREFIXES:
+        raise ValueError(f"{len(found)} prefixes are more than {MOST_PREFIXES}")
+    for prefix in found:
+        if len(prefix) > PREFIX_MAX_BYTES:
+            raise ValueError(f"the prefix {key_text(prefix[:40])}... is longer than {PREFIX_MAX_BYTES} bytes")
+    return found
+
+
+def cluster_id(text: str) -> str:
+    """A cluster's id as it is shown: hexadecimal, without leading zeros."""
+    if not text:
+        return ""
+    try:
+        return f"{int(text, 16):x}"
+    except ValueError:
+        raise ValueError(f"{text!r} is no cluster id such as 6d24bc3b08291d99") from None
+
+
+def resolver(text: str) -> str:
+    if text == "dns" or (text.startswith("hosts-file:") and len(text) > len("hosts-file:")):
+        return text
+    raise ValueError(f"{text!r} is neither dns nor hosts-file:PATH")
+
+
+def optional_path(text: str) -> Path | None:
+    """A path. As in etcd, an empty value means unset."""
+    return Path(text) if text else None
+
+
+def validity_years(text: str) -> int:
+    """Years for which a generated certificate is valid. As in etcd's configuration file, 0 selects the default."""
+    return 1 if text == "0" else positive(text)
+
+
+def stream_limit(text: str) -> int:
+    """HTTP/2's maximum number of concurrent streams. As in etcd, 0 means unlimited."""
+    number = integer(text)
+    if not 0 <= number <= _MAX_STREAMS:
+        raise ValueError(f"{text!r} is not a number from 0 to {_MAX_STREAMS}")
+    return number or _MAX_STREAMS
+
+
+def cipher_suites(text: str) -> tuple[str, ...]:
+    """A comma-separated list of cipher suites, by Go's names."""
+    suites = names(text)
+    for suite in suites:
+        if suite not in _CIPHER_SUITES:
+            raise ValueError(f"{suite!r} is not a cipher suite{nearest(suite, _CIPHER_SUITES)}")
+    return suites
+
+
+def log_level(text: str) -> str:
+    """One of debug, info, warn and error."""
+    return choice("debug", "info", "warn", "error", **_LOG_LEVELS)(text.lower())
+
+
+def log_outputs(text: str) -> tuple[str, ...]:
+    """Distinct log destinations: ``stderr``, ``stdout`` or file names. systemd connects stderr to the journal."""
+    streams = {"default": "stderr", "systemd/journal": "stderr", "/dev/stderr": "stderr", "/dev/stdout": "stdout"}
+    return tuple(dict.fromkeys(streams.get(name, name) for name in names(text))) or ("stderr",)
+
+
+@dataclass(frozen=True)
+class LogRotation:
+    """The value of ``--log-rotation-config-json``. A limit of 0 for backups or age means unlimited."""
+
+    max_bytes: int
+    max_backups: int = 0
+    max_age_days: int = 0
+    local_time: bool = False
+    compress: bool = False
+
+
+def log_rotation(text: str) -> LogRotation:
+    """etcd's JSON object with the keys maxsize (MiB), maxbackups, maxage (days), localtime and compress."""
+    try:
+        given = {key.lower(): value for key, value in json.loads(text or "{}").items()}
+    except (ValueError, AttributeError, RecursionError):
+        raise ValueError(f'{text!r} is not a JSON object such as {{"maxsize": 100}}') from None
+    mebibytes, backups, days = numbers = [given.get(key, 0) for key in ("maxsize", "maxbackups", "maxage")]
+    local_time, compress = switches = [given.get(key, False) for key in ("localtime", "compress")]
+    if any(type(number) is not int or number < 0 for number in numbers):
+        raise ValueError("maxsize, maxbackups and maxage must be whole numbers, 0 or more")
+    if any(type(switch) is not bool for switch in switches):
+        raise ValueError("localtime and compress must be true or false")
+    return LogRotation((mebibytes or 100) << 20, backups, days, local_time, compress)

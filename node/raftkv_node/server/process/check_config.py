@@ -1,0 +1,22 @@
+"""``raftkv node --check-config``: reports how each given setting is treated. It writes no file and binds no port."""
+
+from __future__ import annotations
+
+from raftkv_node.config import Settings, check_founding
+from raftkv_node.server.process import wal_dir
+from raftkv_node.server.process.identity import holds_member
+
+
+def check_config(settings: Settings) -> None:
+    """Print one line per setting, without its value. Then raise `ConfigError` if a start would refuse the settings."""
+    bootstrapping = not holds_member(settings.unchecked.data_dir)
+    wal_dir.resolve(settings, settings.unchecked)
+    rows = [(name, one) for one in settings.findings(bootstrapping=bootstrapping) for name in one.names]
+    name_width = max((len(name) for name, _ in rows), default=0)
+    treatment_width = max((len(one.treatment) for _, one in rows), default=0)
+    for name, one in rows:
+        print(f"{name:{name_width}}  {one.treatment:{treatment_width}}  {one.reason}".rstrip())
+    config = settings.checked()
+    if bootstrapping:
+        check_founding(config)
+    print("The configuration is valid.")

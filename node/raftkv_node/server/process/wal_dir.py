@@ -1,0 +1,73 @@
+"""Decides where the log's segments are stored when ``--wal-dir`` is set.
+
+Releases up to 0.2.0 ignore ``ETCD_WAL_DIR`` and always use ``wal`` in the data directory. Two rules keep an upgrade and
+a rollback safe. A log that already exists there is never moved. For a new log, ``wal`` becomes a symbolic link to the
+directory, through which those releases and ``raftkv adr`` find the segments.
+"""
+
+from __future__ import annotations
+
+import os
+from dataclasses import replace
+from pathlib import Path
+
+from raftkv_node.adr.files import Files, make_folder
+from raftkv_node.adr.options import SEGMENT_FOLDER
+from raftkv_node.adr.segments import has_segments
+from raftkv_node.config import NodeConfig, Settings
+
+
+def resolve(settings: Settings, config: NodeConfig) -> NodeConfig:
+    """Return the configuration with `adr_drain_dir` set to ``--wal-dir``, or record why the setting has no effect."""
+    wanted, default = config.wal_dir, config.data_dir / SEGMENT_FOLDER
+    if wanted is None:
+        return config
+    if config.adr_drain_dir is not None:
+        reason = "--adr-drain-dir takes precedence."
+    elif has_segments(default) and not _same(default, wanted):
+        reason = f"The existing log stays in {default}. To relocate it, stop the member and move the files."
+    else:
+        return replace(config, adr_drain_dir=wanted)
+    settings.ignore("wal-dir", reason)
+    return replace(config, wal_dir=None)
+
+
+def create(config: NodeConfig) -> None:
+    """Create the directory and the link to it. Requires a configuration from `resolve`. Raises OSError."""
+    wanted, link = config.wal_dir, config.data_dir / SEGMENT_FOLDER
+    if wanted is None:
+        return
+    for directory in reversed([path for path in (wanted, *wanted.parents) if not path.is_dir()]):
+        make_folder(Files(), directory)
+    if _same(link, wanted) or _same(link, wanted.parent):
+        return
+    if link.is_symlink():
+        link.unlink()
+    elif link.exists():
+        if os.path.ismount(link) or any(link.iterdir()):
+            return
+        link.rmdir()
+    link.symlink_to(wanted.absolute())
+
+
+def configured_entries(config: NodeConfig) -> frozenset[str]:
+    """Names in the data directory that exist only because of ``--wal-dir`` and ``--log-outputs``.
+
+    They are no sign of an earlier member. A ``--wal-dir`` that holds files is not included.
+    """
+    names = {path.name for path in config.log_files if _same(path.parent, config.data_dir)}
+    wanted = config.wal_dir
+    if wanted is not None:
+        if _same(wanted.parent, config.data_dir) and _is_empty(wanted):
+            names.add(wanted.name)
+        if (config.data_dir / SEGMENT_FOLDER).is_symlink() and not has_segments(wanted):
+            names.add(SEGMENT_FOLDER)
+    return frozenset(names)
+
+
+def _same(one: Path, other: Path) -> bool:
+    return os.path.realpath(one) == os.path.realpath(other)
+
+
+def _is_empty(directory: Path) -> bool:
+    return directory.is_dir() and all(entry.name == "lost+found" for entry in directory.iterdir())
