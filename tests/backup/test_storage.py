@@ -135,7 +135,7 @@ def test_each_refusal_of_the_server_says_what_to_change(s3: S3Server, monkeypatc
         open_storage(s3.place("missing/x")).put_bytes("a", b"")
     assert caught.value.exit_code == 70
     monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "another")
-    with pytest.raises(StorageError, match="set AWS_SECRET_ACCESS_KEY anew"):
+    with pytest.raises(StorageError, match="check AWS_SECRET_ACCESS_KEY"):
         list(open_storage(place).list())
     monkeypatch.setenv("AWS_ACCESS_KEY_ID", "another")
     with pytest.raises(StorageError, match="set AWS_ACCESS_KEY_ID"):

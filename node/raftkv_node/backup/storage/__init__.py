@@ -9,7 +9,7 @@ take local paths as they are. What is being written has not its name yet: a file
 """
 
 from .folder import make_folder
-from .places import check_file, downloaded, is_remote, open_storage, remove, upload
+from .places import check_file, downloaded, is_remote, open_storage, remove, split_file, upload
 from .storage import NotStored, Storage, StorageError, Stored
 
 __all__ = [
@@ -23,5 +23,6 @@ __all__ = [
     "make_folder",
     "open_storage",
     "remove",
+    "split_file",
     "upload",
 ]

@@ -30,7 +30,7 @@ class FolderStorage(Storage):
         self.folder = folder
         self.place = str(folder)
 
-    def put(self, name: str, source: BinaryIO) -> None:
+    def put(self, name: str, source: BinaryIO, expected_bytes: int = 0) -> None:
         path = self._path(name)
         with _explained(path):
             make_folder(path.parent)
@@ -50,6 +50,13 @@ class FolderStorage(Storage):
         path = self._path(name)
         with _explained(path), path.open("rb") as source:
             shutil.copyfileobj(source, target, 1 << 20)
+
+    def find(self, name: str) -> Stored | None:
+        path = self._path(name)
+        with suppress(NotStored), _explained(path):
+            found = path.stat()
+            return Stored(name, found.st_size, found.st_mtime)
+        return None
 
     def list(self, prefix: str = "") -> Iterator[Stored]:
         with _explained(self.folder):

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
@@ -59,7 +60,7 @@ def _local(place: str) -> Path:
     return path
 
 
-def _split(place: str) -> tuple[str, str]:
+def split_file(place: str) -> tuple[str, str]:
     """The place of a file's folder, and the file's name in it."""
     if is_remote(place):
         path, mark, query = place.partition("?")
@@ -75,24 +76,24 @@ def _split(place: str) -> tuple[str, str]:
 
 def check_file(place: str) -> None:
     """`StorageError`: nothing could be stored there, as far as the text tells."""
-    open_storage(_split(place)[0])
+    open_storage(split_file(place)[0])
 
 
 def upload(path: Path, place: str) -> None:
     """Stores a local file as `place`. `StorageError`: and then nothing new is there."""
-    folder, name = _split(place)
+    folder, name = split_file(place)
     storage = open_storage(folder)
     try:
         source = path.open("rb")
     except OSError as error:
         raise StorageError(f"{path} cannot be read: {error.strerror}") from error
     with source:
-        storage.put(name, source)
+        storage.put(name, source, os.fstat(source.fileno()).st_size)
 
 
 def remove(place: str) -> None:
     """Removes the file at `place`, if it is there. `StorageError`."""
-    folder, name = _split(place)
+    folder, name = split_file(place)
     open_storage(folder).delete(name)
 
 
@@ -103,7 +104,7 @@ def downloaded(place: str, scratch: Path | None = None) -> Iterator[Path]:
     if not is_remote(place):
         yield _local(place)
         return
-    folder, name = _split(place)
+    folder, name = split_file(place)
     storage = open_storage(folder)
     with tempfile.TemporaryDirectory(prefix="raftkv-", dir=scratch) as own:
         path = Path(own) / name

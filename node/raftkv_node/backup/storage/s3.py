@@ -7,21 +7,20 @@ roles). An upload whose end never came leaves no object, only parts that nobody 
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from time import time
 from typing import Any, BinaryIO
 
 from .storage import NotStored, Storage, StorageError, Stored
 
-_PART_BYTES = 8 << 20
-"""Of a larger file; storages take 10,000 of them. A few are in memory at a time."""
+_MIN_PART_BYTES = 8 << 20
+_PLANNED_PARTS = 8000
+"""Stores accept 10,000 parts per upload. The rest is the margin for a file that is larger than its estimate."""
+_IN_MEMORY_BYTES = 256 << 20
 _THREADS = 4
-_CONNECT_SECONDS = 10
-_READ_SECONDS = 60
 _ATTEMPTS = 5
 _STYLES = ("auto", "path", "virtual")
-_DEFAULT_REGION = "us-east-1"
 
 
 @dataclass(frozen=True)
@@ -56,52 +55,70 @@ def options(given: Mapping[str, str]) -> Options:
     return found
 
 
+def part_bytes(expected_bytes: int) -> int:
+    """Returns the part size for an upload. All parts have the same size, because some stores require it."""
+    mebibytes = -(-expected_bytes // (_PLANNED_PARTS << 20))
+    return max(_MIN_PART_BYTES, mebibytes << 20)
+
+
+def _transfer_config(size_bytes: int) -> Any:
+    """Returns the transfer settings for parts of the given size. Fewer large parts are held in memory."""
+    from boto3.s3.transfer import TransferConfig
+
+    parts = max(2, min(_THREADS, _IN_MEMORY_BYTES // size_bytes))
+    config = TransferConfig(multipart_threshold=_MIN_PART_BYTES, multipart_chunksize=size_bytes, max_concurrency=parts)
+    config.max_in_memory_upload_chunks = config.max_in_memory_download_chunks = parts
+    return config
+
+
 class S3Storage(Storage):
-    """See the module's text."""
+    """The objects below one prefix of a bucket."""
 
     def __init__(self, bucket: str, prefix: str, chosen: Options) -> None:
         try:
-            import boto3
-            from boto3.s3.transfer import TransferConfig
-            from botocore.config import Config
+            from .s3_client import ClientSource
         except ImportError as error:
             raise StorageError("S3 storage needs the package's extra: pip install 'raftkv[s3]'") from error
         self.place = f"s3://{bucket}/{prefix}".rstrip("/")
         self._bucket = bucket
         self._before = f"{prefix}/" if prefix else ""
-        self._transfer = TransferConfig(
-            multipart_threshold=_PART_BYTES, multipart_chunksize=_PART_BYTES, max_concurrency=_THREADS
-        )
-        self._transfer.max_in_memory_upload_chunks = self._transfer.max_in_memory_download_chunks = _THREADS
         self._extra = {
             name: value
             for name, value in (("ServerSideEncryption", chosen.encryption), ("SSEKMSKeyId", chosen.key))
             if value
         }
+        self._clients = ClientSource(chosen.endpoint, chosen.region, chosen.profile, chosen.style, chosen.ca, _ATTEMPTS)
         with self._explained():
-            session = boto3.Session(profile_name=chosen.profile or None, region_name=chosen.region or None)
-            self._client: Any = session.client(
-                "s3",
-                region_name=session.region_name or _DEFAULT_REGION,
-                endpoint_url=chosen.endpoint or None,
-                verify=chosen.ca or None,
-                config=Config(
-                    connect_timeout=_CONNECT_SECONDS,
-                    read_timeout=_READ_SECONDS,
-                    retries={"mode": "standard", "total_max_attempts": _ATTEMPTS},
-                    s3={"addressing_style": chosen.style} if chosen.style != "auto" else None,
-                ),
-            )
+            self._clients.current()
 
-    def put(self, name: str, source: BinaryIO) -> None:
+    @property
+    def _client(self) -> Any:
+        return self._clients.current()
+
+    def put(self, name: str, source: BinaryIO, expected_bytes: int = 0) -> None:
         with self._explained(name):
             self._client.upload_fileobj(
-                _Kept(source), self._bucket, self._before + name, ExtraArgs=self._extra, Config=self._transfer
+                _Kept(source),
+                self._bucket,
+                self._before + name,
+                ExtraArgs=self._extra,
+                Config=_transfer_config(part_bytes(expected_bytes)),
             )
 
     def get(self, name: str, target: BinaryIO) -> None:
         with self._explained(name):
-            self._client.download_fileobj(self._bucket, self._before + name, target, Config=self._transfer)
+            self._client.download_fileobj(
+                self._bucket, self._before + name, target, Config=_transfer_config(_MIN_PART_BYTES)
+            )
+
+    def find(self, name: str) -> Stored | None:
+        from botocore.exceptions import ClientError
+
+        with self._explained(name), suppress(ClientError):
+            head = self._client.head_object(Bucket=self._bucket, Key=self._before + name)
+            return Stored(name, head["ContentLength"], head["LastModified"].timestamp())
+        # A failed HEAD has no body. Only a listing distinguishes a missing file from a missing bucket or a bad key.
+        return next((one for one in self.list(name) if one.name == name), None)
 
     def list(self, prefix: str = "") -> Iterator[Stored]:
         with self._explained():
@@ -154,13 +171,22 @@ class S3Storage(Storage):
         return StorageError(f"{where}: {repair or 'the storage refused it'} ({code}{': ' if said else ''}{said})")
 
 
+_CHECKSUM_REJECTED = "the storage rejected the upload's checksum: unset AWS_REQUEST_CHECKSUM_CALCULATION if it is set"
 _REPAIRS = {
     "InvalidAccessKeyId": "the storage does not know the access key: set AWS_ACCESS_KEY_ID, or the profile, anew",
-    "SignatureDoesNotMatch": "the secret is not that of the access key: set AWS_SECRET_ACCESS_KEY anew",
+    "SignatureDoesNotMatch": (
+        "the storage rejected the request's signature: check AWS_SECRET_ACCESS_KEY and the region, and that no proxy "
+        "changes the request"
+    ),
+    "XAmzContentSHA256Mismatch": _CHECKSUM_REJECTED,
+    "XAmzContentChecksumMismatch": _CHECKSUM_REJECTED,
+    "BadDigest": "the upload was damaged in transit: check the network and any proxy",
+    "EntityTooLarge": "the file exceeds the storage's maximum object size: use another storage",
+    "AuthorizationHeaderMalformed": "the storage expects another region: add region=NAME to the place",
     "ExpiredToken": "the credentials have expired: get new ones",
     "RequestTimeTooSkewed": "this host's clock is wrong: set it",
     "AccessDenied": "these credentials may not do that: allow them to put, get, list and delete objects there",
-    "403": "these credentials may not do that: allow them to put, get, list and delete objects there",
+    "403": "access was denied: check the credentials, and that they may put, get, list and delete objects there",
     "507": "the storage is full: make room",
     "XMinioStorageFull": "the storage is full: make room",
     "QuotaExceeded": "the bucket's quota is used up: raise it, or delete older backups",
@@ -172,6 +198,8 @@ _REPAIRS = {
 def _said(error: Exception) -> str:
     """What the client library could not do, and what to change."""
     kind, text = type(error).__name__, " ".join(str(error).split())
+    if kind == "SSLError" and "CERTIFICATE_VERIFY_FAILED" not in text:
+        return f"the TLS connection failed: check the endpoint's scheme and port, and ca=FILE if it is set ({text})"
     known = {
         "NoCredentialsError": "no credentials were found: set AWS_ACCESS_KEY_ID and its secret, or name a profile",
         "EndpointConnectionError": "nobody answers: check the endpoint and the network",

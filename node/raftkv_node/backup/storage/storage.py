@@ -37,13 +37,18 @@ class Storage(ABC):
     """As people name it."""
 
     @abstractmethod
-    def put(self, name: str, source: BinaryIO) -> None:
+    def put(self, name: str, source: BinaryIO, expected_bytes: int = 0) -> None:
         """Stores all that `source` still has, in place of an older file of that name. Other readers find that one, or
-        none, until the new one is whole."""
+        none, until the new one is whole. `expected_bytes` is an estimate of the size, which object stores require for
+        files of many gigabytes."""
 
     @abstractmethod
     def get(self, name: str, target: BinaryIO) -> None:
         """Writes a stored file to `target`. `NotStored`; after another error part of it may be written."""
+
+    @abstractmethod
+    def find(self, name: str) -> Stored | None:
+        """Returns a file's size and time, or `None` if the file does not exist."""
 
     @abstractmethod
     def list(self, prefix: str = "") -> Iterator[Stored]:
