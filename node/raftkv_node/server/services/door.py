@@ -39,7 +39,11 @@ _TOLD_ON_STREAMS: Final = (INVALID_AUTH_TOKEN, AUTH_OLD_REVISION)
 _TELLING_LATER: Final = {int(one) for one in ACCESS if ACCESS[one] == Access.BY_RIGHTS} - {int(Method.OBSERVE)}
 """Where each thing that is asked for is looked at by itself."""
 OPERATORS_METHODS: Final = ADMIN_METHODS | {
-    int(one) for one in (Method.MOVE_LEADER, Method.ALARM, Method.USER_CHANGE_PASSWORD, Method.STATUS, Method.SNAPSHOT)
+    int(one)
+    for one in (
+        *(Method.MOVE_LEADER, Method.ALARM, Method.USER_CHANGE_PASSWORD),
+        *(Method.STATUS, Method.SNAPSHOT, Method.HASH_KV, Method.MEMBER_LIST),
+    )
 }
 """Calls that can be made with the token of `--admin-token-file`, too: the operator's, its backups', and the way back
 for somebody who has lost root's password. Who has that token can add members, and so have all data anyway."""
