@@ -13,6 +13,7 @@ from tempfile import TemporaryDirectory
 from raftkv_node.backup.restore import Source, build
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.store import Store
+from raftkv_node.store.hashing import hash_records
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,15 +31,18 @@ class Contents:
     hash: int
 
 
-def verify(source: Source) -> Contents:
+def verify(source: Source, scratch: Path | None = None, hash_at: tuple[int, int] | None = None) -> Contents:
     """Reads all of it. `StoreCorrupt`: no member could start on it; and what reading it raises. The scratch folder is
-    where the system keeps such (`TMPDIR`), and takes as much room as a member would."""
-    with TemporaryDirectory(prefix="raftkv-verify-") as scratch:
-        folder = Path(scratch) / "backend"
+    where the system keeps such (`TMPDIR`), and takes as much room as a member would.
+
+    `hash_at` is a revision and a compact revision. The hash is then that of a member which has compacted that far."""
+    with TemporaryDirectory(prefix="raftkv-verify-", dir=scratch) as own:
+        folder = Path(own) / "backend"
         build(source, folder)
         store = Store.open(folder, quota_backend_bytes=-1, start_thread=False)
         try:
-            found = rpc_pb2.HashKVResponse.FromString(store.start_hash().run())
+            hashed = hash_records(store.mvcc, b"", *hash_at) if hash_at else store.start_hash().run()
+            found = rpc_pb2.HashKVResponse.FromString(hashed)
             return Contents(
                 revision=store.revision,
                 compact_revision=store.compact_revision,

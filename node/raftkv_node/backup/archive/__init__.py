@@ -1,10 +1,11 @@
-"""The archive: snapshots of a cluster, and all entries of its log since, in storage of one's own.
+"""The archive: snapshots of a cluster and all log entries since, in a directory or bucket.
 
-    archive.json        whose archive it is
-    base/               snapshots of the store
+    archive.json        the cluster that the archive belongs to
+    base/               snapshots of the store, each with its anchor
     log/                committed entries in segments, named by their indexes
-    complete.json       up to which moment nothing is missing, where nothing new has come
+    complete.json       the latest time at which an idle cluster had no newer entry
+    drill.json          the results of the restore drill
 
-`catalogue` says from names alone what is there and what follows from it; `archiver` writes it, `replay` makes a state
-of it again. docs/formats/archive.md has the bytes.
+`catalogue` derives the restorable ranges from the file names. `archiver` writes the archive and `replay` restores a
+state from it. Both use `continuity` to keep two histories apart. docs/formats/archive.md describes the bytes.
 """

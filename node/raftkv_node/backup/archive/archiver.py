@@ -1,241 +1,345 @@
-"""Keeps an archive up to date: reads the log behind what is archived, and stores it with snapshots.
+"""Keeps an archive up to date.
 
-All it knows is in the storage, so that it may be killed at any moment, and started again anywhere. Several at once cost
-room and do no harm: what they store says the same. Where the log does not go on from what is archived, because nobody
-ran for too long, a new snapshot begins a new chain, by itself.
+The storage holds all of the archiver's state, so the process can be killed at any time and started anywhere. Each step
+does the following:
+
+1. It checks that the archive's files still exist, and lists them all now and then. The listing decides where the
+   archive ends and what is reported as restorable.
+2. It proves that the cluster's log continues the end of the archive, and stores the new entries. If the two differ, it
+   stores nothing and reports `OtherHistory`.
+3. It starts a snapshot if one is due, if files are missing, or if the members' log no longer reaches back far enough
+   for the proof. Without a proof the new chain starts beyond every archived entry, so that no reader can join it to an
+   older chain.
+
+Several archivers of one cluster can share an archive.
 """
 
 from __future__ import annotations
 
 import threading
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from concurrent.futures import Future, wait
+from contextlib import ExitStack, suppress
+from dataclasses import dataclass, replace
 from io import BufferedReader
 from time import monotonic, time
 from typing import Final
 
 from raftkv_node.backup.storage import NotStored, Storage, StorageError
+from raftkv_node.pb import admin_pb2
 
 from . import catalogue
+from .anchors import Position, store_base_anchor
 from .catalogue import Base, Segment
-from .members import ClusterError, Members
-from .segments import Entry, encode
+from .continuity import LiveLog, OtherHistory, archived_position
+from .drill import Mismatch, compare
+from .members import ClusterError, Members, Snapshot
+from .progress import Failure, Progress, Restorable, now_milliseconds
+from .segment_writer import SegmentWriter
+from .segments import Damaged, Entry
 
 SEGMENT_BYTES: Final = 16 << 20
-"""More is not held: it is stored at once."""
-GROWING_BYTES: Final = 1 << 20
-"""A segment that is smaller is written anew with what comes next, so that a quiet day has few of them."""
+"""Entries are stored as soon as this much is held in memory."""
 COMPLETE_SECONDS: Final = 30.0
-"""How often an idle cluster's archive says that nothing is missing."""
+"""How often the archive of an idle cluster records that nothing is missing."""
+LIST_SECONDS: Final = 60.0
+"""How often all files are listed."""
+_LIST_SHARE: Final = 0.05
+"""A large archive is listed less often, so that listing takes at most this share of the time."""
 SNAPSHOT_BUFFER_BYTES: Final = 1 << 20
 PRUNE_SECONDS: Final = 600.0
 ABANDONED_SECONDS: Final = 86400.0
-"""No upload takes so long."""
-_RETRY_SECONDS: Final = 5.0
+"""An unfinished upload of this age is aborted."""
+RETRY_SECONDS: Final = 5.0
+_POLL_SECONDS: Final = 0.2
 
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """How often, and for how long."""
+    """Intervals and retention."""
 
     every_seconds: float = 5.0
     base_every_seconds: float = 86400.0
     keep_seconds: float = 7 * 86400.0
-    """Each moment that is younger can be restored."""
+    """Every moment within this period stays restorable."""
     keep_bases: int = 0
-    """No more snapshots than that are kept; 0: as many as the age asks for."""
-
-
-@dataclass(slots=True)
-class Figures:
-    """What metrics tell. Times in Unix seconds; 0: there is nothing yet."""
-
-    revision: int = 0
-    complete: float = 0.0
-    """All that was acknowledged by then can be restored."""
-    base: float = 0.0
-    failures: dict[str, int] = field(default_factory=lambda: dict.fromkeys(("cluster", "storage"), 0))
+    """Maximum number of snapshots. 0 means no maximum."""
 
 
 class Archiver:
-    """See the module's text."""
+    """Archives one cluster. Only `progress` and `report_damage` may be used from other threads."""
 
-    def __init__(self, members: Members, storage: Storage, plan: Plan, say: Callable[[str], None]) -> None:
-        self._members = members
-        self._storage = storage
-        self._plan = plan
-        self._say = say
-        self.figures = Figures()
-        self._entries: list[Entry] = []
-        self._index = self._term = 0
-        """The last entry that is stored, or in a snapshot."""
-        self._growing: list[Entry] = []
-        """What is in the newest segment, while that may grow."""
-        self._growing_name = ""
-        self._growing_before = 0
-        """The term of the entry before it."""
-        self._cluster_id = 0
-        self._thread: threading.Thread | None = None
-        self._whole: Base | None = None
-        """The newest snapshot that is stored."""
-        self._gap = (0, 0)
-        """Term and index of the last entry behind which some are missing: a later snapshot is needed."""
-        self._base_at = self._told_at = self._prune_at = 0.0
+    def __init__(self, members: Members, storage: Storage, plan: Plan, log: Callable[[str], None]) -> None:
+        self._members, self._storage, self._plan, self._log = members, storage, plan, log
+        self.progress = Progress()
+        self._live = LiveLog(members, 0, storage.place)
+        self._writer = SegmentWriter(storage, 0)
+        self._last: Base | Segment | None = None
+        """The file that reaches furthest into the log."""
+        self._end: Position | None = None
+        """The position at the end of `_last`."""
+        self._trusted = False
+        """Whether this process obtained `_end` from the cluster. Otherwise only an anchor can prove continuity."""
+        self._compared: Position | None = None
+        """The position at which the cluster's state was found equal to the archived state."""
+        self._base: Base | None = None
+        """The snapshot whose chain reaches `_end`. `None` means that a new chain is needed."""
+        self._restorable: Restorable | None = None
+        self._refused = False
+        """Whether the archive was found to hold another history."""
+        self._damaged: Base | None = None
+        self._upload: Future[None] | None = None
+        self._snapshot_error: Failure | None = None
+        self._snapshot_due = 0.0
+        """Unix seconds. The other deadlines are on the monotonic clock."""
+        self._snapshot_retry_at = self._list_at = self._complete_at = self._prune_at = 0.0
 
     def run(self, stop: threading.Event) -> None:
-        """Until `stop`. What cannot be reached now is tried again, for ever. `StorageError` at the start: the place is
-        no archive of this cluster, or cannot be used."""
-        while not self._begin() and not stop.wait(_RETRY_SECONDS):
-            pass
+        """Archives until `stop` is set, and retries every failure.
+
+        Raises:
+            StorageError: at the start, the location is unusable or belongs to another cluster or history.
+        """
+        started = False
         while not stop.is_set():
-            began = monotonic()
-            pause = self._plan.every_seconds
+            began, pause = monotonic(), self._plan.every_seconds
             try:
-                self._step()
-            except ClusterError as error:
-                pause = max(pause, self._failed("cluster", error))
-            except StorageError as error:
-                pause = max(pause, self._failed("storage", error))
-            stop.wait(max(0.0, pause - (monotonic() - began)))
+                self.step()
+                started = True
+            except (ClusterError, StorageError) as error:
+                if isinstance(error, StorageError) and not started and self._is_fatal_at_start(error):
+                    raise
+                self.progress.error = self._failed(error)
+                pause = max(pause, RETRY_SECONDS) if started else RETRY_SECONDS
+            uploading = self._upload is not None and not self._upload.done()
+            while (left := began + pause - monotonic()) > 0 and not stop.wait(min(left, _POLL_SECONDS)):
+                if uploading and self._upload is not None and self._upload.done():
+                    break
         self._members.close()
 
-    def _failed(self, kind: str, error: Exception) -> float:
-        self.figures.failures[kind] += 1
-        self._say(f"{kind}: {error}; it is tried again")
-        return _RETRY_SECONDS
+    def _is_fatal_at_start(self, error: StorageError) -> bool:
+        return isinstance(error, OtherHistory) or not self._list_at
 
-    def _begin(self) -> bool:
-        """Goes on where the archive ends."""
+    def step(self) -> None:
+        """Stores everything that is new or due. Raises `ClusterError` or `StorageError`."""
+        if not self.progress.cluster_id:
+            cluster_id = self.progress.cluster_id = self._members.describe().cluster_id
+            self._live = LiveLog(self._members, cluster_id, self._storage.place)
+            self._writer = SegmentWriter(self._storage, cluster_id)
         try:
-            answer = self._members.read_log(0, 0)
-        except ClusterError as error:
-            self._failed("cluster", error)
-            return False
-        self._cluster_id = answer.cluster_id
-        catalogue.claim(self._storage, self._cluster_id)
-        chain = catalogue.read(self._storage).newest()
-        if chain is not None:
-            self._index, self._term = chain.index, chain.term
-            self._has_base(chain.base)
-            self.figures.revision, self.figures.complete = chain.revision, chain.time / 1000
-        return True
+            self._finish_snapshot()
+            self._check_files()
+            proven = self._store_log()
+            if self._snapshot_is_needed() and self._start_snapshot(proven):
+                self._store_log()
+        except OtherHistory:
+            self._refused = True
+            raise
+        finally:
+            self._publish()
+        self._writer.delete_replaced()
+        if self._base is not None and monotonic() >= self._prune_at:
+            self._prune_at = monotonic() + PRUNE_SECONDS
+            prune(self._storage, self._plan)
+            self._storage.clear(ABANDONED_SECONDS)
+        self.progress.error = self._snapshot_error
 
-    def _has_base(self, base: Base) -> None:
-        self._whole = base
-        self._base_at = base.time / 1000 + self._plan.base_every_seconds
-        self.figures.base = base.time / 1000
+    def wait_for_snapshot(self) -> None:
+        """Blocks until the running upload of a snapshot, if any, has ended."""
+        if self._upload is not None:
+            wait([self._upload])
 
-    @property
-    def _hangs(self) -> bool:
-        """Whether the log that is stored now follows no snapshot that is stored."""
-        return self._whole is None or (self._whole.term, self._whole.index) <= self._gap
+    def report_damage(self, base: Base) -> None:
+        """Requests a new chain, because the chain of `base` cannot be restored."""
+        self._damaged = base
+
+    def _publish(self) -> None:
+        self.progress.restorable = None if self._refused else self._restorable
+
+    def _failed(self, error: ClusterError | StorageError) -> Failure:
+        kind = "storage" if isinstance(error, StorageError) else "cluster"
+        self.progress.failures[kind] += 1
+        self._log(f"{kind}: {error}; retrying")
+        return Failure(kind, str(error), now_milliseconds())
+
+    # -- the stored files ---------------------------------------------------------------------------------------------
+
+    def _check_files(self) -> None:
+        """Lists the archive if that is due, or if one of its essential files is missing."""
+        if self._base is None and self._upload is not None:
+            return  # A new chain is not in the listing until its snapshot is stored.
+        base, last = self._base, self._last
+        if base is not None and last is not None and base != self._damaged and monotonic() < self._list_at:
+            if all(self._storage.find(name) is not None for name in {catalogue.ARCHIVE, base.name, last.name}):
+                return
+            self._restorable = None  # Until a listing shows what is left.
+        began = monotonic()
+        self._list_files()
+        self._list_at = monotonic() + max(LIST_SECONDS, (monotonic() - began) / _LIST_SHARE)
+
+    def _list_files(self) -> None:
+        cluster_id = self.progress.cluster_id
+        catalogue.claim(self._storage, cluster_id)
+        found = catalogue.read(self._storage)
+        last, chain = found.last(), found.newest()
+        if chain is not None and chain.base == self._damaged:
+            chain = None
+        end = self._end
+        if not (end and last and last.index == end.index and self._last in (*found.segments, *found.bases)):
+            self._end = archived_position(self._storage, cluster_id, last) if last else None
+            self._last, self._trusted = last, False
+        connected = chain is not None and last is not None and chain.index == last.index
+        if self._base is not None and (not connected or (end and last and last.index < end.index)):
+            self.progress.repairs += 1
+            self._log("files of the archive are missing or damaged; repairing it")
+        before = self._restorable
+        self._base = chain.base if chain and connected else None
+        self._restorable = chain and Restorable(chain.revision, chain.time, chain.base.time)
+        if before and self._restorable and self._base and self._trusted:
+            self._restorable = replace(self._restorable, time=max(before.time, self._restorable.time))
+        if self._base is not None:
+            # Without an anchor file the chain may be the work of 0.2.0, which did not keep histories apart.
+            anchored = self._base in found.anchored
+            self._snapshot_due = self._base.time / 1000 + self._plan.base_every_seconds if anchored else 0.0
 
     # -- the log ------------------------------------------------------------------------------------------------------
 
-    def _step(self) -> None:
-        """Stores all that there is now, and what is due beside."""
-        if self._thread is None and (self._hangs or time() >= self._base_at):
-            try:
-                self._begin_base()
-            except ClusterError as error:  # the log is stored all the same
-                self._base_at = time() + self._failed("cluster", error)
-        if not self._index:
-            return  # the first snapshot says where to begin
-        more = True
-        while more:
-            more = self._read()
-        if time() >= self._prune_at:
-            self._prune_at = time() + PRUNE_SECONDS
-            prune(self._storage, self._plan)
-            self._storage.clear(ABANDONED_SECONDS)
-
-    def _read(self) -> bool:
-        """One answer's worth; whether there is more."""
-        index, term = (self._entries[-1].index, self._entries[-1].term) if self._entries else (self._index, self._term)
-        answer = self._members.read_log(index, term)
-        if answer.cluster_id != self._cluster_id:
-            raise ClusterError("the endpoints are of another cluster now")
-        if answer.gone:
-            self._store(0, 0)
-            if self._gap != (term, index):
-                self._say(f"the log does not go on from entry {index} any more: a new snapshot is taken")
-                self._gap = (term, index)
+    def _store_log(self) -> bool:
+        """Stores the entries after the end of the archive. Returns whether the cluster is proven to continue it."""
+        position = self._end
+        if position is None:
             return False
-        for number, one in enumerate(answer.entries, index + 1):
-            self._entries.append(Entry(number, one.term, one.type, one.data))
-        reached = index + len(answer.entries)
-        if reached < answer.applied_index:
-            if sum(len(one.data) for one in self._entries) >= SEGMENT_BYTES:
-                self._store(0, 0)
-            return bool(answer.entries)
-        self._store(answer.revision, answer.unix_milliseconds)
-        self._complete(answer.revision, answer.unix_milliseconds)
-        return False
+        held: list[Entry] = []
+        held_bytes = 0
+        while True:
+            answer, entries = self._live.read_after(position)
+            if entries is None or not (self._trusted or position.anchor):
+                self._append(held, 0, 0)
+                self._begin_gap(answer)
+                return False
+            self._trusted, self._refused = True, False
+            position = position.after(entries)
+            held += entries
+            held_bytes += sum(len(one.data) for one in entries)
+            if position.index == answer.applied_index:
+                self._append(held, answer.revision, answer.unix_milliseconds)
+                self._record_complete(position, answer)
+                return True
+            if held_bytes >= SEGMENT_BYTES or not entries:
+                self._append(held, 0, 0)
+                held, held_bytes = [], 0
+            if not entries:
+                return True
 
-    def _store(self, revision: int, milliseconds: int) -> None:
-        """The entries that are held become a segment. After an error they are still held."""
-        entries = self._entries
-        if not entries:
-            return
-        whole, last = self._growing + entries, entries[-1]
-        before = self._growing_before if self._growing else self._term
-        segment = Segment(whole[0].index, last.index, before, last.term, revision, milliseconds)
-        data = encode(self._cluster_id, before, whole)
-        self._storage.put_bytes(segment.name, data)
-        replaced, grows = self._growing_name, len(data) < GROWING_BYTES
-        self._index, self._term, self._entries = last.index, last.term, []
-        self._growing, self._growing_before = whole if grows else [], before
-        self._growing_name = segment.name if grows else ""
-        self._told_at = monotonic() if milliseconds else 0.0
-        if replaced:
-            self._storage.delete(replaced)
+    def _append(self, entries: list[Entry], revision: int, milliseconds: int) -> None:
+        if entries:
+            assert self._end is not None
+            self._last = self._writer.append(self._end, entries, revision, milliseconds)
+            self._end = self._end.after(entries)
+            self._complete_at = monotonic() + COMPLETE_SECONDS if milliseconds else 0.0
 
-    def _complete(self, revision: int, milliseconds: int) -> None:
-        """Nothing is missing at that moment."""
-        if self._hangs:
+    def _record_complete(self, position: Position, answer: admin_pb2.ReadLogResponse) -> None:
+        """Records that the archive holds everything that was acknowledged when `answer` was requested."""
+        if self._base is None:
             return
-        if monotonic() - self._told_at >= COMPLETE_SECONDS:
-            catalogue.tell_complete(self._storage, self._index, self._term, milliseconds)
-            self._told_at = monotonic()
-        self.figures.revision, self.figures.complete = revision, milliseconds / 1000
+        if monotonic() >= self._complete_at:
+            catalogue.tell_complete(self._storage, position.index, position.term, answer.unix_milliseconds)
+            self._complete_at = monotonic() + COMPLETE_SECONDS
+        self._restorable = Restorable(answer.revision, answer.unix_milliseconds, self._base.time)
+
+    def _begin_gap(self, answer: admin_pb2.ReadLogResponse) -> None:
+        """Requests a new chain because the log proves nothing, unless other evidence shows another history."""
+        assert self._last is not None
+        if answer.revision < self._last.revision:
+            evidence = f"the archive ends at revision {self._last.revision}, the cluster is at {answer.revision}"
+            raise OtherHistory(self._storage.place, evidence)
+        if answer.applied_index == self._last.index and self._compared != self._end:
+            self._compare_states(answer.revision)
+            self._compared = self._end
+        if self._base is not None:
+            self._log(f"the log cannot be continued from entry {self._last.index}; taking a new snapshot")
+        self._base = None
+
+    def _compare_states(self, revision: int) -> None:
+        """Compares an idle cluster with the end of the archive, because its next entries will extend the old chain."""
+        assert self._last is not None
+        if self._last.revision not in (0, revision):
+            evidence = f"entry {self._last.index} has revision {self._last.revision}, in the cluster {revision}"
+            raise OtherHistory(self._storage.place, evidence)
+        found = catalogue.read(self._storage)
+        if any(chain.index == self._last.index for chain in found.chains()):
+            try:
+                with suppress(Damaged):  # A chain that cannot be restored cannot be blended either.
+                    compare(self._storage, found, self._members)
+            except Mismatch as error:
+                raise OtherHistory(self._storage.place, str(error)) from error
 
     # -- snapshots ----------------------------------------------------------------------------------------------------
 
-    def _begin_base(self) -> None:
-        """Takes a snapshot beside the log, which is read on meanwhile, from there on where it had no end here."""
-        snapshot = self._members.snapshot()
-        head = snapshot.head
-        if head.cluster_id != self._cluster_id:
-            snapshot.close()
-            raise ClusterError("the endpoints are of another cluster now")
+    def _snapshot_is_needed(self) -> bool:
+        if self._upload is not None or monotonic() < self._snapshot_retry_at:
+            return False
+        return self._base is None or time() >= self._snapshot_due
+
+    def _start_snapshot(self, proven: bool) -> bool:
+        """Starts to upload a snapshot on another thread. Returns False if the snapshot is too old to be used."""
+        with ExitStack() as cleanup:
+            snapshot = cleanup.enter_context(self._members.snapshot())
+            head = snapshot.head
+            self._live.check_cluster(head.cluster_id)
+            if not head.index or not (proven or self._may_start_chain(head)):
+                return False
+            base = Base(head.term, head.index, head.revision, self._members.describe().unix_milliseconds)
+            position = Position(head.index, head.term, self._live.find_anchor(head.index, head.term))
+            cleanup.pop_all()
+        if self._base is None:
+            self._last, self._end, self._trusted, self._refused = base, position, True, False
+            self._writer.begin_run(position)
+        self._upload = upload = Future[None]()
+        arguments = (snapshot, base, position, upload)
+        threading.Thread(target=self._upload_snapshot, args=arguments, name="snapshot", daemon=True).start()
+        return True
+
+    def _may_start_chain(self, head: admin_pb2.ReadSnapshotResponse) -> bool:
+        """Returns whether a snapshot can start a chain although the log does not prove that it has the same history."""
+        end = self._end
+        if end is None:
+            return True
+        if head.index < end.index or (head.index == end.index and self._compared != end):
+            return False  # The member's backend commits shortly after it applies an entry.
+        if head.term < end.term or (head.index == end.index and head.term != end.term):
+            evidence = f"the archive ends in term {end.term}, the cluster is in term {head.term}"
+            raise OtherHistory(self._storage.place, evidence)
+        return True
+
+    def _upload_snapshot(self, snapshot: Snapshot, base: Base, position: Position, upload: Future[None]) -> None:
         try:
-            milliseconds = self._members.read_log(head.index, head.term).unix_milliseconds
-        except ClusterError:
-            snapshot.close()
-            raise
-        base = Base(head.term, head.index, head.revision, milliseconds)
-        if self._hangs:
-            self._index, self._term, self._entries = head.index, head.term, []
-            self._growing, self._growing_name = [], ""
+            with snapshot:
+                store_base_anchor(self._storage, base, position.anchor)
+                self._storage.put(base.name, BufferedReader(snapshot, SNAPSHOT_BUFFER_BYTES), snapshot.expected_bytes)
+        except Exception as error:
+            with suppress(StorageError):
+                self._storage.delete(base.anchor_name)
+            upload.set_exception(error)
+        else:
+            self._log(f"a snapshot of revision {base.revision} is stored")
+            upload.set_result(None)
 
-        def store() -> None:
-            try:
-                self._storage.put(base.name, BufferedReader(snapshot, SNAPSHOT_BUFFER_BYTES))
-                self._has_base(base)
-                self._say(f"a snapshot of revision {base.revision} is stored")
-            except (ClusterError, StorageError) as error:
-                kind = "storage" if isinstance(error, StorageError) else "cluster"
-                self._base_at = time() + self._failed(kind, error)
-            finally:
-                snapshot.close()
-                self._thread = None
-
-        self._thread = threading.Thread(target=store, name="snapshot", daemon=True)
-        self._thread.start()
+    def _finish_snapshot(self) -> None:
+        upload = self._upload
+        if upload is None or not upload.done():
+            return
+        self._upload, self._snapshot_error = None, None
+        self._list_at = monotonic()
+        try:
+            upload.result()
+        except (ClusterError, StorageError) as error:
+            self._snapshot_error = self._failed(error)
+            self._snapshot_retry_at = monotonic() + RETRY_SECONDS
 
 
 def prune(storage: Storage, plan: Plan) -> None:
-    """Removes snapshots that nobody needs for what is to be kept, and the segments before the oldest that stays."""
+    """Deletes the snapshots that the retention does not need, and the segments before the oldest remaining one."""
     found = catalogue.read(storage)
     bases = found.bases
     oldest = (time() - plan.keep_seconds) * 1000
@@ -249,13 +353,16 @@ def prune(storage: Storage, plan: Plan) -> None:
     for base in bases[:surplus]:
         storage.delete(base.name)
     first = bases[surplus]
+    for base in found.anchored:
+        if base < first:
+            storage.delete(base.anchor_name)
     for segment in found.segments:
         if segment.last <= first.index and segment.last_term <= first.term:
             storage.delete(segment.name)
 
 
 def is_archive(storage: Storage) -> bool:
-    """Whether there is an archive, of whatever cluster."""
+    """Returns whether the storage holds an archive of any cluster."""
     try:
         storage.get_bytes(catalogue.ARCHIVE)
     except NotStored:

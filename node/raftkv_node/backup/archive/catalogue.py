@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import UTC, datetime
 from typing import Final
 
@@ -19,6 +19,7 @@ COMPLETE: Final = "complete.json"
 BASES: Final = "base/"
 SEGMENTS: Final = "log/"
 _BASE = re.compile(r"base/(\d+)-(\d+)-(\d+)-(\d+)\.snapshot")
+_ANCHOR = re.compile(r"base/(\d+)-(\d+)-(\d+)-(\d+)\.anchor")
 _SEGMENT = re.compile(r"log/(\d+)-(\d+)-(\d+)-(\d+)-(\d+)-(\d+)\.entries")
 
 
@@ -40,6 +41,10 @@ class Base:
     def name(self) -> str:
         return f"{BASES}{self.term:020}-{self.index:020}-{self.revision}-{self.time}.snapshot"
 
+    @property
+    def anchor_name(self) -> str:
+        return f"{self.name.removesuffix('.snapshot')}.anchor"
+
 
 @dataclass(frozen=True, slots=True)
 class Segment:
@@ -52,6 +57,12 @@ class Segment:
     last_term: int
     revision: int
     time: int
+    size_bytes: int = field(default=0, compare=False)
+
+    @property
+    def index(self) -> int:
+        """The index of the last entry."""
+        return self.last
 
     @property
     def name(self) -> str:
@@ -94,13 +105,25 @@ class Catalogue:
     """What is there."""
 
     def __init__(
-        self, cluster_id: int, bases: Iterable[Base], segments: Iterable[Segment], complete: tuple[int, int, int]
+        self,
+        cluster_id: int,
+        bases: Iterable[Base],
+        segments: Iterable[Segment],
+        complete: tuple[int, int, int],
+        anchored: Iterable[Base] = (),
     ) -> None:
         """`complete`: (index, term, time), behind that entry nothing had come then."""
         self.cluster_id = cluster_id
         self.bases = sorted(bases)
         self.segments = sorted(segments, key=lambda one: (one.first, one.last_term, one.last))
+        self.anchored = frozenset(anchored)
+        """The snapshots that have an anchor file. The snapshot itself may be missing."""
         self._complete = complete
+
+    def last(self) -> Base | Segment | None:
+        """Returns the file that reaches furthest into the log, whether or not it is part of a chain."""
+        files: list[Base | Segment] = [*reversed(self.segments), *reversed(self.bases)]
+        return max(files, key=lambda one: one.index, default=None)
 
     def chain(self, base: Base) -> Chain:
         """All that follows from a snapshot. Where two histories part (a cluster that was forced to go on with less), it
@@ -148,16 +171,22 @@ class Catalogue:
 def read(storage: Storage) -> Catalogue:
     """`NotStored`: there is no archive."""
     cluster_id = int(_document(storage, ARCHIVE)["cluster_id"], 16)
-    bases = [Base(*map(int, found.groups())) for one in storage.list(BASES) if (found := _BASE.fullmatch(one.name))]
+    names = [one.name for one in storage.list(BASES)]
+    bases, anchored = (
+        [Base(*map(int, found.groups())) for name in names if (found := pattern.fullmatch(name))]
+        for pattern in (_BASE, _ANCHOR)
+    )
     segments = [
-        Segment(*map(int, found.groups())) for one in storage.list(SEGMENTS) if (found := _SEGMENT.fullmatch(one.name))
+        Segment(*[*map(int, found.groups()), one.size_bytes])
+        for one in storage.list(SEGMENTS)
+        if (found := _SEGMENT.fullmatch(one.name))
     ]
     try:
         told = _document(storage, COMPLETE)
         complete = int(told["index"]), int(told["term"]), int(told["time"])
-    except NotStored:
+    except (NotStored, Damaged):  # The file only extends the time range of an idle cluster.
         complete = 0, 0, 0
-    return Catalogue(cluster_id, bases, segments, complete)
+    return Catalogue(cluster_id, bases, segments, complete, anchored)
 
 
 def _document(storage: Storage, name: str) -> dict[str, str]:

@@ -8,24 +8,25 @@ import re
 import signal
 import sys
 import threading
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
 from time import time
 
-from prometheus_client.core import CollectorRegistry, CounterMetricFamily, GaugeMetricFamily, Metric
-from prometheus_client.exposition import start_http_server
-
+from raftkv_node.backup.credentials import Credentials
 from raftkv_node.backup.listen import listen_address
 from raftkv_node.backup.storage import NotStored, StorageError, open_storage
 from raftkv_node.bench.target import Target, TargetError, parse_endpoints
 from raftkv_node.config import EXIT_USAGE
+from raftkv_node.secret_files import read_password
 from raftkv_node.usage import add_json
 
 from . import catalogue
-from .archiver import Archiver, Figures, Plan
+from .archiver import Archiver, Plan
 from .catalogue import moment
+from .drill import Drill
 from .members import Members
+from .progress import serve
 
 _UNITS = {"s": 1, "m": 60, "h": 3600, "d": 86400}
 
@@ -65,7 +66,13 @@ def make_parser() -> argparse.ArgumentParser:
         "--keep", type=_seconds, default=7 * 86400.0, help="how far back each moment stays (default 7d)"
     )
     parser.add_argument("--keep-snapshots", type=_count, default=0, help="no more than so many, whatever their age")
-    parser.add_argument("--listen", type=listen_address, metavar="HOST:PORT", help="where metrics are told")
+    parser.add_argument(
+        "--drill-every",
+        type=_seconds,
+        default=0.0,
+        help="how often to restore the archive in TMPDIR and compare it with the cluster (default: never)",
+    )
+    parser.add_argument("--listen", type=listen_address, metavar="HOST:PORT", help="address for /metrics and /status")
     return parser
 
 
@@ -77,7 +84,7 @@ def main(arguments: Sequence[str]) -> int:
     try:
         chosen = parser.parse_args(arguments)
         endpoints, secure = parse_endpoints(chosen.endpoints)
-        password = _password(chosen)
+        credentials = _credentials(chosen)
     except SystemExit as end:
         return EXIT_USAGE if end.code else 0
     except ValueError as error:
@@ -89,52 +96,33 @@ def main(arguments: Sequence[str]) -> int:
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: stop.set())
     try:
-        say = partial(print, "raftkv archive:", file=sys.stderr, flush=True)
-        archiver = Archiver(
-            Members(target, chosen.token_file, chosen.user, password), open_storage(chosen.place), plan, say
-        )
+        target.channel(endpoints[0]).close()  # An unreadable certificate is an error at the start, and retried later.
+        log = partial(print, "raftkv archive:", file=sys.stderr, flush=True)
+        storage = open_storage(chosen.place)
+        archiver = Archiver(Members(target, credentials), storage, plan, log)
+        archiver.progress.drill_every_seconds = chosen.drill_every
+        drill = Drill(Members(target, credentials), storage, archiver.progress, log, archiver.report_damage)
         if chosen.listen is not None:
-            host, port = chosen.listen
-            registry = CollectorRegistry()
-            registry.register(_Collector(archiver.figures))
-            start_http_server(port, host, registry)
+            serve(archiver.progress, *chosen.listen)
+        if chosen.drill_every:
+            threading.Thread(target=drill.run, args=(stop,), name="drill", daemon=True).start()
         archiver.run(stop)
+        drill.close()
     except (StorageError, TargetError, OSError) as error:
         print(f"raftkv archive: {error}", file=sys.stderr)
         return error.exit_code if isinstance(error, StorageError) else 1
     return 0
 
 
-def _password(chosen: argparse.Namespace) -> str:
+def _credentials(chosen: argparse.Namespace) -> Credentials:
     if bool(chosen.user) != (chosen.password_file is not None):
         raise ValueError("--user and --password-file need each other")
-    try:
-        return "" if chosen.password_file is None else chosen.password_file.read_text().rstrip("\n")
-    except OSError as error:
-        raise ValueError(f"--password-file: {error}") from error
-
-
-class _Collector:
-    """The metrics, as they are when they are asked for."""
-
-    def __init__(self, figures: Figures) -> None:
-        self._figures = figures
-
-    def collect(self) -> Iterator[Metric]:
-        figures = self._figures
-        for name, text, since in (
-            ("newest", "Age of the newest archived revision: what a total loss of the cluster costs", figures.complete),
-            ("snapshot", "Age of the newest snapshot in the archive", figures.base),
-        ):
-            age = time() - since if since else float("inf")
-            yield GaugeMetricFamily(f"raftkv_archive_{name}_age_seconds", text, max(0.0, age))
-        yield GaugeMetricFamily("raftkv_archive_revision", "The newest archived revision", figures.revision)
-        failures = CounterMetricFamily(
-            "raftkv_archive_failures", "What did not work and was tried again", labels=["of"]
-        )
-        for kind, number in figures.failures.items():
-            failures.add_metric([kind], number)
-        yield failures
+    if chosen.password_file is not None:
+        try:
+            read_password(chosen.password_file)
+        except OSError as error:
+            raise ValueError(f"--password-file: {error}") from error
+    return Credentials(chosen.token_file, chosen.user, chosen.password_file or "")
 
 
 def status_parser() -> argparse.ArgumentParser:

@@ -1,104 +1,109 @@
-"""The cluster that is archived, asked through whichever member answers."""
+"""Client for the cluster that is archived. Each call is sent to the endpoints in turn until a member answers."""
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from functools import partial
 from io import RawIOBase
-from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, TypeVar
 
 import grpc
 
-from raftkv_node.backup.follow.remote import bearer, log_in
-from raftkv_node.bench.target import Target, describe
-from raftkv_node.pb import admin_pb2, admin_pb2_grpc
+from raftkv_node.backup.credentials import Credentials, Metadata
+from raftkv_node.backup.follow.remote import stub
+from raftkv_node.bench.target import Target, TargetError, describe
+from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2
 
-SECONDS: Final = 10.0
-"""For an answer."""
-_TRIES: Final = 5
-"""For a piece of a snapshot."""
+CALL_SECONDS: Final = 10.0
+HASH_SECONDS: Final = 3600.0
+"""A member reads its whole store to answer HashKV."""
+_PIECE_ATTEMPTS: Final = 5
+_BEYOND_ANY_INDEX: Final = 1 << 62
+
+_Result = TypeVar("_Result")
 
 
 class ClusterError(Exception):
-    """No member answers as it should; the text says why."""
+    """No member gave a usable answer."""
 
 
 class Members:
-    """See the module's text. One thread at a time, but for `snapshot`."""
+    """Not thread-safe. A `Snapshot` has its own connection and can be read by another thread."""
 
-    def __init__(self, target: Target, token_file: Path | None, user: str = "", password: str = "") -> None:
-        """`token_file`: the operator's token; or a user with the role `root`."""
+    def __init__(self, target: Target, credentials: Credentials) -> None:
         self._target = target
-        self._token_file = token_file
-        self._user, self._password = user, password
-        self._session = ""
+        self._credentials = credentials
         self._at = 0
         self._channel: grpc.Channel | None = None
 
-    def _metadata(self) -> list[tuple[str, str]]:
-        """Who asks."""
-        if self._user and not self._session:
-            self._session = self._log_in()
-        if self._token_file is None:
-            return [("token", self._session)] if self._session else []
-        try:
-            return [bearer(self._token_file)]
-        except OSError as error:
-            raise ClusterError(f"{self._token_file} cannot be read: {error.strerror}") from error
-
-    def _log_in(self) -> str:
-        """A token of whichever member gives one."""
+    def _call(self, rpc: Callable[[grpc.Channel, Metadata], _Result]) -> _Result:
+        """Every failure closes the connection, so that the next attempt reads the certificate files again."""
         failures = []
         for _ in self._target.endpoints:
+            endpoint = self._target.endpoints[self._at]
             try:
-                return log_in(self._opened(), self._user, self._password)
+                channel = self._channel = self._channel or self._target.channel(endpoint)
+                return self._credentials.call(channel, partial(rpc, channel))
             except grpc.RpcError as error:
-                failures.append(f"{self._target.endpoints[self._at]}: {describe(error)}")
-                self._next()
-        raise ClusterError(f"{self._user} cannot log in: {'; '.join(failures)}")
-
-    def _opened(self) -> grpc.Channel:
-        if self._channel is None:
-            self._channel = self._target.channel(self._target.endpoints[self._at])
-        return self._channel
-
-    def read_log(self, index: int, term: int) -> admin_pb2.ReadLogResponse:
-        """What comes behind an entry. Each member is asked, until one answers."""
-        request, failures = admin_pb2.ReadLogRequest(after_index=index, after_term=term), []
-        metadata = self._metadata()
-        for _ in self._target.endpoints:
-            stub = admin_pb2_grpc.AdminStub(self._opened())  # type: ignore[no-untyped-call]
-            try:
-                answer: admin_pb2.ReadLogResponse = stub.ReadLog(request, timeout=SECONDS, metadata=metadata)
-                return answer
-            except grpc.RpcError as error:
-                failures.append(f"{self._target.endpoints[self._at]}: {describe(error)}")
-                self._next()
-        self._session = ""  # it may be over
+                failures.append(f"{endpoint}: {describe(error)}")
+            except (OSError, TargetError) as error:
+                raise ClusterError(f"the credentials cannot be read: {error}") from error
+            self.close()
+            self._at = (self._at + 1) % len(self._target.endpoints)
         raise ClusterError("; ".join(failures))
 
-    def _next(self) -> None:
-        """The next one is asked from now on."""
-        self.close()
-        self._at = (self._at + 1) % len(self._target.endpoints)
+    def read_log(self, index: int, term: int) -> admin_pb2.ReadLogResponse:
+        """Returns the entries after the given entry, as of a linearizable read."""
+        request = admin_pb2.ReadLogRequest(after_index=index, after_term=term)
+        answer: admin_pb2.ReadLogResponse = self._call(
+            lambda channel, metadata: _admin(channel).ReadLog(request, timeout=CALL_SECONDS, metadata=metadata)
+        )
+        return answer
+
+    def describe(self) -> admin_pb2.ReadLogResponse:
+        """Returns the cluster's id, time, applied index and revision, without any entries."""
+        return self.read_log(_BEYOND_ANY_INDEX, 1)
+
+    def hash(self, revision: int) -> rpc_pb2.HashKVResponse:
+        """Returns HashKV at a revision."""
+        self.describe()  # A linearizable read makes the member catch up first.
+        request = rpc_pb2.HashKVRequest(revision=revision)
+        answer: rpc_pb2.HashKVResponse = self._call(
+            lambda channel, metadata: stub("Maintenance", channel).HashKV(
+                request, timeout=HASH_SECONDS, metadata=metadata
+            )
+        )
+        return answer
 
     def snapshot(self) -> Snapshot:
-        """Begins a snapshot, on a connection of its own to the member that answers now."""
-        return Snapshot(self._target.channel(self._target.endpoints[self._at]), self._metadata())
+        """Starts a snapshot on a member that answers."""
+        status = self._call(
+            lambda channel, metadata: stub("Maintenance", channel).Status(
+                rpc_pb2.StatusRequest(), timeout=CALL_SECONDS, metadata=metadata
+            )
+        )
+        assert self._channel is not None
+        channel, self._channel = self._channel, None
+        return Snapshot(channel, self._credentials, status.dbSize)
 
     def close(self) -> None:
-        """May be called more than once."""
+        """Closes the connection. The next call opens a new one."""
         if self._channel is not None:
             self._channel.close()
             self._channel = None
 
 
-class Snapshot(RawIOBase):
-    """A snapshot that is read from a member, as a file that can be read once."""
+def _admin(channel: grpc.Channel) -> Any:
+    return admin_pb2_grpc.AdminStub(channel)  # type: ignore[no-untyped-call]
 
-    def __init__(self, channel: grpc.Channel, metadata: list[tuple[str, str]]) -> None:
+
+class Snapshot(RawIOBase):
+    """A snapshot that is streamed from a member, as a file that can be read once. It owns its channel."""
+
+    def __init__(self, channel: grpc.Channel, credentials: Credentials, expected_bytes: int) -> None:
         self._channel = channel
-        self._stub = admin_pb2_grpc.AdminStub(channel)  # type: ignore[no-untyped-call]
-        self._metadata = metadata
+        self._credentials = credentials
+        self.expected_bytes = expected_bytes
         try:
             self.head = self._ask(0, 0)
         except BaseException:
@@ -109,22 +114,25 @@ class Snapshot(RawIOBase):
 
     def _ask(self, number: int, offset: int) -> admin_pb2.ReadSnapshotResponse:
         request = admin_pb2.ReadSnapshotRequest(number=number, offset=offset)
-        for left in reversed(range(_TRIES)):
+        read = _admin(self._channel).ReadSnapshot
+        for left in reversed(range(_PIECE_ATTEMPTS)):
             try:
-                answer: admin_pb2.ReadSnapshotResponse = self._stub.ReadSnapshot(
-                    request, timeout=SECONDS, metadata=self._metadata
+                answer: admin_pb2.ReadSnapshotResponse = self._credentials.call(
+                    self._channel, lambda metadata: read(request, timeout=CALL_SECONDS, metadata=metadata)
                 )
                 return answer
             except grpc.RpcError as error:
                 if not left or error.code() == grpc.StatusCode.FAILED_PRECONDITION:
                     raise ClusterError(f"the snapshot broke off: {describe(error)}") from error
+            except OSError as error:
+                raise ClusterError(f"the credentials cannot be read: {error}") from error
         raise AssertionError
 
     def readable(self) -> bool:
         return True
 
     def readinto(self, buffer: Any) -> int:
-        """The next bytes. `ClusterError`: there will be no more."""
+        """Reads the next bytes. Raises `ClusterError` if the member stops sending."""
         if not self._held and not self._piece.last:
             self._piece = self._ask(self._piece.number, self._offset)
             self._offset += len(self._piece.data)

@@ -8,6 +8,7 @@ records that a compaction gave up are gone before it is handed on, so that all o
 
 from __future__ import annotations
 
+import itertools
 import shutil
 import tempfile
 from collections import deque
@@ -34,11 +35,14 @@ from raftkv_node.store.encoding import LEASE, LEASE_ID, main_of, signed
 from raftkv_node.store.snapshot import SnapshotSink
 
 from . import catalogue
+from .anchors import Position, base_position, decode_segment
 from .catalogue import Base, Catalogue, Chain, Segment, moment
-from .segments import Damaged, Entry, Newer, decode
+from .segments import Damaged, Entry, Newer
 
 _WAIT_SECONDS: Final = 0.01
 _AHEAD: Final = 8
+_TAIL_BYTES: Final = 2 << 20
+"""The end of the log that is fetched first. It covers the small segments that an archiver will merge and delete."""
 _TRIES: Final = 5
 """For an archive that changes while it is looked at."""
 
@@ -64,6 +68,16 @@ class OutOfReach(StorageError):
 
 class _Gone(Damaged):
     """A file that was there a moment ago: it was replaced, or was too old."""
+
+
+class Blended(Damaged):
+    """The files of a chain come from two clusters that had the same id."""
+
+    def __init__(self, name: str, evidence: str) -> None:
+        super().__init__(
+            f"{name} belongs to another history than the files before it ({evidence}): two clusters with the same id "
+            "were archived here. Restore an earlier revision with --to-revision"
+        )
 
 
 class PastState:
@@ -106,19 +120,23 @@ class PastState:
 
 
 @contextmanager
-def restored(storage: Storage, point: Point, scratch: Path | None = None) -> Iterator[PastState]:
+def restored(
+    storage: Storage, point: Point, scratch: Path | None = None, found: Catalogue | None = None
+) -> Iterator[PastState]:
     """The state at a point, in a folder below `scratch` (by default the system's) that goes in the end.
+
+    `found` is an earlier listing to restore from, as long as its files exist.
 
     `OutOfReach`, `Damaged`, or another `StorageError`."""
     with tempfile.TemporaryDirectory(prefix="raftkv-restore-", dir=scratch) as own:
-        yield _made_in_the_end(storage, point, Path(own) / "backend")
+        yield _made_in_the_end(storage, point, Path(own) / "backend", found)
 
 
-def _made_in_the_end(storage: Storage, point: Point, folder: Path) -> PastState:
+def _made_in_the_end(storage: Storage, point: Point, folder: Path, found: Catalogue | None) -> PastState:
     """The archive may be written to, and cleared, meanwhile."""
     for left in reversed(range(_TRIES)):
         try:
-            found = catalogue.read(storage)
+            found = found or catalogue.read(storage)
         except NotStored as error:
             raise StorageError(f"{storage.place} is no archive") from error
         try:
@@ -126,6 +144,7 @@ def _made_in_the_end(storage: Storage, point: Point, folder: Path) -> PastState:
         except _Gone:
             if not left:
                 raise
+            found = None
     raise AssertionError
 
 
@@ -140,9 +159,14 @@ def _made(storage: Storage, found: Catalogue, point: Point, folder: Path) -> Pas
     if not bases:
         raise OutOfReach(f"{storage.place} does not reach back to {wanted}; it has {found}")
     first: StorageError | None = None
+    newest = found.chain(bases[0])
     for base in bases:
+        chain = found.chain(base)
+        if point == Point() and chain.index < newest.index:
+            break  # An older state must not be passed off as the newest.
         try:
-            return _replay(storage, found, found.chain(base), point, folder)
+            _check_unlinked(storage, found, chain, point, folder)
+            return _replay(storage, found, chain, point, folder)
         except _Ends as error:
             first = first or OutOfReach(f"{storage.place} does not reach {wanted}: {error}; it has {found}")
             break
@@ -158,21 +182,45 @@ class _Ends(Exception):
     """The chain is shorter than the way to the point."""
 
 
+def _check_unlinked(storage: Storage, found: Catalogue, chain: Chain, point: Point, folder: Path) -> None:
+    """Raises `Blended` if the point lies in a segment without a link that belongs to another history.
+
+    Release 0.2.0 wrote no links. The only evidence is then the revision in the segment's name, and checking that
+    requires a trial replay to the end of the segment.
+    """
+    if point == Point() or 0 < point.revision <= chain.base.revision:
+        return
+    for number, segment in enumerate(chain.segments):
+        if segment.revision and segment.revision >= point.revision and segment.time >= point.time:
+            if decode_segment(segment.name, storage.get_bytes(segment.name), found.cluster_id)[0].anchor is None:
+                try:
+                    _replay(storage, found, Chain(chain.base, chain.segments[: number + 1]), Point(), folder)
+                except Blended:
+                    raise
+                except StorageError:
+                    pass  # The real replay reports this error if it lies before the point.
+            return
+
+
 def _replay(storage: Storage, found: Catalogue, chain: Chain, point: Point, folder: Path) -> PastState:
     if point.time > chain.time:
         raise _Ends(f"its log ends at {moment(chain.time)}")
-    # The last segment is replaced when it grows, so it is taken now, while it is surely there.
-    last = storage.get_bytes(chain.segments[-1].name) if chain.segments else b""
+    tail = _fetch_tail(storage, chain.segments)
+    labelled = deque(one for one in chain.segments if one.revision)
     _take_base(storage, found.cluster_id, chain.base, folder)
     store = Store.open(folder, quota_backend_bytes=-1)
     try:
         store.set_durable_index(store.applied_index)
-        entries = _entries(storage, found.cluster_id, chain, last)
+        entries = _entries(storage, found.cluster_id, chain, tail)
         for entry in _until(entries, point.time) if point.time else entries:
             if point.revision and store.revision >= point.revision:
                 break
             _apply(store, entry, point.revision)
             _forget_compacted(store)
+            while labelled and labelled[0].last < entry.index:
+                labelled.popleft()
+            if labelled:
+                _check_revision(storage, labelled[0], store, point)
         if store.revision < point.revision:
             raise _Ends(f"its log ends at revision {store.revision}")
         if store.following.loading:
@@ -186,6 +234,17 @@ def _replay(storage: Storage, found: Catalogue, chain: Chain, point: Point, fold
         raise _explained(f"what is archived behind revision {store.revision} cannot be applied", error) from error
     finally:
         store.close()
+
+
+def _check_revision(storage: Storage, segment: Segment, store: Store, point: Point) -> None:
+    """Raises `Blended` if the replay contradicts the revision that the cluster had at the end of `segment`."""
+    if 0 < point.revision <= store.revision:
+        agrees = store.revision <= segment.revision
+    else:
+        agrees = store.applied_index < segment.last or store.revision == segment.revision
+    if not agrees:
+        evidence = f"it ends at revision {segment.revision}, but replaying it gives {store.revision}"
+        raise Blended(f"{storage.place}/{segment.name}", evidence)
 
 
 def _explained(what: str, error: StoreError) -> StorageError:
@@ -225,35 +284,40 @@ class _Into(RawIOBase):
         return len(data)
 
 
-def _entries(storage: Storage, cluster_id: int, chain: Chain, last: bytes) -> Iterator[Entry]:
-    """Those behind the snapshot, each once; `Damaged` where they do not follow each other. `last`: the last segment."""
-    index, term = chain.base.index, chain.base.term
-    for segment, data in _fetched(storage, chain.segments, last):
+def _entries(storage: Storage, cluster_id: int, chain: Chain, tail: list[bytes]) -> Iterator[Entry]:
+    """Yields each entry after the snapshot once. Raises `Damaged` if a segment does not continue the previous file."""
+    position = base_position(storage, chain.base)
+    head = chain.segments[: len(chain.segments) - len(tail)]
+    for segment, data in zip(chain.segments, itertools.chain(_fetched(storage, head), tail), strict=True):
         name = f"{storage.place}/{segment.name}"
-        before, entries = decode(name, data, cluster_id)
-        if entries[0].index == index + 1 and before != term:
+        start, entries = decode_segment(name, data, cluster_id)
+        overlap = max(0, position.index - start.index)
+        joint, entries = start.after(entries[:overlap]), entries[overlap:]
+        terms = [position.term, *(one.term for one in entries)]
+        if (joint.index, joint.term) != (position.index, position.term) or terms != sorted(terms):
             raise Damaged(f"{name} does not follow what is before it")
-        for entry in entries:
-            if entry.index == index and entry.term != term:
-                raise Damaged(f"{name} does not follow what is before it")
-            if entry.index > index:
-                if entry.index != index + 1 or entry.term < term:
-                    raise Damaged(f"{name} does not follow what is before it")
-                index, term = entry.index, entry.term
-                yield entry
+        if joint.anchor and position.anchor and joint.anchor != position.anchor:
+            raise Blended(name, f"they disagree on the log up to entry {position.index}")
+        position = Position(joint.index, joint.term, joint.anchor or position.anchor).after(entries)
+        yield from entries
 
 
-def _fetched(storage: Storage, segments: Sequence[Segment], last: bytes) -> Iterator[tuple[Segment, bytes]]:
-    """Some are fetched ahead: a storage takes its time for each."""
+def _fetch_tail(storage: Storage, segments: Sequence[Segment]) -> list[bytes]:
+    """Fetches the last segments now, because a running archiver may replace them before the replay reaches them."""
+    sizes = itertools.accumulate(one.size_bytes for one in reversed(segments))
+    count = max(1, sum(size <= _TAIL_BYTES for size in sizes))
+    return list(_fetched(storage, segments[-count:]))
+
+
+def _fetched(storage: Storage, segments: Sequence[Segment]) -> Iterator[bytes]:
+    """Yields the segments' bytes in order. Several are prefetched to hide the storage's latency."""
     with ThreadPoolExecutor(_AHEAD) as threads:
         ahead: deque[Future[bytes]] = deque()
         try:
-            for number, segment in enumerate(segments[:-1]):
-                for one in segments[number + len(ahead) : min(number + _AHEAD, len(segments) - 1)]:
+            for number in range(len(segments)):
+                for one in segments[number + len(ahead) : number + _AHEAD]:
                     ahead.append(threads.submit(storage.get_bytes, one.name))
-                yield segment, ahead.popleft().result()
-            if segments:
-                yield segments[-1], last
+                yield ahead.popleft().result()
         finally:
             for future in ahead:
                 future.cancel()
