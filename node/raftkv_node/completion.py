@@ -29,6 +29,7 @@ PARSERS: Final[Mapping[str, str]] = {
     "operator": "raftkv_operator.arguments:parser",
     "playground": "raftkv_playground.cli:parser",
     "snapshot delete": "raftkv_node.backup.delete:delete_parser",
+    "snapshot list": "raftkv_node.backup.listing:list_parser",
     "snapshot restore": "raftkv_node.backup.restore_cli:restore_parser",
     "snapshot save": "raftkv_node.backup.save:save_parser",
     "snapshot status": "raftkv_node.backup.save:status_parser",

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping, Sequence
 
 from raftkv_node.backup.delete import delete_main
+from raftkv_node.backup.listing import list_main
 from raftkv_node.backup.restore_cli import restore_main, verify_main
 from raftkv_node.backup.save import save_main, status_main
 from raftkv_node.config import EXIT_USAGE
@@ -16,6 +17,7 @@ COMMANDS: Mapping[str, tuple[Callable[[Sequence[str]], int], str]] = {
     "status": (status_main, "check a snapshot, and say how much is in it"),
     "restore": (restore_main, "make the data folder of a member of a new cluster from a snapshot"),
     "verify": (verify_main, "read all of a snapshot, and say what is in it"),
+    "list": (list_main, "list stored snapshots"),
     "delete": (delete_main, "remove stored snapshots"),
 }
 

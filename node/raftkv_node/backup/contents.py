@@ -15,6 +15,7 @@ from google.protobuf import json_format
 from raftkv_node.config import EXIT_USAGE
 from raftkv_node.key_text import key_text
 from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2
+from raftkv_node.secret_files import read_password
 from raftkv_node.usage import add_json
 
 from .follow.remote import Access, Remote, RemoteError, stub
@@ -81,7 +82,7 @@ def main(arguments: Sequence[str]) -> int:
 
 def _ask_all(chosen: argparse.Namespace) -> tuple[dict[str, admin_pb2.ContentsResponse], dict[int, str]]:
     """What each endpoint says, and the members' names."""
-    password = chosen.password_file.read_text().rstrip("\n") if chosen.password_file else ""
+    password = read_password(chosen.password_file) if chosen.password_file else ""
     answers: dict[str, admin_pb2.ContentsResponse] = {}
     names: dict[int, str] = {}
     scheme = "https://" if chosen.cacert or chosen.cert else "http://"

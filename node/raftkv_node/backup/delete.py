@@ -7,6 +7,7 @@ from collections.abc import Sequence
 
 from .save import PART, answer
 from .storage import is_remote, remove
+from .stored import mark_incomplete
 
 
 def delete_main(arguments: Sequence[str]) -> int:
@@ -32,4 +33,5 @@ def _delete(chosen: argparse.Namespace) -> None:
             raise ValueError(f"{place} is not called NAME.db, as snapshots are")
         remove(place)
         remove(f"{path}{PART}{mark}{options}")
+        mark_incomplete(place, False)
         print(f"{place}: deleted")

@@ -20,7 +20,9 @@ from raftkv_node.backup.archive.replay import Point, parse_time, restored
 from raftkv_node.backup.errors import Kind, SnapshotFileError
 from raftkv_node.backup.etcd_file import SnapshotFile
 from raftkv_node.backup.restore import IssuedMember, NewMember, Source, is_there, restore, restore_issued
-from raftkv_node.backup.storage import StorageError, downloaded, is_remote, open_storage
+from raftkv_node.backup.save import warn_if_incomplete
+from raftkv_node.backup.storage import NotStored, StorageError, downloaded, is_remote, open_storage
+from raftkv_node.backup.stored import describe, write_result
 from raftkv_node.backup.verify import verify
 from raftkv_node.config import EXIT_USAGE, FLAGS, ConfigError
 from raftkv_node.pb import admin_pb2
@@ -105,6 +107,12 @@ def verify_parser() -> argparse.ArgumentParser:
     )
     _add_place(parser)
     parser.add_argument("--skip-hash-check", action="store_true", help=_SKIP_HASH_CHECK)
+    parser.add_argument(
+        "--result-file",
+        type=Path,
+        metavar="FILE",
+        help='also write the result here, as JSON like that of snapshot save, or {"missing": true}',
+    )
     add_json(parser)
     return parser
 
@@ -178,18 +186,24 @@ def _opened(path: Path, skip_hash_check: bool) -> SnapshotFile:
     return SnapshotFile(path, has_digest=not skip_hash_check)
 
 
+def _is_archive(place: str) -> bool:
+    return (is_remote(place) or Path(place).is_dir()) and is_archive(open_storage(place))
+
+
 @contextmanager
 def _source(chosen: argparse.Namespace) -> Iterator[Source]:
     """What is to be read, for as long as it is."""
     place, point = chosen.file, Point(chosen.to_revision, chosen.to_time)
-    if (is_remote(place) or Path(place).is_dir()) and is_archive(storage := open_storage(place)):
-        with restored(storage, point) as state:
+    if _is_archive(place):
+        with restored(open_storage(place), point) as state:
             yield state
         return
     if point != Point():
         raise ConfigError(f"{place} is no archive: --to-revision and --to-time need one")
     with downloaded(place) as path:
-        yield _opened(path, chosen.skip_hash_check)
+        opened = _opened(path, chosen.skip_hash_check)
+        warn_if_incomplete(place)
+        yield opened
 
 
 def _restore(chosen: argparse.Namespace) -> None:
@@ -253,8 +267,16 @@ def _issued_member(chosen: argparse.Namespace) -> IssuedMember:
 
 
 def _verify(chosen: argparse.Namespace) -> None:
+    stored = {}
+    if chosen.result_file is not None and not _is_archive(chosen.file):
+        try:
+            stored = describe(chosen.file)
+        except NotStored:
+            write_result(chosen.result_file, {"missing": True})
+            raise
     with _source(chosen) as source:
         found = asdict(verify(source))
+    write_result(chosen.result_file, stored | found)
     if chosen.json:
         print(json.dumps(found))
         return

@@ -9,7 +9,7 @@ import os
 import signal
 import sys
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager, nullcontext
+from contextlib import contextmanager, nullcontext, suppress
 from dataclasses import asdict
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -21,16 +21,19 @@ import lmdb
 
 from raftkv_node.adr import EXIT_UNUSABLE, repairs
 from raftkv_node.config import EXIT_USAGE
-from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
+from raftkv_node.pb import rpc_pb2
+from raftkv_node.secret_files import read_password
 from raftkv_node.store import StoreCorrupt, StoreError
 from raftkv_node.usage import add_json
 
+from .credentials import Credentials, Metadata
 from .errors import Kind, SnapshotFileError
 from .etcd_file import SnapshotFile
 from .fence import MEMBER, fences, lift_fence, raise_fence
-from .follow.remote import CALL_SECONDS, Access, Remote, RemoteError, bearer, connect, log_in
+from .follow.remote import CALL_SECONDS, Access, Remote, RemoteError, connect, stub
 from .follow.source import Rate, Source
-from .storage import StorageError, check_file, downloaded, is_remote, make_folder, upload
+from .storage import StorageError, check_file, downloaded, is_remote, make_folder, split_file, upload
+from .stored import INCOMPLETE_WARNING, MAX_RESULT_FILES, is_incomplete, mark_incomplete, matching, write_result
 from .verify import verify
 
 EXIT_REFUSED = 1
@@ -62,6 +65,12 @@ def save_parser() -> argparse.ArgumentParser:
         "--verify",
         action="store_true",
         help="make a member's database of it before it gets its name, as raftkv snapshot verify does",
+    )
+    parser.add_argument(
+        "--unless-exists",
+        default="",
+        metavar="GLOB",
+        help="save nothing and exit 1 if a file in PLACE's directory matches this pattern",
     )
     parser.add_argument("--result-file", type=Path, metavar="FILE", help="what was saved goes here, too, as JSON")
     parser.add_argument("--user", default="", metavar="NAME[:PASSWORD]", help="one with the role root")
@@ -126,14 +135,22 @@ def _save(chosen: argparse.Namespace) -> None:
     endpoints = [one.strip() for one in chosen.endpoints.split(",") if one.strip()]
     if not endpoints:
         raise ValueError("--endpoints names none")
+    if chosen.unless_exists:
+        _refuse_existing(chosen)
     login = _login(chosen)
     if current_thread() is main_thread():
         signal.signal(signal.SIGTERM, _end)
     with _without_writes(chosen, endpoints, login) if chosen.stop_writes else nullcontext(0) as last:
         found = _save_to(chosen, endpoints, login, last)
-    if chosen.result_file is not None:
-        chosen.result_file.write_text(json.dumps(found))
+    write_result(chosen.result_file, found)
     print(f"{chosen.file}: {found['bytes']} bytes, at revision {found['revision']}")
+
+
+def _refuse_existing(chosen: argparse.Namespace) -> None:
+    names = matching(split_file(chosen.file)[0], chosen.unless_exists)
+    if names:
+        write_result(chosen.result_file, {"files": names[:MAX_RESULT_FILES]})
+        raise RemoteError(f"{names[0]} already exists and matches --unless-exists: nothing was saved")
 
 
 def _end(number: int, _frame: object) -> NoReturn:
@@ -167,9 +184,20 @@ def _save_to(chosen: argparse.Namespace, endpoints: list[str], login: tuple[str,
             path = Path(own) / "snapshot.db"
             check_file(chosen.file)
             found = _save_here(path, endpoints, login, chosen, last)
-            upload(path, chosen.file)
+            with _marked(chosen.file, found["quorum"]):
+                upload(path, chosen.file)
             return found
     return _save_here(Path(chosen.file), endpoints, login, chosen, last)
+
+
+@contextmanager
+def _marked(place: str, quorum: bool) -> Iterator[None]:
+    """Updates the marker around the step that publishes a file, so that an incomplete file is never without it."""
+    if not quorum:
+        mark_incomplete(place, True)
+    yield
+    if quorum:
+        mark_incomplete(place, False)
 
 
 def _save_here(
@@ -186,8 +214,9 @@ def _save_here(
                 f"the cluster is at revision {last}, and {endpoint} at {found.revision} only: name another member first"
             )
         contents = asdict(verify(found)) if chosen.verify else {"revision": found.revision}
-        part.replace(path)
-        _sync(path.parent)
+        with _marked(str(path), quorum):
+            part.replace(path)
+            _sync(path.parent)
     finally:
         part.unlink(missing_ok=True)
     return {"bytes": path.stat().st_size, "quorum": quorum, **contents}
@@ -196,29 +225,35 @@ def _save_here(
 def _fetch_first(
     endpoints: list[str], part: Path, login: tuple[str, str], chosen: argparse.Namespace
 ) -> tuple[str, bool]:
-    """Takes the first that gives a snapshot; which, and whether it had a leader. One without is asked when no other
-    one answers."""
-    alone, failure = [], grpc.RpcError()
+    """Saves a snapshot of the first member that has a quorum, or else of the survivor that has applied the most.
+
+    Returns the member's endpoint, and whether it had a quorum."""
+    alone: dict[str, int] = {}
+    failure = grpc.RpcError()
     for endpoint in endpoints:
         try:
             with connect(_url(endpoint, chosen), chosen.cacert, chosen.cert, chosen.key) as channel:
                 return endpoint, fetch(channel, part, *login, False, chosen.token_file)
-        except AloneError:
-            alone.append(endpoint)
+        except AloneError as error:
+            alone[endpoint] = error.applied_index
         except grpc.RpcError as error:
             failure = error
             if alone or endpoint != endpoints[-1]:
                 print(f"{endpoint}: {_told(error)}", file=sys.stderr)
-    for endpoint in alone[:1]:
-        with connect(_url(endpoint, chosen), chosen.cacert, chosen.cert, chosen.key) as channel:
-            return endpoint, fetch(channel, part, *login, True, chosen.token_file)
+    for endpoint in sorted(alone, key=lambda one: -alone[one]):
+        try:
+            with connect(_url(endpoint, chosen), chosen.cacert, chosen.cert, chosen.key) as channel:
+                return endpoint, fetch(channel, part, *login, True, chosen.token_file)
+        except grpc.RpcError as error:
+            failure = error
+            print(f"{endpoint}: {_told(error)}", file=sys.stderr)
     raise failure
 
 
 def _login(chosen: argparse.Namespace) -> tuple[str, str]:
     user, colon, password = chosen.user.partition(":")
     if chosen.password_file is not None:
-        password = chosen.password_file.read_text().rstrip("\n")
+        password = read_password(chosen.password_file)
     elif user and not colon:
         password = getpass.getpass(f"password of {user}: ")
     return user, password
@@ -235,6 +270,10 @@ def _url(endpoint: str, chosen: argparse.Namespace) -> str:
 class AloneError(Exception):
     """A member has lost the others, so that newer writes may be missing in what it has."""
 
+    def __init__(self, applied_index: int = 0) -> None:
+        super().__init__()
+        self.applied_index = applied_index
+
 
 def fetch(
     channel: grpc.Channel,
@@ -244,26 +283,42 @@ def fetch(
     alone: bool = True,
     token_file: Path | None = None,
 ) -> bool:
-    """Writes a cluster's snapshot to a file, synced; whether the member had a leader. Without `alone` that is needed:
+    """Writes a cluster's snapshot to a file, synced; whether the member had a quorum. Without `alone` that is needed:
     `AloneError`. `grpc.RpcError`, or `OSError`; then the file is not whole."""
-    maintenance: Any = rpc_pb2_grpc.MaintenanceStub(channel)  # type: ignore[no-untyped-call]
-    token = log_in(channel, user, password) if user else ""
-    metadata = [("token", token)] if token else []
-    if token_file is not None:
-        metadata.append(bearer(token_file))
-    # Finds out soon that nobody is there, too.
-    led = bool(maintenance.Status(rpc_pb2.StatusRequest(), timeout=CALL_SECONDS, metadata=metadata).leader)
-    if not led:
+    maintenance, credentials = stub("Maintenance", channel), Credentials(token_file, user, password)
+
+    def download(metadata: Metadata) -> None:
+        descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
+        with os.fdopen(descriptor, "wb") as file:
+            for message in maintenance.Snapshot(rpc_pb2.SnapshotRequest(), metadata=metadata):
+                file.write(message.blob)
+            file.flush()
+            os.fsync(descriptor)
+
+    # Unlike the download, this call has a timeout, so an unreachable member is skipped soon.
+    status = credentials.call(
+        channel, lambda metadata: maintenance.Status(rpc_pb2.StatusRequest(), timeout=CALL_SECONDS, metadata=metadata)
+    )
+    quorum = bool(status.leader) and not _lost_quorum(channel, credentials)
+    if not quorum:
         if not alone:
-            raise AloneError
+            raise AloneError(status.raftAppliedIndex)
         print("it has lost the other members, and newer writes may be missing: name another first", file=sys.stderr)
-    descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
-    with os.fdopen(descriptor, "wb") as file:
-        for message in maintenance.Snapshot(rpc_pb2.SnapshotRequest(), metadata=metadata):
-            file.write(message.blob)
-        file.flush()
-        os.fsync(descriptor)
-    return led
+    credentials.call(channel, download)
+    return quorum
+
+
+def _lost_quorum(channel: grpc.Channel, credentials: Credentials) -> bool:
+    """Returns whether a linearizable read fails. A member still names a leader for a while after losing the quorum."""
+    request = rpc_pb2.MemberListRequest(linearizable=True)
+    read = stub("Cluster", channel).MemberList
+    try:
+        credentials.call(channel, lambda metadata: read(request, timeout=CALL_SECONDS, metadata=metadata))
+    except grpc.RpcError as error:
+        # A learner rejects the call, and so does a 0.2.0 member for the admin token. Neither proves a lost quorum.
+        failed = error.code() in (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED)
+        return failed and "learner" not in _told(error)
+    return False
 
 
 def _sync(folder: Path) -> None:
@@ -277,11 +332,19 @@ def _sync(folder: Path) -> None:
 def _status(chosen: argparse.Namespace) -> None:
     with downloaded(chosen.file) as path:
         told = _contents(path)
+    warn_if_incomplete(chosen.file)
     if chosen.json:
         print(json.dumps(told))
         return
     for name, value in told.items():
         print(f"{name.replace('_', ' ')}: {value}")
+
+
+def warn_if_incomplete(place: str) -> None:
+    """Prints a warning if the snapshot was taken without a quorum."""
+    with suppress(StorageError):  # Credentials for a restore may be limited to the one file.
+        if is_incomplete(place):
+            print(f"warning: {INCOMPLETE_WARNING}", file=sys.stderr)
 
 
 def _contents(path: Path) -> dict[str, int | str]:

@@ -1,0 +1,57 @@
+"""Stored snapshot files: finding them, and the marker of a snapshot that was taken without a quorum."""
+
+from __future__ import annotations
+
+import json
+from datetime import UTC, datetime
+from fnmatch import fnmatchcase
+from itertools import takewhile
+from pathlib import Path
+from typing import Any, Final
+
+from .storage import NotStored, open_storage, split_file
+
+INCOMPLETE: Final = ".incomplete"
+"""Suffix of the marker. The snapshot itself has etcd's format, which has no room for a mark."""
+INCOMPLETE_WARNING: Final = "this snapshot was taken from a member without a quorum, and newer writes may be missing"
+MAX_RESULT_FILES: Final = 20
+"""Kubernetes truncates a termination message at 4 KiB."""
+
+
+def mark_incomplete(place: str, incomplete: bool) -> None:
+    """Creates or deletes the marker of the snapshot at `place`."""
+    folder, name = split_file(place)
+    storage = open_storage(folder)
+    if incomplete:
+        storage.put_bytes(name + INCOMPLETE, f"{name}: {INCOMPLETE_WARNING}\n".encode())
+    elif storage.find(name + INCOMPLETE) is not None:
+        storage.delete(name + INCOMPLETE)
+
+
+def is_incomplete(place: str) -> bool:
+    """Returns whether the snapshot at `place` has a marker. Raises `StorageError`."""
+    folder, name = split_file(place)
+    return open_storage(folder).find(name + INCOMPLETE) is not None
+
+
+def describe(place: str) -> dict[str, Any]:
+    """Returns `bytes`, `quorum` and `saved_at` of a stored snapshot. Raises `NotStored` if it does not exist."""
+    folder, name = split_file(place)
+    found = open_storage(folder).find(name)
+    if found is None:
+        raise NotStored(f"{place} is not there")
+    saved_at = datetime.fromtimestamp(found.changed, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+    return {"bytes": found.size_bytes, "quorum": not is_incomplete(place), "saved_at": saved_at}
+
+
+def matching(folder: str, pattern: str) -> list[str]:
+    """Returns the sorted names of the files directly in `folder` that match a shell pattern."""
+    literal = "".join(takewhile(lambda character: character not in "*?[", pattern))
+    listed = open_storage(folder).list(literal)
+    return [one.name for one in listed if "/" not in one.name and fnmatchcase(one.name, pattern)]
+
+
+def write_result(path: Path | None, result: dict[str, Any]) -> None:
+    """Writes the JSON of `--result-file`, if that flag was given."""
+    if path is not None:
+        path.write_text(json.dumps(result))
