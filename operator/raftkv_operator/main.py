@@ -17,12 +17,14 @@ from aiohttp import web
 from prometheus_client.exposition import generate_latest
 
 from raftkv_operator import checking, logs, metrics, wiring
-from raftkv_operator.act.kube import KubeClient, NoAccessError
+from raftkv_operator.act.api_connection import NoAccessError
+from raftkv_operator.act.kube import KubeClient
 from raftkv_operator.act.lease import Lease
 from raftkv_operator.act.members import Channels
 from raftkv_operator.act.permission import Permission
 from raftkv_operator.arguments import parser
 from raftkv_operator.leading import lead
+from raftkv_operator.resources.network_policy import OPERATOR_PODS_VARIABLE, operator_peer
 from raftkv_operator.serving import Serving, WatchesEndedError
 
 log = logging.getLogger(__name__)
@@ -33,11 +35,12 @@ def main(argv: Sequence[str] | None = None) -> int:
     options = parser().parse_args(argv)
     if options.check and len(options.namespace) != 1:
         parser().error("--check needs one --namespace")
-    if options.kubeconfig:
-        if not Path(options.kubeconfig).is_file():
-            parser().error(f"no such file: {options.kubeconfig}")
-        # kopf and the kubernetes package both read it from there.
-        os.environ["KUBECONFIG"] = options.kubeconfig
+    if options.kubeconfig and not Path(options.kubeconfig).is_file():
+        parser().error(f"no such file: {options.kubeconfig}")
+    try:
+        operator_peer(os.environ.get(OPERATOR_PODS_VARIABLE, ""))
+    except ValueError as error:
+        parser().error(str(error))
     logs.configure(options.log_level, options.log_format)
     for noisy in ("kopf", "aiohttp", "asyncio"):
         if options.log_level != "debug":

@@ -86,6 +86,7 @@ class Serving:
     async def _watch(self, clusters: wiring.Clusters, backups: Backups, ended: asyncio.Event) -> None:
         registry = kopf.OperatorRegistry()
         wiring.register(registry, clusters, wiring.configure)
+        wiring.register_login(registry, self._kube.connection)
         backups.register(registry)
         log.info("looking after %s", ", ".join(self._namespaces) if self._namespaces else "all namespaces")
         await kopf.operator(

@@ -18,6 +18,7 @@ from typing import Any, Final
 import kopf
 
 from raftkv_operator import metrics
+from raftkv_operator.act.api_connection import ApiConnection
 from raftkv_operator.api import constants
 from raftkv_operator.decide import Rest
 from raftkv_operator.loop import RESYNC_SECONDS, ClusterLoop, MembersFactory
@@ -146,10 +147,6 @@ def register(registry: kopf.OperatorRegistry, clusters: Clusters, configure: Cal
     async def startup(settings: kopf.OperatorSettings, **_: Any) -> None:
         configure(settings)
 
-    @kopf.on.login(registry=registry)
-    def login(**kwargs: Any) -> Any:
-        return kopf.login_with_kubeconfig(**kwargs) or kopf.login_with_service_account(**kwargs)
-
     @kopf.daemon(
         constants.GROUP,
         constants.VERSION,
@@ -169,6 +166,17 @@ def register(registry: kopf.OperatorRegistry, clusters: Clusters, configure: Cal
 
     for resource in (CLUSTERS, *CHILDREN):
         _watch(registry, clusters, resource)
+
+
+def register_login(registry: kopf.OperatorRegistry, connection: ApiConnection) -> None:
+    """Makes kopf use the same TLS settings and credentials as the operator's own client."""
+
+    @kopf.on.login(registry=registry)
+    async def login(**_: Any) -> kopf.AiohttpSession | None:
+        # kopf logs in again without a pause after each 401. With no session it exits, and ``serving`` waits instead.
+        if connection.rejected:
+            return None
+        return kopf.AiohttpSession(server=connection.server, aiohttp_session=connection.session(max_connections=0))
 
 
 def _watch(registry: kopf.OperatorRegistry, clusters: Clusters, resource: Resource) -> None:

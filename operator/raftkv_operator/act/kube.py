@@ -1,42 +1,29 @@
-"""The Kubernetes API through the ``kubernetes`` package's asyncio client.
-
-Only its configuration (kubeconfig, service account with token renewal) and its transport are used: objects stay plain
-dictionaries, so that a field which this version of the package does not know is never lost on the way.
-"""
+"""The operator's client of the Kubernetes API. Objects stay plain dictionaries, so that no unknown field is lost."""
 
 from __future__ import annotations
 
 import json
-import os
 import time
-from pathlib import Path
 from types import TracebackType
-from typing import Any, Final, Self
+from typing import Any, Self
 from urllib.parse import quote, urlencode
 
 import aiohttp
-import yaml
-from kubernetes.aio import client
-from kubernetes.aio import config as untyped_config
 
 from raftkv_operator import metrics
+from raftkv_operator.act.api_connection import ApiConnection
 from raftkv_operator.act.permission import NOT_LEADING, Permission
 from raftkv_operator.api import constants
 from raftkv_operator.api.types import Object
 from raftkv_operator.observe.seams import EVENTS, PODS, KubeError, Resource
 
-config: Final[Any] = untyped_config
 REQUEST_TIMEOUT_SECONDS = 30.0
-HOME_CONFIG = "~/.kube/config"
+MAX_CONNECTIONS = 100
 LIST_PAGE_OBJECTS = 500
 JSON = "application/json"
 METADATA_ONLY = f"{JSON};as=PartialObjectMetadataList;g=meta.k8s.io;v=v1,{JSON}"
 MERGE = "application/merge-patch+json"
 JSON_PATCH = "application/json-patch+json"
-
-
-class NoAccessError(Exception):
-    """Nothing says where the API server is, or how to reach it."""
 
 
 class KubeClient:
@@ -45,22 +32,18 @@ class KubeClient:
     agent = constants.FIELD_MANAGER
     """How the API server's log knows who asks."""
 
-    def __init__(self, api: client.ApiClient, permission: Permission | None = None) -> None:
-        self._api: Any = api
+    def __init__(self, connection: ApiConnection, permission: Permission | None = None) -> None:
+        self.connection = connection
+        self._session: aiohttp.ClientSession | None = None
         self._permission = permission or Permission()
 
     @classmethod
     async def connect(
         cls, kubeconfig: str | None = None, context: str | None = None, permission: Permission | None = None
     ) -> Self:
-        """Reads the kubeconfig, or without one the pod's service account, or ``KUBECONFIG``. ``NoAccessError`` if none
+        """Reads the kubeconfig, or without one ``KUBECONFIG``, or the pod's service account. ``NoAccessError`` if none
         of them says enough."""
-        settings = client.Configuration()
-        if kubeconfig is not None or context is not None or not _in_pod(settings):
-            await _read_files(settings, kubeconfig, context)
-        # Not False: that is the number 0, which the client counts past, and so repeats a 5xx without end.
-        settings.retries = None
-        return cls(client.ApiClient(settings), permission)
+        return cls(await ApiConnection.open(kubeconfig, context), permission)
 
     async def __aenter__(self) -> Self:
         return self
@@ -72,7 +55,8 @@ class KubeClient:
 
     async def close(self) -> None:
         """Closes all connections."""
-        await self._api.close()
+        if self._session is not None:
+            await self._session.close()
 
     async def get(self, resource: Resource, namespace: str, name: str) -> Object | None:
         """The object, None if there is none."""
@@ -192,11 +176,8 @@ class KubeClient:
                 "Content-Type": content_type,
                 "User-Agent": self.agent,
             }
-            await self._api.update_params_for_auth(headers, [], ["BearerToken"], path, method, body)
-            url = self._api.configuration.host.rstrip("/") + path
-            answer = await self._api.call_api(
-                method, url, headers, body, _request_timeout=aiohttp.ClientTimeout(total=REQUEST_TIMEOUT_SECONDS)
-            )
+            timeout = aiohttp.ClientTimeout(total=REQUEST_TIMEOUT_SECONDS)
+            answer = await self._send(method, path, headers, timeout, body)
             raw = await answer.read()
             code = answer.status
         except (aiohttp.ClientError, TimeoutError, OSError) as error:
@@ -211,25 +192,15 @@ class KubeClient:
             raise KubeError(code, str(found.get("reason", "")), str(found.get("message", "")))
         return dict(found)
 
-
-def _in_pod(settings: client.Configuration) -> bool:
-    try:
-        config.load_incluster_config(client_configuration=settings)
-    except config.ConfigException:
-        return False
-    return True
-
-
-async def _read_files(settings: client.Configuration, kubeconfig: str | None, context: str | None) -> None:
-    named = kubeconfig or os.environ.get("KUBECONFIG") or HOME_CONFIG
-    files = [str(Path(one).expanduser()) for one in named.split(os.pathsep)]
-    if not any(Path(one).is_file() for one in files):
-        raise NoAccessError(f"no kubeconfig ({', '.join(files)}), and not in a pod: name one by --kubeconfig FILE")
-    try:
-        await config.load_kube_config(config_file=kubeconfig, context=context, client_configuration=settings)
-    except (config.ConfigException, yaml.YAMLError, LookupError, TypeError, ValueError, OSError) as error:
-        words = " ".join(str(error).split())
-        raise NoAccessError(f"cannot use {', '.join(files)}: {words}; name another by --kubeconfig FILE") from error
+    async def _send(
+        self, method: str, path: str, headers: dict[str, str], timeout: aiohttp.ClientTimeout, body: Any = None
+    ) -> aiohttp.ClientResponse:
+        if self._session is None:
+            self._session = self.connection.session(MAX_CONNECTIONS)
+        data = None if body is None else json.dumps(body)
+        url = self.connection.server + path
+        # The buffer size limits the length of a line in a pod's log.
+        return await self._session.request(method, url, headers=headers, data=data, timeout=timeout, read_bufsize=2**21)
 
 
 def _path(resource: Resource, namespace: str, name: str = "", subresource: str = "") -> str:

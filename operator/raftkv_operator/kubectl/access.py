@@ -11,7 +11,7 @@ from urllib.parse import quote, urlencode
 
 import aiohttp
 
-from raftkv_operator.act import kube
+from raftkv_operator.act import api_connection, kube
 from raftkv_operator.api import constants
 from raftkv_operator.api.types import Object
 from raftkv_operator.observe.seams import CLUSTERS, EVENTS, KubeError
@@ -67,15 +67,12 @@ class Access(kube.KubeClient):
     async def _open(self, path: str, timeout: aiohttp.ClientTimeout) -> aiohttp.ClientResponse:
         headers = {"Accept": "*/*", "User-Agent": self.agent}
         try:
-            await self._api.update_params_for_auth(headers, [], ["BearerToken"], path, "GET", None)
-            url = self._api.configuration.host.rstrip("/") + path
-            answer = (await self._api.call_api("GET", url, headers, _request_timeout=timeout)).response
+            answer = await self._send("GET", path, headers, timeout)
         except (aiohttp.ClientError, TimeoutError, OSError) as error:
             raise KubeError(0, "Unreachable", f"GET {path}: {error or type(error).__name__}") from error
         if answer.status >= 300:
             raise KubeError(answer.status, answer.reason or "", _words(await _read(answer)))
-        found: aiohttp.ClientResponse = answer
-        return found
+        return answer
 
 
 async def _read(answer: aiohttp.ClientResponse) -> bytes:
@@ -105,11 +102,11 @@ async def connect(kubeconfig: str | None, context: str | None) -> tuple[Access, 
     """The API, and the namespace that the kubeconfig's context names. Unlike the operator, a person in a pod who names
     a kubeconfig means it."""
     named = kubeconfig or os.environ.get("KUBECONFIG") or None
-    if named is None and (home := Path(kube.HOME_CONFIG).expanduser()).is_file():
+    if named is None and (home := Path(api_connection.HOME_CONFIG).expanduser()).is_file():
         named = str(home)
     access = await Access.connect(named, context)
     if named is None:
         return access, "default"
-    contexts, current = kube.config.list_kube_config_contexts(named)
+    contexts, current = api_connection.config.list_kube_config_contexts(named)
     chosen = next((one for one in contexts if one["name"] == context), current)
     return access, str(chosen["context"].get("namespace") or "default")

@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable
 from datetime import UTC, datetime
 from typing import Final, TypeVar
 
-from raftkv_operator.act.kube import NoAccessError
+from raftkv_operator.act.api_connection import NoAccessError
 from raftkv_operator.api import constants
 from raftkv_operator.api.types import Names, Object
 from raftkv_operator.kubectl import backups, certificates, edits, figures, rates, reporting, staleness, text
