@@ -63,9 +63,14 @@ rules:
   - apiGroups: [""]
     resources: [nodes]
     verbs: [get, list]
+  # Volumes are listed while a new cluster's claims are unbound, to choose an access mode that they offer.
   - apiGroups: [""]
     resources: [persistentvolumes]
-    verbs: [get]
+    verbs: [get, list]
+  # The optional policy of a cluster (spec.networkPolicy).
+  - apiGroups: [networking.k8s.io]
+    resources: [networkpolicies]
+    verbs: [get, create, update, delete]
   # Services and disruption budgets are watched, so that one that is deleted or changed is put right at once.
   - apiGroups: [""]
     resources: [services]

@@ -30,6 +30,7 @@ from raftkv_operator import metrics
 from raftkv_operator.act.accounts import AccountKeeper
 from raftkv_operator.act.executor import Executor, NameTakenError, NotNowError
 from raftkv_operator.act.follower import FollowerKeeper
+from raftkv_operator.act.network_policy import PolicyKeeper
 from raftkv_operator.act.setbacks import PASSING_TRIES, Setbacks, lost_race
 from raftkv_operator.act.teller import Teller
 from raftkv_operator.act.tokens import Tokens
@@ -43,8 +44,10 @@ from raftkv_operator.decide.disks import kept_size
 from raftkv_operator.decide.encryption import staged
 from raftkv_operator.decide.evidence import remember
 from raftkv_operator.decide.following import RunFollower, StopFollower
+from raftkv_operator.decide.network_policy import SyncNetworkPolicy
 from raftkv_operator.decide.picture import Picture
 from raftkv_operator.decide.versions import startable, usable
+from raftkv_operator.observe.access_modes import AccessModes
 from raftkv_operator.observe.cache import Cache, Key
 from raftkv_operator.observe.certified import Certified
 from raftkv_operator.observe.complaints import Complaints
@@ -138,6 +141,8 @@ class ClusterLoop:
         self._follower = FollowerKeeper(self.kube)
         self._secrets = SecretReader(self.kube, Names(*self.key))
         self._certified = Certified(self.kube, Names(*self.key))
+        self._policy = PolicyKeeper(self.kube)
+        self._access_modes = AccessModes(self.kube, self.clock)
         self._room = Room(self.kube, self.clock)
 
     async def step(self) -> Pass:
@@ -215,6 +220,8 @@ class ClusterLoop:
         try:
             if isinstance(action, ChangeAccounts):
                 await self._accounts.run(action.step, self._members(), _leader(spec, seen))
+            elif isinstance(action, SyncNetworkPolicy):
+                await self._policy.sync(spec, self._owner(seen))
             elif isinstance(action, (RunFollower, StopFollower)):
                 await self._follower.run(action, spec, self._owner(seen))
             else:
@@ -321,6 +328,9 @@ class ClusterLoop:
         if spec is None:
             return None, seen
         seen = await self._room.look(spec, seen)
+        seen = await self._access_modes.look(spec, seen)
+        if fresh and seen.latch is not None:
+            seen = replace(seen, policy_differs=await self._policy.differs(spec, self._owner(seen)))
         spec, refused = startable(await located(self.kube, spec, objects.cluster), seen)
         saved = await last_backup(self.kube, spec, objects.cluster)
         seen = replace(seen, last_backup=saved, certificates=self._certified.look(spec, objects.cluster, seen.now))

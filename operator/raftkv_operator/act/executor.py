@@ -12,6 +12,7 @@ from raftkv_operator.api import constants, last_backup
 from raftkv_operator.api.bootstrap_requests import encode_requests
 from raftkv_operator.api.types import ClusterSpec, Latch, Names, Object, hex_id
 from raftkv_operator.decide import actions as do
+from raftkv_operator.decide import claims
 from raftkv_operator.observe.seams import (
     BACKUPS,
     CLAIMS,
@@ -141,7 +142,7 @@ class Executor:
         namespace = self.seen.namespace
         match action:
             case do.CreateClaim(number=number):
-                body = member_objects.claim(self.spec, self._owner(), number)
+                body = member_objects.claim(self.spec, self._owner(), number, claims.access_mode(self.spec, self.seen))
                 await self._create_claim(number, body)
             case do.CreateStatefulSet(number=number, preparation=preparation):
                 body = member_objects.stateful_set(self.spec, self._owner(), number, preparation=preparation)
@@ -181,6 +182,12 @@ class Executor:
                 name = Names(namespace, self.seen.name).claim(action.number)
                 notes = {constants.ANNOTATION_BOOTSTRAP_REQUESTS: encode_requests(requests)}
                 await self.kube.merge(CLAIMS, namespace, name, {"metadata": {"uid": uid, "annotations": notes}})
+            case claims.ProtectClaim(uid=uid, annotations=annotations):
+                name = Names(namespace, self.seen.name).claim(action.number)
+                await self.kube.merge(CLAIMS, namespace, name, {"metadata": {"uid": uid, "annotations": annotations}})
+            case claims.DeleteUnboundClaim(uid=uid, resource_version=version):
+                name = Names(namespace, self.seen.name).claim(action.number)
+                await self.kube.delete(CLAIMS, namespace, name, uid, version)
             case do.GrowDisk():
                 await self._grow(action)
             case do.RestartMember():

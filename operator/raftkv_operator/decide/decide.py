@@ -26,6 +26,7 @@ from raftkv_operator.api.types import ClusterSpec
 from raftkv_operator.decide import (
     accounts,
     budget,
+    claims,
     deletion,
     disks,
     encryption,
@@ -36,6 +37,7 @@ from raftkv_operator.decide import (
     identity,
     membership,
     moving,
+    network_policy,
     preparing,
     reapplied,
     recovery,
@@ -55,6 +57,7 @@ Rule = Callable[[Picture], Answer | Iterable[Answer] | None]
 
 RULES: Final[tuple[Rule, ...]] = (
     upkeep.shared_objects,
+    network_policy.sync,
     upkeep.token,
     secret_owners.adopt,
     encryption.certificates,
@@ -71,6 +74,8 @@ RULES: Final[tuple[Rule, ...]] = (
     upkeep.stamps,
     upkeep.witnesses,
     upkeep.orphans,
+    claims.protect,
+    claims.correct_access_mode,
     replacement.pardon,
     workloads,
     misplaced,

@@ -11,7 +11,17 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Final
 
-from raftkv_operator.decide import disks, encryption, following, recovery, replacement, restarts, upkeep
+from raftkv_operator.decide import (
+    claims,
+    disks,
+    encryption,
+    following,
+    network_policy,
+    recovery,
+    replacement,
+    restarts,
+    upkeep,
+)
 from raftkv_operator.decide.actions import Action, Stall, UpdateStatefulSet, Wait, WriteLatch
 from raftkv_operator.decide.member import MemberView
 from raftkv_operator.decide.picture import Picture
@@ -72,6 +82,8 @@ def _is_awake(picture: Picture, member: MemberView) -> bool:
 
 ASLEEP: Final = (
     upkeep.shared_objects,
+    network_policy.sync,
+    claims.protect,
     encryption.certificates,
     recovery.note,
     recovery.stamp,
@@ -81,6 +93,7 @@ ASLEEP: Final = (
 )
 WAKING: Final = (
     upkeep.shared_objects,
+    network_policy.sync,
     upkeep.token,
     encryption.certificates,
     recovery.tried,

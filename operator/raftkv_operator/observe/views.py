@@ -18,6 +18,7 @@ from raftkv_operator.api.addresses import host_port
 from raftkv_operator.api.auth import Step
 from raftkv_operator.api.beginning import Defaults, read_defaults
 from raftkv_operator.api.bootstrap_requests import decode_requests
+from raftkv_operator.api.claims import missing_protection
 from raftkv_operator.api.last_backup import LastBackup
 from raftkv_operator.api.quantities import quantity
 from raftkv_operator.api.template import Template
@@ -283,6 +284,10 @@ class ClaimView:
     """A size that it was not allowed to ask for."""
     resize: str = ""
     """What is said of its growing."""
+    access_mode: str = ""
+    missing_protection: Mapping[str, str] = field(default_factory=dict)
+    """Annotations that the claim needs so that Argo CD does not prune it."""
+    resource_version: str = ""
     defaults: Defaults = field(default_factory=dict)
     created: datetime | None = None
 
@@ -344,6 +349,9 @@ class ClaimView:
             class_named=constants.ANNOTATION_CLASS_NAMED in notes,
             fixed_at=notes.get(constants.ANNOTATION_FIXED, ""),
             resize="; ".join(one["message"] for one in status.get("conditions") or () if one.get("message")),
+            access_mode=next(iter(spec.get("accessModes") or ()), ""),
+            missing_protection=missing_protection(notes),
+            resource_version=meta.get("resourceVersion", ""),
             defaults=read_defaults(notes.get(constants.ANNOTATION_DEFAULTS, "")),
             created=parse_time(meta.get("creationTimestamp")),
         )
@@ -520,6 +528,10 @@ class Observed:
     configuration: Configuration | None = None
     drift: tuple[str, ...] = ()
     """Shared objects that are missing or differ from what they should be, in the order in which to put them right."""
+    policy_differs: bool = False
+    """Whether the NetworkPolicy must be created, corrected or deleted."""
+    offered_access_mode: str = ""
+    """Access mode of the available volumes that suit a new cluster's unbound claims. Empty if there are none."""
     shared: tuple[str, ...] = ()
     """Shared objects of ours that exist; looked up only while the cluster is being deleted."""
     zones: Mapping[str, str] = field(default_factory=dict)

@@ -12,6 +12,7 @@ import json
 from dataclasses import replace
 
 from raftkv_operator.api import constants
+from raftkv_operator.api.claims import READ_WRITE_ONCE, missing_protection
 from raftkv_operator.api.pods import REQUIRED_AFFINITY
 from raftkv_operator.api.preparation import Preparation
 from raftkv_operator.api.template import OWN_USER, Template, settings
@@ -24,7 +25,7 @@ _PROBE_PERIOD_SECONDS = 1
 _PATTERN = common.Owner(Names("namespace", "cluster"), "", 0)
 
 
-def claim(spec: ClusterSpec, owner: common.Owner, number: int) -> Object:
+def claim(spec: ClusterSpec, owner: common.Owner, number: int, access_mode: str = "") -> Object:
     """The claim for a member's disk: no owner, so that only the retention policy decides on it. It says for which
     custom resource it was made: an empty one would else look like one that has lost its annotations."""
     names = owner.names
@@ -36,10 +37,10 @@ def claim(spec: ClusterSpec, owner: common.Owner, number: int) -> Object:
             "name": names.claim(number),
             "namespace": names.namespace,
             "labels": common.labels(owner, number),
-            "annotations": {constants.ANNOTATION_ISSUED_FOR: owner.uid, **named},
+            "annotations": {constants.ANNOTATION_ISSUED_FOR: owner.uid, **named, **missing_protection({})},
         },
         "spec": {
-            "accessModes": ["ReadWriteOncePod"],
+            "accessModes": [access_mode or READ_WRITE_ONCE],
             "resources": {"requests": {"storage": spec.storage_size}},
             **({"storageClassName": spec.storage_class} if spec.storage_class is not None else {}),
         },

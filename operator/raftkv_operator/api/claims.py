@@ -1,0 +1,30 @@
+"""Access modes of members' claims, and the annotations that protect claims from Argo CD.
+
+A claim has no owner, so that only the retention policy can delete it. It does carry ``app.kubernetes.io/instance``.
+With label tracking, Argo CD takes such an object for a leftover of the application of that name and prunes it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+READ_WRITE_ONCE: Final = "ReadWriteOnce"
+READ_WRITE_ONCE_POD: Final = "ReadWriteOncePod"
+
+_PROTECTION: Final = {
+    "argocd.argoproj.io/sync-options": ("Prune=false", "Delete=false"),
+    "argocd.argoproj.io/compare-options": ("IgnoreExtraneous",),
+}
+
+
+def missing_protection(annotations: Mapping[str, str]) -> dict[str, str]:
+    """The annotations to set on a claim that has these. Options that a user has already set are kept."""
+    patch = {}
+    for key, options in _PROTECTION.items():
+        present = [one.strip() for one in annotations.get(key, "").split(",") if one.strip()]
+        names = {one.partition("=")[0] for one in present}
+        missing = [one for one in options if one.partition("=")[0] not in names]
+        if missing:
+            patch[key] = ",".join([*present, *missing])
+    return patch

@@ -1,0 +1,24 @@
+"""Creates, corrects and deletes the cluster's NetworkPolicy."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from raftkv_operator.decide.actions import Action
+from raftkv_operator.decide.picture import Picture
+
+
+@dataclass(frozen=True, slots=True)
+class SyncNetworkPolicy(Action):
+    """Brings the NetworkPolicy in line with ``spec.networkPolicy``."""
+
+    enabled: bool
+
+    def describe(self) -> str:
+        """One sentence."""
+        return "applying the NetworkPolicy" if self.enabled else "deleting the NetworkPolicy"
+
+
+def sync(picture: Picture) -> Action | None:
+    """Runs before members are created, so that a new cluster is never exposed while the policy can be applied."""
+    return SyncNetworkPolicy(picture.spec.network_policy is not None) if picture.seen.policy_differs else None

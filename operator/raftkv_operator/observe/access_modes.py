@@ -1,0 +1,70 @@
+"""Finds the access mode that statically provisioned volumes offer to a new cluster whose claims are unbound."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+from datetime import datetime, timedelta
+from typing import Final
+
+from raftkv_operator.api.claims import READ_WRITE_ONCE, READ_WRITE_ONCE_POD
+from raftkv_operator.api.quantities import quantity
+from raftkv_operator.api.types import ClusterSpec, Object
+from raftkv_operator.observe.seams import PERSISTENT_VOLUMES, Kube, KubeError
+from raftkv_operator.observe.views import ClaimView, Observed
+
+LIST_INTERVAL: Final = timedelta(seconds=10)
+"""Minimum time between two lists of the PersistentVolumes, of which there may be thousands."""
+
+
+class AccessModes:
+    """Observes ``Observed.offered_access_mode`` for one cluster.
+
+    Only a claim reveals the default storage class, so the result is kept while claims are re-created. If an operator
+    restart loses it, the claims are re-created once more.
+    """
+
+    def __init__(self, kube: Kube, clock: Callable[[], datetime]) -> None:
+        self._kube = kube
+        self._clock = clock
+        self._offered = ""
+        self._listed_at: datetime | None = None
+
+    async def look(self, spec: ClusterSpec, seen: Observed) -> Observed:
+        """Returns the observed state with the offered mode. Lists volumes only until the first claim is bound."""
+        claims = list(seen.claims.values())
+        if spec.access_mode or any(claim.volume or claim.stamped for claim in claims):
+            self._offered, self._listed_at = "", None
+            return seen
+        now = self._clock()
+        if claims and (self._listed_at is None or not timedelta(0) <= now - self._listed_at < LIST_INTERVAL):
+            self._listed_at = now
+            try:
+                volumes = await self._kube.select(PERSISTENT_VOLUMES, "", "")
+            except KubeError:
+                volumes = []  # An operator that is confined to namespaces may not list volumes.
+            modes = {
+                mode
+                for volume in volumes
+                if any(_could_bind(volume, claim, seen.namespace) for claim in claims)
+                for mode in volume["spec"].get("accessModes") or ()
+            }
+            self._offered = next((one for one in (READ_WRITE_ONCE, READ_WRITE_ONCE_POD) if one in modes), "")
+        return replace(seen, offered_access_mode=self._offered)
+
+
+def _could_bind(volume: Object, claim: ClaimView, namespace: str) -> bool:
+    """Whether a volume suits a claim in everything but the access mode."""
+    spec = volume["spec"]
+    reserved = spec.get("claimRef")
+    if reserved and (
+        (reserved.get("namespace"), reserved.get("name")) != (namespace, claim.name)
+        or reserved.get("uid", claim.uid) != claim.uid
+    ):
+        return False
+    return (
+        "deletionTimestamp" not in volume["metadata"]
+        and spec.get("volumeMode", "Filesystem") == "Filesystem"
+        and (spec.get("storageClassName") or "") == claim.storage_class
+        and quantity(str((spec.get("capacity") or {}).get("storage", "0"))) >= quantity(claim.size)
+    )
