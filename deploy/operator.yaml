@@ -20,6 +20,10 @@ spec:
         prometheus.io/port: "8080"
     spec:
       serviceAccountName: raftkv-operator
+      # Kubernetes would wait 5 minutes before it replaces a pod on a failed node.
+      tolerations:
+        - {key: node.kubernetes.io/unreachable, operator: Exists, effect: NoExecute, tolerationSeconds: 0}
+        - {key: node.kubernetes.io/not-ready, operator: Exists, effect: NoExecute, tolerationSeconds: 30}
       topologySpreadConstraints:
         - maxSkew: 1
           topologyKey: kubernetes.io/hostname
@@ -37,6 +41,8 @@ spec:
             - name: POD_IP
               valueFrom: {fieldRef: {fieldPath: status.podIP}}
             - {name: RAFTKV_OPERATOR_LEASE, value: raftkv-system/raftkv-operator}
+            # The NetworkPolicy of a cluster admits these pods.
+            - {name: RAFTKV_OPERATOR_PODS, value: raftkv-system/app.kubernetes.io/name=raftkv-operator}
           ports:
             - {name: http, containerPort: 8080}
           livenessProbe:

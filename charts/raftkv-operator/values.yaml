@@ -79,7 +79,8 @@ resources:
 priorityClassName: ""
 # As in a pod.
 nodeSelector: {}
-# As in a pod.
+# As in a pod. They take precedence over the chart's own, which evict the operator from an unreachable node at once and
+# from a node that is not ready after 30 seconds.
 tolerations: []
 # As in a pod.
 affinity: {}

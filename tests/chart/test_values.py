@@ -96,8 +96,9 @@ def test_every_value_has_its_place() -> None:
     assert chosen == {"app.kubernetes.io/name": "store", "app.kubernetes.io/instance": "raftkv"}
     assert chosen.items() <= pod["metadata"]["labels"].items()
     assert pod["metadata"]["labels"]["team"] == "storage"
-    for name in ("priorityClassName", "nodeSelector", "tolerations", "affinity"):
+    for name in ("priorityClassName", "nodeSelector", "affinity"):
         assert pod["spec"][name] == EVERYTHING[name], name
+    assert pod["spec"]["tolerations"][:-2] == EVERYTHING["tolerations"], "they precede the chart's own"
     assert pod["spec"]["topologySpreadConstraints"] == [
         {**EVERYTHING["topologySpreadConstraints"][0], "labelSelector": {"matchLabels": chosen}}
     ]

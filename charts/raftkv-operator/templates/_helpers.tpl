@@ -16,11 +16,16 @@ app.kubernetes.io/name: {{ include "raftkv-operator.name" . }}
 app.kubernetes.io/instance: {{ .Release.Name }}
 {{- end }}
 
+{{- /* Flux appends +BUILD to a chart's version. A label value allows no "+" and at most 63 characters. */}}
+{{- define "raftkv-operator.labelValue" -}}
+{{ regexReplaceAll "[^A-Za-z0-9]+$" (replace "+" "_" . | trunc 63) "" }}
+{{- end }}
+
 {{- /* Where a key is given twice the first counts, and it is written once. */}}
 {{- define "raftkv-operator.labels" -}}
 {{- $own := include "raftkv-operator.selector" . | fromYaml }}
-{{- $own = merge $own (dict "app.kubernetes.io/version" .Chart.AppVersion "app.kubernetes.io/managed-by" .Release.Service) }}
-{{- $own = merge $own (dict "helm.sh/chart" (printf "%s-%s" .Chart.Name .Chart.Version)) }}
+{{- $own = merge $own (dict "app.kubernetes.io/version" (include "raftkv-operator.labelValue" .Chart.AppVersion) "app.kubernetes.io/managed-by" .Release.Service) }}
+{{- $own = merge $own (dict "helm.sh/chart" (include "raftkv-operator.labelValue" (printf "%s-%s" .Chart.Name .Chart.Version))) }}
 {{- toYaml (merge $own (default dict .Values.commonLabels)) }}
 {{- end }}
 
@@ -50,12 +55,13 @@ app.kubernetes.io/instance: {{ .Release.Name }}
 {{- if and .Values.runAsUser (not (.Capabilities.APIVersions.Has "security.openshift.io/v1")) }}
 {{- $own = merge $own (dict "runAsUser" (int64 .Values.runAsUser)) }}
 {{- end }}
-{{- toYaml (merge (deepCopy (default dict .Values.podSecurityContext)) $own) }}
+{{- toYaml (mergeOverwrite $own (default dict .Values.podSecurityContext)) }}
 {{- end }}
 
+{{- /* Both contexts use mergeOverwrite, because merge treats false and 0 as unset. */}}
 {{- define "raftkv-operator.securityContext" -}}
 {{- $own := dict "allowPrivilegeEscalation" false "readOnlyRootFilesystem" true "capabilities" (dict "drop" (list "ALL")) }}
-{{- toYaml (merge (deepCopy (default dict .Values.securityContext)) $own) }}
+{{- toYaml (mergeOverwrite $own (default dict .Values.securityContext)) }}
 {{- end }}
 
 {{- /* Where clusters are looked after, for a PodMonitor. */}}
@@ -111,7 +117,10 @@ app.kubernetes.io/instance: {{ .Release.Name }}
   verbs: [get, list]
 - apiGroups: [""]
   resources: [persistentvolumes]
-  verbs: [get]
+  verbs: [get, list]
+- apiGroups: [networking.k8s.io]
+  resources: [networkpolicies]
+  verbs: [get, create, update, delete]
 - apiGroups: [""]
   resources: [services]
   verbs: [get, list, watch, create, patch, delete]

@@ -54,6 +54,9 @@ spec:
             # No argument: an older image would refuse it.
             - name: RAFTKV_OPERATOR_LEASE
               value: {{ .Release.Namespace }}/{{ include "raftkv-operator.fullname" . }}
+            # The NetworkPolicy of a cluster admits these pods.
+            - name: RAFTKV_OPERATOR_PODS
+              value: {{ .Release.Namespace }}/app.kubernetes.io/name={{ include "raftkv-operator.name" . }},app.kubernetes.io/instance={{ .Release.Name }}
             - name: RAFTKV_NODE_IMAGE
               value: {{ .Values.nodeImage | default (regexReplaceAll "-operator$" .Values.image.repository "-node") | quote }}
             {{- with .Values.extraEnv }}
@@ -82,10 +85,13 @@ spec:
       nodeSelector:
         {{- toYaml . | nindent 8 }}
       {{- end }}
-      {{- with .Values.tolerations }}
       tolerations:
+        {{- with .Values.tolerations }}
         {{- toYaml . | nindent 8 }}
-      {{- end }}
+        {{- end }}
+        # Kubernetes would wait 5 minutes before it replaces a pod on a failed node. The first matching entry applies.
+        - {key: node.kubernetes.io/unreachable, operator: Exists, effect: NoExecute, tolerationSeconds: 0}
+        - {key: node.kubernetes.io/not-ready, operator: Exists, effect: NoExecute, tolerationSeconds: 30}
       {{- with .Values.affinity }}
       affinity:
         {{- toYaml . | nindent 8 }}
