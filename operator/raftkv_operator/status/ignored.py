@@ -120,6 +120,8 @@ def _settings(spec: ClusterSpec, seen: Observed) -> Iterator[Ignored]:
     for name, changed in log_buffer.items():
         if changed and spec.ring_host_path is None:
             yield Ignored(f"logBuffer.{name}", "medium Disk has no log buffer")
+    for flag in spec.options.ignored:
+        yield Ignored(f"options.extraArgs --{flag}", "members accept this etcd flag, but it has no effect")
     if seen.certificates is not None and seen.certificates.missing_names:
         names = ", ".join(seen.certificates.missing_names)
         yield Ignored("tls.names", f"the certificate in tls.secretName does not include {names}. Reissue it")
