@@ -49,11 +49,16 @@ class Move:
             raise ViolationError("nobody has asked to follow anybody")
         if self.phase is FollowPhase.OPENED or (self.phase is FollowPhase.NONE and self.revision > 1):
             raise ViolationError("a follower for a cluster of its own")
+        if self._promotes(body) and not (follow.get("promote") and self.phase is FollowPhase.FOLLOWING):
+            raise ViolationError("a promotion that nobody requested, or of a cluster without complete data")
         if self._cuts_over(body) and not follow.get("cutover") and self.phase is not FollowPhase.TAKING_OVER:
             raise ViolationError("nobody has asked for a cutover")
 
     def _cuts_over(self, body: Object) -> bool:
         return "--cutover" in body["spec"]["template"]["spec"]["containers"][0]["args"]
+
+    def _promotes(self, body: Object) -> bool:
+        return "--promote" in body["spec"]["template"]["spec"]["containers"][0]["args"]
 
     def tick(self, world: World) -> None:
         """What the pod does in a second."""
@@ -61,23 +66,31 @@ class Move:
         if body is None or not body["spec"] or not any(raft.leader for raft in world.clusters.values()):
             return
         cuts_over = self._cuts_over(body)
+        closed = self.closed or "--source-is-closed" in body["spec"]["template"]["spec"]["containers"][0]["args"]
         if self.phase is FollowPhase.NONE:
             self.phase = FollowPhase.LOADING
         elif self.phase is FollowPhase.LOADING:
             if not self.slow:
                 self.phase, self.revision = FollowPhase.FOLLOWING, 100
+        elif self.phase is FollowPhase.FOLLOWING and self._promotes(body):
+            if self.fails:
+                self.refusals += 1
+            else:
+                self.phase = FollowPhase.OPENED
         elif self.phase is FollowPhase.FOLLOWING and cuts_over:
             self.claims += 1
             if self.fails:
                 self.refusals += 1
             else:
                 self.phase, self.cutovers = FollowPhase.TAKING_OVER, self.cutovers + 1
-        elif self.phase is FollowPhase.TAKING_OVER and cuts_over and self.closed:
+        elif self.phase is FollowPhase.TAKING_OVER and cuts_over and closed:
             self.phase = FollowPhase.OPENED
 
     def pods(self) -> list[Any]:
         """The follower's."""
         ended = {"terminated": {"exitCode": 1, "message": f"a line\nraftkv follow: {self.fails}"}}
         container = {"restartCount": self.refusals, "state": {"waiting": {"reason": "CrashLoopBackOff"}}}
-        status = {"phase": "Running", "containerStatuses": [{**container, "lastState": ended if self.refusals else {}}]}
+        container |= {"name": "follow", "lastState": ended if self.refusals else {}}
+        sidecar = {"name": "a-proxy", "restartCount": 0, "state": {"running": {}}}
+        status = {"phase": "Running", "containerStatuses": [sidecar, container]}
         return [{"metadata": {"name": f"{NAME}-follow-x"}, "status": status}]

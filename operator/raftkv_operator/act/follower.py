@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any, Final
 
 from raftkv_operator.api import constants
 from raftkv_operator.api.follow import FollowerPlan
 from raftkv_operator.api.types import ClusterSpec, Object
 from raftkv_operator.decide.following import RunFollower, StopFollower
+from raftkv_operator.observe.containers import MEMBER_CONTAINER, container_status, current_termination, exit_message
+from raftkv_operator.observe.credentials import ANNOTATION_CREDENTIALS, digest
 from raftkv_operator.observe.following import (
     REFUSED,
     FollowerView,
@@ -19,10 +21,10 @@ from raftkv_operator.observe.following import (
     done,
 )
 from raftkv_operator.observe.seams import DEPLOYMENTS, PODS, Kube, KubeError, MemberError, Members
-from raftkv_operator.observe.views import controller_uid, held_up, last_words, one_line
+from raftkv_operator.observe.views import controller_uid, held_up, one_line
 from raftkv_operator.resources.access import takes_tls
-from raftkv_operator.resources.common import Owner
-from raftkv_operator.resources.follower import follower, selector
+from raftkv_operator.resources.common import Owner, selector_text
+from raftkv_operator.resources.follower import CONTAINER, follower, selector
 
 _NEVER: Final = ("UNIMPLEMENTED", "FAILED_PRECONDITION")
 """How a member answers whose release, or whose cluster, cannot follow."""
@@ -39,6 +41,9 @@ class FollowerKeeper:
     found: Following | None = None
     _by_tls: bool = False
     """Whether the members take TLS."""
+    _member_pods: list[Object] = field(default_factory=list)
+    _credentials: str = ""
+    """The digest of the Secrets for the follower's next pod."""
 
     async def look(
         self, spec: ClusterSpec, owner: Owner, status: Mapping[str, Any], members: Members, leader: str
@@ -57,32 +62,45 @@ class FollowerKeeper:
             except MemberError as error:
                 problem = error.message if error.code in _NEVER else ""
         try:
-            self.found = Following(state, await self._follower(spec, owner), problem)
+            self.found = Following(state, await self._follower(spec, owner, state), problem)
         except KubeError as error:
             if error.code not in _LASTING:
                 raise
             self.found = Following(None, None, one_line(str(error)))  # the members are cared for all the same
 
-    async def _follower(self, spec: ClusterSpec, owner: Owner) -> FollowerView | None:
+    async def _follower(self, spec: ClusterSpec, owner: Owner, state: FollowState | None) -> FollowerView | None:
         names = owner.names
         raw = await self.kube.get(DEPLOYMENTS, names.namespace, names.follower)
-        if raw is None:
-            return None
-        if controller_uid(raw) != owner.uid:
+        if raw is not None and controller_uid(raw) != owner.uid:
             raise KubeError(409, "Conflict", f"Deployment {names.follower} exists and belongs to another owner")
+        current = None
+        if spec.follow is not None and Following(state).under_way:
+            self._member_pods = await self.kube.select(PODS, names.namespace, selector_text(names.cluster))
+            pod_spec = self._deployment(spec, owner, FollowerPlan())["spec"]["template"]["spec"]
+            current = await digest(self.kube, names.namespace, pod_spec)
+        if raw is None:
+            self._credentials = current or ""
+            return None
         meta, notes = raw["metadata"], raw["metadata"].get("annotations") or {}
         plan = FollowerPlan.decode(notes.get(constants.ANNOTATION_FOLLOWER, ""))
-        outdated = False
-        if spec.follow is not None:
-            wished = follower(spec, spec.follow, owner, plan, by_tls=self._by_tls)
-            made_from = wished["metadata"]["annotations"][constants.ANNOTATION_POD]
-            outdated = notes.get(constants.ANNOTATION_POD) != made_from
         text = ",".join(f"{key}={value}" for key, value in selector(names.cluster).items())
-        pods = await self.kube.select(PODS, names.namespace, text)
-        trouble, refusals = _end_of(pods)
-        return FollowerView(
-            meta["uid"], meta["resourceVersion"], plan, outdated, trouble or _not_created(raw), refusals
-        )
+        pod = _newest(await self.kube.select(PODS, names.namespace, text), plan)
+        trouble = _trouble(pod) or _not_created(raw)
+        # A restart would discard a snapshot or abort a cutover, so a pod that is working on either keeps running.
+        busy = not trouble and (plan.cutover or state is None or state.phase is not FollowPhase.FOLLOWING)
+        present = (raw["spec"]["template"]["metadata"].get("annotations") or {}).get(ANNOTATION_CREDENTIALS, "")
+        self._credentials = present if current is None or busy else current
+        outdated = False
+        if spec.follow is not None and any(map(_runs, self._member_pods)):  # otherwise the image to use is unknown
+            made_from = self._deployment(spec, owner, plan)["metadata"]["annotations"][constants.ANNOTATION_POD]
+            outdated = notes.get(constants.ANNOTATION_POD) != made_from
+        return FollowerView(meta["uid"], meta["resourceVersion"], plan, outdated, trouble, *_refusals(pod))
+
+    def _deployment(self, spec: ClusterSpec, owner: Owner, plan: FollowerPlan) -> Object:
+        if spec.follow is None:
+            raise AssertionError("a follower requires spec.bootstrap.follow")
+        pods, credentials = self._member_pods, self._credentials
+        return follower(spec, spec.follow, owner, plan, by_tls=self._by_tls, member_pods=pods, credentials=credentials)
 
     async def run(self, action: RunFollower | StopFollower, spec: ClusterSpec, owner: Owner) -> None:
         """Carries out one action."""
@@ -90,9 +108,7 @@ class FollowerKeeper:
         if isinstance(action, StopFollower):
             await self.kube.delete(DEPLOYMENTS, names.namespace, names.follower, action.uid)
             return
-        if spec.follow is None:
-            raise AssertionError("nobody is followed without a wish")
-        body = follower(spec, spec.follow, owner, action.plan, by_tls=self._by_tls)
+        body = self._deployment(spec, owner, action.plan)
         if action.present is None:
             await self.kube.create(DEPLOYMENTS, names.namespace, body)
             return
@@ -100,18 +116,34 @@ class FollowerKeeper:
         await self.kube.replace(DEPLOYMENTS, names.namespace, names.follower, body)
 
 
-def _end_of(pods: Sequence[Object]) -> tuple[str, int]:
-    """What holds its newest pod up, or its last words; and how often it has ended, if nothing is left half done."""
-    current = [one for one in pods if "deletionTimestamp" not in one["metadata"]]
-    if not current:
-        return "", 0
-    status = max(current, key=lambda one: str(one["metadata"].get("creationTimestamp", ""))).get("status") or {}
-    container: Mapping[str, Any] = next(iter(status.get("containerStatuses") or ()), {})
-    ended: Mapping[str, Any] = {}
-    for state in ("state", "lastState"):
-        ended = ended or (container.get(state) or {}).get("terminated") or {}
-    words = held_up(status) or (last_words(ended) if ended.get("exitCode") else "")
-    return words, int(container.get("restartCount", 0)) if ended.get("exitCode") == REFUSED else 0
+def _runs(member_pod: Object) -> bool:
+    return "running" in (container_status(member_pod, MEMBER_CONTAINER).get("state") or {})
+
+
+def _newest(pods: Sequence[Object], plan: FollowerPlan) -> Object:
+    """The newest pod that carries out this plan; empty if there is none."""
+
+    def is_current(meta: Object) -> bool:
+        noted = (meta.get("annotations") or {}).get(constants.ANNOTATION_FOLLOWER)
+        return "deletionTimestamp" not in meta and (noted is None or FollowerPlan.decode(noted) == plan)
+
+    current = [one for one in pods if is_current(one["metadata"])]
+    return max(current, key=lambda one: str(one["metadata"].get("creationTimestamp", "")), default={})
+
+
+def _trouble(pod: Object) -> str:
+    """Why the follower is not running now; empty if it is."""
+    ended = current_termination(container_status(pod, CONTAINER))
+    return held_up(pod.get("status") or {}) or (exit_message(pod, CONTAINER, ended) if ended.get("exitCode") else "")
+
+
+def _refusals(pod: Object) -> tuple[int, str]:
+    """The restart count and the message, if the follower last exited without leaving anything half done."""
+    status = container_status(pod, CONTAINER)
+    ended = (status.get("state") or {}).get("terminated") or (status.get("lastState") or {}).get("terminated") or {}
+    if ended.get("exitCode") != REFUSED:
+        return 0, ""
+    return int(status.get("restartCount", 0)), exit_message(pod, CONTAINER, ended)
 
 
 def _not_created(deployment: Object) -> str:

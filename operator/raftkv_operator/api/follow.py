@@ -59,6 +59,7 @@ class FollowerPlan:
     """The numbers of the members that it speaks to."""
     failed: str = ""
     """Why no cutover is tried any more, though one is wished."""
+    promote: bool = False
 
     def encode(self) -> str:
         """As an annotation."""
@@ -69,6 +70,7 @@ class FollowerPlan:
         """From an annotation; what a person has spoiled is no plan that anybody wishes."""
         try:
             found = json.loads(text)
-            return cls(bool(found["cutover"]), tuple(map(int, found["members"])), str(found["failed"]))
+            members = tuple(map(int, found["members"]))
+            return cls(bool(found["cutover"]), members, str(found["failed"]), bool(found.get("promote")))
         except (ValueError, KeyError, TypeError):
             return cls()

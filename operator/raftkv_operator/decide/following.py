@@ -29,6 +29,10 @@ class RunFollower(Action):
 
     def describe(self) -> str:
         """One sentence."""
+        if self.present is not None and self.present.plan == self.plan:
+            return "restarting the follower with changed settings or credentials"
+        if self.plan.promote:
+            return "promoting this replica cluster"
         return "starting the cutover" if self.plan.cutover else "starting to follow the source"
 
 
@@ -56,7 +60,7 @@ def follower(picture: Picture) -> Iterator[Answer]:
     now = stage(picture.spec.follow, found)
     if now is None or now.rests:
         return
-    yield Stall(now.word, now.text) if now.word == "CutoverFailed" else Wait(FOLLOWING, now.text)
+    yield Stall(now.word, now.text) if now.word in ("CutoverFailed", "PromotionFailed") else Wait(FOLLOWING, now.text)
 
 
 def asleep(picture: Picture) -> Action | None:
@@ -76,11 +80,17 @@ def _plan(picture: Picture, found: Following) -> FollowerPlan | None:
     takes_over = state.phase is FollowPhase.TAKING_OVER
     if follow is None:
         return present if takes_over else None
+    if follow.promote and state.phase is FollowPhase.NONE:
+        # A manifest that still has promote must not copy a live source and then accept writes beside it.
+        return None
+    if follow.promote and not takes_over:
+        # Only the running pod has the rest of a snapshot that is being loaded, so it finishes that first.
+        return FollowerPlan(members=_members(picture, present), promote=state.phase is FollowPhase.FOLLOWING)
     failed = ""
     if follow.cutover and not takes_over and view is not None:
         failed = view.plan.failed
         if view.plan.cutover and view.refusals >= TRIES:
-            failed = view.trouble or "it has not said why"
+            failed = view.refusal or "it has not said why"
     return FollowerPlan(takes_over or (follow.cutover and not failed), _members(picture, present), failed)
 
 

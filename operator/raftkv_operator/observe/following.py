@@ -15,6 +15,10 @@ REFUSED: Final = 1
 """The exit code of a follower that has changed nothing, or has taken it back."""
 SILENT_SECONDS: Final = 30
 """A follower that reaches both clusters speaks every five seconds."""
+_IF_LOST: Final = (
+    "If the source is lost, set spec.bootstrap.follow.promote to true to accept writes here, without the writes that "
+    "were not replicated"
+)
 
 
 class FollowPhase(Enum):
@@ -57,6 +61,8 @@ class FollowerView:
     """What keeps it from running, or its last words."""
     refusals: int = 0
     """How often it has ended, if it last did by itself and has left nothing half done."""
+    refusal: str = ""
+    """The message of that last exit."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -75,7 +81,18 @@ class Following:
         return state is None or not (state.phase is FollowPhase.OPENED or state.own_data)
 
 
-Word = Literal["Ignored", "Waiting", "Loading", "Following", "CuttingOver", "CutoverFailed", "TakingOver", "Done"]
+Word = Literal[
+    "Ignored",
+    "Waiting",
+    "Loading",
+    "Following",
+    "CuttingOver",
+    "CutoverFailed",
+    "TakingOver",
+    "Promoting",
+    "PromotionFailed",
+    "Done",
+]
 
 
 @dataclass(frozen=True, slots=True)
@@ -100,12 +117,19 @@ def stage(follow: Follow | None, found: Following | None) -> Stage | None:
     trouble = found.follower.trouble if found.follower is not None else ""
     silent = state.silent_seconds > SILENT_SECONDS
     match state.phase:
+        case FollowPhase.NONE if follow is not None and follow.promote:
+            text = f"this cluster has no data to promote: remove spec.bootstrap.follow.promote to follow {source}"
+            return Stage("PromotionFailed", text)
         case FollowPhase.NONE:
             text = f"a snapshot of {source} is awaited"
             return Stage("Waiting", _but(text, trouble)) if follow is not None else None
         case FollowPhase.LOADING:
             text = f"a snapshot of {source} is taken in, and no member serves until that is done"
+            if follow is not None and follow.promote:
+                text += ". The promotion waits for the complete snapshot"
             return Stage("Loading", _but(text, trouble if silent else ""))
+        case FollowPhase.FOLLOWING if follow is not None and follow.promote:
+            return _promoting(found.follower, source, trouble)
         case FollowPhase.FOLLOWING:
             return _following(follow, found, source, trouble, silent)
         case FollowPhase.TAKING_OVER:
@@ -113,19 +137,32 @@ def stage(follow: Follow | None, found: Following | None) -> Stage | None:
                 f"this cluster takes writes and {source} refuses them: send the clients here, then close the client "
                 "ports of the source (stop it); no lease ends until then"
             )
+            if follow is not None and not follow.source_is_closed:
+                text += (
+                    ". Only a refused connection proves that an endpoint is closed. If the source's names no longer "
+                    "resolve or its hosts do not answer, confirm that no client can reach it: set "
+                    "spec.bootstrap.follow.sourceIsClosed to true"
+                )
             if follow is None and found.follower is None:
                 text = "this cluster takes writes, but no lease ends: put spec.bootstrap.follow back to end the cutover"
-            return Stage("TakingOver", text)
+            return Stage("TakingOver", _but(text, trouble))
         case FollowPhase.OPENED:
             return Stage("Done", f"this cluster has taken the place of {source}", rests=True)
+
+
+def _promoting(follower: FollowerView | None, source: str, trouble: str) -> Stage:
+    if follower is not None and follower.plan.promote and follower.refusals >= TRIES:
+        return Stage("PromotionFailed", _but("this cluster cannot be promoted and rejects writes", follower.refusal))
+    text = f"this cluster is being promoted: keep clients away from {source}, which is not fenced"
+    return Stage("Promoting", _but(text, trouble))
 
 
 def _following(follow: Follow | None, found: Following, source: str, trouble: str, silent: bool) -> Stage:
     plan = found.follower.plan if found.follower is not None else FollowerPlan()
     if follow is None:
         text = (
-            "this cluster goes on refusing writes, since it follows another one: put spec.bootstrap.follow back, or "
-            "run raftkv follow --promote"
+            "this cluster goes on refusing writes, since it follows another one: put spec.bootstrap.follow back, "
+            "with promote: true if it is to accept writes"
         )
         return Stage("Following", text, rests=True)
     if follow.cutover and plan.failed:
@@ -137,10 +174,10 @@ def _following(follow: Follow | None, found: Following, source: str, trouble: st
     if follow.cutover:
         text = f"all keys are compared, then {source} refuses writes for a moment"
         if silent:
-            text = f"the cutover begins when {source} answers, of which nothing has been heard"
+            text = f"the cutover begins when {source} answers, of which nothing has been heard. {_IF_LOST}"
         return Stage("CuttingOver", _but(text, trouble))
     if silent:
-        text = f"nothing has been heard of {source}: see the log of the follower"
+        text = f"nothing has been heard of {source}: see the log of the follower. {_IF_LOST}"
         return Stage("Following", _but(text, trouble))
     given_up = "; should that refuse writes since a cutover was given up, run etcdctl alarm disarm there"
     text = (

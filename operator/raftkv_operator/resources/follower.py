@@ -4,18 +4,22 @@ from __future__ import annotations
 
 import hashlib
 import json
+from collections.abc import Iterable
 from typing import Final
 
 from raftkv_operator.api import constants
 from raftkv_operator.api.follow import Follow, FollowerPlan
 from raftkv_operator.api.types import ClusterSpec, Object
-from raftkv_operator.resources import common, helpers
+from raftkv_operator.observe.credentials import ANNOTATION_CREDENTIALS
+from raftkv_operator.resources import common, helpers, images
 from raftkv_operator.resources.connection import PASSWORD
 
 NAME: Final = "raftkv-follow"
+CONTAINER: Final = "follow"
 METRICS_PORT: Final = 9180
 GRACE_SECONDS: Final = 60
 """A cutover that is ended in the middle has its source take writes again first."""
+_OLDEST_VERSION: Final = "0.3.0"
 _SOURCE_DIR: Final = "/etc/raftkv/source"
 
 
@@ -24,21 +28,33 @@ def selector(cluster: str) -> dict[str, str]:
     return {**helpers.found_by(NAME, cluster), constants.LABEL_MANAGED_BY: constants.MANAGED_BY}
 
 
-def follower(spec: ClusterSpec, follow: Follow, owner: common.Owner, plan: FollowerPlan, *, by_tls: bool) -> Object:
-    """The Deployment; ``by_tls``: whether the members take TLS."""
-    names, labels, user = owner.names, selector(owner.names.cluster), helpers.runs_as(spec)
+def follower(
+    spec: ClusterSpec,
+    follow: Follow,
+    owner: common.Owner,
+    plan: FollowerPlan,
+    *,
+    by_tls: bool,
+    member_pods: Iterable[Object] = (),
+    credentials: str = "",
+) -> Object:
+    """The Deployment. ``by_tls`` says whether the members use TLS, and ``credentials`` is the digest of its Secrets."""
+    names, labels = owner.names, selector(owner.names.cluster)
+    # Older releases take a failed DNS lookup as proof that the source is closed, and do not detect a restored source.
+    user = images.at_least(images.runs_as(spec, member_pods), _OLDEST_VERSION)
     words, env, secrets = _reach(follow, owner, plan, by_tls)
     arguments = [
         "follow",
         f"--buffer={helpers.SCRATCH_DIR}/follow",
-        f"--listen=:{METRICS_PORT}",
+        f"--listen=$(POD_IP):{METRICS_PORT}",
         *([f"--rate={follow.rate_mebibytes}"] if follow.rate_mebibytes else []),
         *(["--cutover"] if plan.cutover else []),
         *(["--source-is-closed"] if plan.cutover and follow.source_is_closed else []),
+        *(["--promote"] if plan.promote else []),
         *words,
     ]
     mounts = [helpers.secret_mount(name, path) for name, (_, path) in secrets.items()]
-    container = helpers.container("follow", arguments, user, env, mounts)
+    container = helpers.container(CONTAINER, arguments, user, env, mounts)
     container["ports"] = [helpers.metrics_port(METRICS_PORT)]
     pod = {
         **helpers.pod(user, [helpers.secret_volume(name, secret) for name, (secret, _) in secrets.items()]),
@@ -46,12 +62,13 @@ def follower(spec: ClusterSpec, follow: Follow, owner: common.Owner, plan: Follo
         **helpers.where(spec),
         "containers": [container],
     }
+    notes = {constants.ANNOTATION_FOLLOWER: plan.encode(), ANNOTATION_CREDENTIALS: credentials}
     body: Object = {
         "replicas": 1,
         # Two would not harm each other, but for the load on the source.
         "strategy": {"type": "Recreate"},
         "selector": {"matchLabels": labels},
-        "template": {"metadata": {"labels": labels}, "spec": pod},
+        "template": helpers.customize({"metadata": {"labels": labels, "annotations": notes}, "spec": pod}, user),
     }
     return {
         "apiVersion": "apps/v1",
@@ -82,7 +99,7 @@ def _reach(
         f"--endpoints={','.join(hosts)}",
         f"--admin-token-file={constants.TOKEN_DIR}/{constants.TOKEN_KEY}",
     ]
-    env: list[Object] = []
+    env: list[Object] = [{"name": "POD_IP", "valueFrom": {"fieldRef": {"fieldPath": "status.podIP"}}}]
     secrets = {"admin": (names.admin_secret, constants.TOKEN_DIR)}
     if by_tls:
         words += _certificate("", constants.CLIENT_TLS_DIR)

@@ -41,7 +41,7 @@ def phase(spec: ClusterSpec | None, seen: Observed) -> str:
     now = stage(spec.follow, seen.following) if spec is not None else None
     if now is None or now.word in ("Ignored", "Done"):
         return ""
-    return "TakingOver" if now.word == "TakingOver" else "Following"
+    return "TakingOver" if now.word in ("TakingOver", "Promoting") else "Following"
 
 
 def loading(seen: Observed) -> bool:
