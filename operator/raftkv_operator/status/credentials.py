@@ -62,7 +62,7 @@ def unmanaged_auth(spec: ClusterSpec, seen: Observed) -> Condition | None:
     if spec.auth is not None or not seen.auth_enabled or seen.latch is None:
         return None
     root = seen.secrets.get(Names(seen.namespace, seen.name).user_secret(ROOT))
-    if root is not None and root.controlled and not seen.latch.origin:
+    if root is not None and root.controlled:
         reason, problem = "AuthRemovedFromSpec", "spec.auth was removed, but authentication stays enabled"
     elif seen.latch.origin:
         reason, problem = "AuthNotInSpec", f"authentication is enabled in the data restored from {seen.latch.origin}"
