@@ -4,6 +4,7 @@ import codecs
 
 import pytest
 from raftkv_node.secret_files import MAX_BYTES, read_password, read_token, read_token_bytes
+from raftkv_node.server.services.admin import TokenFile
 
 
 @pytest.mark.parametrize("line_break", ["", "\n", "\r\n", "\r\n\r\n"])
@@ -27,3 +28,12 @@ def test_an_unusable_file_is_an_os_error_that_names_the_file(tmp_path, content, 
     with pytest.raises(OSError, match=message) as raised:
         read_password(path)
     assert raised.value.filename == str(path)
+
+
+def test_a_member_accepts_the_admin_token_from_a_file_saved_on_windows(tmp_path):
+    path = tmp_path / "token"
+    path.write_bytes(codecs.BOM_UTF8 + b"secret\r\n")
+    assert TokenFile(path).has(b"Bearer secret")
+    path = tmp_path / "empty"
+    path.write_bytes(codecs.BOM_UTF8 + b"\r\n")
+    assert not TokenFile(path).has(b"Bearer ")

@@ -676,7 +676,7 @@ spec:
                             quantity(string(self)).compareTo(quantity('1Ti')) <= 0
                           message: options.quotaBackendBytes must be a size such as 8Gi, at most 1Ti
                     maxRequestBytes:
-                      description: Largest request of a client; 1.5Mi where it is not set. At most three eighths of logBuffer.size.
+                      description: Largest request of a client; 1.5Mi where it is not set. At most three eighths of logBuffer.size, or 48Mi without a log buffer (24Mi before version 0.3.0).
                       anyOf: [{type: integer}, {type: string}]
                       x-kubernetes-int-or-string: true
                       maxLength: 32

@@ -15,6 +15,7 @@ from raftkv_node.config import NodeConfig, parse_url
 from raftkv_node.pb import admin_pb2
 from raftkv_node.raft import Configuration, ConfigurationChange
 from raftkv_node.releases import FEATURE_LEVEL, FIRST_RELEASE, Runs
+from raftkv_node.secret_files import read_token_bytes
 from raftkv_node.server.consensus.alarms import alarm_name
 from raftkv_node.server.consensus.quota import ALARM_NO_SPACE
 from raftkv_node.server.consensus.time_marks import unix_milliseconds
@@ -80,7 +81,7 @@ class TokenFile:
         try:
             status = self._path.stat()
             if (status.st_ino, status.st_mtime_ns) != self._stamp:
-                self._token = self._path.read_bytes().strip()
+                self._token = read_token_bytes(self._path)
                 self._stamp = (status.st_ino, status.st_mtime_ns)
         except OSError:
             return False
