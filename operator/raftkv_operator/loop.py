@@ -53,6 +53,7 @@ from raftkv_operator.observe.certified import Certified
 from raftkv_operator.observe.complaints import Complaints
 from raftkv_operator.observe.hosts import Hosts
 from raftkv_operator.observe.origins import last_backup, located
+from raftkv_operator.observe.probes import Prober
 from raftkv_operator.observe.reader import Extras, Objects, observe, read_latch
 from raftkv_operator.observe.room import Room
 from raftkv_operator.observe.seams import (
@@ -144,6 +145,7 @@ class ClusterLoop:
         self._policy = PolicyKeeper(self.kube)
         self._access_modes = AccessModes(self.kube, self.clock)
         self._room = Room(self.kube, self.clock)
+        self._prober = Prober()
 
     async def step(self) -> Pass:
         """One pass. Never raises for what the API or a member does; tells it instead."""
@@ -322,7 +324,7 @@ class ClusterLoop:
             self._hosts = Hosts(self.kube, self.clock)
         if self._complaints is None:
             self._complaints = Complaints(self.kube)
-        seen = await observe(objects, members, self.clock(), extras)
+        seen = await observe(objects, members, self.clock(), extras, self._prober)
         seen = await self._hosts.look(seen, spec.leave_hosts if spec is not None else ())
         seen = replace(seen, complaints=await self._complaints.of(seen))
         if spec is None:

@@ -348,6 +348,7 @@ class FakeMembers:
             last_term=raft.term,
             revision=raft.revision,
             writes_stopped=raft.writes_stopped,
+            alarms=frozenset(self.world.alarms),
             oldest_release=FIRST_OF_LEVEL[raft.feature_level] if level else "",
         )
 

@@ -52,6 +52,9 @@ class Machines:
         """Whether new volumes lie on the host on which they are first used."""
         self.topology_key = HOSTNAME
         """The Node label by which a local volume names its host. A CSI driver has its own."""
+        self.parks_pods = False
+        """Whether the scheduler retries a pod that another pod's anti-affinity kept out only after five minutes."""
+        self._retry_at: dict[str, datetime] = {}
         self.fixed_classes: set[str] = set()
         """Storage classes that let no disk grow."""
         self.largest_disk = ""
@@ -60,6 +63,8 @@ class Machines:
         """Whether the API server lets a claim ask for less than before, as those before Kubernetes 1.32 do not."""
         self.unknown_classes: set[str] = set()
         """Storage classes that nobody has made: disks of them never come."""
+        self.alarms: set[tuple[str, int]] = set()
+        """The alarms that every member reports: each name, with the id of the member that it is about."""
         self.refusals: dict[str, tuple[int, str]] = {}
         """Claim uid to the exit code and message with which its node refuses."""
 
@@ -189,6 +194,8 @@ class Machines:
 
     def schedule(self, pod: Object) -> None:
         """Binds a pod to the best host, or says why there is none."""
+        if self.now < self._retry_at.get(pod["metadata"]["uid"], self.now):
+            return
         reasons: Counter[str] = Counter()
         fit: list[str] = []
         for node in self.of(NODES):
@@ -203,6 +210,8 @@ class Machines:
             text = f"0/{reasons.total()} nodes are available: {counted}."
             told = {"type": "PodScheduled", "status": "False", "reason": "Unschedulable", "message": text}
             status.update(phase="Pending", conditions=[told])
+            if self.parks_pods and "existing pods anti-affinity" in text:
+                self._retry_at[pod["metadata"]["uid"]] = self.now + timedelta(minutes=5)
             return
         host = min(fit, key=lambda name: (len(self.pods_on(name)), HOSTS.index(name) if name in HOSTS else 0))
         pod["spec"]["nodeName"] = host

@@ -8,6 +8,7 @@ commit and get longer.
 from __future__ import annotations
 
 import asyncio
+import re
 import time
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any, Final, TypeVar
@@ -45,6 +46,7 @@ MAX_CHANNELS: Final = 2000
 
 READS: Final = frozenset({"Describe", "GetConfiguration", "Follow"})
 """Calls that change nothing."""
+_ALARM: Final = re.compile(r"(NOSPACE|CORRUPT): (?:raised for member ([0-9a-f]+);)?")
 _SECURE: Final = "https://"
 T = TypeVar("T")
 # The generated stubs carry no types.
@@ -161,6 +163,7 @@ class MemberClient:
             last_term=answer.last_term,
             revision=answer.revision,
             writes_stopped=answer.writes_stopped,
+            alarms=_alarms(answer),
         )
 
     async def configuration(self, address: str) -> Configuration:
@@ -298,6 +301,12 @@ class MemberClient:
             raise MemberError("UNAVAILABLE", "there is no certificate to show to members")
         async with self._slots:
             return await self._channels.call(rpc, address.removeprefix(_SECURE), invoke, self._tls if secure else None)
+
+
+def _alarms(answer: Any) -> frozenset[tuple[str, int]]:
+    """The cluster-wide alarms in a Describe response. An alarm that names no member is about the one that answers."""
+    found = filter(None, map(_ALARM.match, answer.alarms))
+    return frozenset((one[1], int(one[2], 16) if one[2] else answer.identity.member_id) for one in found)
 
 
 def _role(value: int) -> Role | None:

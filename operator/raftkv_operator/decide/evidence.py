@@ -107,7 +107,7 @@ def _away_from_home(seen: Observed, member: MemberView) -> bool:
     """Whether a member misses its ring on another host than the one where the ring is, and could go there."""
     home = member.set.host if member.set is not None else ""
     away = member.pod is not None and home not in ("", member.pod.host)
-    return away and home in seen.hosts and seen.hosts[home].usable and not seen.runs_on(home)
+    return away and home in seen.hosts and seen.hosts[home].usable and not seen.is_occupied(home)
 
 
 def _volume_gone(member: MemberView) -> Ground | None:

@@ -16,6 +16,8 @@ from raftkv_operator.decide.actions import Wait
 from raftkv_operator.decide.member import MemberView
 from raftkv_operator.decide.picture import Picture
 from raftkv_operator.decide.recovery import refounding
+from raftkv_operator.decide.stopping import RESTART_TIMEOUT
+from raftkv_operator.observe.views import StatefulSetView
 
 
 def is_to_move(picture: Picture, member: MemberView) -> bool:
@@ -25,6 +27,21 @@ def is_to_move(picture: Picture, member: MemberView) -> bool:
     # One that does not run may have left something in its buffer: first it is to recover where that is.
     runs = member.node is not None or not picture.spec.ring_host_path
     return named and runs and bool(picture.seen.ways_out.get(member.number))
+
+
+def is_free_to_spread(picture: Picture, member: MemberView, workload: StatefulSetView) -> bool:
+    """Whether a member's next pod may go to another host, because its own host runs a majority of the voters.
+
+    Nobody is restarted for this. A lifted pin stays lifted through an election and through the member's restart. It is
+    set again if the member misses its log buffer on the new host, or does not come back.
+    """
+    if picture.spec.anti_affinity == "Required":
+        return False
+    lifted = bool(workload.host) and not workload.pinned_to
+    if member.node is not None:
+        return member.number in picture.seen.can_spread if picture.configuration is not None else lifted
+    restarting = picture.seen.unready_for(member.number) <= RESTART_TIMEOUT
+    return lifted and restarting and not misses_buffer(member, workload.host)
 
 
 def is_to_be_left(picture: Picture, host: str) -> bool:

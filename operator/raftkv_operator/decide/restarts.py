@@ -24,6 +24,22 @@ def revive(picture: Picture) -> Iterator[Action]:
     for member in _outdated(picture):
         if member.pod is not None and not member.pod.deleting and _dead(member, picture.configuration is not None):
             yield _restart(member, "it does not run", None)
+    yield from _reschedule(picture)
+
+
+def _reschedule(picture: Picture) -> Iterator[Action]:
+    """Re-creates Pending pods that another pod's anti-affinity kept out, once a host has a newer pod that admits them.
+
+    The scheduler may not look at such a pod again for five minutes.
+    """
+    pods = [m.pod for m in picture.sound if m.pod is not None]
+    admitting = [pod.created for pod in pods if pod.host and not pod.keeps_apart and pod.created is not None]
+    for member in picture.sound:
+        pod = member.pod
+        if pod is None or pod.created is None or pod.deleting or not _is_kept_out(member, picture.seen.template):
+            continue
+        if any(created > pod.created for created in admitting) and not objection(picture, member, pause=True):
+            yield _restart(member, "its pod is Pending, and a host now admits it", None)
 
 
 def restart(picture: Picture) -> Answer | None:
@@ -75,7 +91,7 @@ def _restart_live(picture: Picture, old: list[MemberView]) -> Answer:
         return waiting
     order = sorted(old, key=lambda m: (m.number == leader.number, votes(m), -m.number))
     member = order[0]
-    others = [m for m in picture.sound if m.number != member.number]
+    others = [m for m in picture.sound if m.number != member.number and not _can_wait(picture, m)]
     if not all(_well(m) for m in others) or (member.pod is not None and member.pod.deleting):
         return waiting
     if picture.seen.evictions == 0:
@@ -98,20 +114,36 @@ def _restart_live(picture: Picture, old: list[MemberView]) -> Answer:
     return _restart(member, why, TicketWish(leader.address, conf.index, member.entry.member_id))
 
 
+def _can_wait(picture: Picture, member: MemberView) -> bool:
+    """Whether a restart may go ahead although this member has no host.
+
+    The quorum must not depend on the member, and its pod must not take the host that the restart frees. The restart of
+    a sole voter pauses the cluster, so J10 applies to it.
+    """
+    conf, pod = picture.configuration, member.pod
+    if conf is None or len(conf.voters) == 1 or votes(member) or picture.spec.anti_affinity == "Required":
+        return False
+    if pod is None:
+        return member.set is not None and not member.set.replicas
+    return not pod.host and not pod.keeps_apart and bool(pod.held_up)
+
+
 def _by_request(picture: Picture, old: list[MemberView]) -> Action | Stall | None:
-    """J10: a member finds no host as long as another wants none beside it, as the old configuration has it, and
-    restarting that one costs the quorum for a moment. Only a person can want that; the word holds for this member and
-    this configuration."""
+    """J10: a member's old anti-affinity keeps another member from finding a host, and M11 does not allow its restart.
+
+    Only a person can allow it. The annotation holds for this member and this configuration.
+    """
     if picture.spec.anti_affinity == "Required":
         return None
     blocked = next((m for m in picture.sound if _is_kept_out(m, picture.seen.template)), None)
-    if blocked is None or blocked.pod is None:
+    if blocked is None or blocked.pod is None or all(_well(m) or _can_wait(picture, m) for m in picture.sound):
         return None
-    words = {f"{m.name}-{picture.seen.template.whole}": m for m in old if m.pod is not None and m.pod.host}
+    blocking = [m for m in old if m.pod is not None and m.pod.keeps_apart and m.node is not None]
+    words = {f"{m.name}-{picture.seen.template.whole}": m for m in blocking}
     asked = words.get(picture.seen.restart_asked)
     if asked is not None and asked.pod is not None and not asked.pod.deleting:
         why = f"{blocked.name} finds no host beside it, and {constants.ANNOTATION_RESTART} asks for it"
-        return RestartMember(asked.number, asked.name, asked.pod.uid, why, pauses=True)
+        return RestartMember(asked.number, asked.name, asked.pod.uid, why, pauses=bool(objection(picture, asked)))
     leader = picture.leader.number if picture.leader is not None else 0
     word = min(words, key=lambda one: (words[one].number == leader, -words[one].number), default="")
     if not word:
@@ -120,9 +152,10 @@ def _by_request(picture: Picture, old: list[MemberView]) -> Action | Stall | Non
         f"kubectl annotate --overwrite -n {picture.seen.namespace} raftkvcluster/{picture.seen.name} "
         f"{constants.ANNOTATION_RESTART}={word}"
     )
+    risk = "while the cluster pauses for a moment" if objection(picture, words[word]) else "with fewer voters to spare"
     text = (
         f"{words[word].name} runs with the old configuration and keeps {blocked.name} from finding a host; to restart "
-        f"it now, while the cluster pauses for a moment: {command} (the scheduler says: {blocked.pod.held_up})"
+        f"it now, {risk}: {command} (the scheduler says: {blocked.pod.held_up})"
     )
     return Stall("RestartBlocked", text)
 

@@ -6,10 +6,16 @@ are not taken away for it: the vote without which there is no quorum, and a disk
 
 from __future__ import annotations
 
+from datetime import timedelta
+from typing import Final
+
 from raftkv_operator.api import constants
 from raftkv_operator.decide.evidence import ELECTION, vanishing
 from raftkv_operator.decide.member import MemberView
 from raftkv_operator.decide.picture import Picture
+
+RESTART_TIMEOUT: Final = timedelta(minutes=3)
+"""A member that has been unready for longer is no longer assumed to be restarting."""
 
 
 def objection(picture: Picture, member: MemberView, *, pause: bool = False) -> str:
@@ -71,7 +77,27 @@ def making_room(picture: Picture) -> frozenset[int]:
     for, and nobody joins or leaves until that one is awake (M17).
     """
     new = frozenset(m.number for m in picture.present if picture.latch.asleep and not m.entry.bound)
+    new |= _after_rolling_restart(picture)
     return new | _giving_way(picture) if picture.unled else new
+
+
+def _after_rolling_restart(picture: Picture) -> frozenset[int]:
+    """New members that found no host, while the others restart from ``antiAffinity: Required`` to ``Preferred``.
+
+    Their pods would all go to the first host that admits them, and a node-local volume would keep them there. They are
+    held back only while that rolling restart can finish without them.
+    """
+    if picture.spec.anti_affinity == "Required" or picture.doomed or len(picture.sound) < len(picture.present):
+        return frozenset()
+    old = [m for m in picture.sound if m.entry.bound]
+    if sum(map(picture.may_vote, old)) < 2 or any(picture.seen.unready_for(m.number) > RESTART_TIMEOUT for m in old):
+        return frozenset()
+    new = [m for m in picture.sound if not m.entry.bound and m.set is not None]
+    stopped = {m.number for m in new if m.set is not None and not m.set.replicas}
+    if any(m.pod is not None and m.pod.host and m.pod.keeps_apart for m in old):
+        return frozenset(stopped | {m.number for m in new if m.pod is not None and m.pod.held_up and not m.pod.host})
+    # The scheduler can only spread the new members once the last restarted one is back on its host.
+    return frozenset() if all(map(_host, old)) else frozenset(stopped)
 
 
 def _giving_way(picture: Picture) -> frozenset[int]:

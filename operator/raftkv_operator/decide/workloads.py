@@ -20,7 +20,7 @@ from raftkv_operator.decide.actions import (
     UpdateStatefulSet,
 )
 from raftkv_operator.decide.member import MemberView
-from raftkv_operator.decide.moving import is_bound_home, is_to_be_left, is_to_move
+from raftkv_operator.decide.moving import is_bound_home, is_free_to_spread, is_to_be_left, is_to_move
 from raftkv_operator.decide.picture import Picture
 from raftkv_operator.decide.preparing import wished
 from raftkv_operator.decide.recovery import refounding
@@ -129,7 +129,7 @@ def _place(picture: Picture, member: MemberView, workload: StatefulSetView) -> t
         return host, bool(host)
     if pod is not None and pod.host and (not host or member.node is not None):
         # A node that answers has its ring with it, or needs none.
-        return pod.host, not is_to_move(picture, member)
+        return pod.host, not (is_to_move(picture, member) or is_free_to_spread(picture, member, workload))
     view = seen.hosts.get(host)
     if seen.disk_hosts.get(member.number) == host:
         return host, bool(host)
@@ -138,10 +138,12 @@ def _place(picture: Picture, member: MemberView, workload: StatefulSetView) -> t
         return host, bool(host)
     if is_to_be_left(picture, host):
         return host, is_bound_home(picture, member, host, pinned=bool(workload.pinned_to))
+    if is_free_to_spread(picture, member, workload):
+        return host, False
     if view is None or (pod is not None and pod.host == host):
         return host, bool(host)
     out = not view.ready and view.since is not None and seen.now - view.since >= picture.spec.replace_after
-    return host, view.exists and not out and not seen.runs_on(host)
+    return host, view.exists and not out and not seen.is_occupied(host)
 
 
 def misplaced(picture: Picture) -> Iterator[Action]:

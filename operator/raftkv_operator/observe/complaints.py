@@ -70,7 +70,8 @@ def _to_ask(seen: Observed, number: int) -> str:
 
 
 def _latest(events: list[Object]) -> str:
-    newest = max(events, key=_when, default=None)
+    # The pod's status has the scheduler's verdict. Its Event outlives that, for example while an image is pulled.
+    newest = max((one for one in events if one.get("reason") != "FailedScheduling"), key=_when, default=None)
     if newest is None:
         return ""
     # "create Pod demo-1-0 in StatefulSet demo-1 failed error: pods "demo-1-0" is forbidden: ...": the cause alone.

@@ -6,6 +6,7 @@ name. An index therefore never identifies a container.
 
 from __future__ import annotations
 
+import shlex
 import signal
 from collections.abc import Mapping
 from typing import Any, Final
@@ -65,9 +66,24 @@ def exit_message(pod: Object, name: str, terminated: Mapping[str, Any]) -> str:
             return f"{OOM_KILLED}: the container ran out of memory, with a limit of {limits['memory']}"
         return f"{OOM_KILLED}: the host ran out of memory, and the container has no memory limit"
     if code in _OWN_EXIT_CODES or reason in _RUNTIME_FAILURES:
-        return last_line(terminated.get("message") or "")
+        line = last_line(terminated.get("message") or "")
+        return line + _host_path_note(pod.get("spec") or {}, name, line)
     signal_name = _SIGNAL_NAMES.get(code - _SIGNAL_EXIT_BASE)
     return f"the container was killed by {signal_name}" if signal_name else ""
+
+
+def _host_path_note(pod_spec: Mapping[str, Any], name: str, line: str) -> str:
+    """Where a directory that a container's message names is on the host; empty unless it is a hostPath volume."""
+    host_paths = {one["name"]: one["hostPath"]["path"] for one in pod_spec.get("volumes") or () if "hostPath" in one}
+    mounts = container_spec(pod_spec, name).get("volumeMounts") or ()
+    mount = next((one for one in mounts if one["name"] in host_paths and one["mountPath"] in line), None)
+    if mount is None:
+        return ""
+    path, user = host_paths[mount["name"]], (pod_spec.get("securityContext") or {}).get("runAsUser")
+    note = f". {mount['mountPath']} is the hostPath {path} on host {pod_spec.get('nodeName')}"
+    if "Permission denied" in line and user is not None:
+        return f"{note}. On that host, run: chown -R {user} {shlex.quote(path)}"
+    return note
 
 
 def last_line(text: str) -> str:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import secrets
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
@@ -12,6 +11,7 @@ from typing import Any, Final
 from raftkv_operator.api import constants
 from raftkv_operator.api.types import Latch, Names, Object, hex_id
 from raftkv_operator.api.versions import latest
+from raftkv_operator.observe.probes import Prober
 from raftkv_operator.observe.seams import REFUSED, MemberError, Members
 from raftkv_operator.observe.views import (
     ClaimView,
@@ -51,7 +51,9 @@ class Extras:
     """Zones of hosts."""
 
 
-async def observe(objects: Objects, members: Members | None, now: datetime, extras: Extras) -> Observed:
+async def observe(
+    objects: Objects, members: Members | None, now: datetime, extras: Extras, prober: Prober | None = None
+) -> Observed:
     """The picture of one cluster. Members that do not answer are missing in it, and that is all. ``members`` is None
     while there is no token to show."""
     raw, meta = objects.cluster, objects.cluster["metadata"]
@@ -62,7 +64,7 @@ async def observe(objects: Objects, members: Members | None, now: datetime, extr
     conf: Configuration | None = None
     refusing = frozenset(number for number, pod in pods.items() if pod.ready)
     if members is not None:
-        nodes, refusing = await describe_all(members, pods, Names(meta["namespace"], meta["name"]))
+        nodes, refusing = await describe_all(members, pods, Names(meta["namespace"], meta["name"]), prober or Prober())
         conf = await read_configuration(members, pods, nodes)
     return Observed(
         now=now,
@@ -136,16 +138,14 @@ def _oldest_version(
 
 
 async def describe_all(
-    members: Members, pods: Mapping[int, PodView], names: Names
+    members: Members, pods: Mapping[int, PodView], names: Names, prober: Prober
 ) -> tuple[dict[int, NodeView], frozenset[int]]:
     """The state of each running member, requested concurrently, and the numbers of those that reject the token.
 
     Each request carries the pods' addresses, so that restarted members find each other before DNS caches expire.
     """
     peers = {names.host(number): pod.ip for number, pod in pods.items() if pod.ip}
-    asked = {n: p for n, p in pods.items() if p.ip and p.running}
-    replies = await asyncio.gather(*(_describe(members, pod, peers) for pod in asked.values()))
-    answers = dict(zip(asked, replies, strict=True))
+    answers = await prober.describe(members, pods, peers)
     refusing = frozenset(n for n, one in answers.items() if isinstance(one, MemberError) and one.code == REFUSED)
     return {n: one for n, one in answers.items() if isinstance(one, NodeView)}, refusing
 
@@ -174,13 +174,6 @@ def _likely_leaders(nodes: Iterable[tuple[int, NodeView]]) -> list[int]:
     first = [number for number, node in known if node.member_id in named]
     itself = [number for number, node in known if node.leader_id == node.member_id and number not in first]
     return first + itself
-
-
-async def _describe(members: Members, pod: PodView, peers: Mapping[str, str]) -> NodeView | MemberError:
-    try:
-        return await members.describe(pod.client_address, peers)
-    except MemberError as error:
-        return error
 
 
 def _unready_since(status: Mapping[str, Any]) -> dict[int, datetime]:

@@ -8,19 +8,23 @@ runs is not stopped on a guess.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections import Counter
+from collections.abc import Callable
 from dataclasses import replace
 from datetime import datetime, timedelta
 from typing import Final
 
 from raftkv_operator.api.types import ClusterSpec, Object
 from raftkv_operator.observe.affinity import reaches
-from raftkv_operator.observe.hosts import host_view
+from raftkv_operator.observe.hosts import FORBIDDEN, host_view
 from raftkv_operator.observe.seams import NODES, PERSISTENT_VOLUMES, Kube, KubeError
+from raftkv_operator.observe.spread import critical_host, voter_hosts
 from raftkv_operator.observe.views import Observed
 
 KEEP: Final = timedelta(seconds=30)
 """A list of hosts is good for so long: there may be thousands of them."""
+KEEP_FOR_SPREADING: Final = timedelta(minutes=2)
+"""Voters may share a host for months, and nothing waits for the answer. An edit of the spec reads the hosts again."""
 
 
 class Room:
@@ -31,12 +35,15 @@ class Room:
         self._clock = clock
         self._volumes: dict[str, Object] = {}
         self._hosts: list[Object] = []
-        self._read_for: tuple[datetime, Mapping[str, str]] | None = None
+        self._read_for: tuple[datetime, int] | None = None
+        self._forbidden: tuple[KubeError, datetime] | None = None
+        """The latest refusal to list Nodes. An operator for single namespaces must not ask again at every step."""
 
     async def look(self, spec: ClusterSpec, seen: Observed) -> Observed:
-        """The same picture with the ways out of members that are to leave their hosts."""
+        """The same picture with the ways out of members that are to leave their hosts, or could spread."""
+        crowded = critical_host(seen) if spec.ring_host_path else ""
         leaving = [e.number for e in (seen.latch.members if seen.latch else ()) if _leaves(spec, seen, e.number)]
-        if not leaving:
+        if not leaving and not crowded:
             self._volumes.clear()
             self._hosts, self._read_for = [], None
             return seen
@@ -46,7 +53,25 @@ class Room:
                 found[number] = await self._ways_out(spec, seen, number)
             except KubeError:
                 continue
-        return replace(seen, ways_out=found)
+        try:
+            can_spread = await self._can_spread(spec, seen, crowded) if crowded else frozenset()
+        except KubeError:
+            can_spread = frozenset()
+        return replace(seen, ways_out=found, can_spread=can_spread)
+
+    async def _can_spread(self, spec: ClusterSpec, seen: Observed, crowded: str) -> frozenset[int]:
+        """The voters on a host whose volumes can be used on an open host with at least two members fewer."""
+        members = Counter(pod.host for pod in seen.pods.values())
+        hosts = await self._list(spec, seen, KEEP_FOR_SPREADING)
+        better = [one for one in hosts if members[one["metadata"]["name"]] < members[crowded] - 1]
+        better = [one for one in better if _is_open(spec, one)]
+        found = set()
+        for number, host in voter_hosts(seen).items():
+            claim = seen.claims.get(number) if better and host == crowded else None
+            volume = await self._volume(claim.volume) if claim is not None and claim.volume else None
+            if volume is not None and any(reaches(volume, one) for one in better):
+                found.add(number)
+        return frozenset(found)
 
     async def _ways_out(self, spec: ClusterSpec, seen: Observed, number: int) -> frozenset[str]:
         claim = seen.claims.get(number)
@@ -57,7 +82,7 @@ class Room:
         # soon: two members on one host would be a high price.
         shares = spec.anti_affinity != "Required" and _is_named(spec, seen, number)
         taken = {pod.host for one, pod in seen.pods.items() if one != number and not shares}
-        hosts = await self._list(spec)
+        hosts = await self._list(spec, seen, KEEP)
         return frozenset(
             host["metadata"]["name"]
             for host in hosts
@@ -73,12 +98,19 @@ class Room:
             self._volumes[name] = found
         return self._volumes[name]
 
-    async def _list(self, spec: ClusterSpec) -> list[Object]:
+    async def _list(self, spec: ClusterSpec, seen: Observed, keep: timedelta) -> list[Object]:
         now, read = self._clock(), self._read_for
-        if read is None or read[1] != spec.node_selector or not timedelta(0) <= now - read[0] < KEEP:
+        if self._forbidden is not None and timedelta(0) <= now - self._forbidden[1] < keep:
+            raise self._forbidden[0].with_traceback(None)
+        if read is None or read[1] != seen.generation or not timedelta(0) <= now - read[0] < keep:
             wished = ",".join(f"{key}={value}" for key, value in sorted(spec.node_selector.items()))
-            self._hosts = await self._kube.select(NODES, "", wished)
-            self._read_for = now, spec.node_selector
+            try:
+                self._hosts = await self._kube.select(NODES, "", wished)
+            except KubeError as error:
+                if error.code in FORBIDDEN:
+                    self._forbidden = error, now
+                raise
+            self._read_for = now, seen.generation
         return self._hosts
 
 

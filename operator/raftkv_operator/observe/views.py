@@ -159,6 +159,8 @@ class NodeView:
     revision: int = 0
     writes_stopped: bool = False
     """Whether the operator's alarm stands there: its revision stays what it is."""
+    alarms: frozenset[tuple[str, int]] = frozenset()
+    """The active alarms that it knows: each name, with the id of the member that the alarm is about."""
     oldest_release: str = ""
     """The oldest that can still be started in its cluster, by its own log. 0.1.0 does not say."""
 
@@ -429,6 +431,8 @@ class PodView:
     """The only host on which it may run."""
     kept_off: frozenset[str] = frozenset()
     """Hosts on which it may not."""
+    keeps_apart: bool = True
+    """Whether its anti-affinity forbids another member on its host."""
     ip: str = ""
     ready: bool = False
     running: bool = False
@@ -484,6 +488,7 @@ class PodView:
             host=(raw.get("spec") or {}).get("nodeName") or "",
             pinned_to=next(iter(_named_hosts(raw.get("spec") or {}, "In")), ""),
             kept_off=_named_hosts(raw.get("spec") or {}, "NotIn"),
+            keeps_apart=_keeps_apart(raw.get("spec") or {}),
             ip=status.get("podIP") or "",
             ready=ready,
             running="running" in state,
@@ -543,6 +548,8 @@ class Observed:
     ways_out: Mapping[int, frozenset[str]] = field(default_factory=dict)
     """Numbers that are to leave their host, and the hosts that could take them, disk and all. One that is not here has
     no known way out."""
+    can_spread: frozenset[int] = frozenset()
+    """Voters on a host that runs a majority of them, for which a less crowded host is available."""
     evictions: int | None = None
     """How many members the disruption budget lets a drain evict at a time; None if that is not known."""
     name_conflict: str = ""
@@ -623,9 +630,11 @@ class Observed:
         ones: its codes say nothing (J11)."""
         return None if self.too_old(pod.version) else pod.exit_code
 
-    def runs_on(self, host: str) -> bool:
-        """Whether a member runs on a host."""
-        return any(number in self.nodes and pod.host == host for number, pod in self.pods.items())
+    def is_occupied(self, host: str) -> bool:
+        """Whether a member runs on a host, and anti-affinity admits no second one there."""
+        shared = self.template.settings.get("scheduling.antiAffinity") == "Preferred"
+        running = (pod for number, pod in self.pods.items() if number in self.nodes and pod.host == host)
+        return any(pod.keeps_apart or not shared for pod in running)
 
     def unready_for(self, number: int) -> timedelta:
         """How long a number has not been ready; 0 if it is, or if that has not been recorded yet."""
@@ -671,6 +680,11 @@ def _named_hosts(pod: Mapping[str, Any], operator: str) -> frozenset[str]:
         if one.get("operator", "In") == operator
         for host in one.get("values") or ()
     )
+
+
+def _keeps_apart(pod: Mapping[str, Any]) -> bool:
+    anti_affinity = (pod.get("affinity") or {}).get("podAntiAffinity") or {}
+    return bool(anti_affinity.get("requiredDuringSchedulingIgnoredDuringExecution"))
 
 
 _ON_ITS_WAY = ("", "ContainerCreating", "PodInitializing", "CrashLoopBackOff")

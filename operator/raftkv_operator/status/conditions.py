@@ -9,20 +9,25 @@ those are metrics. One that follows another cluster is not at rest, and says how
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from dataclasses import replace
 from datetime import timedelta
 from typing import Any, Final
 
 from raftkv_operator.api import constants
 from raftkv_operator.api.types import REPLACE_AFTER_LEAST, ClusterSpec, Object, hex_id
+from raftkv_operator.observe.spread import critical_host
 from raftkv_operator.observe.views import ClaimView, Configuration, NodePhase, Observed, Role, format_time
 from raftkv_operator.status import encryption, following, upgrade
+from raftkv_operator.status.alarms import active_alarm
 from raftkv_operator.status.condition import Condition
 from raftkv_operator.status.credentials import secret_list
 from raftkv_operator.status.events import BOOTSTRAP_IGNORED, RECONCILE_ERROR
 from raftkv_operator.status.notices import notices, with_notices
 from raftkv_operator.status.outlook import Outlook
 from raftkv_operator.status.phase import phase
-from raftkv_operator.status.survey import survey
+from raftkv_operator.status.planned import REASON_PLANNED, is_planned
+from raftkv_operator.status.spread import voters_spread
+from raftkv_operator.status.survey import advice, survey
 from raftkv_operator.status.trouble import REFUSALS, Trouble, trouble
 
 DURABILITY_ORDER: Final = ("process", "kernel", "power")
@@ -40,11 +45,19 @@ def build_status(spec: ClusterSpec | None, seen: Observed, outlook: Outlook, old
     members = member_list(seen, old, asleep)
     ready_count = sum(1 for m in members if m["ready"])
     updated = upgrade.updated(spec, seen, old)
+    alarm = active_alarm(seen)
+    if alarm is not None and outlook.rest:
+        outlook = replace(outlook, kind=alarm.reason, text=alarm.message, stalled=True, rest=False)
+    recovery = survey(spec, seen, members, old) if not asleep else None
     text = _sentence(spec, seen, outlook, quorum, members, upgrade.progress(updated.reason, updated.message))
+    if alarm is not None and alarm.message not in text:
+        text = f"{alarm.message}. {text}"
     secrets = secret_list(spec, seen, old)
     noticed = notices(spec, seen, secrets)
+    current_phase = phase(spec, seen, outlook, old)
     conditions = [
-        *_conditions(spec, seen, outlook, quorum, members, text),
+        *_conditions(spec, seen, outlook, quorum, text, _degraded(seen, members, current_phase)),
+        voters_spread(seen, old),
         updated,
         upgrade.final(spec, seen, old),
         *encryption.condition(seen),
@@ -52,8 +65,9 @@ def build_status(spec: ClusterSpec | None, seen: Observed, outlook: Outlook, old
     ]
     status: Object = {
         "observedGeneration": seen.generation,
-        "phase": phase(spec, seen, outlook, old),
-        "message": with_notices(text, noticed),
+        "phase": current_phase,
+        # The recovery command comes last, so that it can be copied.
+        "message": ". ".join(filter(None, (with_notices(text, noticed), advice(spec, seen, recovery)))),
         "secrets": secrets,
         "replicas": len(members),
         "readyReplicas": ready_count,
@@ -80,7 +94,7 @@ def build_status(spec: ClusterSpec | None, seen: Observed, outlook: Outlook, old
         status["version"] = ", ".join(versions)
     status["follow"] = following.report(spec, seen, old)
     status["tls"] = encryption.report(spec, seen)
-    status["recovery"] = survey(spec, seen, members, old) if not asleep else None
+    status["recovery"] = recovery
     status["currentOperation"] = _operation(seen, outlook, old)
     return status
 
@@ -187,6 +201,8 @@ def _sentence(
         return f"Hibernated: no member runs, and the disks of {len(members)} are kept"
     plural = "member is" if len(members) == 1 else "members are"
     margin = {"Safe": "the quorum is safe", "Critical": "one more loss would cost the quorum"}.get(quorum, "")
+    if quorum == "Safe" and (host := critical_host(seen)):
+        margin = f"the loss of host {host} would cost the quorum"
     parts = [f"All {len(members)} {plural} ready", margin if len(members) > 1 else "", *_remarks(spec, seen)]
     return "; ".join(part for part in parts if part)
 
@@ -262,7 +278,7 @@ def _operation(seen: Observed, outlook: Outlook, old: Mapping[str, Any]) -> Obje
 
 
 def _conditions(
-    spec: ClusterSpec | None, seen: Observed, outlook: Outlook, quorum: str, members: list[Object], text: str
+    spec: ClusterSpec | None, seen: Observed, outlook: Outlook, quorum: str, text: str, degraded: Condition
 ) -> Iterable[Condition]:
     asleep = spec is not None and spec.hibernates
     yield (
@@ -285,7 +301,7 @@ def _conditions(
         yield Condition("Degraded", "False", "Hibernated", "")
     else:
         yield _available(seen, quorum)
-        yield _degraded(seen, members)
+        yield degraded
     word = {"Safe": "True", "Unknown": "Unknown"}.get(quorum, "False")
     yield Condition("QuorumSafe", word, f"Quorum{quorum}", _quorum_text(seen.configuration))
     yield _log_buffer(spec, seen)
@@ -309,14 +325,19 @@ def _available(seen: Observed, quorum: str) -> Condition:
     return Condition("Available", "False", constants.REASON_NO_LEADER, "No leader has answered a linearizable read")
 
 
-def _degraded(seen: Observed, members: list[Object]) -> Condition:
+def _degraded(seen: Observed, members: list[Object], current_phase: str) -> Condition:
     if seen.latch is None or seen.latch.phase != "Opened":
         return Condition("Degraded", "False", "NotOpened", "")
     if following.loading(seen):
         return Condition("Degraded", "False", "Loading", "")
     bad = [f"{m['name']} ({m['message']})" if "message" in m else m["name"] for m in members if not m["ready"]]
+    alarm = active_alarm(seen)
+    if alarm is not None:
+        return Condition("Degraded", "True", alarm.reason, alarm.message)
     if bad:
-        return Condition("Degraded", "True", "MembersNotReady", f"Not ready: {', '.join(bad)}")
+        planned = all(is_planned(seen, current_phase, m) for m in members if not m["ready"])
+        reason = REASON_PLANNED if planned else "MembersNotReady"
+        return Condition("Degraded", "True", reason, f"Not ready: {', '.join(bad)}")
     return Condition("Degraded", "False", "MembersReady", "")
 
 

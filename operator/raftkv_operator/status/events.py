@@ -18,6 +18,8 @@ from raftkv_operator.api import constants
 from raftkv_operator.api.types import Object
 from raftkv_operator.observe.views import Observed, format_time
 from raftkv_operator.status.notices import new_notices
+from raftkv_operator.status.planned import REASON_PLANNED, only_planned
+from raftkv_operator.status.spread import REASON_MAJORITY, VOTERS_SPREAD
 from raftkv_operator.status.upgrade import FINAL, MOVING, UPDATED, progress
 
 
@@ -41,9 +43,12 @@ _TOLD: Final[dict[tuple[str, str], tuple[str, bool]]] = {
     ("Ready", "True"): ("AsWished", False),
     ("Stalled", "True"): ("Stalled", True),
     ("Degraded", "True"): ("MembersNotReady", True),
+    (VOTERS_SPREAD, "False"): (REASON_MAJORITY, True),
     ("LogBufferReady", "False"): ("LogBufferNotReady", True),
     ("CertificatesReady", "False"): ("CertificatesNotReady", True),
 }
+_BY_REASON: Final = ("Stalled", "LogBufferReady", "Degraded")
+"""Conditions whose Event has the condition's reason, and is repeated when that reason changes."""
 _MOVE: Final[dict[str, tuple[str, bool]]] = {
     "Ignored": ("BootstrapIgnored", True),
     "Following": ("SourceFollowed", False),
@@ -62,20 +67,24 @@ def transitions(status: Mapping[str, Any], old: Mapping[str, Any]) -> Iterator[E
     """The Events that the step from the old status to the new one is worth."""
     before = {c["type"]: c for c in old.get("conditions", ())}
     buffer: Mapping[str, Any] = next((c for c in status.get("conditions", ()) if c["type"] == "LogBufferReady"), {})
+    degraded: Mapping[str, Any] = next((c for c in status.get("conditions", ()) if c["type"] == "Degraded"), {})
     for condition in status.get("conditions", ()):
         kind, word = condition["type"], condition["status"]
         was = before.get(kind, {})
         told = _TOLD.get((kind, word))
         # A condition that stays, for another reason, is news as well where the reason is what a person acts on.
-        news = was.get("status") != word or (
-            kind in ("Stalled", "LogBufferReady") and was["reason"] != condition["reason"]
-        )
+        news = was.get("status") != word or (kind in _BY_REASON and was["reason"] != condition["reason"])
+        # Planned work needs no Warning, and Degraded has already reported an alarm for which the cluster stalls.
+        if condition["reason"] == REASON_PLANNED or (
+            kind == "Stalled" and condition["reason"] == degraded.get("reason")
+        ):
+            continue
         # What LogBufferReady has said, or says now, needs no second Event when the cluster stalls for it.
         if kind == "Stalled" and buffer.get("status") == "False" and buffer.get("reason") == condition["reason"]:
             continue
         if told is not None and news:
             reason, warning = told
-            specific = condition["reason"] if kind in ("Stalled", "LogBufferReady") else reason
+            specific = condition["reason"] if kind in _BY_REASON else reason
             yield Event(specific, condition["message"], warning)
     yield from _errors(status, before)
     yield from _upgrade(status, old, before)
@@ -91,11 +100,25 @@ def transitions(status: Mapping[str, Any], old: Mapping[str, Any]) -> Iterator[E
     if left and not old.get("recovery"):
         command = f": {left['command']}" if "command" in left else ""
         yield Event("QuorumNeedsPerson", left["message"] + command, warning=True)
-    quorum, was_quorum = status.get("quorum"), old.get("quorum")
-    # A cluster of one voter is always one loss away: that is its size and no news. So is a cluster that is growing.
-    if (quorum in _QUORUM and was_quorum == "Safe") or (quorum == "Lost" and was_quorum == "Critical"):
+    # A status without a leader omits votingMembers, and the stored one keeps its value.
+    warning = _quorum_warning({**old, **status})
+    recovering = old.get("quorum") not in ("Safe", "Critical", status.get("quorum"))
+    if warning and warning != _quorum_warning(old) and not recovering:
         text = next((c["message"] for c in status["conditions"] if c["type"] == "QuorumSafe"), "")
-        yield Event(_QUORUM[str(quorum)], text or "No quorum of voters answers", True)
+        yield Event(warning, text or "No quorum of voters answers", True)
+
+
+def _quorum_warning(status: Mapping[str, Any]) -> str:
+    """The reason of the Warning that a status deserves for its quorum; empty if none.
+
+    A sole voter never has a voter to spare, and its planned restart is expected to pause the cluster.
+    """
+    quorum, sole = status.get("quorum", ""), status.get("votingMembers") == 1
+    if quorum == "Critical" and (sole or only_planned(status)):
+        return ""
+    if quorum == "Lost" and (status.get("phase") == "Deleting" or (sole and only_planned(status))):
+        return ""
+    return _QUORUM.get(quorum, "")
 
 
 def _members(status: Mapping[str, Any], old: Mapping[str, Any]) -> Iterator[Event]:

@@ -49,6 +49,16 @@ def survey(
     }
 
 
+def advice(spec: ClusterSpec | None, seen: Observed, recovery: Object | None) -> str:
+    """The text of ``status.recovery`` with its command, for the status message. Empty once a recovery is requested."""
+    latch, requested = seen.latch, spec.recovery if spec is not None else None
+    if recovery is None or latch is None:
+        return ""
+    if requested is not None and requested.cluster_id == latch.cluster_id and not latch.declined:
+        return ""
+    return ": ".join(recovery[part] for part in ("message", "command") if part in recovery)
+
+
 def _member(
     seen: Observed, entry: LatchedMember, said: Mapping[str, str], before: Mapping[str, Mapping[str, Any]]
 ) -> Object:

@@ -50,7 +50,8 @@ def trouble(seen: Observed, number: int) -> Trouble:
     if held_up and seen.unready_for(number) >= TOLD_AFTER:
         word = _WORD.match(held_up)
         waits = "Unschedulable" if pod is not None and not pod.host else "NotStarted"
-        return Trouble(word[0] if word else waits, held_up)
+        where = f" on host {pod.host}" if pod is not None and "hostPath type check" in held_up else ""
+        return Trouble(word[0] if word else waits, held_up + where)
     if pod is not None and pod.oom_killed:
         return Trouble(OOM_KILLED, pod.exit_message)
     if pod is not None and pod.exit_code and seen.last_exit(pod) is None:

@@ -1,0 +1,43 @@
+"""Which members are unready only because of work that the spec asked for.
+
+Creating, scaling, restarting, waking and deleting a cluster all make members unready for a while. The conditions report
+that, but it deserves no Warning Event unless a member fails or takes too long.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from datetime import timedelta
+from typing import Any, Final
+
+from raftkv_operator.observe.views import Observed
+
+REASON_PLANNED: Final = "PlannedChange"
+"""Reason of ``Degraded`` while every unready member is unready by plan."""
+PLANNED_PHASES: Final = ("Bootstrapping", "Scaling", "Updating", "Waking", "Deleting")
+GRACE: Final = timedelta(minutes=5)
+"""Maximum time for which a member may be unready by plan. A new member may have to pull an image and a snapshot."""
+
+
+def is_planned(seen: Observed, phase: str, member: Mapping[str, Any]) -> bool:
+    """Whether planned work explains why a member is unready. ``member`` is its entry in ``status.members``."""
+    number, role, conf = member["number"], member.get("role", ""), seen.configuration
+    if phase == "Deleting":
+        return True
+    if member.get("reason") or seen.unready_for(number) >= GRACE:
+        return False
+    if role == "Removed" or (conf is not None and int(member.get("id", "0"), 16) in conf.settings.leaving):
+        return True
+    pod = seen.pods.get(number)
+    replaced = pod is None or pod.deleting
+    new = pod is not None and not pod.restarts and pod.created is not None and seen.now - pod.created < GRACE
+    joining = role == "Learner" or (not role and conf is not None)
+    return (replaced or new) and (joining or phase in PLANNED_PHASES)
+
+
+def only_planned(status: Mapping[str, Any]) -> bool:
+    """Whether a status shows planned work, and no member that is unready for another reason."""
+    degraded: Mapping[str, Any] = next((c for c in status.get("conditions", ()) if c["type"] == "Degraded"), {})
+    return status.get("phase") in PLANNED_PHASES and (
+        degraded.get("status") != "True" or degraded.get("reason") == REASON_PLANNED
+    )

@@ -1,0 +1,34 @@
+"""The condition ``VotersSpread``: whether the quorum survives the loss of any one host."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+from raftkv_operator.observe.spread import critical_host, voter_hosts
+from raftkv_operator.observe.views import Observed
+from raftkv_operator.status.condition import Condition
+
+VOTERS_SPREAD: Final = "VotersSpread"
+REASON_MAJORITY: Final = "MajorityOnOneHost"
+
+
+def voters_spread(seen: Observed, old: Mapping[str, Any]) -> Condition:
+    """The condition. It keeps its last value while a voter has no host, so that a restart causes no second Event."""
+    hosts, host = voter_hosts(seen), critical_host(seen)
+    if host:
+        names = [f"{seen.name}-{number}" for number in sorted(hosts) if hosts[number] == host]
+        message = (
+            f"Host {host} runs {len(names)} of {len(hosts)} voters ({', '.join(names)}), so its loss costs the quorum. "
+            f"When another host is available, kubectl raftkv restart {seen.name} spreads them. "
+            "A member on a node-local volume moves only if it is replaced (kubectl raftkv replace)"
+        )
+        return Condition(VOTERS_SPREAD, "False", REASON_MAJORITY, message)
+    if len(hosts) == 1:
+        return Condition(VOTERS_SPREAD, "True", "SingleVoter", "The cluster has one voter")
+    if hosts and all(hosts.values()):
+        return Condition(VOTERS_SPREAD, "True", "Spread", "No host runs a majority of the voters")
+    last = next((one for one in old.get("conditions", ()) if one["type"] == VOTERS_SPREAD), None)
+    if last is None:
+        return Condition(VOTERS_SPREAD, "Unknown", "NotObserved", "")
+    return Condition(VOTERS_SPREAD, last["status"], last["reason"], last.get("message", ""))
