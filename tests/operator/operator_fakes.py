@@ -49,6 +49,7 @@ from raftkv_operator.observe.views import (
     Retirement,
     Role,
     Settings,
+    format_time,
 )
 
 
@@ -203,6 +204,8 @@ class FakeKube:
                 self.world.end_pod(current)
             elif resource is CLAIMS:
                 self.world.end_claim(current)
+            elif resource is STATEFUL_SETS and self.world.get(PODS, f"{name}-0") is not None:
+                current["metadata"].setdefault("deletionTimestamp", format_time(self.world.now))
             else:
                 self.world.objects.pop((resource.plural, name))
 

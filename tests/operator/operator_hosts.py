@@ -14,7 +14,7 @@ from typing import Any
 
 from raftkv_operator.api import constants
 from raftkv_operator.api.types import Object
-from raftkv_operator.observe.seams import CLAIMS, NODES, PERSISTENT_VOLUMES, PODS, Resource
+from raftkv_operator.observe.seams import CLAIMS, NODES, PERSISTENT_VOLUMES, PODS, STATEFUL_SETS, Resource
 from raftkv_operator.observe.views import NodeIdentity, format_time, parse_time
 
 HOSTS = tuple(f"n{number}" for number in range(1, 11))
@@ -191,6 +191,17 @@ class Machines:
                     self.end_pod(pod, clean=False)
             elif "deletionTimestamp" in pod["metadata"]:
                 self.end_pod(pod, clean=False)
+        self._collect_stateful_sets()
+
+    def _collect_stateful_sets(self) -> None:
+        """Foreground deletion: a StatefulSet stays until its pod is gone."""
+        for workload in self.of(STATEFUL_SETS):
+            name = workload["metadata"]["name"]
+            if "deletionTimestamp" in workload["metadata"]:
+                if (pod := self.get(PODS, f"{name}-0")) is not None:
+                    self.end_pod(pod)
+                if self.get(PODS, f"{name}-0") is None:
+                    self.objects.pop((STATEFUL_SETS.plural, name))
 
     def schedule(self, pod: Object) -> None:
         """Binds a pod to the best host, or says why there is none."""

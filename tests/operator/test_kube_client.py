@@ -82,3 +82,19 @@ def test_an_object_that_has_changed_is_not_deleted_for_what_it_was(tmp_path: Pat
 
     _with_server(tmp_path, answer, use)
     assert asked == [{"uid": "uid"}, {"uid": "uid", "resourceVersion": "7"}]
+
+
+def test_a_stateful_set_outlives_its_pod(tmp_path: Path) -> None:
+    """The disruption controller reports an error for a pod whose controller is gone."""
+    policies: list[str] = []
+
+    async def answer(request: web.Request) -> web.Response:
+        policies.append((await request.json())["propagationPolicy"])
+        return web.json_response({})
+
+    async def use(kube: KubeClient) -> None:
+        await kube.delete(STATEFUL_SETS, "default", "demo-1", "uid")
+        await kube.delete(PODS, "default", "demo-1-0", "uid")
+
+    _with_server(tmp_path, answer, use)
+    assert policies == ["Foreground", "Background"]

@@ -135,7 +135,8 @@ class KubeClient:
         body = {
             "apiVersion": "v1",
             "kind": "DeleteOptions",
-            "propagationPolicy": "Background",
+            # The disruption controller logs errors for a pod that outlives its StatefulSet.
+            "propagationPolicy": "Foreground" if resource.kind == "StatefulSet" else "Background",
             "preconditions": {"uid": uid, **({"resourceVersion": version} if version else {})},
         }
         try:
