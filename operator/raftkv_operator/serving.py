@@ -86,16 +86,16 @@ class Serving:
     async def _watch(self, clusters: wiring.Clusters, backups: Backups, ended: asyncio.Event) -> None:
         registry = kopf.OperatorRegistry()
         wiring.register(registry, clusters, wiring.configure)
-        wiring.register_login(registry, self._kube.connection)
         backups.register(registry)
         log.info("looking after %s", ", ".join(self._namespaces) if self._namespaces else "all namespaces")
-        await kopf.operator(
-            registry=registry,
-            standalone=True,
-            clusterwide=not self._namespaces,
-            namespaces=self._namespaces,
-            stop_flag=ended,
-        )
+        async with wiring.logged_in(registry, self._kube.connection):
+            await kopf.operator(
+                registry=registry,
+                standalone=True,
+                clusterwide=not self._namespaces,
+                namespaces=self._namespaces,
+                stop_flag=ended,
+            )
 
     async def _compare(self, clusters: wiring.Clusters, ended: asyncio.Event) -> None:
         """Ends a watch that has not shown twice in a row what is there, and tells the liveness probe until one does."""

@@ -12,9 +12,10 @@ import contextlib
 import logging
 import random
 import time
-from collections.abc import Callable
-from typing import Any, Final
+from collections.abc import AsyncIterator, Callable
+from typing import Any, Final, cast
 
+import aiohttp
 import kopf
 
 from raftkv_operator import metrics
@@ -168,15 +169,38 @@ def register(registry: kopf.OperatorRegistry, clusters: Clusters, configure: Cal
         _watch(registry, clusters, resource)
 
 
-def register_login(registry: kopf.OperatorRegistry, connection: ApiConnection) -> None:
-    """Makes kopf use the same TLS settings and credentials as the operator's own client."""
+class _BorrowedSession:
+    """An aiohttp session that kopf cannot close.
+
+    When one watch fails, kopf closes its session before it cancels the other watches. A watch that finds the session
+    closed waits for a new login, may swallow its cancellation there, and then keeps kopf from ever returning.
+    """
+
+    def __init__(self, session: aiohttp.ClientSession) -> None:
+        self._session = session
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._session, name)
+
+    async def close(self) -> None:
+        """Does nothing. ``logged_in`` closes the session."""
+
+
+@contextlib.asynccontextmanager
+async def logged_in(registry: kopf.OperatorRegistry, connection: ApiConnection) -> AsyncIterator[None]:
+    """Makes a kopf that runs in this context use the TLS settings and credentials of the operator's own client."""
+    session = connection.session(max_connections=0)
 
     @kopf.on.login(registry=registry)
     async def login(**_: Any) -> kopf.AiohttpSession | None:
         # kopf logs in again without a pause after each 401. With no session it exits, and ``serving`` waits instead.
         if connection.rejected:
             return None
-        return kopf.AiohttpSession(server=connection.server, aiohttp_session=connection.session(max_connections=0))
+        borrowed = cast(aiohttp.ClientSession, _BorrowedSession(session))
+        return kopf.AiohttpSession(server=connection.server, aiohttp_session=borrowed)
+
+    async with session:
+        yield
 
 
 def _watch(registry: kopf.OperatorRegistry, clusters: Clusters, resource: Resource) -> None:

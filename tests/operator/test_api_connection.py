@@ -140,6 +140,12 @@ async def get(kube):
     await kube.get(PODS, "default", "pod")
 
 
+async def run_kopf(kube, stop=None):
+    registry = kopf.OperatorRegistry()
+    async with wiring.logged_in(registry, kube.connection):
+        await kopf.operator(registry=registry, standalone=True, clusterwide=True, stop_flag=stop)
+
+
 def test_the_client_accepts_a_ca_without_key_usage(server):
     server.run(get)
     assert server.served == [("raftkv-operator", "")]
@@ -159,11 +165,8 @@ def test_kopf_accepts_that_ca_and_renews_the_plugins_token(server):
     async def watch(kube):
         server.accepted = "second"
         server.issue(token="second")
-        registry, stop = kopf.OperatorRegistry(), asyncio.Event()
-        wiring.register_login(registry, kube.connection)
-        running = asyncio.create_task(
-            kopf.operator(registry=registry, standalone=True, clusterwide=True, stop_flag=stop)
-        )
+        stop = asyncio.Event()
+        running = asyncio.create_task(run_kopf(kube, stop))
         while not server.served and not running.done():
             await asyncio.sleep(0.01)
         stop.set()
@@ -201,10 +204,8 @@ def test_a_renewed_client_certificate_is_used_at_once(server):
 def test_kopf_stops_instead_of_looping_when_the_credentials_stay_rejected(server):
     async def watch(kube):
         server.accepted = "nobody"
-        registry = kopf.OperatorRegistry()
-        wiring.register_login(registry, kube.connection)
         with pytest.raises(kopf.LoginError) as caught:
-            await kopf.operator(registry=registry, standalone=True, clusterwide=True)
+            await run_kopf(kube)
         assert wiring.from_outside(caught.value), "so the operator waits and tries again"
 
     server.run(watch)

@@ -85,9 +85,6 @@ class ApiConnection:
         return response
 
     async def _prepare(self, request: aiohttp.ClientRequest, credentials: _Credentials) -> aiohttp.ClientRequest:
-        if request.session.closed:
-            # kopf closes its session after a 401 while other requests wait here. It handles this error.
-            raise RuntimeError("Session is closed")
         request.headers.pop("Authorization", None)
         # A redirect to another host must not receive the credentials.
         if request.url.origin() != self._origin:
