@@ -59,6 +59,7 @@ def test_an_etcd_moves_in_under_writes(
     connect = client_of(own_processes, trial.name)
     with trial.under_more_writes(prefix="/behind/", connect=connect):
         etcd.kill()
+        trial.patch({"bootstrap": {"follow": {"sourceIsClosed": True}}})
         trial.wait("the end of the move", lambda: phase() == "Done", START_SECONDS)
     assert len(history.acknowledged) > 100
     check_writes(member_pods(own_processes, trial.name), history, connect)

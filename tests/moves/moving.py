@@ -153,7 +153,7 @@ class Follow:
     def __init__(self, source: Cluster | None, here: Cluster, folder: Path, *flags: str) -> None:
         folder.mkdir(parents=True, exist_ok=True)
         self._log = folder / "log"
-        command = [RAFTKV, "follow", "--endpoints", urls(here), "--buffer", str(folder)]
+        command = [RAFTKV, "follow", "--endpoints", urls(here), "--buffer", str(folder), "--closed-seconds", "3"]
         if source is not None:
             command += ["--source", urls(source)]
         with self._log.open("ab") as log:

@@ -201,7 +201,7 @@ def test_a_cutover_that_fails_leaves_the_fence_of_another_one(
     monkeypatch.setattr(cutover, moment, go_on_later)
     failing = follower_of(etcd, Target(Remote(Access("here", Access.urls(urls(here))))), tmp_path)
     with pytest.raises(RemoteError):
-        cutover.Cutover(failing, fence_seconds).run(lambda: False, False)
+        cutover.Cutover(failing, fence_seconds).run(False)
     assert other[0].end() == 2 and "until this is run again" in other[0].said()
     with pytest.raises(grpc.RpcError, match="corrupt cluster"):
         source.put(b"slipped")
@@ -216,12 +216,12 @@ def test_a_cutover_that_fails_lifts_the_fence_of_one_that_was_killed(
     monkeypatch.setattr(cutover.Cutover, "_lift_fence", lambda _: None)
     for _ in range(2):
         with pytest.raises(RemoteError):
-            cutover.Cutover(follower, 0.0).run(lambda: False, False)
+            cutover.Cutover(follower, 0.0).run(False)
     with pytest.raises(grpc.RpcError, match="corrupt cluster"):
         source.put(b"k")
     monkeypatch.undo()
     with pytest.raises(RemoteError):
-        cutover.Cutover(follower, 0.0).run(lambda: False, False)
+        cutover.Cutover(follower, 0.0).run(False)
     assert source.put(b"k") == 3
 
 

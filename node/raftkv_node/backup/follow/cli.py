@@ -14,16 +14,18 @@ from raftkv_node.backup.errors import SnapshotFileError
 from raftkv_node.backup.listen import listen_address
 from raftkv_node.config import EXIT_USAGE
 
+from .closure import CLOSED_SECONDS
 from .cutover import Cutover, promote
 from .follower import Follower
 from .progress import Progress
-from .remote import Access, Remote, RemoteError, Unfinished
+from .remote import Access, Interrupted, Remote, RemoteError, Unfinished
 from .source import Rate, Source
 from .steps import Target
 
 EXIT_REFUSED: Final = 1
 EXIT_UNFINISHED: Final = 2
 """Of `--cutover`: it is to be run again."""
+_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM)
 _DESCRIPTION = """Brings an empty cluster after a living one, etcd or RaftKV, and keeps it there: every key with its
 revisions, version and lease. It may be ended and started again at any moment. Meanwhile the cluster answers reads and
 refuses writes."""
@@ -68,13 +70,23 @@ def parser() -> argparse.ArgumentParser:
         action="store_true",
         help="with --cutover: nobody reaches the source's client ports any more; do not look",
     )
+    found.add_argument(
+        "--closed-seconds",
+        type=float,
+        default=CLOSED_SECONDS,
+        metavar="S",
+        help="with --cutover: how long the stopped source must refuse connections before leases may expire (360)",
+    )
     found.add_argument("--promote", action="store_true", help="open the cluster without its source, which may be gone")
     found.add_argument("--listen", type=listen_address, metavar="HOST:PORT", help="serve /metrics there")
     return found
 
 
-def _password(path: Path | None) -> str:
-    return "" if path is None else path.read_text().rstrip("\n")
+def _interrupt(*_: object) -> None:
+    """Handles the first signal only, so that a second one cannot cut short the removal of a fence."""
+    for number in _SIGNALS:
+        signal.signal(number, signal.SIG_IGN)
+    raise Interrupted
 
 
 def main(arguments: Sequence[str]) -> int:
@@ -86,17 +98,16 @@ def main(arguments: Sequence[str]) -> int:
     if not options.promote and not (options.source and options.buffer):
         print("raftkv follow: --source and --buffer are needed, but with --promote", file=sys.stderr)
         return EXIT_USAGE
-    stopped: list[int] = []
-    for number in (signal.SIGINT, signal.SIGTERM):
-        signal.signal(number, lambda *_: stopped.append(1))
     try:
+        for number in _SIGNALS:
+            signal.signal(number, _interrupt)
         there = Access(
             "the source", options.source, options.source_cacert, options.source_cert, options.source_key,
-            options.source_user, _password(options.source_password_file),
+            options.source_user, password_file=options.source_password_file,
         )  # fmt: skip
         here = Access(
             "the cluster", options.endpoints, options.cacert, options.cert, options.key,
-            options.user, _password(options.password_file), options.admin_token_file,
+            options.user, password_file=options.password_file, admin_token_file=options.admin_token_file,
         )  # fmt: skip
         progress, target = Progress(options.listen), Target(Remote(here))
         if options.promote:
@@ -107,9 +118,13 @@ def main(arguments: Sequence[str]) -> int:
         source = Source(Remote(there), Rate(options.rate << 20))
         follower = Follower(source, target, options.buffer, options.buffer_size << 20, progress)
         if options.cutover:
-            Cutover(follower, options.fence_seconds).run(lambda: bool(stopped), options.source_is_closed)
+            Cutover(follower, options.fence_seconds, options.closed_seconds).run(options.source_is_closed)
         else:
-            follower.run(lambda: bool(stopped))
+            follower.run(lambda: False)
+    except Interrupted:
+        if options.promote or options.cutover:
+            print("raftkv follow: interrupted; run the command again", file=sys.stderr)
+            return EXIT_UNFINISHED
     except (RemoteError, SnapshotFileError, OSError) as error:
         print(f"raftkv follow: {error}", file=sys.stderr)
         return EXIT_UNFINISHED if isinstance(error, Unfinished) else EXIT_REFUSED

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from typing import Any, Final
 
-from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
+from raftkv_node.pb import kv_pb2, rpc_pb2, rpc_pb2_grpc
 
 from .remote import Remote, RemoteError
 from .source import Source
@@ -24,6 +25,17 @@ def _read(remote: Remote, **request: Any) -> rpc_pb2.RangeResponse:
         rpc_pb2_grpc.KVStub, "Range", rpc_pb2.RangeRequest(range_end=b"\0", **request), READ_SECONDS
     )
     return answer
+
+
+def keys_at(remote: Remote, revision: int) -> Iterator[kv_pb2.KeyValue]:
+    """Every key with its value at a revision."""
+    start = b"\0"
+    while True:
+        page = _read(remote, key=start, revision=revision, limit=PAGE_KEYS)
+        yield from page.kvs
+        if not page.more:
+            return
+        start = page.kvs[-1].key + b"\0"
 
 
 def compare_keys(one: Remote, other: Remote, revision: int, since: int = 0) -> int:

@@ -1,7 +1,7 @@
 """The cluster takes the place of its source.
 
 No write slips past: the source is *fenced* (`backup/fence.py`) before its last revision is asked for. Keep-alives go on
-there: a client that holds a lock there believes in it. So no lease ends here until the source answers nobody any more.
+there: a client that holds a lock there believes in it. So no lease ends here until the source is stopped (`closure`).
 
 What fails before the cluster is told to take over lifts the fence. From then on it stays.
 
@@ -12,41 +12,35 @@ fence and older ones, which nobody needs any more, and never that of the command
 
 from __future__ import annotations
 
-import socket
 import time
-from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
-from urllib.parse import urlsplit
 
 from raftkv_node.backup.etcd_file import SnapshotFile
 from raftkv_node.backup.fence import fences, lift_fence, raise_fence
 
+from .closure import CLOSED_SECONDS, Closure
 from .comparing import compare_keys, compare_leases
 from .follower import Follower
 from .loading import SNAPSHOT, take_in
 from .progress import Progress
-from .remote import RemoteError, Unfinished, Unreachable
+from .remote import Interrupted, RemoteError, Unfinished, Unreachable
 from .source import Source
 from .steps import FOLLOWING, LOADING, OPENED, TAKING_OVER, Target
 
-CLOSED_SECONDS: Final = 3.0
-"""For so long no endpoint of the source may take a connection."""
 LEVEL_REVISIONS: Final = 1000
 """What is left to be brought over while nobody can write: some tens of milliseconds."""
 LOOK_SECONDS: Final = 3.0
 """For so long is asked whether the cluster is open, while the source refuses writes."""
 CLAIMS: Final = 1 << 24
 """Fences are named by the cluster's id, of which they take the place of the last bits."""
-_TOLD_SECONDS: Final = 10.0
-Done = Callable[[], bool]
 
 
 class Cutover:
     """See the module's text."""
 
-    def __init__(self, follower: Follower, fence_seconds: float) -> None:
+    def __init__(self, follower: Follower, fence_seconds: float, closed_seconds: float = CLOSED_SECONDS) -> None:
         self._follower = follower
         self._source = follower.source
         self._target = follower.target
@@ -54,37 +48,51 @@ class Cutover:
         self._fence_seconds = fence_seconds
         self._fences = range(0)
         """The names of the fences of all claims up to this command's, which is the last."""
+        self._closure = Closure(self._source.remote.access, closed_seconds, self._say)
+        self._fenced = False
+        """Whether a fence of this command may be in place."""
 
-    def run(self, stopped: Done, is_closed: bool) -> None:
-        """All of it, from where it was left. `is_closed`: people vouch for that nobody reaches the source any more."""
+    def run(self, is_closed: bool) -> None:
+        """Runs or resumes the cutover. `is_closed`: the user confirms that no client can reach the source."""
+        try:
+            self._run(is_closed)
+        except Interrupted:
+            if self._fenced or self._target.state.phase == TAKING_OVER:
+                raise Unfinished(
+                    "interrupted during the cutover: the source refuses writes, and no lease expires in the cluster, "
+                    "until this is run again"
+                ) from None
+            raise RemoteError("interrupted before the cluster took over; the source is unchanged") from None
+
+    def _run(self, is_closed: bool) -> None:
         state = self._target.look()
         if state.phase == OPENED:
             self._say("the cluster is open already")
             return
         if state.phase != TAKING_OVER:
-            self._take_over(stopped)
+            self._take_over()
         self._target.source = self._target.state.source_cluster_id
         if not is_closed:
-            self._wait_closed(stopped)
-        if stopped() and not is_closed:
-            raise Unfinished("ended while the source may be open: no lease ends in the cluster until this is run again")
+            self._closure.doubts()
+            self._say("now close the client ports of the source (stop it): until then no lease ends here")
+            self._closure.wait()
         self._target.step(OPENED)
         self._say("done: leases have their whole time from now on")
 
-    def _take_over(self, stopped: Done) -> None:
+    def _take_over(self) -> None:
         self._check_endpoints()
-        self._follower.run(lambda: stopped() or self._is_level())
+        self._follower.run(self._is_level)
         revision = self._target.state.revision
         keys = compare_keys(self._source.remote, self._target.remote, revision)
         self._say(f"{keys} keys are the same at revision {revision}")
-        if stopped():
-            raise RemoteError("ended before anything was changed")
+        self._closure.doubts()
         self._claim()
         began = time.monotonic()
         try:
+            self._fenced = True
             raise_fence(self._source.remote, self._fences[-1])
             self._say("the source refuses writes")
-            last = self._drain(stopped, began + self._fence_seconds, revision)
+            last = self._drain(began + self._fence_seconds, revision)
         except BaseException:
             self._lift_fence()
             raise
@@ -139,18 +147,19 @@ class Cutover:
             raise Unfinished(
                 f"{error}. The source may go on refusing writes: run this again, or `etcdctl alarm disarm` there"
             ) from error
+        self._fenced = False
         if all(one in self._fences for one in standing):
             self._say("the source takes writes again, and the cluster follows it")
         else:
             self._say("the source goes on refusing writes: another command or an alarm has it do so")
 
-    def _drain(self, stopped: Done, deadline: float, compared: int) -> int:
+    def _drain(self, deadline: float, compared: int) -> int:
         """Bring over the rest, and compare it; the source's last revision."""
         _, last = self._source.where()
-        self._follower.run(lambda: stopped() or time.monotonic() >= deadline or self._target.state.revision >= last)
+        self._follower.run(lambda: time.monotonic() >= deadline or self._target.state.revision >= last)
         self._follower.follow_leases()
         self._follower.follow_users()
-        if stopped() or self._target.state.revision != last:
+        if self._target.state.revision != last:
             raise RemoteError(f"the cluster has not come to revision {last} in time")
         keys = compare_keys(self._source.remote, self._target.remote, last, compared)
         leases = compare_leases(self._source, Source(self._target.remote, self._source.rate))
@@ -158,29 +167,6 @@ class Cutover:
             raise RemoteError("the source has gone on, or it took too long")
         self._say(f"{keys} keys that have changed since, and {leases} leases, are the same at revision {last}")
         return last
-
-    def _wait_closed(self, stopped: Done) -> None:
-        """Until then a client may keep a lease alive there, and hold what another one would be given here."""
-        self._say("now close the client ports of the source (stop it): until then no lease ends here")
-        open_at = told_at = time.monotonic()
-        while not stopped() and time.monotonic() - open_at < CLOSED_SECONDS:
-            there = [one for one in self._source.remote.access.endpoints if _answers(one)]
-            if there:
-                open_at = time.monotonic()
-                if open_at - told_at >= _TOLD_SECONDS:
-                    told_at = open_at
-                    self._say(f"still open: {', '.join(there)}")
-            time.sleep(0.5)
-
-
-def _answers(url: str) -> bool:
-    """Whether a port takes a connection."""
-    parts = urlsplit(url if "://" in url else f"http://{url}")
-    try:
-        with socket.create_connection((parts.hostname, parts.port or 2379), timeout=2.0):
-            return True
-    except OSError:
-        return False
 
 
 def promote(target: Target, progress: Progress, buffer: Path | None) -> None:

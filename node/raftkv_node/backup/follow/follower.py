@@ -9,7 +9,9 @@ from typing import Final
 
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.store.encoding import main_of
+from raftkv_node.store.errors import COMPACTED
 
+from .continuity import Diverged, check_same_state, check_snapshot_continues
 from .loading import LEASES_AT_ONCE, SNAPSHOT, accounts_of, take_in, tell_leases
 from .progress import Progress
 from .remote import RemoteError, Unreachable, in_pages
@@ -17,6 +19,7 @@ from .source import Source, Watch
 from .spool import Spool
 from .steps import (
     FOLLOWING,
+    LOADING,
     OPENED,
     STEP_BYTES,
     TAKING_OVER,
@@ -58,6 +61,8 @@ class Follower:
         """The source's revision of users and roles that was taken."""
         self._anew = False
         """Whether only another snapshot helps."""
+        self._proven = False
+        """Whether the source has shown that it has the replica's history, and no connection has failed since."""
 
     def run(self, done: Callable[[], bool]) -> None:
         """Until `done`, or until the cluster is opened. `RemoteError`: something is refused, and people have to
@@ -71,6 +76,7 @@ class Follower:
                 self._anew = True
             except (Overtaken, Unreachable) as error:
                 self.progress.say(f"{error}; trying again")
+                self._proven = False
                 time.sleep(AGAIN_SECONDS)
             finally:
                 self._close()
@@ -84,13 +90,26 @@ class Follower:
         self.target.source, newest = self.source.where()
         self.source.auth_revision()  # who does not tell it is refused before anything is changed
         if newest < state.revision and state.source_cluster_id == self.target.source:
-            raise RemoteError(
-                f"the source is at revision {newest}, and the cluster at {state.revision}: was it restored?"
-            )
+            raise Diverged(f"the source is at revision {newest}, and the cluster at {state.revision}")
+        if self.target.remote.login_refused and state.phase == FOLLOWING:
+            self._copy_users()
         if state.phase != FOLLOWING or self._anew:
             self._load()
             self._anew = False
+        elif not self._proven:
+            self._open(state.revision + 1)
+            self._prove(state.revision)
+        self._proven = True
         self.follow(done)
+
+    def _prove(self, revision: int) -> None:
+        """Checks that both sides agree at a revision. The watch is already open, so a later restore would end it."""
+        try:
+            check_same_state(self.source.remote, self.target.remote, revision)
+        except RemoteError as error:
+            if COMPACTED.message in str(error):
+                raise Compacted from error
+            raise
 
     def _close(self) -> None:
         """End the watch, if there is one."""
@@ -116,8 +135,21 @@ class Follower:
         snapshot = self.source.snapshot(path)
         while snapshot.revision < revision:  # of a member that lags
             snapshot = self.source.snapshot(path)
+        resumes = self.target.state.phase == LOADING and any(self.target.state.position)
+        try:
+            if self.target.state.source_cluster_id == self.target.source:  # Otherwise the first step is refused.
+                check_snapshot_continues(snapshot, self.target, self._buffer / "keys")
+        except Diverged:
+            path.unlink()  # `promote` would load it.
+            raise
         self._leases = take_in(snapshot, self.target, self.progress, self._buffer)
         self._users_at = 0
+        if resumes:
+            try:
+                self._prove(snapshot.revision)  # The values of the earlier attempt could not be read until now.
+            except Diverged:
+                self.target.step(LOADING)  # A mixture of two histories must be neither served nor promoted.
+                raise
 
     # -- what changes -------------------------------------------------------------------------------------------------
 
@@ -228,8 +260,11 @@ class Follower:
         if there == self._users_at:
             return
         if there != Source(self.target.remote, self.source.rate).auth_revision():
-            self.progress.say("users or roles have changed: they are read from a snapshot")
-            path = self._buffer / "users.db"
-            self.target.step(FOLLOWING, accounts=accounts_of(self.source.snapshot(path)))
-            path.unlink()
+            self._copy_users()
         self._users_at = there
+
+    def _copy_users(self) -> None:
+        self.progress.say("users or roles have changed: they are read from a snapshot")
+        path = self._buffer / "users.db"
+        self.target.step(FOLLOWING, accounts=accounts_of(self.source.snapshot(path)))
+        path.unlink()

@@ -12,6 +12,7 @@ import grpc
 
 from raftkv_node.addresses import grpc_target
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
+from raftkv_node.secret_files import read_password, read_token
 
 _OPTIONS: Final = (
     ("grpc.enable_http_proxy", 0),
@@ -44,6 +45,10 @@ class Unreachable(RemoteError):
     """No endpoint has answered in time: it may be worth while to try again."""
 
 
+class Interrupted(BaseException):
+    """SIGINT or SIGTERM has arrived. It is raised in the main thread, so that it also cancels a call in progress."""
+
+
 class Unfinished(RemoteError):
     """Ended in the middle of a cutover: it is to be run again, or clients may find no cluster that takes writes."""
 
@@ -61,6 +66,8 @@ class Access:
     user: str = ""
     password: str = ""
     admin_token_file: Path | None = None
+    password_file: Path | None = None
+    """If set, the password is read from this file at each login, so that a long-running command follows a rotation."""
 
     @staticmethod
     def urls(text: str) -> tuple[str, ...]:
@@ -79,6 +86,8 @@ class Remote:
         self._at = 0
         self._channel: grpc.Channel | None = None
         self._token = ""
+        self.login_refused = False
+        """Whether the last login failed, so that calls carry only the admin token."""
 
     def close(self) -> None:
         """End all calls and streams."""
@@ -112,10 +121,24 @@ class Remote:
             except OSError as error:
                 raise RemoteError(f"{access.name}: {error}") from error
         if access.user and not self._token:
-            self._token = log_in(self.channel(), access.user, access.password)
+            self._log_in()
         if self._token:
             found.append(("token", self._token))
         return tuple(found)
+
+    def _log_in(self) -> None:
+        access = self.access
+        try:
+            password = access.password if access.password_file is None else read_password(access.password_file)
+        except OSError as error:
+            raise RemoteError(f"{access.name}: {error}") from error
+        try:
+            self._token, self.login_refused = log_in(self.channel(), access.user, password), False
+        except grpc.RpcError as error:
+            # A replica learns a new password only from its source, and the admin token suffices to send it.
+            if access.admin_token_file is None or "authentication failed" not in (error.details() or ""):
+                raise
+            self.login_refused = True
 
     def ask(self, service: Callable[[grpc.Channel], Any], rpc: str, request: Any, seconds: float = CALL_SECONDS) -> Any:
         """One call, at whichever endpoint answers. `Unreachable`: none did; `RemoteError`: it was refused.
@@ -156,7 +179,7 @@ def connect(url: str, cacert: Path | None, cert: Path | None, key: Path | None) 
 
 def bearer(token_file: Path) -> tuple[str, str]:
     """What shows the members' admin token, read anew each time: it may have been renewed. `OSError`: it cannot be."""
-    return "authorization", f"Bearer {token_file.read_text().strip()}"
+    return "authorization", f"Bearer {read_token(token_file)}"
 
 
 def log_in(channel: grpc.Channel, user: str, password: str) -> str:

@@ -6,7 +6,6 @@ import queue
 import threading
 import time
 from collections.abc import Iterable, Iterator
-from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 from typing import Any, Final
@@ -18,7 +17,7 @@ from raftkv_node.pb import rpc_pb2
 from raftkv_node.store.errors import COMPACTED
 from raftkv_node.threads import daemon
 
-from .remote import CALL_SECONDS, Remote, RemoteError, Unreachable, stub, told
+from .remote import CALL_SECONDS, Remote, RemoteError, Unreachable, in_pages, stub, told
 from .spool import Spool
 
 _WATCH: Final = "/etcdserverpb.Watch/Watch"
@@ -62,7 +61,11 @@ class Watch:
         call = remote.channel().stream_stream(
             _WATCH, request_serializer=WATCH_REQUEST.SerializeToString, response_deserializer=None
         )
-        self._call = call(iter(self._requests.get, None), metadata=(*remote.metadata(), ("hasleader", "true")))
+        try:
+            metadata = (*remote.metadata(), ("hasleader", "true"))
+        except grpc.RpcError as error:
+            raise told(error, remote.access) from error
+        self._call = call(iter(self._requests.get, None), metadata=metadata)
         self._created = threading.Event()
         daemon("watch", self._read).start()
 
@@ -158,17 +161,13 @@ class Source:
     def granted_seconds(self, leases: Iterable[int]) -> Iterator[tuple[int, int]]:
         """For how long each was granted; those that have ended are left out."""
         call = stub("Lease", self.remote.channel()).LeaseTimeToLive
-        metadata = self.remote.metadata()
-
-        def ask(lease: int) -> tuple[int, int]:
-            answer = call(rpc_pb2.LeaseTimeToLiveRequest(ID=lease), timeout=CALL_SECONDS, metadata=metadata)
-            return lease, answer.grantedTTL
-
-        with ThreadPoolExecutor(_ASKED_AT_ONCE) as threads:
-            try:
-                yield from (one for one in threads.map(ask, leases) if one[1] > 0)
-            except grpc.RpcError as error:
-                raise told(error, self.remote.access) from error
+        try:
+            for page in in_pages(list(leases), _ASKED_AT_ONCE):
+                options = {"timeout": CALL_SECONDS, "metadata": self.remote.metadata()}
+                calls = [(one, call.future(rpc_pb2.LeaseTimeToLiveRequest(ID=one), **options)) for one in page]
+                yield from ((one, seconds) for one, answer in calls if (seconds := answer.result().grantedTTL) > 0)
+        except grpc.RpcError as error:
+            raise told(error, self.remote.access) from error
 
     def members(self) -> int:
         """How many there are."""

@@ -1,0 +1,161 @@
+"""`raftkv follow` never mixes two histories, and never takes silence for a stopped source."""
+
+import shutil
+import signal
+import socket
+
+import pytest
+from debian import PackageUnavailable
+from etcd_process import EtcdProcess
+from moving import Client, Follow, assert_same, urls, wait_level
+from processes import cluster, wait_until
+from raftkv_node.backup.follow import closure
+from raftkv_node.backup.follow.remote import Access
+from raftkv_node.pb import rpc_pb2
+
+
+@pytest.fixture
+def etcd(tmp_path):
+    try:
+        with cluster(tmp_path / "etcd", 1, "disk", (), EtcdProcess) as made:
+            yield made
+    except PackageUnavailable as error:
+        pytest.skip(f"there is no etcd: {error}")
+
+
+def write(client, numbers, value):
+    return [client.put(b"k%d" % number, value) for number in numbers][-1]
+
+
+@pytest.mark.parametrize("compacted", [False, True])
+def test_a_restored_source_that_passes_its_old_revision_is_refused(etcd, tmp_path, compacted):
+    """Both histories write the same keys at the same revisions. Only the values differ."""
+    member, snapshot = etcd.members[0], tmp_path / "backup.db"
+    source = Client(member.endpoint)
+    write(source, range(5), b"shared")
+    member.control("snapshot", "save", str(snapshot))
+
+    def restore():
+        member.kill()
+        shutil.rmtree(member.data_dir)
+        member.restore(snapshot)
+        member.start()
+        etcd.wait_healthy()
+        return Client(member.endpoint)
+
+    write(restore(), range(5, 10), b"first")
+    with cluster(tmp_path / "replica", 1, "disk") as replica:
+        target = Client(replica.members[0].endpoint)
+        follow = Follow(etcd, replica, tmp_path / "first")
+        wait_level(Client(member.endpoint), target)
+        before = target.range()
+        follow.kill()
+        source = restore()
+        last = write(source, range(5, 25), b"second")
+        if compacted:
+            source.compact(last)
+        follow = Follow(etcd, replica, tmp_path / "second")
+        assert follow.process.wait(60) == 1
+        assert "different history" in follow.said()
+        promoted = Follow(None, replica, tmp_path / "second", "--promote")
+        assert promoted.process.wait(60) == 0, promoted.said()
+        assert target.range().kvs == before.kvs, "the replica holds a state that the source really had"
+
+
+def test_a_source_that_restarts_or_compacts_is_still_followed(etcd, tmp_path):
+    member = etcd.members[0]
+    source = Client(member.endpoint)
+    write(source, range(10), b"a")
+    with cluster(tmp_path / "replica", 1, "disk") as replica:
+        target = Client(replica.members[0].endpoint)
+        follow = Follow(etcd, replica, tmp_path / "follow")
+        source.compact(wait_level(source, target) - 2)
+        member.kill()
+        member.start()
+        etcd.wait_healthy()
+        source = Client(member.endpoint)
+        write(source, range(5, 15), b"b")
+        assert_same(source, target, wait_level(source, target))
+        follow.kill()
+        source.kv.DeleteRange(rpc_pb2.DeleteRangeRequest(key=b"k1"), timeout=20)
+        source.compact(write(source, range(8, 20), b"c") - 3)
+        follow = Follow(etcd, replica, tmp_path / "follow")
+        follow.wait_for("a new snapshot is taken")
+        assert_same(source, target, wait_level(source, target))
+        assert follow.end() == 0
+
+
+def test_only_an_endpoint_that_was_seen_to_stop_counts_as_closed(etcd, monkeypatch):
+    member, url = etcd.members[0], urls(etcd)
+    endpoint = closure.Endpoint(url, Access("source", (url,)))
+    wait_until("answer", lambda: endpoint.doubt() == "it answers")
+
+    def connecting_raises(error):
+        def create_connection(*_, **__):
+            raise error
+
+        monkeypatch.setattr(socket, "create_connection", create_connection)
+
+    # A Service without ready pods refuses new connections, and established ones continue.
+    connecting_raises(ExceptionGroup("", [ConnectionRefusedError()]))
+    assert endpoint.doubt()
+    monkeypatch.undo()
+    member.kill()
+    wait_until("closed endpoint", lambda: not endpoint.doubt())
+    assert "never saw it stop" in closure.Endpoint(url, Access("source", (url,))).doubt()
+    connecting_raises(socket.gaierror(socket.EAI_NONAME, "Name or service not known"))
+    assert "does not resolve" in endpoint.doubt()
+    connecting_raises(ExceptionGroup("", [ConnectionRefusedError(), TimeoutError("timed out")]))
+    assert "cannot be reached" in endpoint.doubt()
+
+
+def test_a_restart_of_the_source_starts_the_wait_again(monkeypatch):
+    now, lines = [0.0], []
+
+    class Clock:
+        monotonic = staticmethod(lambda: now[0])
+        sleep = staticmethod(lambda seconds: now.__setitem__(0, now[0] + seconds))
+
+    monkeypatch.setattr(closure, "time", Clock)
+    waiting = closure.Closure(Access("source", ()), closure.CLOSED_SECONDS, lines.append)
+    monkeypatch.setattr(waiting, "doubts", lambda: ["etcd (it answers)"] if 300 <= now[0] <= 310 else [])
+    waiting.wait()
+    assert now[0] == 310 + closure.CLOSED_SECONDS
+    assert all("--source-is-closed" in line for line in lines)
+
+
+def test_ctrl_c_does_not_wait_for_a_call_that_hangs(etcd, tmp_path):
+    """The call would block for a minute."""
+    with cluster(tmp_path / "replica", 1, "disk") as replica:
+        follow = Follow(etcd, replica, tmp_path / "follow")
+        follow.wait_for("serves reads")
+        replica.members[0].kill()
+        Client(etcd.members[0].endpoint).put(b"k")
+        with pytest.raises(Exception, match="timed out"):
+            follow.process.wait(1)
+        follow.process.send_signal(signal.SIGINT)
+        assert follow.process.wait(15) == 0, follow.said()
+
+
+def test_a_rotated_password_reaches_the_replica(etcd, tmp_path):
+    member, password, token = etcd.members[0], tmp_path / "password", tmp_path / "token"
+    member.control("user", "add", "root:old")
+    member.control("auth", "enable")
+    password.write_text("old\n")
+    token.write_text("admin")
+    flags = [f"--admin-token-file={token}"]
+    flags += [f"--{side}{flag}" for side in ("source-", "") for flag in ("user=root", f"password-file={password}")]
+    with cluster(tmp_path / "replica", 1, "disk", ("--admin-token-file", str(token))) as replica:
+        follow = Follow(etcd, replica, tmp_path / "first", *flags)
+        follow.wait_for("following: revision")
+        follow.kill()
+        source = Client(member.endpoint)
+        login = source.auth.Authenticate(rpc_pb2.AuthenticateRequest(name="root", password="old"), timeout=20)
+        change = rpc_pb2.AuthUserChangePasswordRequest(name="root", password="new")
+        source.auth.UserChangePassword(change, metadata=[("token", login.token)], timeout=20)
+        password.write_bytes(b"\xef\xbb\xbfnew\r\n")
+        follow = Follow(etcd, replica, tmp_path / "second", *flags)
+        follow.wait_for("following: revision")
+        target = Client(replica.members[0].endpoint)
+        assert target.auth.Authenticate(rpc_pb2.AuthenticateRequest(name="root", password="new"), timeout=20).token
+        assert follow.end() == 0
