@@ -336,3 +336,36 @@ def test_a_member_that_stops_says_so_and_the_place_in_the_line_is_kept(tmp_path:
         staying.unlock(keys[0])
         assert again.result().key == keys[1]
         assert not last.done()
+
+
+@pytest.mark.parametrize("kind", ["lock", "campaign"])
+def test_a_call_cancelled_at_a_stalled_member_keeps_the_lock_that_its_repetition_got(
+    three: Cluster, name: bytes, kind: str
+) -> None:
+    leader = three.leader()
+    stalled = next(one for one in three.members if one is not leader)
+    here, there = Client(leader), Client(stalled)
+    holder, waiter, rival = (here.grant() for _ in range(3))
+
+    def acquire(client: Client, lease: int) -> Any:
+        return client.lock(name, lease) if kind == "lock" else client.campaign(name, lease, b"v")
+
+    acquire(here, holder).result()
+    first = acquire(there, waiter)
+    there.wait_for_line(name, key_of(name, holder), key_of(name, waiter))
+    last = acquire(here, rival)
+    there.wait_for_line(name, key_of(name, holder), key_of(name, waiter), key_of(name, rival))
+    assert stalled.process is not None
+    stalled.process.send_signal(signal.SIGSTOP)
+    try:
+        first.cancel()
+        repeated = acquire(here, waiter)
+        here.revoke(holder)
+        repeated.result()
+    finally:
+        stalled.process.send_signal(signal.SIGCONT)
+    for _ in range(3):  # The member proposes in order, so its clean-up is applied before these writes.
+        there.kv.Put(rpc_pb2.PutRequest(key=b"barrier"), timeout=20)
+    assert here.line(name) == [key_of(name, waiter), key_of(name, rival)]
+    assert not last.done()
+    here.revoke(rival)

@@ -156,6 +156,29 @@ def leave(keys: Keys, key: bytes, revision: int) -> Steps[rpc_pb2.ResponseHeader
     return answer.header
 
 
+def withdraw(keys: Keys, name: bytes, place: Place) -> Steps[None]:
+    """Deletes the key of a call that has failed, but only while an older key exists.
+
+    The client may have repeated the call at another member with the same lease. Once the key is the oldest, that call
+    may have returned, and deleting the key would give the lock a second holder. The check is part of the transaction
+    because this member may have been stalled for any length of time.
+    """
+    start, end = prefix_of(name)
+    is_oldest = rpc_pb2.Compare(
+        key=start,
+        range_end=end,
+        target=rpc_pb2.Compare.CREATE,
+        result=rpc_pb2.Compare.GREATER,
+        create_revision=place.revision - 1,
+    )
+    delete = rpc_pb2.RequestOp(request_delete_range=rpc_pb2.DeleteRangeRequest(key=place.key))
+    unless_oldest = rpc_pb2.RequestOp(request_txn=rpc_pb2.TxnRequest(compare=[is_oldest], failure=[delete]))
+    with suppress(EtcdError):  # The key then stays until its lease expires.
+        yield from keys.change(
+            rpc_pb2.TxnRequest(compare=[created(place.key, place.revision)], success=[unless_oldest])
+        )
+
+
 def stand_in_line(keys: Keys, name: bytes, lease: int, value: bytes = b"") -> Steps[Place]:
     """Create the lease's key. One that is there keeps its place."""
     key = prefix_of(name)[0] + b"%x" % lease
@@ -187,36 +210,32 @@ def wait_in_line(keys: Keys, name: bytes, place: Place, lost: EtcdError) -> Step
 def _wait(keys: Keys, name: bytes, place: Place, lost: EtcdError) -> Steps[rpc_pb2.ResponseHeader | None]:
     """The same for one key; `None` when one that was there before is deleted.
 
-    Who gives up leaves the line. But a key that was there before, and was not seen to wait, may be that of a lock that
-    is held: it stays.
+    A call that fails while it waits withdraws its key.
     """
     start, end = prefix_of(name)
     own = _Range(key=place.key, keys_only=True)
     before = _Range(key=start, range_end=end, limit=1, keys_only=True, max_create_revision=place.revision - 1)
     before.sort_target, before.sort_order = _Range.CREATE, _Range.DESCEND
     own.serializable = before.serializable = True  # the key was just written, or seen: this member is as far
-    waits = place.before is None
     try:
         while True:
             header, (mine, older) = yield from keys.read_patiently(own, before)
             if not mine or mine[0].create_revision != place.revision:
-                waits = False
-                if place.before is not None:
-                    return None
-                raise lost.fresh()
+                break
             if not older:
                 return place.header if own.serializable else header
-            waits, own.serializable, before.serializable = True, False, False
+            own.serializable = before.serializable = False
             since = header.revision + 1
             ends = [
                 _Create(key=one, start_revision=since, filters=[_Create.NOPUT]) for one in (place.key, older[0].key)
             ]
             yield from keys.events(*ends)
     except EtcdError:
-        if waits:
-            with suppress(EtcdError):  # its lease will end
-                yield from leave(keys, place.key, place.revision)
+        yield from withdraw(keys, name, place)
         raise
+    if place.before is None:
+        raise lost.fresh()
+    return None
 
 
 def _nothing() -> None:

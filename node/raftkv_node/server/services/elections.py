@@ -5,7 +5,6 @@ leader has to say.
 from __future__ import annotations
 
 from collections.abc import Callable
-from contextlib import suppress
 from typing import Final
 
 from google.protobuf.message import DecodeError
@@ -24,6 +23,7 @@ from raftkv_node.server.services.concurrency import (
     put,
     stand_in_line,
     wait_in_line,
+    withdraw,
 )
 from raftkv_node.server.services.unary import UnaryService
 from raftkv_node.server.streams.stepped import ServerStream, SteppedCalls, Steps
@@ -70,8 +70,7 @@ def _campaign(keys: Keys, request: election_pb2.CampaignRequest) -> Steps[bytes]
         try:
             yield from _say(keys, leader, lease, request.value)
         except EtcdError:
-            with suppress(EtcdError):
-                yield from leave(keys, place.key, place.revision)
+            yield from withdraw(keys, request.name, place)
             raise
     place, _ = yield from wait_in_line(keys, request.name, place, NOT_LEADER)
     leader.rev = place.revision
