@@ -7,7 +7,7 @@ import os
 import pytest
 from adr_harness import CLUSTER, MEMBER, NUMBER, Member, durably, entries
 from raftkv_node.adr import Files
-from raftkv_node.adr.leftovers import clear_left_rings, keep_rings
+from raftkv_node.adr.leftovers import RETENTION_SECONDS, clear_left_rings, keep_rings
 from raftkv_node.adr.places import leave_rings, lock, wipe
 
 NEXT = (CLUSTER, NUMBER + 1)
@@ -20,8 +20,26 @@ def left(member: Member, clean: bool = True) -> None:
     log.close(clean=clean)
 
 
+def outlast_retention(member: Member) -> None:
+    """The removal is noticed, and the retention period passes."""
+    assert clear_left_rings(Files(), member.pmem, NEXT, {MEMBER}) == []
+    marker = member.ring_folder / "removed"
+    os.utime(marker, (0, marker.stat().st_mtime - RETENTION_SECONDS))
+
+
+def test_d10_a_ring_is_kept_although_its_disk_was_found_damaged_on_another_host(member: Member) -> None:
+    left(member)
+    rings = list(member.ring_folder.iterdir())
+    for ring in rings:
+        os.utime(ring, (0, 0))
+    for _ in range(2):
+        assert clear_left_rings(Files(), member.pmem, NEXT, {MEMBER}) == []
+    assert all(ring.exists() for ring in rings)
+
+
 def test_the_ring_of_a_removed_member_goes_when_another_one_starts(member: Member) -> None:
     left(member)
+    outlast_retention(member)
     assert clear_left_rings(Files(), member.pmem, NEXT, {MEMBER}) == [member.ring_folder]
     assert not member.ring_folder.exists()
     assert clear_left_rings(Files(), member.pmem, NEXT, {MEMBER}) == []
@@ -65,6 +83,7 @@ def test_rings_are_kept_for_a_damaged_disk_until_it_can_be_read_again(member: Me
     assert recovered.last_index == 3, "it is in nobody's way"
     clear_left_rings(Files(), member.pmem, (CLUSTER, NUMBER), ())
     log.close()
+    outlast_retention(member)
     assert clear_left_rings(Files(), member.pmem, NEXT, {MEMBER}) == [member.ring_folder]
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -25,7 +26,7 @@ def neighbours(tmp_path: Path) -> Iterator[Cluster]:
         found.kill_all()
 
 
-def test_the_ring_of_a_removed_member_is_cleared_away_by_the_next_start(neighbours: Cluster, tmp_path: Path) -> None:
+def test_the_ring_of_a_removed_member_is_deleted_after_its_retention(neighbours: Cluster, tmp_path: Path) -> None:
     first, second, last = neighbours.members
     (rings,) = (tmp_path / "pmem").iterdir()
     with channel(first.endpoint) as to_first:
@@ -38,7 +39,11 @@ def test_the_ring_of_a_removed_member_is_cleared_away_by_the_next_start(neighbou
         stub, local = rpc_pb2_grpc.ClusterStub(to_second), rpc_pb2.MemberListRequest(linearizable=False)
         wait_until("the removal on another member", lambda: len(stub.MemberList(local, timeout=10).members) == 2)
     assert second.stop() == 0
+    second.start()
+    wait_until("health", second.healthy)
+    assert second.stop() == 0
     assert {one.name for one in rings.iterdir()} == {"1", "2", "3"}
+    os.utime(rings / "3" / "removed", (0, 0))
     second.start()
     wait_until("health", second.healthy)
     assert "log buffer was cleared away" in second.log_text()

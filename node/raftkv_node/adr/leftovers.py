@@ -3,20 +3,27 @@
 A ring stays where it is when its member moves: the member may return, and takes it away then (``places``). One whose
 removal from the cluster is committed never does (M10), and persistent memory is scarce. So whoever of the same cluster
 starts on the host next clears its ring away, but only if it is marked clean: then the disk has had all that it held
-(D9). A disk that was damaged since has not: a node that finds that out leaves a file beside the rings that keeps them.
+(D9).
+
+If the disk was damaged after that, the ring is evidence (D10). A member that finds the damage on this host leaves a
+file that keeps its rings indefinitely. A member that finds it on another host cannot, so every ring is kept for
+`RETENTION_SECONDS` after its member's removal was first noticed here.
 """
 
 from __future__ import annotations
 
 import contextlib
 import os
+import time
 from collections.abc import Collection
 from pathlib import Path
 
 from raftkv_node.adr.errors import Newer, Owned
 from raftkv_node.adr.files import Files
 from raftkv_node.adr.places import lock
-from raftkv_node.adr.ringfile import KEEP_FILE, find_rings, ring_folder
+from raftkv_node.adr.ringfile import KEEP_FILE, REMOVED_FILE, find_rings, ring_folder
+
+RETENTION_SECONDS = 30 * 24 * 3600
 
 
 def keep_rings(files: Files, adr_path: Path, member: tuple[int, int]) -> None:
@@ -59,9 +66,14 @@ def _clear(files: Files, folder: Path, cluster_id: int, removed: Collection[int]
             for one in rings
             if one.header.clean and one.header.cluster_id == cluster_id and one.header.member_id in removed
         ]
-        if not known or known != sorted(folder.iterdir()):
+        marker = folder / REMOVED_FILE
+        if not known or set(known) != set(folder.iterdir()) - {marker}:
             return False
-        for path in known:
+        if not marker.exists():
+            files.close(files.create(marker))
+        if time.time() - marker.stat().st_mtime < RETENTION_SECONDS:
+            return False
+        for path in (marker, *known):
             files.unlink(path)
         folder.rmdir()
     except (OSError, Newer):

@@ -21,7 +21,7 @@ from raftkv_node.adr.files import Files, is_folder
 from raftkv_node.adr.levels import Environment, same_file_system
 from raftkv_node.adr.manifest import MANIFEST_FILE, Manifest, ManifestInvalid, State, read_manifest
 from raftkv_node.adr.repairs import is_repairable
-from raftkv_node.adr.ringfile import KEEP_FILE, RingSeen, find_rings, is_blank, ring_files, ring_folder
+from raftkv_node.adr.ringfile import KEEP_FILE, REMOVED_FILE, RingSeen, find_rings, is_blank, ring_files, ring_folder
 from raftkv_node.adr.segments import wipe_segments
 from raftkv_node.adr.table import Elsewhere
 
@@ -131,8 +131,9 @@ def _empty(files: Files, manifest: Manifest, folder: Path) -> None:
 def _remove_folder(files: Files, folder: Path) -> None:
     """Removes a member's folder, and its cluster's, if they are empty."""
     with contextlib.suppress(OSError):
-        if [one.name for one in folder.iterdir()] == [KEEP_FILE]:
-            files.unlink(folder / KEEP_FILE)
+        left = list(folder.iterdir())
+        for marker in left if all(one.name in (KEEP_FILE, REMOVED_FILE) for one in left) else ():
+            files.unlink(marker)
         folder.rmdir()
         folder.parent.rmdir()
 

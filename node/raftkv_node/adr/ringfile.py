@@ -26,6 +26,8 @@ RING_SUFFIX = ".ring"
 #: Behind the name of a ring whose loss was accepted: kept for inspection.
 DAMAGED_SUFFIX = ".damaged"
 #: An empty file beside the rings of a member whose disk is damaged.
+REMOVED_FILE = "removed"
+"""An empty file beside the rings of a removed member. Its modification time starts their retention period."""
 KEEP_FILE = "keep"
 
 _MAGIC = b"RAFTKVRB"
