@@ -81,3 +81,23 @@ def test_d14_a_member_that_filled_its_volume_starts_again(node: Boxed, mode: str
         assert count in (written, written + 1), "all that was acknowledged, and perhaps what was under way"
         assert stub.DeleteRange(rpc_pb2.DeleteRangeRequest(**everything), timeout=20).deleted == count
     assert node.stop() == 0, node.log_text()[-2000:]
+
+
+@pytest.mark.skipif(not _read_only_mounts(), reason="this user may not mount, not even in a name space of its own")
+def test_health_fails_while_a_full_volume_blocks_the_log(node: Boxed) -> None:
+    node.start()
+    wait_until("healthy member", node.healthy)
+    filler = Path(f"/proc/{node.keeper}/root{node.data_dir}/filler")
+    with channel(node.endpoint) as connection:
+        stub = rpc_pb2_grpc.KVStub(connection)
+        stub.Put(rpc_pb2.PutRequest(key=b"k"), timeout=20)
+        wait_until("backend commit", lambda: node.metric("etcd_disk_backend_commit_duration_seconds_count") > 0)
+        time.sleep(1)  # A backend commit on the full volume would stop the member instead.
+        with pytest.raises(OSError, match="No space"):
+            filler.write_bytes(bytes(VOLUME_BYTES))
+        blocked = stub.Put.future(rpc_pb2.PutRequest(key=b"k", value=bytes(1 << 20)), timeout=60)
+        wait_until("failed health check", lambda: "ALARM NOSPACE" in node.get("/health")[1])
+        assert node.get("/health?exclude=NOSPACE&serializable=true")[0] == 200
+        filler.unlink()
+        wait_until("healthy member", node.healthy)
+        blocked.cancel()

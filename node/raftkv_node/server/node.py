@@ -44,7 +44,7 @@ from raftkv_node.server.services.auth import AuthService
 from raftkv_node.server.services.cluster import ClusterService
 from raftkv_node.server.services.concurrency import Keys
 from raftkv_node.server.services.corruption import CorruptionChecks
-from raftkv_node.server.services.door import AUTHORIZATION, HAS_LEADER, Calls, Door
+from raftkv_node.server.services.door import AUTHORIZATION, HAS_LEADER, Calls, Door, Opened
 from raftkv_node.server.services.elections import ElectionService
 from raftkv_node.server.services.gauges import gauges
 from raftkv_node.server.services.kv import KeySpace
@@ -182,7 +182,7 @@ class Node:
         )
         if member.log.on_durable is None:
             member.log.on_durable = self._wake_for_flush
-        self.member = member
+        self.member, self._member_since = member, monotonic()
         self.key_space = KeySpace(self.config, member, self.answers, self.workers, self.metrics)
         self.cluster = ClusterService(self.config, member)
         self.maintenance = MaintenanceService(self.config, member, self.workers, self.logger)
@@ -357,6 +357,7 @@ class Node:
         self._next_tick = max(self._next_tick + self._tick_seconds, now)
         if self.member is not None:
             self.member.tick(now)
+            self.cluster.tick()
             self.maintenance.tick(now)
             self.saving.tick()
             self.corruption.tick(now)
@@ -437,7 +438,7 @@ class Node:
                 return
             member = self.member
             assert member is not None
-            if metadata is not None and not member.leader_id:
+            if metadata is not None and not member.leader_id and not self._is_starting(now):
                 needing = [values is not None and values[HAS_LEADER] == b"true" for values in metadata]
                 call_ids, messages, metadata = self._refuse_some(
                     needing, NO_LEADER, method, call_ids, messages, metadata
@@ -626,7 +627,7 @@ class Node:
                 refusal = NOT_SUPPORTED_FOR_LEARNER
             elif member.feature_level < BY_NUMBER[method].level and not member.level_may_rise:
                 refusal = member.too_early(BY_NUMBER[method].rpc, BY_NUMBER[method].level)
-            elif needs_leader and not member.leader_id:
+            elif needs_leader and not member.leader_id and not self._is_starting(now):
                 refusal = NO_LEADER
         if refusal is not None or member is None:
             self._refuse_stream(call_id, method, refusal or NOT_STARTED)
@@ -634,7 +635,21 @@ class Node:
         self._opening[call_id] = []
         refusal_now = partial(self.door.refusal, method, metadata)
         opened = partial(self._open_stream, member, call_id, method, needs_leader, now, refusal_now)
-        self.door.open(method, metadata, now, opened)
+        if method == Method.WATCH and needs_leader and not member.leader_id:
+            # The read index also brings the store up to date, so that a watch "from now" does not start in the past.
+            member.reads.add(partial(self._open_after_start, metadata, opened), now)
+        else:
+            self.door.open(method, metadata, now, opened)
+
+    def _is_starting(self, now: float) -> bool:
+        """Whether calls that require a leader wait for the first one. etcd does not serve at all before it has one."""
+        return not self.metrics.leader_changes and now < self._member_since + self.config.request_timeout_seconds
+
+    def _open_after_start(self, metadata: _engine.Metadata, opened: Opened, error: EtcdError | None) -> None:
+        if error is None:
+            self.door.open(Method.WATCH, metadata, monotonic(), opened)
+        else:
+            opened(b"", NO_LEADER)
 
     def _open_stream(
         self,

@@ -7,16 +7,16 @@ the meaning is etcd's, so that existing dashboards work; ours stand beside them 
 
 from __future__ import annotations
 
-import os
-import resource
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
+from prometheus_client import ProcessCollector
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
 from prometheus_client.registry import Collector as PrometheusCollector
 
 from raftkv_node.api.methods import BY_NUMBER
 
+_PROCESS = ProcessCollector(registry=None)
 STAGES = ("queue", "append", "replicate", "quorum", "apply", "reply")
 """The way of a write; docs/reference/metrics.md says where each stage begins and ends."""
 
@@ -197,7 +197,7 @@ class Collector(PrometheusCollector):
         yield from self._snapshots()
         yield from self._grpc()
         yield from _gauge_families(self._gauges())
-        yield from _process()
+        yield from _PROCESS.collect()
 
     def _histograms(self) -> Iterator[Metric]:
         metrics = self._metrics
@@ -357,19 +357,3 @@ def _labelled(
         for label_values, value in values.items():
             family.add_metric(list(label_values), value)
         yield family
-
-
-def _process() -> Iterable[Metric]:
-    usage = resource.getrusage(resource.RUSAGE_SELF)
-    yield CounterMetricFamily("process_cpu_seconds", "CPU time.", value=usage.ru_utime + usage.ru_stime)
-    try:
-        with open("/proc/self/statm") as statm:  # noqa: PTH123 (a pseudo file)
-            pages = statm.read().split()
-        yield GaugeMetricFamily(
-            "process_resident_memory_bytes", "Resident memory.", value=int(pages[1]) * resource.getpagesize()
-        )
-        yield GaugeMetricFamily("process_open_fds", "Open file descriptors.", value=len(os.listdir("/proc/self/fd")))  # noqa: PTH208
-    except OSError:
-        return
-    limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
-    yield GaugeMetricFamily("process_max_fds", "Limit of open file descriptors.", value=limit)

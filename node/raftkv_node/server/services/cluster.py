@@ -70,6 +70,8 @@ class ClusterService(MemberService):
 
     def __init__(self, config: NodeConfig, member: Member) -> None:
         super().__init__(config, member, (CLUSTER,))
+        self._removals: dict[Call, int] = {}
+        """Forwarded MemberRemove calls without an answer, and the member that each removes."""
 
     @property
     def leads(self) -> bool:
@@ -79,10 +81,29 @@ class ClusterService(MemberService):
     def forward(self, call: Call, request: Message, now: float) -> None:
         """The same call at the leader; its answer is the answer here."""
         deadline = now + self._config.request_timeout_seconds
-        answered = partial(answer, call)
+        target = request.ID if isinstance(request, rpc_pb2.MemberRemoveRequest) else 0
+        removes = target in self._member.configuration.members
+        answered = partial(self._removal_answered if removes else answer, call)
         message = request.SerializeToString()
         if call.forwarded or not self._member.ask_leader(call.method, message, deadline, answered, call.user):
             call.error(NO_LEADER)
+        elif removes:
+            self._removals[call] = target
+
+    def _removal_answered(self, call: Call, result: bytes | EtcdError) -> None:
+        if self._removals.pop(call, None) is not None:
+            answer(call, result)
+
+    def tick(self) -> None:
+        """Answers forwarded removals from this member's own log.
+
+        The removal of the leader closes the link on which the leader's answer would arrive.
+        """
+        committed = self._member.raft.committed_configuration[1]
+        for call, removed in list(self._removals.items()):
+            if removed in committed.removed and not committed.joint:
+                del self._removals[call]
+                call.ok(self.respond(rpc_pb2.MemberRemoveResponse(members=self._members())))
 
     # -- members ------------------------------------------------------------------------------------------------------
 

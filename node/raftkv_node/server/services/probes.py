@@ -6,7 +6,7 @@ from queue import Full
 
 from prometheus_client import CONTENT_TYPE_LATEST, CollectorRegistry, generate_latest
 
-from raftkv_node.adr import ALARM_FULL
+from raftkv_node.adr import ALARM_FULL, ALARM_NO_SPACE
 from raftkv_node.api.http import (
     HealthQuery,
     HttpReply,
@@ -19,6 +19,8 @@ from raftkv_node.api.http import (
     render_probe,
     render_version,
 )
+from raftkv_node.server.consensus import quota
+from raftkv_node.server.member import Member
 from raftkv_node.server.process import versions
 from raftkv_node.server.services.host import Host
 from raftkv_node.store.errors import IS_LOADING, EtcdError
@@ -40,6 +42,17 @@ def render_metrics(registry: CollectorRegistry) -> HttpReply:
         except RuntimeError as error:
             reason = str(error)
     return HttpReply(500, "text/plain; charset=utf-8", f"the figures cannot be read: {reason}\n".encode())
+
+
+def _write_alarms(member: Member) -> set[str]:
+    """The alarms under which writes fail. Reads continue, so the read of a health check would not notice them."""
+    log_alarms = member.log.alarms().keys()
+    alarms = (log_alarms & {ALARM_FULL}) | member.alarms.names
+    # A log buffer accepts writes on a full volume until it is full itself. The name is etcd's, so that a liveness probe
+    # with `exclude=NOSPACE` does not restart the member, which would not help.
+    if ALARM_NO_SPACE in log_alarms and (member.config.adr_path is None or member.replica.blocked):
+        alarms.add(quota.ALARM_NO_SPACE)
+    return alarms
 
 
 class Probes:
@@ -92,8 +105,7 @@ class Probes:
         if member is None or not member.opened:
             answer("NOT OPEN")
             return
-        # Reads go on with a full log buffer or backend, writes do not: that, and no less, is this member's bad health.
-        reason = alarm_reason((member.log.alarms().keys() & {ALARM_FULL}) | member.alarms.names, query.exclude)
+        reason = alarm_reason(_write_alarms(member), query.exclude)
         if reason or query.serializable:
             answer(reason)
         elif not member.leader_id:
