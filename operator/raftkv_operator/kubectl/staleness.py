@@ -101,4 +101,4 @@ async def _lease_problem(kube: Kube, place: str) -> str:
     if await read() != record:
         return ""
     state = f"was last renewed at {renewed:%Y-%m-%dT%H:%M:%SZ}" if renewed is not None else "has no holder"
-    return f"the operator is not running (its Lease {place} {state}). Check kubectl get pods -n {namespace}"
+    return f"the operator is not running (its Lease {place} {state}, see kubectl get pods -n {namespace})"
