@@ -1,48 +1,74 @@
-# Images whose ENTRYPOINT is `raftkv`; the arguments say what runs. `make image` builds them all.
+# Images whose ENTRYPOINT is `raftkv`; the arguments select what runs. `make image` builds them all.
 #
 #   docker build -t raftkv .                                 node, operator, playground and all commands
 #   docker build -t raftkv-node --target node .              what a member needs, and what works on its data
 #   docker build -t raftkv-operator --target operator .      the operator, and kubectl raftkv
 #   docker build -t raftkv --build-arg BASE=my-debian .      another base: Debian 13 or newer, best by its digest
+#
+# Each step copies only the files that it needs. A Python change therefore rebuilds neither the engine nor the
+# dependencies, and a change to the operator compiles nothing.
 ARG BASE=debian:trixie-slim
 
-# --- build: compiles the engine and the turn's modules, and makes a virtual environment that the last stage takes over
-# as it is
-FROM ${BASE} AS build
-RUN apt-get update \
- && apt-get install --yes --no-install-recommends ca-certificates cargo gcc libc6-dev python3-dev python3-venv \
- && rm -rf /var/lib/apt/lists/*
-WORKDIR /src
-COPY requirements.lock requirements-runtime.lock ./
-# Few steps: after each, docker compares all files with those before it.
-RUN python3 -m venv /opt/raftkv && python3 -m venv /opt/build \
- && /opt/raftkv/bin/pip install --no-cache-dir --requirement requirements-runtime.lock \
- && /opt/build/bin/pip install --no-cache-dir --constraint requirements.lock \
-    setuptools setuptools-rust wheel mypy types-protobuf prometheus-client cyclonedx-python-lib
-COPY . .
-# Where these are given, the image is built sooner and runs slower (tests/image).
-ARG MYPYC_OPT_LEVEL
-ARG CARGO_PROFILE_RELEASE_OPT_LEVEL
-ARG CARGO_PROFILE_RELEASE_LTO
-RUN /opt/build/bin/pip wheel --no-cache-dir --no-deps --no-build-isolation --wheel-dir /wheels . \
- && /opt/raftkv/bin/pip install --no-cache-dir --no-deps /wheels/*.whl \
- && /opt/raftkv/bin/raftkv --version | grep compiled \
- && /opt/build/bin/python packaging/parts.py /opt/raftkv /opt/raftkv/sbom.cdx.json
-
-# --- the same with a part of the packages: the Kubernetes client alone is larger than all that a member has
-FROM build AS build-node
-RUN sh packaging/reduce.sh packaging/node.txt raftkv_operator raftkv_playground
-
-FROM build AS build-operator
-RUN sh packaging/reduce.sh packaging/operator.txt raftkv_playground
-
-# --- what all images share: Python and an unprivileged user
-FROM ${BASE} AS run
+FROM ${BASE} AS python
 RUN apt-get update \
  && apt-get install --yes --no-install-recommends ca-certificates python3 \
  && rm -rf /var/lib/apt/lists/* \
- && useradd --uid 65532 --no-create-home --shell /usr/sbin/nologin raftkv
+ && useradd --uid 65532 --no-create-home --shell /usr/sbin/nologin raftkv \
+ && python3 -m venv --without-pip /opt/raftkv
+
+FROM python AS tools
+RUN apt-get update \
+ && apt-get install --yes --no-install-recommends cargo gcc libc6-dev libssl-dev pkg-config python3-dev python3-venv \
+ && rm -rf /var/lib/apt/lists/*
+WORKDIR /src
+COPY requirements.lock ./
+RUN python3 -m venv /opt/build \
+ && /opt/build/bin/pip install --no-cache-dir --no-compile --constraint requirements.lock \
+    setuptools setuptools-rust wheel mypy types-protobuf prometheus-client cyclonedx-python-lib
+
+# --- The dependencies, as three layers in /layers that add up: node, operator, all. The Kubernetes client alone is
+# larger than everything that a member needs.
+FROM tools AS dependencies
+COPY requirements-runtime.lock packaging/node.txt packaging/operator.txt packaging/dependencies.sh ./
+RUN sh dependencies.sh
+COPY pyproject.toml node/native/Cargo.lock packaging/parts.py ./
+RUN /opt/build/bin/python parts.py /sbom/node.json /layers/node \
+ && /opt/build/bin/python parts.py /sbom/operator.json /layers/node /layers/operator \
+ && /opt/build/bin/python parts.py /sbom/all.json /layers/node /layers/operator /layers/all
+
+# --- The modules that mypyc compiles. The engine has a stage of its own, so its section of pyproject.toml is removed.
+# Lower optimization levels, here and below, shorten the build and slow the image down. The tests set them.
+FROM tools AS modules
+ARG MYPYC_OPT_LEVEL
+COPY pyproject.toml setup.py LICENSE ./
+COPY node/raftkv_node node/raftkv_node
+RUN sed -i '/^\[\[tool.setuptools-rust/,/^$/d' pyproject.toml \
+ && mkdir -p operator/raftkv_operator playground/raftkv_playground && touch README.md \
+ && /opt/build/bin/python setup.py --quiet build_ext --parallel "$(nproc)" \
+ && mkdir /compiled && mv build/lib.* /compiled && rm -rf build .mypy_cache
+
+# --- The engine's crates, then the engine, then the wheel.
+FROM tools AS build
+ARG CARGO_PROFILE_RELEASE_OPT_LEVEL
+ARG CARGO_PROFILE_RELEASE_LTO
+# The wheel has no debug information, so none is generated.
+ENV CARGO_PROFILE_RELEASE_DEBUG=false
+COPY pyproject.toml setup.py LICENSE ./
+COPY node/native/Cargo.toml node/native/Cargo.lock node/native/
+RUN mkdir -p node/native/src node/raftkv_node operator/raftkv_operator playground/raftkv_playground \
+ && touch README.md node/native/src/lib.rs \
+ && /opt/build/bin/python setup.py --quiet build_rust
+COPY node/native node/native
+# cargo compares modification times, and the copied sources may be older than the empty placeholder.
+RUN touch node/native/src/lib.rs && /opt/build/bin/python setup.py --quiet build_rust
+COPY --from=modules /compiled build
+COPY . .
+RUN sh packaging/application.sh
+
+# --- Shared by all images.
+FROM python AS run
 COPY LICENSE /usr/share/doc/raftkv/LICENSE
+COPY --from=dependencies /layers/node /
 ENV PATH=/opt/raftkv/bin:$PATH PYTHONUNBUFFERED=1
 ARG VERSION=""
 ARG REVISION=""
@@ -55,12 +81,19 @@ USER 65532:65532
 ENTRYPOINT ["/opt/raftkv/bin/raftkv"]
 CMD ["--help"]
 
+FROM run AS run-operator
+COPY --from=dependencies /layers/operator /
+
 FROM run AS node
-COPY --from=build-node /opt/raftkv /opt/raftkv
+COPY --from=dependencies /sbom/node.json /opt/raftkv/sbom.cdx.json
+COPY --from=build /application/node /
 
-FROM run AS operator
-COPY --from=build-operator /opt/raftkv /opt/raftkv
+FROM run-operator AS operator
+COPY --from=dependencies /sbom/operator.json /opt/raftkv/sbom.cdx.json
+COPY --from=build /application/operator /
 
-# --- the last one is built where none is named
-FROM run
-COPY --from=build /opt/raftkv /opt/raftkv
+# --- The last stage is the default target.
+FROM run-operator
+COPY --from=dependencies /layers/all /
+COPY --from=dependencies /sbom/all.json /opt/raftkv/sbom.cdx.json
+COPY --from=build /application/all /

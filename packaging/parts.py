@@ -1,14 +1,14 @@
-"""``parts.py ENVIRONMENT FILE``: what an image's environment is made of, as a CycloneDX list that scanners read.
+"""``parts.py FILE LAYER...``: writes an image's bill of materials in the CycloneDX format, which scanners read.
 
-Python packages are those that are installed there, crates those that the engine was built with. Debian's packages are
-in the image's own database, where scanners look by themselves.
+It lists RaftKV, the Python packages in the layers, and the engine's crates. Debian's packages are in the image's own
+database, where scanners find them. ``pyproject.toml`` and ``Cargo.lock`` must be in the working directory.
 """
 
 from __future__ import annotations
 
 import sys
 import tomllib
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from importlib.metadata import distributions
 from pathlib import Path
 
@@ -18,7 +18,8 @@ from cyclonedx.output import make_outputter
 from cyclonedx.schema import OutputFormat, SchemaVersion
 from packageurl import PackageURL
 
-CRATES = Path("node/native/Cargo.lock")
+CRATES = Path("Cargo.lock")
+PROJECT = Path("pyproject.toml")
 
 
 def _part(kind: str, name: str, version: str) -> Component:
@@ -26,9 +27,10 @@ def _part(kind: str, name: str, version: str) -> Component:
     return Component(type=ComponentType.LIBRARY, name=name, version=version, purl=url, bom_ref=str(url))
 
 
-def parts(environment: Path) -> Iterator[Component]:
-    """The installed packages and the engine's crates."""
-    folders = [str(folder) for folder in environment.glob("lib/python3*/site-packages")]
+def parts(layers: Sequence[str]) -> Iterator[Component]:
+    """RaftKV, the installed packages and the engine's crates."""
+    yield _part("pypi", "raftkv", tomllib.loads(PROJECT.read_text())["project"]["version"])
+    folders = [str(found) for layer in layers for found in Path(layer).glob("opt/raftkv/lib/python3*/site-packages")]
     for found in distributions(path=folders):
         yield _part("pypi", found.metadata["Name"].lower().replace("_", "-"), found.version)
     for crate in tomllib.loads(CRATES.read_text())["package"]:
@@ -36,12 +38,13 @@ def parts(environment: Path) -> Iterator[Component]:
             yield _part("cargo", crate["name"], crate["version"])
 
 
-def main(environment: str, target: str) -> None:
+def main(target: str, *layers: str) -> None:
     """Writes the list."""
     whole = Component(type=ComponentType.APPLICATION, name="raftkv", bom_ref="raftkv")
-    bom = Bom(components=parts(Path(environment)))
+    bom = Bom(components=parts(layers))
     bom.metadata.component = whole
     bom.register_dependency(whole, bom.components)
+    Path(target).parent.mkdir(exist_ok=True)
     make_outputter(bom, OutputFormat.JSON, SchemaVersion.V1_6).output_to_file(target, allow_overwrite=True, indent=1)
 
 

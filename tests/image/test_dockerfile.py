@@ -1,108 +1,37 @@
-"""The Dockerfile is not read but executed: every stage is built, and both commands run from the finished image.
+"""The Dockerfile is executed: every stage is built, and the commands run from the finished images.
 
-Where no registry can be reached the base image is made with debootstrap. The machine's own certificate authorities go
-into that base, as they would where images are built behind a company's proxy.
+The images are kept afterwards, because the real cluster uses the same ones.
 """
 
 from __future__ import annotations
 
 import json
-import os
-import shutil
 import subprocess
-import sys
-from collections.abc import Iterator
-from functools import cache
-from pathlib import Path
 
 import pytest
-
-sys.path.insert(0, str(Path(__file__).parents[1] / "tools"))
-
-from debian import debian_mirror
-
-_ROOT = Path(__file__).parents[2]
-_BASE = "raftkv-test-base"
-_IMAGE = "raftkv-test"
-_BUILD_SECONDS = 1800
-_SOONER = ("MYPYC_OPT_LEVEL=1", "CARGO_PROFILE_RELEASE_OPT_LEVEL=0", "CARGO_PROFILE_RELEASE_LTO=off")
-"""How fast the programs are, other tests say: `make test-compiled`."""
+from image_build import missing_prerequisite, product_image
 
 
 def _docker(*arguments: str, seconds: float = 120) -> subprocess.CompletedProcess[str]:
     return subprocess.run(["docker", *arguments], capture_output=True, text=True, timeout=seconds, check=False)
 
 
-@cache
-def _builder() -> tuple[str, dict[str, str]]:
-    """A docker on the path that has BuildKit, if there is one, and its environment. Without it all files are compared
-    after each of forty steps, which takes minutes."""
-    wished = {**os.environ, "DOCKER_BUILDKIT": "1"}
-    for folder in os.get_exec_path():
-        program = shutil.which("docker", path=folder)
-        if program is None:
-            continue
-        if subprocess.run([program, "build", "--help"], env=wished, capture_output=True, check=False).returncode == 0:
-            return program, wished
-    return "docker", dict(os.environ)
-
-
-def _why_not() -> str | None:
-    if shutil.which("docker") is None or _docker("info").returncode != 0:
-        return "no Docker engine answers on this machine"
-    if shutil.which("debootstrap") is None:
-        return "debootstrap is not installed (make packages)"
-    return None
+@pytest.fixture(scope="module")
+def image() -> str:
+    """The image with all commands."""
+    return product_image()
 
 
 @pytest.fixture(scope="module")
-def base(tmp_path_factory: pytest.TempPathFactory) -> str:
-    """A minimal Debian 13, imported as an image."""
-    if _docker("image", "inspect", _BASE).returncode == 0:
-        return _BASE
-    root = tmp_path_factory.mktemp("base") / "root"
-    command = ["debootstrap", "--variant=minbase", "--include=ca-certificates", "trixie", str(root), debian_mirror()]
-    subprocess.run(command, check=True, capture_output=True, timeout=_BUILD_SECONDS)
-    own = Path("/usr/local/share/ca-certificates")
-    for certificate in own.glob("*.crt"):
-        shutil.copy(certificate, root / own.relative_to("/"))
-    subprocess.run(["chroot", str(root), "update-ca-certificates"], check=True, capture_output=True)
-    (root / "etc/dpkg/dpkg.cfg.d/docker-apt-speedup").write_text("force-unsafe-io\n")  # as the official image has it
-    archive = subprocess.Popen(["tar", "-C", str(root), "-c", "."], stdout=subprocess.PIPE)
-    subprocess.run(["docker", "import", "-", _BASE], stdin=archive.stdout, check=True, capture_output=True)
-    assert archive.wait() == 0
-    shutil.rmtree(root)
-    return _BASE
-
-
-def _built(base: str, target: str = "") -> Iterator[str]:
-    name = f"{_IMAGE}{target}"
-    of_target = ("--target", target) if target else ()
-    arguments = [word for one in (f"BASE={base}", *_SOONER) for word in ("--build-arg", one)]
-    program, environment = _builder()
-    command = [program, "build", "--network", "host", *arguments, *of_target, "--tag", name, str(_ROOT)]
-    done = subprocess.run(command, env=environment, capture_output=True, text=True, timeout=_BUILD_SECONDS, check=False)
-    assert done.returncode == 0, (done.stdout + done.stderr)[-4000:]
-    yield name
-    _docker("image", "rm", "--force", name)
+def node_image() -> str:
+    """The members' image."""
+    return product_image("node")
 
 
 @pytest.fixture(scope="module")
-def image(base: str) -> Iterator[str]:
-    """The image, built from the working tree with all its stages."""
-    yield from _built(base)
-
-
-@pytest.fixture(scope="module")
-def node_image(image: str, base: str) -> Iterator[str]:
-    """That of members alone."""
-    yield from _built(base, "node")
-
-
-@pytest.fixture(scope="module")
-def operator_image(image: str, base: str) -> Iterator[str]:
-    """That of the operator."""
-    yield from _built(base, "operator")
+def operator_image() -> str:
+    """The operator's image."""
+    return product_image("operator")
 
 
 def _size(image: str) -> int:
@@ -114,7 +43,8 @@ def _parts(image: str) -> set[str]:
     return {part["purl"].partition("@")[0] for part in json.loads(listed)["components"]}
 
 
-pytestmark = [pytest.mark.slow, pytest.mark.skipif(_why_not() is not None, reason=_why_not() or "")]
+_MISSING = missing_prerequisite()
+pytestmark = [pytest.mark.slow, pytest.mark.skipif(_MISSING is not None, reason=_MISSING or "")]
 
 
 def test_both_commands_run_from_the_image(image: str) -> None:
@@ -167,5 +97,5 @@ def test_the_operators_image_has_what_works_on_clusters(operator_image: str) -> 
 
 def test_each_image_lists_its_parts(image: str, node_image: str) -> None:
     for one in (image, node_image):
-        assert {"pkg:pypi/lmdb", "pkg:pypi/raftkv", "pkg:cargo/rustls"} <= _parts(one)
+        assert {"pkg:pypi/lmdb", "pkg:pypi/raftkv", "pkg:cargo/mio"} <= _parts(one)
     assert "pkg:pypi/kubernetes" not in _parts(node_image)

@@ -1,0 +1,15 @@
+#!/bin/sh
+# Builds the wheel and installs it into /application/{node,operator,all}, one directory for each image.
+# The Dockerfile runs it after the steps that compile.
+set -eu
+site=$(/opt/raftkv/bin/python -c 'import sysconfig; print(sysconfig.get_path("purelib"))')
+# The wheel takes the compiled modules from the build directory. RAFTKV_INTERPRETED only skips compiling them again.
+RAFTKV_INTERPRETED=1 /opt/build/bin/pip wheel --no-cache-dir --no-deps --no-build-isolation --wheel-dir /wheels .
+/opt/build/bin/pip --python /opt/raftkv/bin/python install --no-cache-dir --no-deps --no-warn-script-location \
+  --root /application/all /wheels/*.whl
+PYTHONPATH="/application/all$site" /opt/raftkv/bin/python -c \
+  'import raftkv_node, raftkv_node._engine; assert raftkv_node.compiled(), "the wheel lacks the compiled modules"'
+cp -a /application/all /application/operator
+rm -r "/application/operator$site/raftkv_playground"
+cp -a /application/operator /application/node
+rm -r "/application/node$site/raftkv_operator"
