@@ -15,21 +15,13 @@ sys.path.insert(0, str(Path(__file__).parents[1] / "server"))
 sys.path.insert(0, str(Path(__file__).parent))
 sys.path.insert(0, str(Path(__file__).parents[1] / "tools"))
 
+from host_control import REAL, own_namespace
 from kube import NAME, SAMPLE, START_SECONDS, Kubectl, playground, settled, wait_until
 from load import NOTED, Row, table
 from trials import Trial
 
-ALL = "E2E"
-"""Set to "all" in the environment it runs the scenarios marked `long`, too."""
 _FOLDER = Path(__file__).parent
 _rows: dict[str, Row] = {}
-
-
-def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
-    """Long scenarios run only when they are asked for."""
-    for item in items:
-        if item.get_closest_marker("long") and os.environ.get(ALL) != "all":
-            item.add_marker(pytest.mark.skip(reason="long: make e2e"))
 
 
 def pytest_runtest_logreport(report: pytest.TestReport) -> None:
@@ -37,7 +29,7 @@ def pytest_runtest_logreport(report: pytest.TestReport) -> None:
     path, _, name = report.nodeid.partition("::")
     if Path(path).stem == "test_dashboard":
         name = name.partition("[")[0]
-    if Path(path).parent.name == _FOLDER.name and (report.when == "call" or report.failed):
+    if Path(path).parent.name in (_FOLDER.name, "cluster") and (report.when == "call" or report.failed):
         key = f"{Path(path).stem.removeprefix('test_')}: {name.removeprefix('test_')}"
         _rows.setdefault(key, Row()).heed(report.outcome, report.duration, report.user_properties)
 
@@ -62,10 +54,12 @@ def _noted(request: pytest.FixtureRequest) -> Iterator[None]:
 def kubectl(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Kubectl]:
     """kubectl against a cluster on which the operator runs."""
     with ExitStack() as stack:
-        given = os.environ.get("KUBECONFIG")
-        yield (
-            Kubectl(Path(given)) if given else stack.enter_context(playground(tmp_path_factory.mktemp("playground")))
-        )
+        if REAL:
+            yield stack.enter_context(own_namespace())
+        elif given := os.environ.get("KUBECONFIG"):
+            yield Kubectl(Path(given))
+        else:
+            yield stack.enter_context(playground(tmp_path_factory.mktemp("playground")))
 
 
 @pytest.fixture(scope="session")
@@ -95,5 +89,5 @@ def new_cluster(kubectl: Kubectl) -> Iterator[Callable[..., Trial]]:
 def own_processes(kubectl: Kubectl) -> Kubectl:
     """For scenarios that stop members' processes, or change their files: only where pods are processes here."""
     if not (kubectl.folder / "state" / "nodes").is_dir():
-        pytest.skip("needs the members' processes and files, which only the playground's kubelet has here")
+        pytest.skip("requires the members' processes and files, which are not on this machine")
     return kubectl

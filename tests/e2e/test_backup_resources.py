@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 import socket
 import subprocess
 import sys
@@ -15,6 +14,7 @@ from typing import Any
 
 import grpc
 import pytest
+from host_control import FOREIGN
 from kube import CLIENT_PORT, NAME, Kubectl, member_pods, settled, wait_until
 from load import under_load
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
@@ -26,7 +26,7 @@ _CLAIM = "backups"
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.skipif("KUBECONFIG" in os.environ, reason="looks into the volume, which only the playground's lets"),
+    pytest.mark.skipif(FOREIGN, reason="reads the volume, which is not on this machine"),
 ]
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import os
 import subprocess
 import sys
 import time
@@ -12,6 +11,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
+from host_control import FOREIGN
 from kube import START_SECONDS, Kubectl, member_pods, wait_until
 from returns import (
     CLAIM,
@@ -62,7 +62,7 @@ def test_a_healthy_cluster_goes_back_to_a_backup(new_cluster: Callable[..., Tria
     check_saved(trial, old, history)
 
 
-@pytest.mark.skipif("KUBECONFIG" in os.environ, reason="looks into the volume, which only the playground's lets")
+@pytest.mark.skipif(FOREIGN, reason="reads the volume, which is not on this machine")
 def test_a_healthy_cluster_goes_back_to_a_moment(kubectl: Kubectl, new_cluster: Callable[..., Trial]) -> None:
     trial = new_cluster("earlier", replicas=1, logBuffer=DISK)
     trial.found()

@@ -99,7 +99,7 @@ def test_broken_clusters_starve_none(new_cluster: NewCluster) -> None:
 
 
 def test_two_clusters_of_one_name_live_in_two_namespaces(new_cluster: NewCluster, kubectl: Kubectl) -> None:
-    there = Kubectl(kubectl.kubeconfig, "elsewhere")
+    there = Kubectl(kubectl.kubeconfig, "next-door")
     kubectl.run("create", "namespace", there.namespace)
     here = new_cluster("twin", replicas=1, logBuffer=DISK)
     other = Trial(there, "twin", replicas=1, logBuffer=DISK)

@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-import os
 import shlex
 import subprocess
 from collections.abc import Iterator
+from pathlib import Path
 from typing import Any
 
 import grpc
 import pytest
-from kube import CLIENT_PORT, Kubectl, member_pods, playground, settled, switch_off, switch_on, wait_until
+from host_control import FOREIGN, own_hosts, switch_off, switch_on
+from kube import CLIENT_PORT, Kubectl, member_pods, settled, wait_until
 from load import under_load
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from returns import check_kept, claim_volume, save, wait_for_another, wait_for_more, writing
@@ -25,11 +26,10 @@ HOSTS = 6
 
 @pytest.fixture(scope="module")
 def hosts(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Kubectl]:
-    """A playground with hosts to spare, whose power can be switched."""
-    if os.environ.get("KUBECONFIG"):
+    """A cluster with hosts to spare, whose power can be switched."""
+    if FOREIGN:
         pytest.skip("needs hosts whose power can be switched")
-    options = (f"--nodes={HOSTS}", f"--node-grace={NODE_GRACE_SECONDS}")
-    with playground(tmp_path_factory.mktemp("playground"), *options) as kubectl:
+    with own_hosts(tmp_path_factory.mktemp("playground"), HOSTS, f"--node-grace={NODE_GRACE_SECONDS}") as kubectl:
         kubectl.run("label", "node", "--all", "for-lost=yes")
         yield kubectl
 
@@ -149,7 +149,8 @@ def test_disks_that_were_copied_to_another_namespace_become_a_cluster_of_their_o
     original.scale(3)
     copy = Trial(inside, "twin", "for-lost", replicas=3, logBuffer=DISK)
     inside.apply(copy.resource)
-    copy.wait("refusal", lambda: copy.says("the data folder belongs to cluster default/twin, not to copies/twin"))
+    refusal = f"the data folder belongs to cluster {hosts.namespace}/twin, not to copies/twin"
+    copy.wait("refusal", lambda: copy.says(refusal))
     copy.wait("the way on", lambda: "command" in copy.status()["recovery"])
     hosts.everywhere(*shlex.split(copy.status()["recovery"]["command"])[1:])
     copy.wait("a cluster of its own", lambda: settled(inside, 3, "twin") and bool(copy.status()["identity"]["givenUp"]))
@@ -157,6 +158,7 @@ def test_disks_that_were_copied_to_another_namespace_become_a_cluster_of_their_o
     original.wait("the original as it was", original.as_wished)
     check_writes(member_pods(hosts, "twin"), history)
     assert copy.status()["identity"]["givenUp"] == original.status()["clusterID"] != copy.status()["clusterID"]
+    hosts.run("delete", "namespace", inside.namespace, "--wait=false")
 
 
 def test_a_disk_that_was_copied_under_another_name_founds_a_cluster_beside_the_original(hosts: Kubectl) -> None:
@@ -186,18 +188,21 @@ def test_a_disk_that_was_copied_under_another_name_founds_a_cluster_beside_the_o
 def copy_disk(hosts: Kubectl, inside: Kubectl, claim: dict[str, Any]) -> None:
     """A volume with the same files, and a claim of the same name for it."""
     volume = hosts.get("pv", claim["spec"]["volumeName"])["spec"]
-    name, folder = f"copy-of-{claim['metadata']['name']}", hosts.folder / "state" / "volumes"
-    subprocess.run(["cp", "-a", folder / volume["csi"]["volumeHandle"], folder / name], check=True)
+    name, folder = f"copy-of-{claim['spec']['volumeName']}", hosts.folder / "state" / "volumes"
+    subprocess.run(["cp", "-a", folder / claim["spec"]["volumeName"], folder / name], check=True)
     place = {"namespace": inside.namespace, "name": claim["metadata"]["name"]}
     notes = {key: text for key, text in claim["metadata"]["annotations"].items() if key.startswith("raftkv.dev/")}
     kept = {key: claim["spec"][key] for key in ("accessModes", "resources", "storageClassName") if key in claim["spec"]}
-    csi = {**volume["csi"], "volumeHandle": name}
+    if "csi" in volume:
+        volume["csi"]["volumeHandle"] = name
+    else:
+        volume["local"]["path"] = str(Path(volume["local"]["path"]).with_name(name))
     inside.apply(
         {
             "apiVersion": "v1",
             "kind": "PersistentVolume",
             "metadata": {"name": name},
-            "spec": {**volume, "csi": csi, "claimRef": {"apiVersion": "v1", "kind": "PersistentVolumeClaim", **place}},
+            "spec": {**volume, "claimRef": {"apiVersion": "v1", "kind": "PersistentVolumeClaim", **place}},
         },
         {
             "apiVersion": "v1",

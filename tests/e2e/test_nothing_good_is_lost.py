@@ -6,14 +6,12 @@ with its cluster on one playground, and the tests only ask how they have ended.
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
-from contextlib import nullcontext
-from pathlib import Path
 
 import pytest
-from kube import Kubectl, playground, switch_off, switch_on
+from host_control import FOREIGN, own_hosts, switch_off, switch_on
+from kube import Kubectl
 from load import NOTED
 from trials import DISK, Trial
 
@@ -123,11 +121,9 @@ def running(
 ) -> Iterator[dict[str, Future[Noted]]]:
     """All trials that were asked for, under way."""
     asked = [item.callspec.params["trial"] for item in request.session.items if item.path == request.path]
-    options = ("--nodes=9", f"--node-grace={NODE_GRACE_SECONDS}")
-    given = os.environ.get("KUBECONFIG")
-    if given and len(Kubectl(Path(given)).get("nodes")["items"]) < len(HOSTS) * 3:
+    if FOREIGN:
         pytest.skip("needs nine nodes, node-1 to node-9, whose power can be switched")
-    made = nullcontext(Kubectl(Path(given))) if given else playground(tmp_path_factory.mktemp("playground"), *options)
+    made = own_hosts(tmp_path_factory.mktemp("playground"), 9, f"--node-grace={NODE_GRACE_SECONDS}")
     with made as kubectl, ThreadPoolExecutor() as pool:
         for label, numbers in HOSTS.items():
             kubectl.run("label", "node", *(f"node-{number}" for number in numbers), f"{label}=yes")

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import itertools
-import os
 import shutil
 import signal
 from collections.abc import Iterator
 
 import pytest
-from kube import default_class, playground
+from host_control import FOREIGN, own_hosts
+from kube import default_class
 from trials import Trial
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
@@ -20,9 +20,9 @@ _loads = itertools.count()
 @pytest.fixture(scope="module")
 def placed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Trial]:
     """Three members with log buffers, each on a host of its own, and a host to spare for each."""
-    if os.environ.get("KUBECONFIG"):
+    if FOREIGN:
         pytest.skip("drains hosts, and takes files away on one")
-    with playground(tmp_path_factory.mktemp("playground"), "--nodes=6") as kubectl:
+    with own_hosts(tmp_path_factory.mktemp("playground"), 6) as kubectl:
         kubectl.run("label", "node", "--all", "for-placed=yes")
         trial = Trial(kubectl, "placed", "for-placed")
         trial.found()

@@ -13,7 +13,9 @@ from typing import Any
 
 import grpc
 import pytest
-from kube import Kubectl, processes, wait_until
+from host_control import FOREIGN, pod_processes
+from kube import Kubectl, wait_until
+from raftkv_node import __version__
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
 _POD = "mover"
@@ -23,7 +25,7 @@ _SECONDS = 90.0
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.skipif("KUBECONFIG" in os.environ, reason="kills a process, which only the playground's pods are here"),
+    pytest.mark.skipif(FOREIGN, reason="kills a member's process, which is not on this machine"),
 ]
 
 
@@ -57,7 +59,7 @@ def _pod(node: str) -> dict[str, Any]:
 
     container = {
         "name": "node",
-        "image": "ghcr.io/raftkv/raftkv:0.3.0",
+        "image": f"raftkv:{__version__}",
         "args": arguments,
         "env": [field("POD_IP", "status.podIP"), field("NODE_NAME", "spec.nodeName")],
         "volumeMounts": [{"name": "data", "mountPath": "/data"}, {"name": "ring", "mountPath": "/ring"}],
@@ -73,6 +75,7 @@ def _pod(node: str) -> dict[str, Any]:
         "metadata": {"name": _POD},
         "spec": {
             "nodeSelector": {"kubernetes.io/hostname": node},
+            "securityContext": {"fsGroup": 65532},
             "containers": [container],
             "volumes": volumes,
             "restartPolicy": "Never",
@@ -129,7 +132,7 @@ class _Mover:
 
     def kill(self) -> None:
         """SIGKILL, and the pod is not started again: the ring may hold what the disk does not."""
-        pids = processes(r"raftkv node .*--name=mover", self._kubectl.folder)
+        pids = pod_processes(self._kubectl, _POD, r"raftkv node .*--name=mover")
         assert pids, "no process of the member found"
         for pid in pids:
             os.kill(pid, signal.SIGKILL)

@@ -11,6 +11,7 @@ from debian import PackageUnavailable
 from etcd_process import EtcdProcess
 from kube import START_SECONDS, Kubectl, cluster, member_pods, settled, wait_until
 from machine import free_ports
+from raftkv_node import __version__
 from trials import DISK, Trial
 from writer import History, check_writes
 
@@ -43,7 +44,7 @@ def save(inside: Kubectl, file: str, endpoint: str) -> None:
     name = f"save-{file.partition('.')[0]}"
     container = {
         "name": "save",
-        "image": "ghcr.io/raftkv/raftkv:0.3.0",
+        "image": f"raftkv:{__version__}",
         "args": ["snapshot", "save", f"/backups/{file}", f"--endpoints={endpoint}"],
         "volumeMounts": [{"name": "backups", "mountPath": "/backups"}],
     }

@@ -10,7 +10,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from kube import START_SECONDS, Kubectl, ScenarioError, cluster, member_pods, processes, settled, wait_until
+from host_control import pod_processes
+from kube import START_SECONDS, Kubectl, ScenarioError, cluster, member_pods, settled, wait_until
 from load import Load, under_load
 
 REPLACE_AFTER_SECONDS = 60.0
@@ -184,7 +185,7 @@ class Trial:
     def signal(self, pod: str, number: int) -> None:
         """A signal to the member's process, where pods are processes here."""
         member = pod.removesuffix("-0")
-        pids = processes(rf"raftkv node .*--name[= ]{member} ", self.kubectl.folder)
+        pids = pod_processes(self.kubectl, pod, rf"raftkv node .*--name[= ]{member} ")
         if not pids:
             raise ScenarioError(f"no process of {member}")
         for pid in pids:

@@ -1,0 +1,46 @@
+"""Fixtures for the tests that require the real cluster. `make e2e-cluster` runs them, and other runs ignore them."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+sys.path.insert(0, str(Path(__file__).parents[1] / "e2e"))
+
+from host_control import REAL, own_namespace
+from kube import Kubectl
+from load import NOTED
+from trials import Trial
+
+collect_ignore_glob = [] if REAL else ["test_*.py"]
+
+
+@pytest.fixture(autouse=True)
+def _noted(request: pytest.FixtureRequest) -> Iterator[None]:
+    """Adds the test's writes to the table of scenarios."""
+    before = NOTED.set(request.node.user_properties)
+    yield
+    NOTED.reset(before)
+
+
+@pytest.fixture
+def kubectl() -> Iterator[Kubectl]:
+    """A namespace for one test. Deleting it deletes the test's clusters."""
+    with own_namespace() as inside:
+        yield inside
+
+
+@pytest.fixture
+def new_cluster(kubectl: Kubectl) -> Callable[..., Trial]:
+    """Defines a cluster with node-local volumes and the default `replaceAfter`. Takes the arguments of `Trial`."""
+
+    def define(name: str, **spec: Any) -> Trial:
+        retention = {"whenDeleted": "Delete", "whenScaled": "Delete"}
+        storage = {"storageClassName": "local", "retentionPolicy": retention}
+        return Trial(kubectl, name, **{"storage": storage, "nodeLossPolicy": {}, **spec})
+
+    return define

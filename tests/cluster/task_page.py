@@ -1,0 +1,61 @@
+"""Reads docs/tasks.md and runs its commands as a user's shell would."""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+import sys
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any
+
+import yaml
+from cluster_hosts import ROOT
+from helm import program as helm_program
+from kube import ScenarioError
+
+_COMMAND_SECONDS = 600
+
+
+def sections() -> dict[int, str]:
+    """The text of each task by its number."""
+    parts = re.split(r"^## (\d+)\. .*$", (ROOT / "docs" / "tasks.md").read_text(), flags=re.MULTILINE)
+    return {int(number): text for number, text in zip(parts[1::2], parts[2::2], strict=True)}
+
+
+def commands(task: int) -> list[str]:
+    """The commands of a task's console blocks."""
+    return re.findall(r"^\$ (.+)$", sections()[task].replace("\\\n", ""), flags=re.MULTILINE)
+
+
+def inline(task: int, beginning: str) -> str:
+    """The only code span or one-line YAML block of a task that has this beginning."""
+    text = re.sub(r"```yaml\n(.*)\n```", r"`\1`", sections()[task])
+    (found,) = set(re.findall(rf"`({re.escape(beginning)}[^`\n]*)`", text))
+    return found
+
+
+def fields(task: int, beginning: str) -> dict[str, Any]:
+    """A code span that holds YAML, parsed."""
+    return yaml.safe_load(inline(task, beginning))
+
+
+def shell(command: str, placeholders: Mapping[str, str] | None = None) -> str:
+    """Runs a command from the repository's root, with its placeholders replaced. Returns its output."""
+    for placeholder, value in (placeholders or {}).items():
+        assert placeholder in command, f"{command!r} no longer has {placeholder!r}"
+        command = command.replace(placeholder, value)
+    path = os.pathsep.join((str(Path(sys.executable).parent), str(Path(helm_program()).parent), os.environ["PATH"]))
+    done = subprocess.run(
+        ["bash", "-e", "-c", command],
+        cwd=ROOT,
+        env={**os.environ, "PATH": path},
+        capture_output=True,
+        text=True,
+        timeout=_COMMAND_SECONDS,
+        check=False,
+    )
+    if done.returncode != 0:
+        raise ScenarioError(f"{command} failed ({done.returncode}):\n{done.stdout}{done.stderr}")
+    return done.stdout

@@ -1,0 +1,88 @@
+"""Control over the hosts and processes of the cluster under test, on a playground and on the real cluster."""
+
+from __future__ import annotations
+
+import os
+import re
+import sys
+import uuid
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+import kube
+from kube import Kubectl
+
+sys.path.insert(0, str(Path(__file__).parents[1] / "cluster"))
+
+import cluster_hosts
+import cluster_setup
+
+REAL = bool(os.environ.get("REAL_CLUSTER"))
+"""Whether the tests run on the cluster of `make cluster`. tests/cluster/real_cluster.py sets the variable."""
+FOREIGN = bool(os.environ.get("KUBECONFIG")) and not REAL
+"""Whether the tests run on a cluster whose hosts, processes and volumes they cannot reach."""
+
+
+def switch_off(kubectl: Kubectl, node: str) -> None:
+    """Crashes a host."""
+    if REAL:
+        cluster_hosts.kill(node)
+    else:
+        kube.switch_off(kubectl, node)
+
+
+def switch_on(kubectl: Kubectl, node: str) -> None:
+    """Starts a host that was switched off."""
+    if REAL:
+        cluster_hosts.start(node)
+    else:
+        kube.switch_on(kubectl, node)
+
+
+def pod_processes(kubectl: Kubectl, pod: str, pattern: str) -> list[int]:
+    """The IDs of a pod's processes whose command line matches the pattern."""
+    if not REAL:
+        return kube.processes(pattern, kubectl.folder)
+    uid = kubectl.get("pod", pod)["metadata"]["uid"]
+    found = []
+    for entry in Path("/proc").glob("[0-9]*"):
+        try:
+            if f"/pod{uid}/" not in (entry / "cgroup").read_text():
+                continue
+            if re.search(pattern, (entry / "cmdline").read_text().replace("\0", " ")):
+                found.append(int(entry.name))
+        except OSError:
+            continue  # the process has exited
+    return found
+
+
+@contextmanager
+def own_namespace() -> Iterator[Kubectl]:
+    """A new namespace on the real cluster, which is deleted afterwards."""
+    kubectl = Kubectl(cluster_hosts.KUBECONFIG, f"e2e-{uuid.uuid4().hex[:6]}")
+    kubectl.run("create", "namespace", kubectl.namespace)
+    try:
+        kube.wait_until("a service account", lambda: bool(kubectl.get("serviceaccount", "default")), kube.START_SECONDS)
+        yield kubectl
+    finally:
+        kubectl.run("delete", "namespace", kubectl.namespace, "--wait=false")
+
+
+@contextmanager
+def real_hosts(count: int) -> Iterator[Kubectl]:
+    """A new namespace on the real cluster, with `count` workers. All hosts are repaired afterwards."""
+    cluster_setup.ensure_workers(count)
+    try:
+        with own_namespace() as kubectl:
+            yield kubectl
+    finally:
+        cluster_setup.reset_workers(cluster_setup.WORKERS)
+        cluster_setup.wait_for_operator()
+
+
+@contextmanager
+def own_hosts(state: Path, count: int, *options: str) -> Iterator[Kubectl]:
+    """A cluster with `count` hosts that the caller may drain and switch off. `options` are the playground's."""
+    with real_hosts(count) if REAL else kube.playground(state, f"--nodes={count}", *options) as kubectl:
+        yield kubectl
