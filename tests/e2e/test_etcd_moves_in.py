@@ -66,6 +66,23 @@ def test_an_etcd_moves_in_under_writes(
     trial.wait("the follower to go", lambda: not _is_there(own_processes, "movesin-follow"), START_SECONDS)
 
 
+def test_a_replica_is_promoted_after_its_source_is_lost(own_processes, etcd, new_cluster):
+    follow = {"endpoints": [f"http://{etcd.endpoint}"]}
+    trial = new_cluster("promoted", replicas=1, logBuffer=DISK, bootstrap={"follow": follow})
+
+    def phase():
+        return (trial.status().get("follow") or {}).get("phase")
+
+    trial.make()
+    trial.wait("following", lambda: phase() == "Following", 2 * START_SECONDS)
+    etcd.kill()
+    trial.wait("the hint", lambda: trial.says("spec.bootstrap.follow.promote"), 2 * START_SECONDS)
+    trial.patch({"bootstrap": {"follow": {"promote": True}}})
+    trial.wait("the promotion", lambda: phase() == "Done", 2 * START_SECONDS)
+    with trial.under_more_writes():
+        trial.wait_for_writes()
+
+
 def _is_there(kubectl: Kubectl, deployment: str) -> bool:
     try:
         kubectl.get("deployment", deployment)

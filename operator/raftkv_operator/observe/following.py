@@ -139,9 +139,8 @@ def stage(follow: Follow | None, found: Following | None) -> Stage | None:
             )
             if follow is not None and not follow.source_is_closed:
                 text += (
-                    ". Only a refused connection proves that an endpoint is closed. If the source's names no longer "
-                    "resolve or its hosts do not answer, confirm that no client can reach it: set "
-                    "spec.bootstrap.follow.sourceIsClosed to true"
+                    ". A name that no longer resolves or a timeout is no proof that the source is closed. When no "
+                    "client can reach it any more, set spec.bootstrap.follow.sourceIsClosed to true"
                 )
             if follow is None and found.follower is None:
                 text = "this cluster takes writes, but no lease ends: put spec.bootstrap.follow back to end the cutover"
