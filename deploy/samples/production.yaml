@@ -1,5 +1,7 @@
 # Five voters on hosts with persistent memory mounted (ext4 or xfs, dax=always) at /mnt/pmem0, one member per host.
-# The folder must exist on each of them and belong to user 65532.
+# The directory must exist on each host and belong to user 65532.
+# The cluster requires TLS and passwords, admits only the pods labelled app=shop, and is backed up to S3.
+# Before you apply this file, set the storage class and the bucket, and create the Secret orders-backup.
 apiVersion: raftkv.dev/v1alpha1
 kind: RaftKVCluster
 metadata:
@@ -8,6 +10,22 @@ spec:
   replicas: 5
   version: 0.3.0
   tls: {}                           # members and clients; docs/connect.md says how applications connect
+  auth:                             # the Secret orders-user-shop holds the application's credentials
+    roles:
+      - name: shop
+        permissions:
+          - prefix: shop/
+    users:
+      - {name: shop, roles: [shop]}
+  networkPolicy:
+    clients:
+      - podSelector: {matchLabels: {app: shop}}
+    metrics:
+      - namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: monitoring}}
+  helperPods:
+    resources:                      # verifying a backup takes as much memory as a member
+      requests: {cpu: 100m, memory: 512Mi}
+      limits: {memory: 2Gi}
   consensus:
     maxVoters: 5
     promoteAfter: 30s
@@ -38,3 +56,18 @@ spec:
     antiAffinity: Required
     nodeSelector:
       raftkv.dev/pmem: "true"
+---
+apiVersion: raftkv.dev/v1alpha1
+kind: RaftKVBackupSchedule
+metadata:
+  name: orders
+spec:
+  cluster: orders
+  schedule: "0 2 * * *"
+  to:
+    s3:
+      bucket: example-backups
+      path: raftkv
+      region: eu-central-1
+      secretName: orders-backup     # AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY; docs/pods.md shows cloud identities
+  archive: {}                       # also store the log, for point-in-time recovery
