@@ -57,7 +57,8 @@ def _volume_terms(volume: Object) -> list[Mapping[str, Any]]:
 
 
 def _satisfies(expression: Mapping[str, Any], labels: Mapping[str, str]) -> bool:
-    value, values = labels.get(expression["key"]), expression.get("values") or ()
+    value = labels.get(expression["key"])
+    values: list[str] = expression.get("values") or []
     match expression.get("operator"):
         case "In":
             return value in values

@@ -101,11 +101,11 @@ def transitions(status: Mapping[str, Any], old: Mapping[str, Any]) -> Iterator[E
         command = f": {left['command']}" if "command" in left else ""
         yield Event("QuorumNeedsPerson", left["message"] + command, warning=True)
     # A status without a leader omits votingMembers, and the stored one keeps its value.
-    warning = _quorum_warning({**old, **status})
+    at_risk = _quorum_warning({**old, **status})
     recovering = old.get("quorum") not in ("Safe", "Critical", status.get("quorum"))
-    if warning and warning != _quorum_warning(old) and not recovering:
+    if at_risk and at_risk != _quorum_warning(old) and not recovering:
         text = next((c["message"] for c in status["conditions"] if c["type"] == "QuorumSafe"), "")
-        yield Event(warning, text or "No quorum of voters answers", True)
+        yield Event(at_risk, text or "No quorum of voters answers", True)
 
 
 def _quorum_warning(status: Mapping[str, Any]) -> str:
