@@ -52,8 +52,10 @@ def _apt_options(root: Path) -> list[str]:
     ]
 
 
-def unpacked(packages: tuple[str, ...], cache: Path = CACHE) -> Path:
+def unpacked(packages: tuple[str, ...], cache: Path = CACHE, *, dependencies: str = "") -> Path:
     """The folder of the packages' programs (their ``/usr/bin``), downloaded at the first call.
+
+    Direct and indirect dependencies are unpacked with them if their names start with the prefix ``dependencies``.
 
     Raises:
         PackageUnavailable: when apt is missing or cannot reach a Debian archive.
@@ -67,12 +69,12 @@ def unpacked(packages: tuple[str, ...], cache: Path = CACHE) -> Path:
     with (cache / "lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)  # tests run side by side
         if not done.exists():
-            _unpack(packages, target, cache)
+            _unpack(packages, target, cache, dependencies)
             done.touch()
     return binaries
 
 
-def _unpack(packages: tuple[str, ...], target: Path, cache: Path) -> None:
+def _unpack(packages: tuple[str, ...], target: Path, cache: Path, dependencies: str) -> None:
     downloads = target / "packages"
     downloads.mkdir(parents=True, exist_ok=True)
     root = (cache / "apt").absolute()
@@ -85,6 +87,10 @@ def _unpack(packages: tuple[str, ...], target: Path, cache: Path) -> None:
         if not updated.exists() or time.time() - updated.stat().st_mtime > _LISTS_SECONDS:
             subprocess.run(["apt-get", "-qq", *options, "update"], check=True, timeout=_APT_SECONDS)
             updated.touch()
+        if dependencies:
+            simulate = ["apt-get", *options, "--simulate", "--no-install-recommends", "install", *packages]
+            plan = subprocess.run(simulate, check=True, capture_output=True, text=True, timeout=_APT_SECONDS).stdout
+            packages = tuple({*packages, *re.findall(rf"^Inst ({re.escape(dependencies)}\S*)", plan, re.MULTILINE)})
         command = ["apt-get", "-qq", *options, "download", *packages]
         subprocess.run(command, check=True, cwd=downloads, timeout=_APT_SECONDS)
         for package in sorted(downloads.glob("*.deb")):
