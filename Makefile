@@ -18,6 +18,14 @@
 #   make e2e [ONLY=WORDS] [JOBS=N]
 #                every end-to-end scenario under a writer and a checker, with a table; on the playground, KUBECONFIG's cluster,
 #                or with REAL=1 on Kubernetes' own control plane (docs/internals/testing.md)
+#   make cluster [WORKERS=3]
+#                real Kubernetes in containers, with the operator; run it again to load a source change (docs/internals/real-cluster.md)
+#   make cluster-down
+#                deletes that cluster and its data
+#   make e2e-cluster [ONLY=WORDS] [SHORT=1]
+#                the end-to-end scenarios and the documented tasks on that cluster
+#   make etcd-e2e [ONLY=PATTERN,...] [JOBS=2] [STORE=etcd]
+#                etcd's own end-to-end tests, against raftkv node
 #   make lint    format, lint, types, import contracts, clippy
 #   make docs    the reference's tables from code and manifests; then links, names and examples are checked
 #   make charts  the chart and the manifests rendered with many values, applied, and the alerts' rules tried
@@ -76,7 +84,7 @@ CRATES := node/native $(dir $(wildcard tests/*/*/Cargo.toml))
 # Tests start thousands of Python processes. Where this is set, as in many images, each would compile all that it imports.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: check test-all test-unit test-sources test-rust releases venv compiled docs wheel image package-test test test-compiled test-compiled-node test-compiled-core lint format up demo e2e test-upgrade test-moves clients conformance conformance-k8s kubernetes crash-states fuzz alerts charts chaos test-dax soak bench bench-plots dashboard-pictures bench-engine bench-operator packages clean protocol freeze-release
+.PHONY: cluster cluster-images cluster-down e2e-cluster etcd-e2e check test-all test-unit test-sources test-rust releases venv compiled docs wheel image package-test test test-compiled test-compiled-node test-compiled-core lint format up demo e2e test-upgrade test-moves clients conformance conformance-k8s kubernetes crash-states fuzz alerts charts chaos test-dax soak bench bench-plots dashboard-pictures bench-engine bench-operator packages clean protocol freeze-release
 
 venv: $(VENV)/.built
 
@@ -184,7 +192,24 @@ demo: compiled
 
 # The short scenarios are in `make test`, too. ONLY= chooses by names, as pytest's -k does.
 e2e: venv
-	LONG=1 E2E=all AWAY_SECONDS=$(or $(AWAY_SECONDS),600) $(if $(REAL),$(BIN)/python tests/kubernetes/whole_cluster.py --operator) $(BIN)/python -m pytest -q tests/e2e $(if $(ONLY),-k '$(ONLY)') $(if $(JOBS),-n $(JOBS) --dist loadfile)
+	LONG=1 AWAY_SECONDS=$(or $(AWAY_SECONDS),600) $(if $(REAL),$(BIN)/python tests/kubernetes/whole_cluster.py --operator) $(BIN)/python -m pytest -q tests/e2e $(if $(ONLY),-k '$(ONLY)') $(if $(JOBS),-n $(JOBS) --dist loadfile)
+
+CLUSTER := $(BIN)/python tests/cluster/real_cluster.py
+cluster-images: venv
+	$(CLUSTER) images $(OR_SKIP)
+
+cluster: venv
+	$(CLUSTER) up $(if $(WORKERS),--workers $(WORKERS))
+
+cluster-down: venv
+	$(CLUSTER) down
+
+e2e-cluster: venv
+	$(CLUSTER) e2e $(if $(SHORT),--short) $(if $(ONLY),--only '$(ONLY)') $(OR_SKIP)
+
+etcd-e2e: compiled
+	$(WITH_COMPILED) $(BIN)/python tests/conformance/etcd_e2e/etcd_e2e_run.py $(if $(ONLY),--only '$(ONLY)') \
+	  $(if $(JOBS),--jobs $(JOBS)) $(if $(STORE),--etcd) $(OR_SKIP)
 
 # The short form is in `make test`.
 test-moves: venv
@@ -271,6 +296,7 @@ packages:
 	  $$(command -v kubectl >/dev/null || echo kubernetes-client) >/dev/null
 
 clean:
+	[ ! -d build/cluster ] || $(CLUSTER) down
 	rm -rf $(VENV) build dist node/native/target
 
 # Regenerates the committed protocol code from node/raftkv_node/pb/*.proto.

@@ -11,6 +11,7 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
+import suites
 import yaml
 from raftkv_node.api.methods import Method
 from raftkv_node.config import flags_markdown
@@ -18,7 +19,7 @@ from raftkv_node.pb import election_pb2, lock_pb2, rpc_pb2
 
 ROOT = Path(__file__).parents[2]
 CHART = ROOT / "charts" / "raftkv-operator"
-PAGES = [*sorted((ROOT / "docs" / "reference").glob("*.md")), CHART / "README.md"]
+PAGES = [*sorted((ROOT / "docs" / "reference").glob("*.md")), CHART / "README.md", ROOT / "docs/internals/testing.md"]
 _TABLE = re.compile(r"(<!-- table ([\w-]+) -->\n).*?(<!-- end -->)", re.DOTALL)
 
 
@@ -105,6 +106,7 @@ TABLES: dict[str, Callable[[], str]] = {
     "schedule": partial(spec, "RaftKVBackupSchedule"),
     "spec": spec,
     "status": status,
+    "suites": suites.markdown,
     "values": values,
 }
 

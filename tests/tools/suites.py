@@ -35,8 +35,8 @@ SUITES = (
     # Builds finish before any test with a timeout starts, so that they do not compete for the CPUs.
     Suite(
         "build",
-        test="--jobs=2 --output-sync --keep-going SHORT=1 compiled lint releases test-rust",
-        test_all="--jobs=2 --output-sync --keep-going compiled releases test-rust",
+        test="--jobs=2 --output-sync --keep-going SHORT=1 cluster-images compiled lint releases test-rust",
+        test_all="--jobs=2 --output-sync --keep-going cluster-images compiled releases test-rust",
     ),
     Suite("sources", test="test-sources ONCE=1", test_all="test-sources ONCE=1 LONG=1"),
     Suite("compiled", test="test-compiled", test_all="test-compiled LONG=1"),
@@ -44,6 +44,8 @@ SUITES = (
     Suite("package", test="package-test SHORT=1", test_all="package-test"),
     Suite("demo", test="demo", test_all="demo"),
     Suite("dax", test="test-dax CUTS=2 SEED=1", test_all="test-dax"),
+    Suite("cluster", test="e2e-cluster SHORT=1", test_all="e2e-cluster"),
+    Suite("etcd-e2e", test_all="etcd-e2e"),
     Suite("soak", test_all="soak SOAK_SECONDS=600", note="fixed seeds in `compiled`"),
     Suite("chaos", test_all="chaos", note="short rounds in `compiled`"),
     Suite("crash-states", test_all="crash-states", note="short form in `sources`"),
