@@ -120,6 +120,11 @@ _BACKUP_DUE = Gauge(
     [*_CLUSTER, "schedule"],
     registry=REGISTRY,
 )
+BACKUP_FILES_LEFT = Counter(
+    "raftkv_operator_backup_files_left_total",
+    "Backups with deletionPolicy Delete that were removed although their file could not be deleted.",
+    registry=REGISTRY,
+)
 
 try:
     _BUILD_INFO.labels(version("raftkv")).set(1)

@@ -7,17 +7,22 @@ import re
 from collections.abc import Callable
 from copy import deepcopy
 from datetime import UTC, datetime, timedelta
+from fnmatch import fnmatchcase
 from typing import Any
 
+from backup_archivers import Archivers
 from operator_fakes import _merge as merge_into
 from raftkv_operator.api.types import Object
+from raftkv_operator.backups.attempt import finished
 from raftkv_operator.backups.keeper import Keeper
+from raftkv_operator.backups.objects import LABEL_TASK
 from raftkv_operator.observe.seams import BACKUPS, CLUSTERS, PODS, SCHEDULES, KubeError, Resource
 from raftkv_operator.observe.views import format_time
+from raftkv_operator.resources.common import covers, selector
 
 START = datetime(2026, 12, 1, 12, 0, 30, tzinfo=UTC)
 TO = {"volume": {"claimName": "backups"}}
-RESULT = {"revision": 51847, "bytes": 81223712, "keys": 12034, "quorum": True}
+RESULT = {"revision": 51847, "bytes": 81223712, "keys": 12034, "quorum": True, "hash": 7}
 
 
 class CrashError(BaseException):
@@ -30,8 +35,17 @@ class BackupWorld:
     def __init__(self) -> None:
         self.now = START
         self.objects: dict[tuple[str, str], Object] = {}
-        self.files: set[str] = set()
-        """What the pods have saved and not deleted."""
+        self.files: dict[str, Object] = {}
+        """The stored files, each with the result that verifying it gives."""
+        self.result = RESULT
+        self.executed: list[Object] = []
+        """The pods whose command ran."""
+        self.unpullable: set[str] = set()
+        self.rejected: dict[str, str] = {}
+        """Why the API server refuses to create objects, by the plural of their kind."""
+        self.sidecar = False
+        """Whether a service mesh adds a container that never exits."""
+        self.archivers = Archivers(self)
         self.fate: Callable[[Object], str] = lambda _pod: ""
         """Why a pod fails, in its last words; empty: it does what it is told. ``stay``: it goes on."""
         self.writes = 0
@@ -39,10 +53,15 @@ class BackupWorld:
         """The write at which the operator is killed, before or after it was done."""
         self.crash_after = False
         self._count = 0
-        self.keeper = Keeper(self, lambda: self.now)
+        self.restart_operator()
         members = [{"name": f"demo-{n}", "number": n, "ready": True, "role": "Voter"} for n in (1, 2, 3)]
-        status = {"clusterID": "00000000deadbeef", "members": members}
+        identity = {"clusterID": "00000000deadbeef", "phase": "Opened", "nextNumber": 4}
+        status = {"clusterID": "00000000deadbeef", "members": members, "identity": identity}
         self.put(CLUSTERS, "demo", {"spec": {"replicas": 3}, "status": status})
+
+    def restart_operator(self) -> None:
+        """Starts an operator that remembers nothing."""
+        self.keeper = Keeper(self, lambda: self.now, self.archivers.probe)
 
     # --- people ---
 
@@ -74,6 +93,31 @@ class BackupWorld:
         body = self.objects[resource.plural, name]
         body["metadata"]["deletionTimestamp"] = format_time(self.now)
         self._touch(body)
+
+    def reapply(self, resource: Resource, name: str, *, annotations: bool = True) -> Object:
+        """Re-creates an object with a new uid and no status: as Velero does, or without ``annotations`` from Git."""
+        old = self.objects[resource.plural, name]
+        self._end(resource.plural, name)
+        kept = ("labels", "annotations", "finalizers") if annotations else ()
+        meta = {key: deepcopy(old["metadata"][key]) for key in kept if key in old["metadata"]}
+        return self.put(resource, name, {"metadata": meta, "spec": old["spec"]})
+
+    def run_members(self, *images: str) -> None:
+        """Gives the cluster a member pod for each image."""
+        for number, image in enumerate(images, 1):
+            runs = image not in self.unpullable
+            state = {"name": "node", "ready": runs, "state": {"running": {}} if runs else {"waiting": {}}}
+            body = {
+                "metadata": {"labels": selector("demo")},
+                "spec": {"containers": [{"name": "node", "image": image}]},
+                "status": {"containerStatuses": [state]},
+            }
+            self.put(PODS, f"demo-{number}-0", body)
+
+    def condition(self, resource: Resource, name: str, kind: str) -> tuple[str, str, str]:
+        """Status, reason and message of a condition."""
+        (found,) = (one for one in self.objects[resource.plural, name]["status"]["conditions"] if one["type"] == kind)
+        return found["status"], found["reason"], found["message"]
 
     def of(self, resource: Resource) -> dict[str, Object]:
         """All objects of a kind by name."""
@@ -119,7 +163,7 @@ class BackupWorld:
             return float(done.value)
         except CrashError:
             self.crash_at = 0
-            self.keeper = Keeper(self, lambda: self.now)
+            self.restart_operator()
             return 0.0
         finally:
             for (plural, name), body in list(self.objects.items()):
@@ -133,28 +177,59 @@ class BackupWorld:
                 self._end(*key)
 
     def _run_pods(self) -> bool:
-        """Whether one has got on."""
-        moved = False
+        """Whether a pod has changed."""
+        moved = self.archivers.run()
         for body in self.of(PODS).values():
-            if body["status"]["phase"] in ("Succeeded", "Failed"):
+            if LABEL_TASK not in (body["metadata"].get("labels") or {}) or finished(body):
                 continue
-            fate = self.fate(body)
-            if fate == "stay":
-                body["status"] = {"phase": "Running"}
-                continue
-            moved = True
-            self._touch(body)
-            words = body["spec"]["containers"][0]["args"]
-            place = words[2]
-            assert re.fullmatch(r"/backups/demo/[a-z0-9-]+\.[0-9]{8}\.db", place), place
-            if not fate:
-                (self.files.add if words[1] == "save" else self.files.discard)(place)
-            ended = {"exitCode": 1 if fate else 0, "message": fate or json.dumps(RESULT)}
-            body["status"] = {
-                "phase": "Failed" if fate else "Succeeded",
-                "containerStatuses": [{"state": {"terminated": ended}}],
-            }
+            (container,) = body["spec"]["containers"]
+            fate = "unpullable" if container["image"] in self.unpullable else self.fate(body)
+            if fate == "unpullable":
+                phase, state = "Pending", {"waiting": {"reason": "ImagePullBackOff"}}
+            elif fate == "stay":
+                phase, state = "Running", {"running": {}}
+            else:
+                code, message = (1, fate) if fate else self._execute(body, container["args"])
+                phase, state = "Failed" if code else "Succeeded", {"terminated": {"exitCode": code, "message": message}}
+            statuses = [{"name": container["name"], "state": state}]
+            if self.sidecar:
+                phase, statuses = "Running", [{"name": "a-proxy", "state": {"running": {}}}, *statuses]
+            if body["status"] != (status := {"phase": phase, "containerStatuses": statuses}):
+                body["status"], moved = status, True
+                self._touch(body)
         return moved
+
+    def _execute(self, pod: Object, args: list[str]) -> tuple[int, str]:
+        """``raftkv snapshot``: the exit code and the termination message."""
+        self.executed.append(pod)
+        _, verb, place, *rest = args
+        flags = dict(one.partition("=")[::2] for one in rest)
+        old_image = pod["spec"]["containers"][0]["image"].endswith(":0.2.0")
+        if old_image and (verb in ("list", "verify") or "--unless-exists" in flags):
+            return 64, "unrecognized arguments"
+        if verb == "list":
+            return 0, json.dumps({"files": self._matching(place, flags["--match"])})
+        assert re.fullmatch(r"(/backups|s3://prod)/demo/[a-z0-9-]+\.[0-9]{8}\.db", place), place
+        if verb == "delete":
+            self.files.pop(place, None)
+            return 0, ""
+        if verb == "verify":
+            return (0, json.dumps(self.files[place])) if place in self.files else (70, json.dumps({"missing": True}))
+        if existing := self._matching(place.rpartition("/")[0], flags.get("--unless-exists", "")):
+            return 1, json.dumps({"files": existing})
+        result = self.snapshot()
+        if result is None:
+            return 1, "no member answers"
+        self.files[place] = {**result, "saved_at": format_time(self.now)}
+        return 0, json.dumps(result)
+
+    def snapshot(self) -> Object | None:
+        """The result of saving the cluster now; None if it does not answer."""
+        return self.result
+
+    def _matching(self, directory: str, glob: str) -> list[str]:
+        names = (place.removeprefix(f"{directory}/") for place in self.files)
+        return sorted(one for one in names if fnmatchcase(one, glob))
 
     # --- the API ---
 
@@ -183,15 +258,17 @@ class BackupWorld:
     async def get(self, resource: Resource, _namespace: str, name: str) -> Object | None:
         return deepcopy(self.objects.get((resource.plural, name)))
 
-    async def select(self, resource: Resource, _namespace: str, selector: str) -> list[Object]:
-        key, _, value = selector.partition("=")
+    async def select(self, resource: Resource, _namespace: str, labels: str) -> list[Object]:
+        wanted = dict(one.split("=") for one in labels.split(",") if one)
         return [
-            deepcopy(one) for one in self.of(resource).values() if one["metadata"].get("labels", {}).get(key) == value
+            deepcopy(one) for one in self.of(resource).values() if covers(one["metadata"].get("labels", {}), wanted)
         ]
 
     async def create(self, resource: Resource, _namespace: str, body: Object) -> Object:
         def run() -> Object:
             name = body["metadata"]["name"]
+            if resource.plural in self.rejected:
+                raise KubeError(403, "Forbidden", self.rejected[resource.plural])
             if (resource.plural, name) in self.objects:
                 raise KubeError(409, "AlreadyExists", f"{name} already exists")
             status = {"status": {"phase": "Pending"}} if resource is PODS else {}
@@ -203,6 +280,7 @@ class BackupWorld:
         def run() -> Object:
             current = self._current(resource, name, body["metadata"])
             current["spec"] = deepcopy(body["spec"])
+            current["metadata"]["ownerReferences"] = body["metadata"]["ownerReferences"]
             return self._touch(current)
 
         return self._write(run)
@@ -212,18 +290,18 @@ class BackupWorld:
     ) -> Object:
         def run() -> Object:
             current = self._current(resource, name, patch["metadata"])
-            merge_into(
-                current, {**patch, "metadata": {k: v for k, v in patch["metadata"].items() if k == "finalizers"}}
-            )
+            meta = {key: value for key, value in patch["metadata"].items() if key in ("finalizers", "annotations")}
+            merge_into(current, {**patch, "metadata": meta})
             return self._touch(current)
 
         return self._write(run)
 
-    async def delete(self, resource: Resource, _namespace: str, name: str, uid: str, _version: str = "") -> None:
+    async def delete(self, resource: Resource, _namespace: str, name: str, uid: str, version: str = "") -> None:
         def run() -> None:
             body = self.objects.get((resource.plural, name))
             if body is None or body["metadata"]["uid"] != uid:
                 return
+            self._current(resource, name, {"resourceVersion": version} if version else {})
             if body["metadata"].get("finalizers"):
                 body["metadata"]["deletionTimestamp"] = format_time(self.now)
                 self._touch(body)

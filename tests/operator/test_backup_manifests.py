@@ -43,7 +43,9 @@ def test_schemas_are_bounded_and_their_rules_compile(resource: Resource) -> None
         for rule in schema.get("x-kubernetes-validations", ()):
             cel.compile(rule["rule"])
     columns = [one["jsonPath"] for one in CRDS[resource.plural]["spec"]["versions"][0]["additionalPrinterColumns"]]
-    assert set(columns) <= {path for path, _ in _nodes(_schema(resource))} | {".metadata.creationTimestamp"}
+    assert {one.partition("[?")[0] for one in columns} <= {path for path, _ in _nodes(_schema(resource))} | {
+        ".metadata.creationTimestamp"
+    }
 
 
 @pytest.mark.parametrize("resource", [BACKUPS, SCHEDULES], ids=lambda one: one.plural)
@@ -77,7 +79,8 @@ def test_what_makes_no_sense_is_refused_with_a_sentence() -> None:
 
 def test_what_the_operator_writes_is_in_the_schemas() -> None:
     world = BackupWorld()
-    world.schedule(immediate=True, archive={})
+    world.schedule(immediate=True, archive={"drillEvery": "30s"})
+    world.result = {**world.result, "quorum": False}
     fates = iter(["nobody answers"])
     world.fate = lambda _pod: next(fates, "")
     validators = {one: jsonschema_rs.validator_for(_json_schema(_schema(one))) for one in (BACKUPS, SCHEDULES)}
@@ -87,6 +90,7 @@ def test_what_the_operator_writes_is_in_the_schemas() -> None:
             for body in world.of(resource).values():
                 status = {key: value for key, value in body.get("status", {}).items() if value is not None}
                 validator.validate({"spec": body["spec"], "status": status})
+                assert status.keys() <= _schema(resource)["properties"]["status"]["properties"].keys()
     assert world.of(BACKUPS) and world.of(DEPLOYMENTS)
 
 

@@ -55,7 +55,8 @@ def test_a_watch_that_begins_anew_asks_only_for_what_has_not_ended() -> None:
     world.backup("new")
     world.remove(BACKUPS, "done")
     gone = world.objects[BACKUPS.plural, "done"]
-    for raw, due in (({**gone, "metadata": {"name": "done", "namespace": "default"}}, False), (gone, True)):
+    kept = {key: value for key, value in gone["metadata"].items() if key != "deletionTimestamp"}
+    for raw, due in (({**gone, "metadata": kept}, False), (gone, True)):
         keeper = Keeper(world, lambda: world.now)
         keeper.seen(BACKUPS, raw, deleted=False)
         assert bool(keeper._due) == due
@@ -124,16 +125,16 @@ def test_its_file_stays_unless_it_is_to_go_with_it() -> None:
         assert not world.of(BACKUPS) and not world.of(PODS) and len(world.files) == left, policy
 
 
-def test_a_file_that_cannot_be_deleted_holds_its_object_until_somebody_lets_it_stay() -> None:
+def test_retain_releases_a_backup_whose_file_cannot_be_deleted() -> None:
     world = BackupWorld()
     backup = world.backup(deletionPolicy="Delete")
     world.run(60)
     world.fate = lambda _pod: "raftkv snapshot delete: there is no bucket prod"
     world.remove(BACKUPS, "one")
-    world.run(HOUR)
-    assert "no bucket prod; with deletionPolicy Retain the object goes without it" in _status(world)["message"]
+    world.run(60)
+    assert "no bucket prod" in _status(world)["message"]
     backup["spec"]["deletionPolicy"] = "Retain"
-    world.run(20 * 60)
+    world.run(20)
     assert not world.of(BACKUPS) and not world.of(PODS)
 
 
@@ -290,8 +291,6 @@ def test_an_archive_comes_by_tls_once_all_members_take_it() -> None:
     cluster = world.of(CLUSTERS)["demo"]
 
     world.run(HOUR)
-    world.of(DEPLOYMENTS)["nightly-archive"]["status"] = {"availableReplicas": 1}
-    world.run(HOUR)
     assert world._step((SCHEDULES.plural, "nightly")) <= 60, "members that take nothing but TLS keep it waiting"
 
     def asked() -> str:
@@ -332,7 +331,7 @@ def _last(goal: str) -> BackupWorld:
     notes = {"annotations": {OPENS: goal}}
     world.put(BACKUPS, "one", {"metadata": notes, "spec": {"cluster": "demo", "to": place}})
     world.fate = lambda _: "stay"
-    world.run(5)
+    world.run(6)
     return world
 
 
@@ -344,7 +343,8 @@ def test_the_last_backup_first_opens_what_is_gone_back_to() -> None:
     assert first["args"] == ["snapshot", "verify", "s3://backups/prod/old", "--to-time=2026-12-22T10:00:00Z"]
     verify_parser().parse_args(first["args"][2:])
     assert "AWS_ACCESS_KEY_ID" in [one["name"] for one in first["env"]]
-    pod["status"] = {"phase": "Pending", "initContainerStatuses": [{"state": {"running": {}}}]}
+    world._run_pods = lambda: False
+    pod["status"] = {"phase": "Pending", "initContainerStatuses": [{"name": "open", "state": {"running": {}}}]}
     world.run(15)
     assert _status(world)["phase"] == "Running", "to open much takes its time"
     ended = {"terminated": {"exitCode": 71, "message": "raftkv snapshot verify: it does not reach back to 10:00"}}
@@ -352,8 +352,8 @@ def test_the_last_backup_first_opens_what_is_gone_back_to() -> None:
     pod = world.of(PODS)["one-backup"]
     pod["status"] = {
         "phase": "Failed",
-        "initContainerStatuses": [{"state": ended}],
-        "containerStatuses": [{"state": waits}],
+        "initContainerStatuses": [{"name": "open", "state": ended}],
+        "containerStatuses": [{"name": "backup", "state": waits}],
     }
     world.run(5)
     assert "it does not reach back to 10:00 (try 1 of" in _status(world)["message"]

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 import json
-from typing import Any, Self
+from typing import Self
 
 import pytest
 from backup_world import BackupWorld
 from raftkv_operator.backups.spec import BackupSpec
 from raftkv_operator.kubectl import backups, cli, commands
-from raftkv_operator.observe.seams import BACKUPS, SCHEDULES, Resource
+from raftkv_operator.observe.seams import BACKUPS, SCHEDULES
 
 
 @pytest.mark.parametrize(
@@ -47,9 +47,6 @@ class _Access(BackupWorld):
 
     async def __aexit__(self, *_: object) -> None:
         pass
-
-    async def select(self, resource: Resource, namespace: str, selector: str) -> list[Any]:
-        return await super().select(resource, namespace, selector) if selector else list(self.of(resource).values())
 
 
 @pytest.fixture

@@ -130,10 +130,27 @@ spec:
                           minLength: 1
                           maxLength: 253
                 deletionPolicy:
-                  description: "What becomes of the file when this object is deleted: it stays (Retain), or goes first (Delete)."
+                  description: >-
+                    Whether the file is kept (Retain) or deleted (Delete) when this object is deleted. If the file cannot be
+                    deleted within 5 minutes, the object is removed and a BackupFileLeft Event names the file.
                   type: string
                   enum: [Retain, Delete]
                   default: Retain
+                pinned:
+                  description: >-
+                    If true, the schedule's retention neither deletes nor counts this backup. It can still be deleted
+                    manually. Defaults to false.
+                  type: boolean
+                allowIncomplete:
+                  description: >-
+                    If true, the backup does not wait for a ready member. Without a quorum it is taken from the most advanced
+                    surviving member, and status.possiblyIncomplete is set. Defaults to false.
+                  type: boolean
+                reuseName:
+                  description: >-
+                    If true, a new backup is taken even if an earlier object with this name left a file, which is kept.
+                    Otherwise the backup fails in that case. Defaults to false.
+                  type: boolean
                 deadline:
                   description: A backup that is not done so long after it was asked for has failed.
                   type: string
@@ -170,7 +187,15 @@ spec:
                 size: {description: Of the file., type: string}
                 sizeBytes: {description: Of the file., type: integer, format: int64}
                 keys: {description: Keys at that revision., type: integer, format: int64}
-                clusterID: {description: Id of the cluster that it is of., type: string}
+                hash: {description: The HashKV result of a member restored from the file., type: integer, format: int64}
+                possiblyIncomplete:
+                  description: True if the member had no quorum, so that acknowledged writes may be missing.
+                  type: boolean
+                clusterID: {description: Id of the cluster that was backed up. Empty if the file was found by its name., type: string}
+                searched: {description: True once a search has found no earlier file with this name., type: boolean}
+                checkedFor: {description: The last value of the annotation raftkv.dev/check that was handled., type: string}
+                fileSeenAt: {description: When a check last found the file., type: string, format: date-time}
+                deletionStartedAt: {description: When the operator began to delete the file., type: string, format: date-time}
                 startedAt: {description: When the first pod was seen., type: string, format: date-time}
                 completedAt: {description: When it was saved and opened., type: string, format: date-time}
                 failures: {description: Tries that have failed., type: integer, format: int32}
@@ -181,6 +206,7 @@ spec:
                   type: object
                   properties:
                     image: {type: string}
+                    helperPods: {type: object, x-kubernetes-preserve-unknown-fields: true}
                     imagePullSecrets:
                       type: array
                       items: {type: object, properties: {name: {type: string}}}
@@ -232,10 +258,12 @@ spec:
         - {name: Cluster, type: string, jsonPath: .spec.cluster}
         - {name: Schedule, type: string, jsonPath: .spec.schedule}
         - {name: Suspend, type: boolean, jsonPath: .spec.suspend}
+        - {name: Ready, type: string, jsonPath: '.status.conditions[?(@.type=="Ready")].status'}
         - {name: Backups, type: integer, jsonPath: .status.backups}
         - {name: Last, type: date, jsonPath: .status.lastSuccessfulTime}
         - {name: Revision, type: integer, jsonPath: .status.lastRevision}
         - {name: Age, type: date, jsonPath: .metadata.creationTimestamp}
+        - {name: Drill, type: date, jsonPath: .status.restoreDrill.lastSuccessTime, priority: 1}
         - {name: Next, type: string, jsonPath: .status.nextScheduleTime, priority: 1}
         - {name: Message, type: string, jsonPath: .status.message, priority: 1}
       schema:
@@ -366,7 +394,9 @@ spec:
                   maxLength: 8
                   pattern: ^[1-9][0-9]{0,4}[smhd]$
                 retention:
-                  description: Which backups are deleted, with their files. The last good one always stays.
+                  description: >-
+                    Which backups are deleted, with their files. The newest completed backup of each cluster id, pinned
+                    backups and backups that a cluster in this namespace waits to restore are kept.
                   type: object
                   default: {maxCount: 14}
                   properties:
@@ -429,6 +459,34 @@ spec:
                       maxLength: 8
                       pattern: ^[1-9][0-9]{0,4}[smhd]$
                       default: 7d
+                    drillEvery:
+                      description: >-
+                        Interval between restore drills, for example 1d. A drill restores the newest point of the archive into
+                        scratch space and compares its hash with the cluster's. The schedule's backups are checked for missing
+                        files at the same interval. If unset, there are no drills.
+                      type: string
+                      maxLength: 8
+                      pattern: ^[1-9][0-9]{0,4}[smhd]$
+                    resources:
+                      description: >-
+                        Resources of the archive's container. A drill needs as much memory as a member. If unset, the cluster's
+                        spec.helperPods.resources applies.
+                      type: object
+                      properties:
+                        requests:
+                          description: Minimum resources.
+                          type: object
+                          maxProperties: 16
+                          additionalProperties:
+                            anyOf: [{type: integer}, {type: string}]
+                            x-kubernetes-int-or-string: true
+                        limits:
+                          description: Maximum resources.
+                          type: object
+                          maxProperties: 16
+                          additionalProperties:
+                            anyOf: [{type: integer}, {type: string}]
+                            x-kubernetes-int-or-string: true
             status:
               description: What is.
               type: object
@@ -441,6 +499,13 @@ spec:
                 lastSuccessfulTime: {description: When the last good one was done., type: string, format: date-time}
                 lastBackup: {description: The name of the last good one., type: string}
                 lastRevision: {description: The cluster's revision that it holds., type: integer, format: int64}
+                restoreDrill:
+                  description: The last successful restore drill. The condition RestoreVerified reports failures.
+                  type: object
+                  properties:
+                    lastSuccessTime: {description: When the drill succeeded., type: string, format: date-time}
+                    revision: {description: The revision that was restored and compared., type: integer, format: int64}
+                    archive: {description: The archive that was restored., type: string}
                 conditions:
                   description: For programs and for kubectl wait.
                   type: array

@@ -1,9 +1,18 @@
-"""Backups as custom resources: ``RaftKVBackup`` is one file, ``RaftKVBackupSchedule`` makes and removes them.
+"""Backups as custom resources: a ``RaftKVBackup`` is one file, and a ``RaftKVBackupSchedule`` creates and expires them.
 
-The operator saves, opens and deletes nothing itself: a pod with the node's image does it (``raftkv snapshot``), and
-says in its termination message what has come of it. ``backup`` and ``schedule`` are pure: from the object, its pod and
-its cluster to what the status says and one thing to do. ``keeper`` reads, tells and does it; ``wiring`` is kopf's part.
+The operator never touches a file. A pod with the node's image runs ``raftkv snapshot`` and reports the result in its
+termination message. Decisions are pure functions from the observed state to a status and one action:
 
-Nothing here is called by a cluster's loop, and none of these pods carries the labels that it looks for: a backup that
-fails costs no cluster anything.
+=============  ========================================================================
+``backup``     takes a backup, or verifies the file of a backup that was applied again
+``record``     annotations that tie a backup to its file when the status is lost
+``removal``    deletes the file of a deleted backup, in bounded time
+``attempt``    the observed state of a backup, and the pod handling that the above share
+``schedule``   decides which backup is due and whether the schedule is Ready
+``retention``  decides which backup expires
+``archiving``  the archive's Deployment, its progress and the restore drill
+=============  ========================================================================
+
+``keeper`` reads the state and performs the action, ``probe`` queries an archiver, and ``wiring`` connects kopf.
+A cluster's loop calls nothing here and does not select these pods, so a failing backup does not affect a cluster.
 """

@@ -1,202 +1,294 @@
-"""One backup: from the object, its pod and its cluster to what its status says and the next step. Pure.
+"""One backup: from the observed state to its status and the next action. Pure.
 
-A pod tries, and is deleted when its end is written down: so a try is counted once, whoever stops when. A new one begins
-only when the old pod is gone, since both write to the same file.
+A backup has at most one pod, with one of these tasks:
+
+==========  ====================================================================================================
+``save``    takes the backup. It refuses if an earlier object with this name left a file.
+``verify``  replaces ``save`` if the record shows that the backup was already taken.
+``search``  lists the files of this name: for a re-applied backup without a record, or to check a completed one.
+==========  ====================================================================================================
+
+A pod is deleted only after its outcome is written, so each attempt counts once even if the operator restarts. The next
+pod starts only after the previous one is gone, since both would write the same file.
 """
 
 from __future__ import annotations
 
-import json
 from collections.abc import Mapping
-from dataclasses import dataclass
-from datetime import datetime, timedelta
+from datetime import timedelta
 from typing import Any, Final
 
-from raftkv_operator.api.beginning import IMAGE
 from raftkv_operator.api.last_backup import OPENS, opens
-from raftkv_operator.api.template import OWN_USER
-from raftkv_operator.api.types import ClusterSpec, Object
-from raftkv_operator.backups import objects
-from raftkv_operator.backups.objects import FINALIZER, LABEL_TASK, Cluster, pod_name
+from raftkv_operator.api.types import Object
+from raftkv_operator.backups import attempt, objects, record, removal
+from raftkv_operator.backups.attempt import ENDED, FILE_MISSING, Seen, annotate, remove_pod, report, set_finalizer
+from raftkv_operator.backups.objects import ANNOTATION_CHECK, FINALIZER, Task, pod_name
 from raftkv_operator.backups.spec import BackupSpec
-from raftkv_operator.backups.state import (
-    AWAITED_SECONDS,
-    REST_SECONDS,
-    SOON_SECONDS,
-    Create,
-    Delete,
-    Edit,
-    Verdict,
-    size,
-    timed,
-)
+from raftkv_operator.backups.state import AWAITED_SECONDS, REST_SECONDS, SOON_SECONDS, Create, Verdict, size
 from raftkv_operator.observe.seams import PODS
-from raftkv_operator.observe.views import controller_uid, format_time, held_up, last_words, parse_time
-from raftkv_operator.status.condition import Condition
+from raftkv_operator.observe.views import format_time, held_up, parse_time
 
 MAX_FAILURES: Final = 6
-"""As many tries has a Job."""
+"""Attempts to save before a backup fails, as for a Job."""
 FIRST_PAUSE: Final = timedelta(seconds=10)
 LAST_PAUSE: Final = timedelta(minutes=10)
-ENDED: Final = ("Completed", "Failed")
-"""Phases after which nothing more is tried."""
-
-
-@dataclass(frozen=True, slots=True)
-class Seen:
-    """What a pass knows of one backup."""
-
-    raw: Object
-    now: datetime
-    pod: Object | None = None
-    cluster: Cluster | None = None
-    trouble: str = ""
-    """Why the last step of this operator did not succeed; empty if it did."""
-
-    @property
-    def status(self) -> Mapping[str, Any]:
-        """As it was last told."""
-        return self.raw.get("status") or {}
-
-    @property
-    def name(self) -> str:
-        """The object's name."""
-        return str(self.raw["metadata"]["name"])
-
-    @property
-    def file(self) -> str:
-        """Within its place. The object's uid is in it: a later backup of this name must not take its place."""
-        meta = self.raw["metadata"]
-        return f"{self.raw['spec']['cluster']}/{meta['name']}.{meta['uid'][:8]}.db"
-
-    @property
-    def since_creation(self) -> timedelta:
-        """How long ago it was asked for."""
-        return self.now - (parse_time(self.raw["metadata"]["creationTimestamp"]) or self.now)
+MAX_VERIFY_PODS: Final = 2
+"""Per namespace. A restored namespace re-applies all of its backups at once, and each pod needs a member's memory."""
+CHECK_TIME_LIMIT: Final = timedelta(minutes=10)
+_DAMAGED_EXIT_CODES: Final = (74, 75, 76)
+_ACTIVITY: Final = {
+    "save": "saving and opening it",
+    "verify": "verifying the existing file",
+    "search": "searching for the original file",
+}
 
 
 def at_rest(raw: Object) -> bool:
-    """Whether nothing is to be done for an object by itself. Its pod, if there still is one, is another matter."""
+    """Whether the object itself needs no action. A remaining pod triggers its own pass."""
     meta, held = raw["metadata"], FINALIZER in (raw["metadata"].get("finalizers") or ())
     ended = (raw.get("status") or {}).get("phase") in ENDED and "deletionTimestamp" not in meta
-    return ended and held == (raw["spec"].get("deletionPolicy") == "Delete")
+    settled = held == (raw["spec"].get("deletionPolicy") == "Delete") and not check_pending(raw)
+    return ended and settled and not record.missing_annotations(raw)
+
+
+def check_pending(raw: Object) -> bool:
+    """Whether a completed backup was asked to check that its file still exists."""
+    status, request = raw.get("status") or {}, (raw["metadata"].get("annotations") or {}).get(ANNOTATION_CHECK)
+    return status.get("phase") == "Completed" and request is not None and request != status.get("checkedFor")
 
 
 def decide(seen: Seen) -> Verdict:
-    """What comes next."""
+    """The status and the next action."""
     try:
         spec = BackupSpec.parse(seen.raw["spec"])
     except (KeyError, TypeError, ValueError) as error:
-        return Verdict(_status(seen, "Failed", f"the spec cannot be read: {error}"))
-    deleting = "deletionTimestamp" in seen.raw["metadata"]
-    held = FINALIZER in (seen.raw["metadata"].get("finalizers") or ())
-    if deleting:
-        return _delete_file(seen, spec) if held and spec.deletes_file else _hold(seen, held, wished=False)
-    if held != spec.deletes_file:
-        return _hold(seen, held, wished=spec.deletes_file)
+        return Verdict(report(seen, "Failed", f"the spec cannot be read: {error}"))
+    if "deletionTimestamp" in seen.raw["metadata"]:
+        return removal.decide(seen, spec)
+    if seen.held != spec.deletes_file:
+        return set_finalizer(seen, wanted=spec.deletes_file)
+    if annotations := record.missing_annotations(seen.raw):
+        return annotate(seen, annotations)
+    if check_pending(seen.raw):
+        return _check(seen, spec)
     if seen.status.get("phase") in ENDED:
-        return _clear(seen, dict(seen.status), REST_SECONDS)
-    overdue = seen.since_creation >= spec.deadline
-    if overdue and not (seen.pod and _ours(seen, seen.pod) and _ended(seen.pod)):
-        words = seen.trouble or seen.status.get("message") or "it has not begun"
-        return Verdict(_status(seen, "Failed", f"not done in time: {words}"), None, SOON_SECONDS)
-    if seen.pod is not None:
-        return _watch(seen, seen.pod)
-    return _begin(seen, spec)
+        return remove_pod(seen, REST_SECONDS)
+    task = _task(seen, spec)
+    has_outcome = seen.pod is not None and seen.task == task and attempt.finished(seen.pod)
+    if _time_left(seen, spec, task) <= timedelta() and not has_outcome:
+        return _fail(seen, f"not done in time: {seen.trouble or seen.status.get('message') or 'it has not begun'}")
+    return _begin(seen, spec, task) if seen.pod is None else _watch(seen, spec, task, seen.pod)
 
 
-def let_go(seen: Seen) -> Verdict:
-    """Lets an object go whose file cannot be deleted any more."""
-    return _hold(seen, held=True, wished=False)
+def _task(seen: Seen, spec: BackupSpec) -> Task:
+    if seen.record.taken:
+        return "verify"
+    if seen.task == "save" and not _awaited_by_own_cluster(seen):
+        return "save"
+    return "search" if _cannot_be_new(seen, spec) or _may_be_old(seen, spec) else "save"
 
 
-def _hold(seen: Seen, held: bool, *, wished: bool) -> Verdict:
-    """Puts the finalizer on a backup whose file is to go with it, or takes it away."""
-    if held == wished:
-        return Verdict({})
-    others = [one for one in seen.raw["metadata"].get("finalizers") or () if one != FINALIZER]
-    patch = {"metadata": {"finalizers": [*others, *([FINALIZER] if wished else [])]}}
-    return Verdict({}, Edit(seen.name, patch), SOON_SECONDS)
+def _awaited_by_own_cluster(seen: Seen) -> bool:
+    """Whether the cluster cannot start without this backup, which in turn cannot be taken without the cluster."""
+    return any(one.names.cluster == seen.raw["spec"]["cluster"] and not one.opened for one in seen.waiting)
 
 
-def _begin(seen: Seen, spec: BackupSpec) -> Verdict:
-    """Starts a pod, once the pause after a failure is over and the cluster can give a snapshot."""
-    failures = int(seen.status.get("failures", 0))
-    again = parse_time(seen.status.get("nextTry")) if failures else None
+def _undecided(seen: Seen, spec: BackupSpec) -> bool:
+    """Whether nothing shows yet that the object is a request for a new backup."""
+    return not (spec.reuse_name or "runsAs" in seen.status or record.created_by_operator(seen.raw))
+
+
+def _cannot_be_new(seen: Seen, spec: BackupSpec) -> bool:
+    """Whether the object can only mean an existing file."""
+    restore = seen.cluster.spec.restore if seen.cluster is not None else None
+    origin_of_own_cluster = restore is not None and restore.backup == seen.name and _undecided(seen, spec)
+    return origin_of_own_cluster or _awaited_by_own_cluster(seen) or record.restored_without_record(seen.raw)
+
+
+def _may_be_old(seen: Seen, spec: BackupSpec) -> bool:
+    """Whether a cluster waits for a backup that its source cannot provide now, or wants to return to it."""
+    own = any(one.names.cluster == spec.cluster for one in seen.waiting)
+    awaited = own or (bool(seen.waiting) and bool(_unavailable(seen, spec)))
+    return awaited and _undecided(seen, spec) and not seen.status.get("searched")
+
+
+def _time_left(seen: Seen, spec: BackupSpec, task: Task) -> timedelta:
+    # The wait for other backups to be verified does not count.
+    start = seen.status.get("startedAt") if task == "verify" else seen.raw["metadata"]["creationTimestamp"]
+    return spec.deadline - seen.since(start)
+
+
+def _begin(seen: Seen, spec: BackupSpec, task: Task) -> Verdict:
+    """Starts a pod, once the pause after a failure is over."""
+    again = parse_time(seen.status.get("nextTry")) if seen.status.get("failures") else None
     if again is not None and seen.now < again:
         pause = (again - seen.now).total_seconds()
-        return Verdict(_status(seen, "Pending", str(seen.status.get("message", ""))), None, pause)
-    missing = _missing(spec.cluster, seen.cluster)
-    if missing or seen.cluster is None:
-        return Verdict(_status(seen, "Pending", missing), None, AWAITED_SECONDS)
+        return Verdict(report(seen, "Pending", str(seen.status.get("message", ""))), None, pause)
+    if task == "save":
+        return _begin_save(seen, spec)
+    if task == "search":
+        pod = objects.search_pod(seen.raw, spec.to, record.pattern(seen.name), seen.runs_as)
+        return Verdict(_starting(seen), Create(PODS, pod), SOON_SECONDS)
+    if seen.verifying >= MAX_VERIFY_PODS and not seen.waiting:
+        message = "waiting until other re-applied backups are verified"
+        return Verdict(report(seen, "Pending", message), None, AWAITED_SECONDS)
+    pod = objects.verify_pod(seen.raw, spec.to, seen.file, seen.runs_as, spec.resources)
+    started = seen.status.get("startedAt") or format_time(seen.now)
+    return Verdict(_starting(seen, startedAt=started), Create(PODS, pod), SOON_SECONDS)
+
+
+def _begin_save(seen: Seen, spec: BackupSpec) -> Verdict:
+    unavailable, cluster = _unavailable(seen, spec), seen.cluster
+    if unavailable or cluster is None:
+        return Verdict(report(seen, "Pending", unavailable), None, AWAITED_SECONDS)
     try:
         source = opens(seen.raw)
     except (AttributeError, KeyError, TypeError, ValueError) as error:
-        return Verdict(_status(seen, "Failed", f"the annotation {OPENS} cannot be read: {error}"))
-    left = max(60, int((spec.deadline - seen.since_creation).total_seconds()))
-    pod = objects.save_pod(seen.raw, spec.to, seen.file, seen.cluster, spec.resources, left)
-    if source is not None:
-        pod["spec"]["initContainers"] = [objects.opening(source, seen.cluster.runs_as)]
-    runs_as = {key: value for key, value in seen.cluster.runs_as.items() if key != "imagePullPolicy"}
-    status = _status(seen, "Pending", seen.trouble or "a pod is being started", runsAs=runs_as)
-    return Verdict(status, Create(PODS, pod), SOON_SECONDS)
+        return _fail(seen, f"the annotation {OPENS} cannot be read: {error}")
+    is_new = spec.reuse_name or record.created_by_operator(seen.raw)
+    pod = objects.save_pod(
+        seen.raw,
+        spec.to,
+        seen.file,
+        cluster,
+        spec.resources,
+        max(60, int(_time_left(seen, spec, "save").total_seconds())),
+        opens=source,
+        unless_exists=seen.record.file if is_new else record.pattern(seen.name),
+        any_member=spec.allow_incomplete,
+    )
+    return Verdict(_starting(seen, runsAs=_stored(cluster.runs_as)), Create(PODS, pod), SOON_SECONDS)
 
 
-def _missing(name: str, cluster: Cluster | None) -> str:
-    """Why no snapshot can be had now; empty if one can."""
+def _starting(seen: Seen, **more: Any) -> Object:
+    return report(seen, "Pending", seen.trouble or "a pod is being started", **more)
+
+
+def _stored(runs_as: Object) -> Object:
+    return {key: value for key, value in runs_as.items() if key != "imagePullPolicy"}
+
+
+def _unavailable(seen: Seen, spec: BackupSpec) -> str:
+    """Why the cluster cannot provide a snapshot now; empty if it can."""
+    name, cluster = spec.cluster, seen.cluster
     if cluster is None:
         return f"there is no RaftKVCluster {name} in this namespace"
     if cluster.spec.hibernates:
         return f"{name} hibernates"
-    if not any(one.get("ready") for one in cluster.members):
-        return f"no member of {name} is ready"
-    return ""
+    if any(one.get("ready") for one in cluster.members) or (cluster.opened and spec.allow_incomplete):
+        return ""
+    remedy = ": to back up a surviving member without a quorum, set spec.allowIncomplete" if cluster.opened else ""
+    return f"no member of {name} is ready{remedy}"
 
 
-def _watch(seen: Seen, pod: Object) -> Verdict:
-    """Reads off the pod how far it is."""
-    if not _ours(seen, pod):
-        words = f"the pod {pod_name(seen.name)} belongs to something else: delete it, or this backup"
-        return Verdict(_status(seen, "Pending", words), None, AWAITED_SECONDS)
-    if pod["metadata"]["uid"] == seen.status.get("failedPod"):
-        return _clear(seen, dict(seen.status), SOON_SECONDS)
-    if not _ended(pod):
-        phase = "Running" if pod["status"].get("phase") == "Running" or _opens(pod) else "Pending"
-        words = held_up(pod["status"]) or ("saving and opening it" if phase == "Running" else "a pod is being started")
+def _watch(seen: Seen, spec: BackupSpec, task: Task, pod: Object) -> Verdict:
+    """Reports the progress or the outcome of the pod."""
+    if not attempt.removable(seen):
+        message = f"the pod {pod_name(seen.name)} belongs to something else: delete it, or this backup"
+        return Verdict(report(seen, "Pending", message), None, AWAITED_SECONDS)
+    counted = pod["metadata"]["uid"] == seen.status.get("failedPod")
+    if seen.task != task or counted or attempt.pulls_other_image(pod, objects.user_for(task, seen.runs_as)):
+        return remove_pod(seen)
+    if not attempt.finished(pod):
+        phase = "Running" if attempt.running(pod) else "Pending"
+        message = held_up(pod["status"]) or (_ACTIVITY[task] if phase == "Running" else "a pod is being started")
         started = seen.status.get("startedAt") or format_time(seen.now)
-        return Verdict(_status(seen, phase, words, startedAt=started), None, AWAITED_SECONDS)
-    result = _result(pod)
-    if result is None:
-        return _failed(seen, pod)
-    words = f"{result['keys']} keys, opened once"
-    if not result.get("quorum", True):
-        words += "; the member had lost the others, so that newer writes may be missing"
-    notes = pod["metadata"].get("annotations") or {}
-    done = _status(
+        return Verdict(report(seen, phase, message, startedAt=started), None, AWAITED_SECONDS)
+    result, files = attempt.result(pod), _files(seen, pod)
+    if files is not None and seen.record.file in files:
+        return annotate(seen, record.adopting(seen.record.file))  # an earlier pod saved it, and its result was lost
+    if files is not None:
+        return _searched(seen, spec, files) if task == "search" else _name_in_use(seen, spec, files)
+    if attempt.succeeded(pod) and all(isinstance(result.get(one), int) for one in ("revision", "bytes", "keys")):
+        return _complete(seen, spec, pod, result)
+    place = spec.to.shown(seen.file)
+    if task == "verify" and result.get("missing"):
+        return _file_missing(seen, f"this backup was applied again, and its file {place} does not exist")
+    if task == "verify" and attempt.termination(pod).get("exitCode") in _DAMAGED_EXIT_CODES:
+        return _fail(seen, f"the file {place} cannot be restored: {attempt.failure(pod)}", "FileChanged")
+    return _count_failure(seen, task, pod)
+
+
+def _files(seen: Seen, pod: Object) -> list[str] | None:
+    """The files of this name that the pod listed; None if it listed nothing."""
+    files = attempt.result(pod).get("files")
+    return [one for one in files if record.belongs_to(seen.name, str(one))] if isinstance(files, list) else None
+
+
+def _searched(seen: Seen, spec: BackupSpec, files: list[str]) -> Verdict:
+    if len(files) == 1:
+        return annotate(seen, record.adopting(files[0]))
+    if files:
+        return _name_in_use(seen, spec, files)
+    if _cannot_be_new(seen, spec):
+        place = spec.to.shown(f"{spec.cluster}/{seen.name}.*.db")
+        return _file_missing(seen, f"this backup can only refer to an existing file, and there is no {place}")
+    return Verdict(report(seen, "Pending", "no earlier file has this name", searched=True), None, SOON_SECONDS)
+
+
+def _name_in_use(seen: Seen, spec: BackupSpec, files: list[str]) -> Verdict:
+    message = (
+        f"{spec.to.shown(spec.cluster)} already has {', '.join(files)} from an earlier backup with this name. To use "
+        f"such a file, create this object again with the annotation {record.ANNOTATION_FILE} set to the file's name. "
+        "To take a new backup, choose another name, or create it again with spec.reuseName"
+    )
+    return _fail(seen, message, "NameInUse")
+
+
+def _file_missing(seen: Seen, problem: str) -> Verdict:
+    return _fail(seen, f"{problem}: use another backup, or take a new one under another name", FILE_MISSING)
+
+
+def _fail(seen: Seen, message: str, reason: str = "") -> Verdict:
+    return Verdict(report(seen, "Failed", message, reason), None, SOON_SECONDS)
+
+
+def _complete(seen: Seen, spec: BackupSpec, pod: Object, result: Mapping[str, Any]) -> Verdict:
+    place, recorded = spec.to.shown(seen.file), seen.record.result or {}
+    contents = {"revision": result["revision"], "sizeBytes": result["bytes"], "hash": result.get("hash")}
+    for name, value in contents.items():
+        if recorded.get(name, value) != value:
+            message = f"the file {place} is not the one that was saved: its {name} is {value}, not {recorded[name]}"
+            return _fail(seen, message, "FileChanged")
+    existed = seen.task == "verify"
+    incomplete = not result.get("quorum", True) or recorded.get("possiblyIncomplete")
+    saved_at = parse_time(recorded.get("completedAt") or (result.get("saved_at") if existed else None)) or seen.now
+    # A file does not contain the cluster id, and an existing one may be from an earlier cluster with this name.
+    asked = "" if existed else (pod["metadata"].get("annotations") or {}).get(objects.ANNOTATION_CLUSTER_ID, "")
+    message = f"{result['keys']} keys, opened once"
+    if existed:
+        message += f"; this is the existing file from {format_time(saved_at)}"
+    if incomplete:
+        message += "; possibly incomplete: the member had no quorum, so newer writes may be missing"
+    status = report(
         seen,
         "Completed",
-        words,
-        completedAt=format_time(seen.now),
-        place=BackupSpec.parse(seen.raw["spec"]).to.shown(seen.file),
-        revision=int(result["revision"]),
-        sizeBytes=int(result["bytes"]),
-        size=size(int(result["bytes"])),
-        keys=int(result["keys"]),
-        clusterID=notes.get(objects.ANNOTATION_CLUSTER_ID, ""),
+        message,
+        **contents,
+        completedAt=format_time(saved_at),
+        place=place,
+        size=size(result["bytes"]),
+        keys=result["keys"],
+        clusterID=recorded.get("clusterID", asked),
+        possiblyIncomplete=True if incomplete else None,
+        runsAs=seen.status.get("runsAs") or _stored(objects.user_for("verify", seen.runs_as)),
     )
-    return Verdict(done, None, SOON_SECONDS)
+    return Verdict(status, None, SOON_SECONDS)
 
 
-def _failed(seen: Seen, pod: Object) -> Verdict:
-    """Counts the try, and says when the next one is."""
+def _count_failure(seen: Seen, task: Task, pod: Object) -> Verdict:
+    """Counts the attempt and sets the time of the next one.
+
+    Only the deadline ends verification: a storage outage of a few minutes must not fail every re-applied backup.
+    """
     failures = int(seen.status.get("failures", 0)) + 1
-    last = failures >= MAX_FAILURES
-    pause = min(FIRST_PAUSE * 2 ** (failures - 1), LAST_PAUSE)
-    words = _last_words(pod)
-    status = _status(
+    limited = task != "verify"
+    last = limited and failures >= MAX_FAILURES
+    pause = min(FIRST_PAUSE * 2 ** min(failures - 1, 16), LAST_PAUSE)
+    status = report(
         seen,
         "Failed" if last else "Pending",
-        f"{words} (try {failures} of {MAX_FAILURES})",
+        f"{attempt.failure(pod)} (try {failures}{f' of {MAX_FAILURES}' if limited else ''})",
         failures=failures,
         failedPod=pod["metadata"]["uid"],
         nextTry=None if last else format_time(seen.now + pause),
@@ -204,92 +296,19 @@ def _failed(seen: Seen, pod: Object) -> Verdict:
     return Verdict(status, None, SOON_SECONDS)
 
 
-def _delete_file(seen: Seen, spec: BackupSpec) -> Verdict:
-    """Has the file deleted, however often it takes, and then lets the object go."""
-    pod, runs_as = seen.pod, seen.status.get("runsAs")
-    if runs_as is None and pod is None:  # no pod has ever been started
-        return _hold(seen, held=True, wished=False)
-    if pod is not None:
-        deletes = (pod["metadata"].get("labels") or {}).get(LABEL_TASK) == "delete"
-        if deletes and pod["status"].get("phase") == "Succeeded":
-            return _hold(seen, held=True, wished=False)
-        if not deletes or pod["metadata"]["uid"] == seen.status.get("failedPod"):
-            return _clear(seen, {}, SOON_SECONDS)
-        if not _ended(pod):
-            words = held_up(pod["status"]) or "the file is being deleted"
-            return Verdict(_deleting(seen, words), None, AWAITED_SECONDS)
-        tried = {"failedPod": pod["metadata"]["uid"], "nextTry": format_time(seen.now + LAST_PAUSE)}
-        return Verdict(_deleting(seen, _last_words(pod), **tried), None, SOON_SECONDS)
-    again = parse_time(seen.status.get("nextTry"))
-    if seen.status.get("phase") == "Deleting" and again is not None and seen.now < again:
-        return Verdict({}, None, (again - seen.now).total_seconds())
-    default = {"image": f"{IMAGE}:{ClusterSpec.version}", "securityContext": dict(OWN_USER)}
-    known = seen.cluster.runs_as if seen.cluster is not None else {"imagePullPolicy": "IfNotPresent"}
-    pod = objects.delete_pod(seen.raw, spec.to, seen.file, {**default, **known, **(runs_as or {})})
-    return Verdict(_deleting(seen, seen.trouble or "the file is being deleted"), Create(PODS, pod), SOON_SECONDS)
-
-
-def _deleting(seen: Seen, words: str, **more: Any) -> Object:
-    hint = "" if words == "the file is being deleted" else "; with deletionPolicy Retain the object goes without it"
-    return _status(seen, "Deleting", words + hint, **more)
-
-
-def _clear(seen: Seen, status: Object, pause_seconds: float) -> Verdict:
-    """Deletes a pod that has no more to say."""
-    pod = seen.pod
-    if pod is None or not _ours(seen, pod):
-        return Verdict(status, None, pause_seconds)
-    if "deletionTimestamp" in pod["metadata"]:
-        return Verdict(status, None, AWAITED_SECONDS)
-    return Verdict(status, Delete(PODS, pod["metadata"]["name"], pod["metadata"]["uid"]), SOON_SECONDS)
-
-
-def _ours(seen: Seen, pod: Object) -> bool:
-    return controller_uid(pod) == str(seen.raw["metadata"]["uid"])
-
-
-def _ended(pod: Object) -> bool:
-    return (pod.get("status") or {}).get("phase") in ("Succeeded", "Failed")
-
-
-def _opens(pod: Object) -> bool:
-    """Whether its init container runs."""
-    return any("running" in (one.get("state") or {}) for one in pod["status"].get("initContainerStatuses") or ())
-
-
-def _end(pod: Object) -> Mapping[str, Any]:
-    """How its container ended, or the one before that has failed; empty if that is not known."""
-    before, containers = (pod["status"].get(kind) or () for kind in ("initContainerStatuses", "containerStatuses"))
-    ends = [(one.get("state") or {}).get("terminated") or {} for one in (*before, *containers)]
-    return next((one for one in ends if one.get("exitCode")), ends[-1] if ends else {})
-
-
-def _result(pod: Object) -> Object | None:
-    """What was saved, as the pod says; None if nothing was."""
-    if pod["status"].get("phase") != "Succeeded":
-        return None
-    try:
-        found = json.loads(_end(pod).get("message") or "")
-    except ValueError:
-        return None
-    wanted = ("revision", "bytes", "keys")
-    return found if isinstance(found, dict) and all(isinstance(found.get(one), int) for one in wanted) else None
-
-
-def _last_words(pod: Object) -> str:
-    if pod["status"].get("phase") == "Succeeded":
-        return "the pod ended without saying what it has saved: its image is too old, or another one"
-    return last_words(_end(pod)) or held_up(pod["status"]) or "the pod has failed and said nothing"
-
-
-def _status(seen: Seen, phase: str, message: str, **more: Any) -> Object:
-    """The status with both conditions, as a Job has them."""
-    generation = int(seen.raw["metadata"].get("generation", 1))
-    found = []
-    for kind, ended in (("Complete", "Completed"), ("Failed", "Failed")):
-        if phase == "Deleting":
-            break
-        word = "True" if phase == ended else "False"
-        found.append(timed(Condition(kind, word, phase, message), seen.status, generation, seen.now))
-    conditions = {"conditions": found} if found else {}
-    return {"observedGeneration": generation, "phase": phase, "message": message, **conditions, **more}
+def _check(seen: Seen, spec: BackupSpec) -> Verdict:
+    """Checks that the file of a completed backup still exists. Only an answer from the storage fails the backup."""
+    pod, request = seen.pod, seen.raw["metadata"]["annotations"][ANNOTATION_CHECK]
+    if pod is None:
+        body = objects.search_pod(seen.raw, spec.to, seen.record.file, seen.runs_as)
+        return Verdict({}, Create(PODS, body), SOON_SECONDS)
+    current = seen.task == "search" and (pod["metadata"].get("annotations") or {}).get(ANNOTATION_CHECK) == request
+    if not current:
+        return remove_pod(seen, AWAITED_SECONDS)
+    if not attempt.finished(pod) and seen.since(pod["metadata"]["creationTimestamp"]) < CHECK_TIME_LIMIT:
+        return Verdict({}, None, AWAITED_SECONDS)
+    files = _files(seen, pod)
+    if files == []:
+        return _file_missing(seen, f"the file {spec.to.shown(seen.file)} no longer exists")
+    confirmed = {"fileSeenAt": format_time(seen.now)} if files else {}
+    return Verdict({"checkedFor": request, **confirmed}, None, SOON_SECONDS)

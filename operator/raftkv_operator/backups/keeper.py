@@ -10,20 +10,40 @@ import asyncio
 import contextlib
 import logging
 import math
+import os
 import time
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import replace
 from datetime import UTC, datetime
 from typing import Final
 
 from raftkv_operator import metrics
+from raftkv_operator.api.beginning import IMAGE
 from raftkv_operator.api.types import Object
-from raftkv_operator.backups import backup, schedule
-from raftkv_operator.backups.objects import LABEL_BACKUP, LABEL_SCHEDULE, Cluster, archive_name, pod_name
+from raftkv_operator.backups import archiving, backup, removal, retention, schedule
+from raftkv_operator.backups.archiving import Archive, Progress
+from raftkv_operator.backups.attempt import ENDED, Seen
+from raftkv_operator.backups.objects import (
+    FILE_CHECKS_VERSION,
+    LABEL_BACKUP,
+    LABEL_SCHEDULE,
+    LABEL_TASK,
+    METRICS_PORT,
+    Cluster,
+    archive_name,
+    archive_pod_spec,
+    file_left_event,
+    pod_name,
+)
+from raftkv_operator.backups.probe import ProbeError, probe
+from raftkv_operator.backups.spec import BackupSpec, ScheduleSpec
 from raftkv_operator.backups.state import Create, Delete, Edit, Replace, Verdict
+from raftkv_operator.observe import credentials
 from raftkv_operator.observe.seams import (
     BACKUPS,
     CLUSTERS,
     DEPLOYMENTS,
+    EVENTS,
     PODS,
     SCHEDULES,
     Kube,
@@ -31,6 +51,8 @@ from raftkv_operator.observe.seams import (
     Resource,
 )
 from raftkv_operator.observe.views import one_line, parse_time
+from raftkv_operator.resources import images
+from raftkv_operator.resources.common import selector_text
 from raftkv_operator.status.conditions import changes
 
 log = logging.getLogger(__name__)
@@ -46,9 +68,18 @@ Key = tuple[str, str, str]
 class Keeper:
     """All backups and schedules that the watches have shown."""
 
-    def __init__(self, kube: Kube, clock: Callable[[], datetime] = lambda: datetime.now(UTC)) -> None:
+    def __init__(
+        self,
+        kube: Kube,
+        clock: Callable[[], datetime] = lambda: datetime.now(UTC),
+        probe: Callable[[str, int], Awaitable[Progress]] = probe,
+    ) -> None:
         self._kube = kube
         self._clock = clock
+        self._probe = probe
+        self._repository = os.environ.get("RAFTKV_NODE_IMAGE") or IMAGE
+        self._starting_verification = asyncio.Lock()
+        """Held between counting the pods that verify and creating another."""
         self._due: dict[Key, float] = {}
         """When each is to be looked at, by the monotonic clock."""
         self._troubles: dict[Key, tuple[int, str]] = {}
@@ -64,6 +95,8 @@ class Keeper:
         if resource is PODS:
             if LABEL_BACKUP in labels:
                 self._mark((BACKUPS.plural, meta["namespace"], labels[LABEL_BACKUP]))
+            if LABEL_SCHEDULE in labels:
+                self._mark((SCHEDULES.plural, meta["namespace"], labels[LABEL_SCHEDULE]))
             return
         key = (resource.plural, meta["namespace"], meta["name"])
         if resource is BACKUPS:
@@ -132,40 +165,84 @@ class Keeper:
         raw = await self._kube.get(BACKUPS, namespace, name)
         if raw is None:
             return math.inf
-        found = backup.Seen(raw, self._clock(), pod, await self._cluster(raw), self._troubles.get(key, (0, ""))[1])
+        trouble = self._troubles.get(key, (0, ""))[1]
+        seen = Seen(raw, self._clock(), pod, await self._cluster(raw), trouble, default_repository=self._repository)
+        if seen.status.get("phase") in (*ENDED, "Deleting"):
+            return await self._advance(seen)
+        seen = replace(seen, waiting=[one for one in await self._clusters(namespace) if one.waits_for(raw)])
+        if pod is not None or not seen.record.taken:
+            return await self._advance(seen)
+        async with self._starting_verification:
+            verifying = await self._kube.select(PODS, namespace, f"{LABEL_TASK}=verify")
+            return await self._advance(replace(seen, verifying=len(verifying)))
+
+    async def _advance(self, seen: Seen) -> float:
         try:
-            return await self._do(BACKUPS, raw, backup.decide(found))
+            return await self._do(BACKUPS, seen.raw, backup.decide(seen))
         except KubeError as error:
-            # No pod begins any more in a namespace that goes: its claims go with it, and nobody could delete the file.
-            if error.code == 403 and "being terminated" in error.message and "deletionTimestamp" in raw["metadata"]:
-                return await self._do(BACKUPS, raw, backup.let_go(found))
-            raise
+            terminating = error.code == 403 and "being terminated" in error.message
+            if not terminating or seen.status.get("phase") != "Deleting":
+                raise
+        verdict = removal.leave_file(seen, BackupSpec.parse(seen.raw["spec"]), "the namespace is being deleted")
+        return await self._do(BACKUPS, seen.raw, verdict)
 
     async def _schedule(self, key: Key) -> float:
         _, namespace, name = key
-        made = await self._kube.select(BACKUPS, namespace, f"{LABEL_SCHEDULE}={name}")
+        labelled = await self._kube.select(BACKUPS, namespace, f"{LABEL_SCHEDULE}={name}")
         raw = await self._kube.get(SCHEDULES, namespace, name)
         if raw is None:
             return math.inf
-        found = schedule.Seen(
-            raw,
-            self._clock(),
-            [schedule.Made(one) for one in made],
-            await self._cluster(raw),
-            await self._kube.get(DEPLOYMENTS, namespace, archive_name(name)),
-            self._troubles.get(key, (0, ""))[1],
-        )
-        metrics.backup_due(namespace, raw["spec"]["cluster"], name, schedule.late_since(found))
-        return await self._do(SCHEDULES, raw, schedule.decide(found))
+        # An earlier schedule with this name may have backed up another cluster.
+        made = [retention.Made(one) for one in labelled if one["spec"]["cluster"] == raw["spec"]["cluster"]]
+        trouble = self._troubles.get(key, (0, ""))[1]
+        seen = schedule.Seen(raw, self._clock(), made, await self._cluster(raw), trouble=trouble)
+        try:
+            spec = ScheduleSpec.parse(raw["spec"])
+        except (KeyError, TypeError, ValueError):
+            spec = None  # the decision reports it
+        if spec is not None:
+            seen = replace(seen, archive=await self._archive(namespace, name, spec, seen.cluster))
+            if retention.expired(made, spec, seen.now):
+                seen = replace(seen, clusters=await self._clusters(namespace))
+        metrics.backup_due(namespace, raw["spec"]["cluster"], name, schedule.late_since(seen))
+        return await self._do(SCHEDULES, raw, schedule.decide(seen))
+
+    async def _archive(self, namespace: str, name: str, spec: ScheduleSpec, cluster: Cluster | None) -> Archive:
+        seen = Archive(await self._kube.get(DEPLOYMENTS, namespace, archive_name(name)))
+        if spec.archive is None or cluster is None:
+            return seen
+        pods = await self._kube.select(PODS, namespace, f"{LABEL_SCHEDULE}={name}")
+        seen = replace(seen, pod=archiving.current_pod(pods, spec, cluster))
+        if not images.supports(cluster.runs_as, FILE_CHECKS_VERSION):
+            pod_spec = archive_pod_spec(spec.to, spec.archive, cluster)
+            seen = replace(seen, credentials=await credentials.digest(self._kube, namespace, pod_spec))
+        host = archiving.address(seen.pod)
+        try:
+            return replace(seen, progress=await self._probe(host, METRICS_PORT)) if host else seen
+        except ProbeError as error:
+            return replace(seen, probe_error=one_line(str(error)))
 
     async def _cluster(self, raw: Object) -> Cluster | None:
-        found = await self._kube.get(CLUSTERS, raw["metadata"]["namespace"], raw["spec"]["cluster"])
-        with contextlib.suppress(KeyError, TypeError, ValueError):
-            return Cluster.read(found) if found is not None else None
-        return None
+        namespace, name = raw["metadata"]["namespace"], raw["spec"]["cluster"]
+        found = await self._kube.get(CLUSTERS, namespace, name)
+        if found is None:
+            return None
+        return _parsed(found, await self._kube.select(PODS, namespace, selector_text(name)))
+
+    async def _clusters(self, namespace: str) -> list[Cluster]:
+        found = (_parsed(one) for one in await self._kube.select(CLUSTERS, namespace, ""))
+        return [one for one in found if one is not None]
+
+    async def _report_file_left(self, raw: Object, message: str) -> None:
+        """Logs, counts and records the warning. A terminating namespace rejects the Event, which must not block."""
+        meta = raw["metadata"]
+        log.warning("%s %s/%s: %s", BACKUPS.plural, meta["namespace"], meta["name"], message)
+        metrics.BACKUP_FILES_LEFT.inc()
+        with contextlib.suppress(KubeError):
+            await self._kube.create(EVENTS, meta["namespace"], file_left_event(raw, message, self._clock()))
 
     async def _do(self, resource: Resource, raw: Object, verdict: Verdict) -> float:
-        """Tells, and then does: what is told must be there when the pod that it was read from goes."""
+        """Writes the status and then acts, so that a pod's outcome is stored before the pod is deleted."""
         meta = raw["metadata"]
         namespace, same = meta["namespace"], {"uid": meta["uid"], "resourceVersion": meta["resourceVersion"]}
         patch = changes(verdict.status, raw.get("status") or {})
@@ -174,13 +251,15 @@ class Keeper:
                 resource, namespace, meta["name"], {"metadata": same, "status": patch}, "status"
             )
             same["resourceVersion"] = answer["metadata"]["resourceVersion"]
+        if verdict.file_left:
+            await self._report_file_left(raw, verdict.file_left)
         match verdict.act:
             case Create(kind, body):
                 await self._kube.create(kind, namespace, body)
             case Replace(kind, body):
                 await self._kube.replace(kind, namespace, body["metadata"]["name"], body)
-            case Delete(kind, name, uid):
-                await self._kube.delete(kind, namespace, name, uid)
+            case Delete(kind, name, uid, unchanged):
+                await self._kube.delete(kind, namespace, name, uid, unchanged)
             case Edit(name, edit):
                 version = {**(same if name == meta["name"] and resource is BACKUPS else {}), **edit["metadata"]}
                 await self._kube.merge(BACKUPS, namespace, name, {**edit, "metadata": version})
@@ -211,3 +290,10 @@ class Keeper:
         metrics.backup_done(*cluster, max(good.values(), default=None))
         if not good:
             del self._good[cluster]
+
+
+def _parsed(cluster: Object, member_pods: Sequence[Object] = ()) -> Cluster | None:
+    try:
+        return Cluster.read(cluster, member_pods)
+    except (KeyError, TypeError, ValueError):
+        return None

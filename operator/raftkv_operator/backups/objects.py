@@ -1,7 +1,7 @@
-"""The objects that backups are made with: a pod that saves or deletes, and the Deployment that archives.
+"""Builds the pods that save, verify, search for and delete a backup, and the Deployment that archives.
 
-They are of the node's image, run as its members do, and carry none of the labels by which a cluster's own loop, its
-Services and its disruption budget find members.
+They run the node's image as the members' user. They carry none of the labels by which a cluster's loop, its Services
+and its disruption budget select members.
 """
 
 from __future__ import annotations
@@ -16,9 +16,10 @@ from raftkv_operator.api.beginning import complete
 from raftkv_operator.api.location import BackupLocation
 from raftkv_operator.api.restore import Restore
 from raftkv_operator.api.types import ClusterSpec, Latch, Names, Object
+from raftkv_operator.backups.spec import ArchiveSpec
 from raftkv_operator.observe.seams import BACKUPS, SCHEDULES, Resource
 from raftkv_operator.observe.views import format_time
-from raftkv_operator.resources import helpers
+from raftkv_operator.resources import helpers, images
 from raftkv_operator.resources.access import Access, access
 
 LABEL_BACKUP: Final = f"{constants.GROUP}/backup"
@@ -26,68 +27,134 @@ LABEL_SCHEDULE: Final = f"{constants.GROUP}/schedule"
 LABEL_TASK: Final = f"{constants.GROUP}/task"
 ANNOTATION_CLUSTER_ID: Final = f"{constants.GROUP}/cluster-id"
 ANNOTATION_DUE: Final = f"{constants.GROUP}/due"
-"""Of a scheduled backup: the moment that it was due at."""
+"""The scheduled time of a backup."""
+ANNOTATION_REQUESTED: Final = f"{constants.GROUP}/requested-at"
+"""When the schedule created the backup. A copy of the object has a later creation time."""
+ANNOTATION_CHECK: Final = f"{constants.GROUP}/check"
+"""Each new value makes a completed backup check once that its file still exists."""
 FINALIZER: Final = f"{constants.GROUP}/backup-file"
-"""Of a backup whose file is to go with it."""
+"""Set on a backup whose file is deleted with it."""
 
+CONTAINER: Final = "backup"
+OPEN_CONTAINER: Final = "open"
+ARCHIVE_CONTAINER: Final = "archive"
 METRICS_PORT: Final = 9180
+FILE_CHECKS_VERSION: Final = "0.3.0"
+"""The first release that can list and report existing files, run restore drills and reload credentials."""
+_CREDENTIALS_DIR: Final = "/etc/raftkv/storage-keys"
 
-Task = Literal["save", "delete"]
+Task = Literal["save", "verify", "search", "delete"]
 
 
 @dataclass(frozen=True, slots=True)
 class Cluster:
-    """The cluster that is backed up, by its custom resource."""
+    """A cluster, as its custom resource and its member pods describe it."""
 
     names: Names
     spec: ClusterSpec
     cluster_id: str = ""
     members: Sequence[Mapping[str, Any]] = ()
+    latch: Latch | None = None
+    member_pods: Sequence[Object] = ()
 
     @classmethod
-    def read(cls, raw: Object) -> Cluster:
+    def read(cls, raw: Object, member_pods: Sequence[Object] = ()) -> Cluster:
         """``KeyError``, ``TypeError`` or ``ValueError`` if its spec was never validated."""
         status = raw.get("status") or {}
         names, latch = Names(raw["metadata"]["namespace"], raw["metadata"]["name"]), Latch.parse(status)
         spec = ClusterSpec.parse(complete(raw["spec"], latch.defaults if latch is not None else {}))
-        return cls(names, spec, status.get("clusterID", ""), status.get("members") or ())
+        return cls(names, spec, status.get("clusterID", ""), status.get("members") or (), latch, member_pods)
 
     @property
     def runs_as(self) -> Object:
-        """What a pod has of the members: who has written a file may delete it, too."""
-        return helpers.runs_as(self.spec)
+        """The settings of its helper pods, with an image that is known to run."""
+        return images.runs_as(self.spec, self.member_pods)
+
+    @property
+    def opened(self) -> bool:
+        """Whether it has been opened to clients."""
+        return self.latch is not None and self.latch.phase == "Opened"
+
+    def waits_for(self, backup: Object) -> bool:
+        """Whether it has yet to restore this backup, which it names either as an object or by its file."""
+        recovery, latch = self.spec.recovery, self.latch
+        recovers = recovery is not None and latch is not None and recovery.cluster_id == latch.cluster_id
+        if self.opened and not recovers:
+            return False
+        place = (backup.get("status") or {}).get("place")
+        return any(
+            one.backup == backup["metadata"]["name"] or (one.location is not None and one.location.shown() == place)
+            for one in (self.spec.restore, recovery.back_to if recovery is not None else None)
+            if one is not None
+        )
 
 
 def pod_name(backup: str) -> str:
-    """The pod of a backup: one at a time, whatever it does."""
+    """The name of a backup's pod, whatever its task."""
     return f"{backup}-backup"
 
 
-def save_pod(backup: Object, to: BackupLocation, file: str, cluster: Cluster, resources: Object, until: int) -> Object:
-    """Saves to ``file`` within ``to``, and opens what it has saved before that gets its name. The members' token
-    is good for it where users have to log in whom no custom resource declares."""
-    reach = access(cluster.spec, cluster.names, cluster.members, admin=True)
+def user_for(task: Task, runs_as: Object) -> Object:
+    """``runs_as`` with an image that has the command for a task."""
+    return images.at_least(runs_as, FILE_CHECKS_VERSION) if task in ("verify", "search") else runs_as
+
+
+def save_pod(
+    backup: Object,
+    to: BackupLocation,
+    file: str,
+    cluster: Cluster,
+    resources: Object,
+    deadline_seconds: int,
+    *,
+    opens: Restore | None = None,
+    unless_exists: str = "",
+    any_member: bool = False,
+) -> Object:
+    """A pod that saves to ``file`` within ``to``, and verifies the snapshot before the file gets its name.
+
+    It first verifies ``opens``. It takes no backup if a file matches the glob ``unless_exists``. With
+    ``any_member`` it also asks members that are not ready.
+    """
+    user = cluster.runs_as
+    reach = access(cluster.spec, cluster.names, cluster.members, admin=True, any_member=any_member)
     words = ["snapshot", "save", to.place(file), "--verify", f"--result-file={helpers.RESULT_FILE}", *reach.arguments]
-    pod = _pod(backup, "save", words, to, cluster.runs_as, reach, resources)
+    if unless_exists and images.supports(user, FILE_CHECKS_VERSION):
+        words.append(f"--unless-exists={unless_exists}")
+    pod = _pod(backup, "save", words, to, user, reach, resources)
     pod["metadata"]["annotations"] = {ANNOTATION_CLUSTER_ID: cluster.cluster_id}
-    pod["spec"] |= {"activeDeadlineSeconds": until, **helpers.where(cluster.spec)}
-    return pod
+    pod["spec"] |= {"activeDeadlineSeconds": deadline_seconds, **helpers.where(cluster.spec)}
+    if opens is not None and (source := opens.location) is not None:
+        words = ["snapshot", "verify", *opens.arguments(source.place())]
+        first = helpers.container(OPEN_CONTAINER, words, user, source.env(), source.mounts(read_only=True), resources)
+        pod["spec"]["initContainers"] = [first]
+    return helpers.customize(pod, user)
 
 
-def opening(source: Restore, runs_as: Object) -> Object:
-    """An init container for a pod that saves: it makes a member's database of what a cluster is to go back to."""
-    assert source.location is not None
-    words = ["snapshot", "verify", *source.arguments(source.location.place())]
-    return helpers.container("open", words, runs_as, source.location.env(), source.location.mounts(read_only=True))
+def verify_pod(backup: Object, to: BackupLocation, file: str, runs_as: Object, resources: Object) -> Object:
+    """A pod that verifies the existing ``file`` within ``to``."""
+    words = ["snapshot", "verify", to.place(file), f"--result-file={helpers.RESULT_FILE}"]
+    return helpers.customize(_pod(backup, "verify", words, to, runs_as, Access(()), resources), runs_as)
+
+
+def search_pod(backup: Object, to: BackupLocation, glob: str, runs_as: Object) -> Object:
+    """A pod that lists the cluster's files that match ``glob``."""
+    directory = to.place(backup["spec"]["cluster"])
+    words = ["snapshot", "list", directory, f"--match={glob}", f"--result-file={helpers.RESULT_FILE}"]
+    pod = _pod(backup, "search", words, to, runs_as, Access(()), {})
+    if request := (backup["metadata"].get("annotations") or {}).get(ANNOTATION_CHECK):
+        pod["metadata"]["annotations"] = {ANNOTATION_CHECK: request}
+    return helpers.customize(pod, runs_as)
 
 
 def delete_pod(backup: Object, to: BackupLocation, file: str, runs_as: Object) -> Object:
-    """Deletes ``file`` within ``to``."""
-    return _pod(backup, "delete", ["snapshot", "delete", to.place(file)], to, runs_as, Access(()), {})
+    """A pod that deletes ``file`` within ``to``."""
+    words = ["snapshot", "delete", to.place(file)]
+    return helpers.customize(_pod(backup, "delete", words, to, runs_as, Access(()), {}), runs_as)
 
 
-def scheduled_backup(schedule: Object, spec: Object, cluster: str, due: datetime) -> Object:
-    """The backup that is due at a moment. It has no owner: a schedule that is deleted takes no backup with it."""
+def scheduled_backup(schedule: Object, spec: Object, due: datetime, now: datetime) -> Object:
+    """The backup for a scheduled time. It has no owner, so that it outlives the schedule."""
     meta = schedule["metadata"]
     return {
         "apiVersion": BACKUPS.api_version,
@@ -95,31 +162,53 @@ def scheduled_backup(schedule: Object, spec: Object, cluster: str, due: datetime
         "metadata": {
             "name": f"{meta['name']}-{due:%Y%m%d-%H%M}",
             "namespace": meta["namespace"],
-            "labels": {LABEL_SCHEDULE: meta["name"], constants.LABEL_CLUSTER: cluster},
-            "annotations": {ANNOTATION_DUE: format_time(due)},
+            "labels": {LABEL_SCHEDULE: meta["name"], constants.LABEL_CLUSTER: spec["cluster"]},
+            "annotations": {ANNOTATION_DUE: format_time(due), ANNOTATION_REQUESTED: format_time(now)},
         },
         "spec": spec,
     }
 
 
+def file_left_event(backup: Object, message: str, now: datetime) -> Object:
+    """The Warning Event for a file that a deleted backup leaves behind. Its fixed name makes a retry harmless."""
+    meta = backup["metadata"]
+    involved = {key: meta[key] for key in ("name", "namespace", "uid")}
+    return {
+        "apiVersion": "v1",
+        "kind": "Event",
+        "metadata": {"name": f"{meta['name']}.{meta['uid'][:8]}", "namespace": meta["namespace"]},
+        "involvedObject": {"apiVersion": BACKUPS.api_version, "kind": BACKUPS.kind, **involved},
+        "reason": "BackupFileLeft",
+        "message": message[:1024],
+        "type": "Warning",
+        "count": 1,
+        "firstTimestamp": format_time(now),
+        "lastTimestamp": format_time(now),
+        "source": {"component": constants.FIELD_MANAGER},
+    }
+
+
 def archive_name(schedule: str) -> str:
-    """The Deployment of a schedule that archives."""
+    """The name of a schedule's Deployment."""
     return f"{schedule}-archive"
 
 
-def archive(schedule: Object, to: BackupLocation, words: Sequence[str], cluster: Cluster) -> Object:
-    """``raftkv archive`` as a Deployment; ``words`` are its flags. It asks the cluster's Service, or each member that
-    comes or goes would start it anew. A cluster of another id has another archive."""
-    meta, runs_as = schedule["metadata"], cluster.runs_as
-    reach = access(cluster.spec, cluster.names, cluster.members, admin=True, by_service=True)
-    place = to.place(f"{cluster.names.cluster}/archive-{cluster.cluster_id}")
-    selector = helpers.found_by("raftkv-archive", cluster.names.cluster)
-    labels = {**selector, constants.LABEL_MANAGED_BY: constants.MANAGED_BY, LABEL_SCHEDULE: meta["name"]}
-    selector[LABEL_SCHEDULE] = meta["name"]
-    arguments = ["archive", place, f"--listen=:{METRICS_PORT}", *words, *reach.arguments]
-    container = _container("archive", arguments, to, runs_as, reach, {})
-    container["ports"] = [helpers.metrics_port(METRICS_PORT)]
-    spec = {**_shared(to, runs_as, reach), **helpers.where(cluster.spec), "containers": [container]}
+def archive_path(cluster: Cluster) -> str:
+    """The archive's path within ``spec.to``. Each cluster id has its own archive."""
+    return f"{cluster.names.cluster}/archive-{cluster.cluster_id}"
+
+
+def archive_place(to: BackupLocation, cluster: Cluster) -> str:
+    """The archive's location as ``raftkv archive`` takes it."""
+    return to.place(archive_path(cluster))
+
+
+def archive(schedule: Object, to: BackupLocation, spec: ArchiveSpec, cluster: Cluster) -> Object:
+    """``raftkv archive`` as a Deployment. It connects to the Service, so that scaling does not restart it."""
+    meta = schedule["metadata"]
+    selector = {**helpers.found_by("raftkv-archive", cluster.names.cluster), LABEL_SCHEDULE: meta["name"]}
+    labels = {**selector, constants.LABEL_MANAGED_BY: constants.MANAGED_BY}
+    template = {"metadata": {"labels": labels}, "spec": archive_pod_spec(to, spec, cluster)}
     return {
         "apiVersion": "apps/v1",
         "kind": "Deployment",
@@ -134,15 +223,43 @@ def archive(schedule: Object, to: BackupLocation, words: Sequence[str], cluster:
             # A claim may be for one host at a time.
             "strategy": {"type": "Recreate"},
             "selector": {"matchLabels": selector},
-            "template": {"metadata": {"labels": labels}, "spec": spec},
+            "template": helpers.customize(template, cluster.runs_as),
         },
     }
+
+
+def archive_pod_spec(to: BackupLocation, spec: ArchiveSpec, cluster: Cluster) -> Object:
+    """The spec of the archive's pod, without ``spec.helperPods``."""
+    user = cluster.runs_as
+    reach = access(cluster.spec, cluster.names, cluster.members, admin=True, by_service=True)
+    words = [
+        "archive",
+        archive_place(to, cluster),
+        f"--listen=$(POD_IP):{METRICS_PORT}",
+        f"--every={spec.every}",
+        f"--snapshot-every={spec.snapshot_every}",
+        f"--keep={spec.keep}",
+        *reach.arguments,
+    ]
+    env = [{"name": "POD_IP", "valueFrom": {"fieldRef": {"fieldPath": "status.podIP"}}}, *to.env(), *reach.env]
+    volumes, mounts = [*to.volumes(), *reach.volumes], [*to.mounts(), *reach.mounts]
+    if images.supports(user, FILE_CHECKS_VERSION):
+        words += [f"--drill-every={spec.drill_every}"] if spec.drill_every else []
+        if to.secret_name:
+            # The kubelet updates mounted Secrets but never variables, and a restart would abort a running snapshot.
+            env.append({"name": "RAFTKV_S3_CREDENTIALS_DIR", "value": _CREDENTIALS_DIR})
+            volumes.append(helpers.secret_volume("storage-keys", to.secret_name))
+            mounts.append(helpers.secret_mount("storage-keys", _CREDENTIALS_DIR))
+    container = helpers.container(ARCHIVE_CONTAINER, words, user, env, mounts, spec.resources)
+    container["ports"] = [helpers.metrics_port(METRICS_PORT)]
+    return {**helpers.pod(user, volumes), **helpers.where(cluster.spec), "containers": [container]}
 
 
 def _pod(
     backup: Object, task: Task, words: list[str], to: BackupLocation, runs_as: Object, reach: Access, resources: Object
 ) -> Object:
-    meta = backup["metadata"]
+    meta, user = backup["metadata"], user_for(task, runs_as)
+    mounts = [*to.mounts(read_only=task in ("verify", "search")), *reach.mounts]
     return {
         "apiVersion": "v1",
         "kind": "Pod",
@@ -155,13 +272,15 @@ def _pod(
                 constants.LABEL_MANAGED_BY: constants.MANAGED_BY,
                 LABEL_BACKUP: meta["name"],
                 LABEL_TASK: task,
+                # A restored pod would save current data under the old file name, or delete the file.
+                "velero.io/exclude-from-backup": "true",
             },
             "ownerReferences": [_owner(backup, BACKUPS)],
         },
         "spec": {
-            **_shared(to, runs_as, reach),
+            **helpers.pod(user, [*to.volumes(), *reach.volumes]),
             "restartPolicy": "Never",
-            "containers": [_container("backup", words, to, runs_as, reach, resources)],
+            "containers": [helpers.container(CONTAINER, words, user, [*to.env(), *reach.env], mounts, resources)],
         },
     }
 
@@ -176,13 +295,3 @@ def _owner(raw: Object, resource: Resource) -> Object:
         "controller": True,
         "blockOwnerDeletion": True,
     }
-
-
-def _shared(to: BackupLocation, runs_as: Object, reach: Access) -> Object:
-    return helpers.pod(runs_as, [*to.volumes(), *reach.volumes])
-
-
-def _container(
-    name: str, words: list[str], to: BackupLocation, runs_as: Object, reach: Access, resources: Object
-) -> Object:
-    return helpers.container(name, words, runs_as, [*to.env(), *reach.env], [*to.mounts(), *reach.mounts], resources)

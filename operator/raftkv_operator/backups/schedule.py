@@ -1,140 +1,120 @@
-"""One schedule: which backup is due, which is no longer needed, and whether the archive runs. Pure.
+"""One schedule: which backup is due, and whether backups and the archive are making progress. Pure.
 
-Runs follow the rules of a CronJob that forbids concurrency: one that is due while another is under way, while the
-operator is away, or while the cluster sleeps, is made up for once, by the latest of all that were missed.
+Runs follow the rules of a CronJob that forbids concurrency. If runs are missed because another is in progress, the
+operator is down or the cluster hibernates, only the latest one is made up for.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import Any, Final
 
 from raftkv_operator.api.types import Object
-from raftkv_operator.backups import objects
-from raftkv_operator.backups.backup import ENDED
-from raftkv_operator.backups.objects import ANNOTATION_DUE, FINALIZER, Cluster
-from raftkv_operator.backups.spec import ScheduleSpec
-from raftkv_operator.backups.state import (
-    AWAITED_SECONDS,
-    SOON_SECONDS,
-    Create,
-    Delete,
-    Edit,
-    Replace,
-    Verdict,
-    timed,
-)
+from raftkv_operator.backups import archiving, objects, retention
+from raftkv_operator.backups.archiving import ARCHIVING, RESTORE_VERIFIED, Archive
+from raftkv_operator.backups.attempt import ENDED
+from raftkv_operator.backups.backup import check_pending
+from raftkv_operator.backups.objects import ANNOTATION_CHECK, Cluster
+from raftkv_operator.backups.retention import Made
+from raftkv_operator.backups.spec import ScheduleSpec, duration
+from raftkv_operator.backups.state import AWAITED_SECONDS, SOON_SECONDS, Create, Edit, Verdict, condition, timed
 from raftkv_operator.backups.times import Timetable
-from raftkv_operator.observe.seams import BACKUPS, DEPLOYMENTS
-from raftkv_operator.observe.views import controller_uid, format_time, parse_time
-from raftkv_operator.resources.common import covers
+from raftkv_operator.observe.seams import BACKUPS
+from raftkv_operator.observe.views import format_time, parse_time
 from raftkv_operator.status.condition import Condition
 
-KEPT_FAILURES: Final = 3
-"""So many failed backups stay, for people to see why."""
 LOOK_SECONDS: Final = 600.0
-"""A schedule is looked at this often at least: ages move by themselves."""
-_ARCHIVE_LOOK_SECONDS: Final = 60.0
-"""And one that archives this often: members may come to take nothing but TLS."""
+"""Maximum time between two passes, because backups age without any event."""
+_ARCHIVE_LOOK_SECONDS: Final = 30.0
+"""The same for a schedule with an archive, whose progress is polled."""
 _LOOKS_SECONDS: Final = {"ClusterMissing": 60.0, "ClusterHibernates": 60.0, "BackupRunning": AWAITED_SECONDS}
-"""Neither clusters nor Deployments are watched for it."""
-
-
-@dataclass(frozen=True, slots=True)
-class Made:
-    """One backup of the schedule."""
-
-    raw: Object
-
-    @property
-    def phase(self) -> str:
-        """As its status says."""
-        return str((self.raw.get("status") or {}).get("phase", ""))
-
-    @property
-    def going(self) -> bool:
-        """Whether it is being deleted."""
-        return "deletionTimestamp" in self.raw["metadata"]
-
-    @property
-    def due(self) -> datetime | None:
-        """The moment that it was made for."""
-        return parse_time((self.raw["metadata"].get("annotations") or {}).get(ANNOTATION_DUE))
-
-    @property
-    def cluster_id(self) -> str:
-        """Whose data it has: a cluster that is made again under the same name has another id."""
-        return str((self.raw.get("status") or {}).get("clusterID", ""))
-
-    def completed(self, now: datetime) -> datetime:
-        """When it was done; one that does not say so counts as new."""
-        return parse_time((self.raw.get("status") or {}).get("completedAt")) or now
+"""Clusters and Deployments are polled, not watched."""
+_ACTIVE: Final = ("Scheduled", "BackupRunning")
+_BACKUP_FAILED: Final = "BackupFailed"
+MAX_PENDING: Final = timedelta(minutes=5)
+"""A backup that waits or retries for longer than this makes the schedule not Ready."""
 
 
 @dataclass(frozen=True, slots=True)
 class Seen:
-    """What a pass knows of one schedule."""
+    """The observed state of one schedule."""
 
     raw: Object
     now: datetime
     backups: Sequence[Made] = ()
     cluster: Cluster | None = None
-    archive: Object | None = None
+    archive: Archive = field(default_factory=Archive)
     trouble: str = ""
-    """Why the last step of this operator did not succeed; empty if it did."""
+    """Why the last step of this operator failed; empty if it succeeded."""
+    clusters: Sequence[Cluster] = ()
+    """All clusters in the namespace. They are read only if a backup has expired."""
 
     @property
     def status(self) -> Mapping[str, Any]:
-        """As it was last told."""
+        """The status as last written."""
         return self.raw.get("status") or {}
 
     @property
     def created(self) -> datetime:
-        """When the schedule was made."""
+        """The creation time of the schedule."""
         return parse_time(self.raw["metadata"]["creationTimestamp"]) or self.now
 
     @property
     def good(self) -> list[Made]:
-        """Backups that stay and can be restored, the newest first."""
-        done = [one for one in self.backups if one.phase == "Completed" and not one.going]
-        return sorted(done, key=lambda one: one.completed(self.now), reverse=True)
+        """The completed backups, newest first."""
+        return retention.completed(self.backups, self.now)
+
+    @property
+    def running(self) -> list[Made]:
+        """The backups that are being taken."""
+        return [one for one in self.backups if one.phase not in (*ENDED, "Deleting") and not one.taken]
 
     @property
     def last_run(self) -> datetime | None:
-        """The latest moment that a backup was made for."""
+        """The latest scheduled time for which a backup was created."""
         known = [parse_time(self.status.get("lastScheduleTime")), *(one.due for one in self.backups)]
         return max((one for one in known if one is not None), default=None)
 
 
 def decide(seen: Seen) -> Verdict:
-    """What comes next. One thing a pass: first what is too old goes, then the archive, then what is due."""
+    """The status and one action."""
     if "deletionTimestamp" in seen.raw["metadata"]:
         return Verdict({})
     try:
         spec = ScheduleSpec.parse(seen.raw["spec"])
         times = Timetable(spec.schedule, spec.time_zone) if spec.schedule else None
     except (KeyError, TypeError, ValueError) as error:
-        return Verdict(_status(seen, None, "InvalidSchedule", str(error)))
+        return Verdict(_status(seen, [Condition("Ready", "False", "InvalidSchedule", str(error))]))
     due = _due(seen, spec, times) if times else None
-    reason, words = _state(seen, spec, due)
+    state, message = _state(seen, spec, due)
     following = times.after(seen.now) if times and not spec.suspend else None
-    status = _status(seen, spec, reason, words, following)
-    act = _expire(seen, spec) or _archive(seen, spec)
-    if act is None and due is not None and reason == "Scheduled":
-        act = Create(BACKUPS, objects.scheduled_backup(seen.raw, spec.backup, spec.cluster, due))
+    of_archive, drill = _archive_conditions(seen, spec, state, message)
+    ready = _ready(seen, state, message, of_archive)
+    status = {**_status(seen, [ready, *of_archive], following), "restoreDrill": drill}
+    starts = objects.scheduled_backup(seen.raw, spec.backup, due, seen.now) if due and state == "Scheduled" else None
+    # Expiry frees quota for the due backup, and a rejected Deployment must not prevent that backup.
+    act = (
+        retention.expire(retention.expired(seen.backups, spec, seen.now), seen.clusters)
+        or (Create(BACKUPS, starts) if starts else None)
+        or archiving.reconcile(seen.raw, spec, seen.cluster, seen.archive)
+        or _request_check(seen, spec)
+    )
     if act is not None:
         return Verdict(status, act, SOON_SECONDS)
-    pause = (following - seen.now).total_seconds() if following else LOOK_SECONDS
-    awaited = spec.archive is not None and not spec.suspend and not _archives(seen)
-    usual = LOOK_SECONDS if spec.archive is None else _ARCHIVE_LOOK_SECONDS
-    look = AWAITED_SECONDS if awaited else _LOOKS_SECONDS.get(reason, usual)
-    return Verdict(status, None, min(max(pause, 0.0), look))
+    looks = [_LOOKS_SECONDS.get(state, LOOK_SECONDS)]
+    if following is not None:
+        looks.append(max((following - seen.now).total_seconds(), 0.0))
+    if seen.running:
+        looks.append(_ARCHIVE_LOOK_SECONDS)
+    if of_archive and state in _ACTIVE:
+        looks.append(_ARCHIVE_LOOK_SECONDS if all(one.status == "True" for one in of_archive) else AWAITED_SECONDS)
+    return Verdict(status, None, min(looks))
 
 
 def late_since(seen: Seen) -> datetime | None:
-    """The moment at which the first backup after the last good one is or was due; None if none is to be expected."""
+    """The time at which the first backup after the last good one is or was due; None if none is expected."""
     try:
         spec = ScheduleSpec.parse(seen.raw["spec"])
         times = Timetable(spec.schedule, spec.time_zone) if spec.schedule else None
@@ -147,7 +127,7 @@ def late_since(seen: Seen) -> datetime | None:
 
 
 def _due(seen: Seen, spec: ScheduleSpec, times: Timetable) -> datetime | None:
-    """The moment that a backup is to be made for now; None if there is none."""
+    """The scheduled time for which a backup should be created now; None if there is none."""
     last = seen.last_run
     if last is None and spec.immediate:
         return seen.created
@@ -159,95 +139,97 @@ def _due(seen: Seen, spec: ScheduleSpec, times: Timetable) -> datetime | None:
 
 
 def _state(seen: Seen, spec: ScheduleSpec, due: datetime | None) -> tuple[str, str]:
-    """Why nothing begins although it may be due, or that it does."""
+    """``Scheduled`` if a due backup may start; otherwise the reason and a message."""
     if seen.cluster is None:
         return "ClusterMissing", f"there is no RaftKVCluster {spec.cluster} in this namespace"
     if seen.cluster.spec.hibernates:
         return "ClusterHibernates", f"{spec.cluster} hibernates"
     if spec.suspend:
         return "Suspended", "no backup is begun while suspend is set"
-    running = [one for one in seen.backups if one.phase not in ENDED and not one.going]
-    if due is not None and running:
-        return "BackupRunning", f"the next one waits for {running[0].raw['metadata']['name']}"
-    return "Scheduled", seen.trouble or "as wished"
+    if due is not None and seen.running:
+        return "BackupRunning", f"the next one waits for {seen.running[0].name}"
+    return "Scheduled", "backups run as specified"
 
 
-def _expire(seen: Seen, spec: ScheduleSpec) -> Edit | Delete | None:
-    """Takes away one backup that the retention no longer wants, and its file with it. The last good one of each
-    cluster id stays: it may be all that is left of a cluster that was lost and made again."""
-    good = seen.good
-    last = {one.cluster_id: one for one in reversed(good)}
-    old = [
-        one
-        for place, one in enumerate(good)
-        if one is not last[one.cluster_id] and (place >= spec.max_count or _older(one, seen.now, spec.max_age))
-    ]
-    failed = [one for one in seen.backups if one.phase == "Failed" and not one.going]
-    failed.sort(key=lambda one: one.due or seen.created, reverse=True)
-    for one in [*reversed(old), *failed[KEPT_FAILURES:]]:
-        meta = one.raw["metadata"]
-        finalizers = meta.get("finalizers") or []
-        # The object must not go before it is sure that the file does.
-        if one.raw["spec"].get("deletionPolicy") != "Delete" or FINALIZER not in finalizers:
-            wanted = [*(name for name in finalizers if name != FINALIZER), FINALIZER]
-            version = {"uid": meta["uid"], "resourceVersion": meta["resourceVersion"]}
-            patch = {"metadata": {**version, "finalizers": wanted}, "spec": {"deletionPolicy": "Delete"}}
-            return Edit(meta["name"], patch)
-        return Delete(BACKUPS, meta["name"], meta["uid"])
+def _archive_conditions(
+    seen: Seen, spec: ScheduleSpec, state: str, message: str
+) -> tuple[list[Condition], Object | None]:
+    """The conditions of the archive, and ``status.restoreDrill``."""
+    if spec.archive is None:
+        return [], None
+    every, previous = spec.archive.drill_every, seen.status.get("restoreDrill")
+    if seen.cluster is None or state not in _ACTIVE:
+        stopped = "the archive is stopped while suspend is set" if state == "Suspended" else message
+        unverified = [Condition(RESTORE_VERIFIED, "Unknown", "NotRunning", stopped)] if every else []
+        return [Condition(ARCHIVING, "False", "NotRunning", stopped), *unverified], previous if every else None
+    progress = archiving.archiving(seen.raw, spec.archive, seen.archive)
+    if not every:
+        return [progress], None
+    drill = archiving.last_drill(spec, seen.cluster, seen.archive, previous or {})
+    return [progress, archiving.restore_verified(every, seen.cluster, seen.archive, drill, seen.now)], drill
+
+
+def _ready(seen: Seen, state: str, message: str, of_archive: Sequence[Condition]) -> Condition:
+    if state not in _ACTIVE:
+        return Condition("Ready", "False", state, message)
+    if seen.trouble:
+        return Condition("Ready", "False", "ReconcileError", seen.trouble)
+    if failure := _backup_failure(seen):
+        return Condition("Ready", "False", _BACKUP_FAILED, failure)
+    for one in of_archive:
+        if one.type == ARCHIVING and one.status != "True":
+            return Condition("Ready", "False", "NotArchiving", one.message)
+        if one.type == RESTORE_VERIFIED and one.status == "False":
+            return Condition("Ready", "False", "RestoreNotVerified", one.message)
+    return Condition("Ready", "True", state, message)
+
+
+def _backup_failure(seen: Seen) -> str:
+    """Why the latest backup failed or is stuck; empty if a later one completed."""
+    ended = [one for one in seen.backups if one.phase in ENDED]
+    latest = max(ended, key=lambda one: one.due or seen.created, default=None)
+    if latest is not None and latest.phase == "Failed":
+        return f"backup {latest.name} failed: {latest.status.get('message', '')}"
+    for one in seen.running:
+        age = seen.now - (parse_time(one.raw["metadata"]["creationTimestamp"]) or seen.now)
+        if age > MAX_PENDING and (one.phase != "Running" or one.status.get("failures")):
+            return f"backup {one.name} is not making progress: {one.status.get('message', '')}"
+    # Deleting the failed backup is no evidence that the next one will succeed.
+    previous = condition(seen.status, "Ready")
+    succeeded_since = latest is not None and latest.due == seen.last_run
+    still_failing = (
+        previous.get("reason") == _BACKUP_FAILED and not succeeded_since and seen.raw["spec"].get("schedule")
+    )
+    return str(previous["message"]) if still_failing else ""
+
+
+def _request_check(seen: Seen, spec: ScheduleSpec) -> Edit | None:
+    """Asks each backup once per drill interval, one at a time, to check that its file still exists."""
+    if spec.archive is None or not spec.archive.drill_every or spec.suspend:
+        return None
+    if any(check_pending(one.raw) for one in seen.good):
+        return None
+    for one in seen.good:
+        checked = parse_time(one.status.get("checkedFor")) or one.completed(seen.now)
+        if seen.now - checked >= duration(spec.archive.drill_every):
+            request = {ANNOTATION_CHECK: format_time(seen.now)}
+            return Edit(one.name, {"metadata": {"uid": one.raw["metadata"]["uid"], "annotations": request}})
     return None
 
 
-def _older(one: Made, now: datetime, age: timedelta | None) -> bool:
-    return age is not None and now - one.completed(now) > age
-
-
-def _archive(seen: Seen, spec: ScheduleSpec) -> Create | Replace | Delete | None:
-    """Makes the archive's Deployment as it should be, or takes it away."""
-    actual = seen.archive
-    if actual is not None and controller_uid(actual) != seen.raw["metadata"]["uid"]:
-        return None
-    wished = spec.archive
-    if wished is None or spec.suspend:
-        return None if actual is None else Delete(DEPLOYMENTS, actual["metadata"]["name"], actual["metadata"]["uid"])
-    if seen.cluster is None or not seen.cluster.cluster_id:
-        return None
-    words = [f"--every={wished.every}", f"--snapshot-every={wished.snapshot_every}", f"--keep={wished.keep}"]
-    body = objects.archive(seen.raw, spec.to, words, seen.cluster)
-    if actual is None:
-        return Create(DEPLOYMENTS, body)
-    # While no member is ready, nobody can say whether they take TLS.
-    if covers(actual.get("spec"), body["spec"]) or not any(one.get("ready") for one in seen.cluster.members):
-        return None
-    body["metadata"]["resourceVersion"] = actual["metadata"]["resourceVersion"]
-    return Replace(DEPLOYMENTS, body)
-
-
-def _archives(seen: Seen) -> bool:
-    """Whether the archive's pod runs."""
-    return bool(((seen.archive or {}).get("status") or {}).get("availableReplicas"))
-
-
-def _status(
-    seen: Seen, spec: ScheduleSpec | None, reason: str, words: str, following: datetime | None = None
-) -> Object:
+def _status(seen: Seen, conditions: Sequence[Condition], following: datetime | None = None) -> Object:
+    """The status. ``conditions`` starts with ``Ready``."""
     generation = int(seen.raw["metadata"].get("generation", 1))
     good, last = seen.good, seen.last_run
-    conditions = [Condition("Ready", "True" if reason in ("Scheduled", "BackupRunning") else "False", reason, words)]
-    if spec is not None and spec.archive is not None:
-        runs = _archives(seen)
-        text = (
-            "the log is archived" if runs else f"see the pods of the Deployment {seen.raw['metadata']['name']}-archive"
-        )
-        conditions.append(Condition("Archiving", str(runs), "Running" if runs else "NotRunning", text))
-    newest = (good[0].raw.get("status") or {}) if good else {}
+    newest = good[0].status if good else {}
     return {
         "observedGeneration": generation,
-        "message": words,
+        "message": conditions[0].message,
         "backups": len(good),
         "lastScheduleTime": format_time(last) if last else None,
         "nextScheduleTime": format_time(following) if following else None,
         "lastSuccessfulTime": newest.get("completedAt") or seen.status.get("lastSuccessfulTime"),
-        "lastBackup": good[0].raw["metadata"]["name"] if good else None,
+        "lastBackup": good[0].name if good else None,
         "lastRevision": newest.get("revision"),
         "conditions": [timed(one, seen.status, generation, seen.now) for one in conditions],
     }

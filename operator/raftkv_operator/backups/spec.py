@@ -34,6 +34,10 @@ class BackupSpec:
     deadline: timedelta = timedelta(hours=6)
     """A backup that is not done so long after it was asked for has failed."""
     resources: Object = field(default_factory=dict)
+    allow_incomplete: bool = False
+    """Whether a member that is not ready may provide the snapshot."""
+    reuse_name: bool = False
+    """Whether to take the backup even if an earlier object with this name left a file."""
 
     @classmethod
     def parse(cls, spec: Mapping[str, Any]) -> Self:
@@ -44,6 +48,8 @@ class BackupSpec:
             deletes_file=spec.get("deletionPolicy") == "Delete",
             deadline=duration(spec["deadline"]) if "deadline" in spec else cls.deadline,
             resources=dict(spec.get("resources", {})),
+            allow_incomplete=bool(spec.get("allowIncomplete", False)),
+            reuse_name=bool(spec.get("reuseName", False)),
         )
 
 
@@ -54,6 +60,9 @@ class ArchiveSpec:
     every: str = "5s"
     snapshot_every: str = "1d"
     keep: str = "7d"
+    drill_every: str = ""
+    """Interval between restore drills; empty if there are none."""
+    resources: Object = field(default_factory=dict)
 
     @classmethod
     def parse(cls, spec: Mapping[str, Any]) -> Self:
@@ -62,6 +71,8 @@ class ArchiveSpec:
             every=spec.get("every", cls.every),
             snapshot_every=spec.get("snapshotEvery", cls.snapshot_every),
             keep=spec.get("keep", cls.keep),
+            drill_every=spec.get("drillEvery", ""),
+            resources=dict(spec.get("resources", {})),
         )
 
 

@@ -44,6 +44,8 @@ class Delete:
     resource: Resource
     name: str
     uid: str
+    version: str = ""
+    """If set, the object is deleted only if it still has this resourceVersion."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,17 +63,24 @@ class Verdict:
     status: Object
     act: Create | Replace | Delete | Edit | None = None
     pause_seconds: float = REST_SECONDS
+    file_left: str = ""
+    """A warning to publish before the action, when a deleted backup may leave its file behind."""
 
 
-def timed(condition: Condition, old: Mapping[str, Any], generation: int, now: datetime) -> Object:
+def condition(status: Mapping[str, Any], kind: str) -> Mapping[str, Any]:
+    """The condition of this type in a status; empty if there is none."""
+    return next((one for one in status.get("conditions") or () if one["type"] == kind), {})
+
+
+def timed(new: Condition, old: Mapping[str, Any], generation: int, now: datetime) -> Object:
     """A condition as it stands in the status, with the time of its last change."""
-    before: Mapping[str, Any] = next((c for c in old.get("conditions") or () if c["type"] == condition.type), {})
-    same = before.get("status") == condition.status
+    before = condition(old, new.type)
+    same = before.get("status") == new.status
     return {
-        "type": condition.type,
-        "status": condition.status,
-        "reason": condition.reason,
-        "message": condition.message,
+        "type": new.type,
+        "status": new.status,
+        "reason": new.reason,
+        "message": new.message,
         "observedGeneration": generation,
         "lastTransitionTime": before["lastTransitionTime"] if same else format_time(now),
     }

@@ -32,19 +32,23 @@ def access(
     *,
     admin: bool = False,
     by_service: bool = False,
+    any_member: bool = False,
 ) -> Access:
-    """``spec`` and ``members`` are the custom resource's, the latter from its status; with ``admin`` the pod also shows
-    the token of the members' administration. Without members that are ready, and with ``by_service``, only the
-    cluster's Service is named."""
+    """How a pod connects to a cluster. ``members`` is ``status.members``.
+
+    The endpoints are the ready members and the Service: with ``by_service`` only the Service, and with ``any_member``
+    also the members that are not ready. With ``admin`` the pod authenticates with the admin token instead of as root.
+    The token does not depend on users: a replica cluster has no root Secret, and a login requires a quorum.
+    """
     by_tls = takes_tls(spec, members)
     endpoints = ",".join(
-        f"https://{one}" if by_tls else one for one in _endpoints(names, () if by_service else members)
+        f"https://{one}" if by_tls else one for one in _endpoints(names, () if by_service else members, any_member)
     )
     arguments, secrets = [f"--endpoints={endpoints}"], dict[str, tuple[str, str]]()
     if admin:
         arguments.append(f"--token-file={constants.TOKEN_DIR}/{constants.TOKEN_KEY}")
         secrets["admin"] = (names.admin_secret, constants.TOKEN_DIR)
-    if spec.auth is not None and spec.auth.enabled:
+    elif spec.auth is not None and spec.auth.enabled:
         arguments += [f"--user={ROOT}", f"--password-file={constants.ROOT_DIR}/{PASSWORD}"]
         secrets["root"] = (names.user_secret(ROOT), constants.ROOT_DIR)
     if by_tls:
@@ -74,9 +78,10 @@ def client_certificate(spec: ClusterSpec, names: Names) -> str:
     return names.client_tls_secret if spec.tls is not None else ""
 
 
-def _endpoints(names: Names, members: Sequence[Mapping[str, Any]]) -> list[str]:
-    """``HOST:PORT`` of each that is ready, the leader last; then the Service, behind which are those to come."""
+def _endpoints(names: Names, members: Sequence[Mapping[str, Any]], any_member: bool) -> list[str]:
+    """``HOST:PORT`` of the members, ready ones first and the leader last among them; then the Service."""
     ready = [one for one in members if one.get("ready") and one.get("role") in _ORDER]
     ready.sort(key=lambda one: (_ORDER[one["role"]], one["number"]))
-    hosts = [names.host(int(one["number"])) for one in ready]
+    others = [one for one in members if any_member and one not in ready and one.get("role") != "Removed"]
+    hosts = [names.host(int(one["number"])) for one in (*ready, *others)]
     return [f"{host}:{constants.CLIENT_PORT}" for host in [*hosts, names.service_host]]

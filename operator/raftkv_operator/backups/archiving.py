@@ -1,0 +1,193 @@
+"""The archive of a schedule: its Deployment, and conditions derived from the archiver's progress. Pure."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+from collections.abc import Mapping, Sequence
+from copy import deepcopy
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+from typing import Any, Final
+
+from raftkv_operator.api import constants
+from raftkv_operator.api.types import Object
+from raftkv_operator.backups import objects
+from raftkv_operator.backups.objects import ARCHIVE_CONTAINER, LABEL_SCHEDULE, Cluster
+from raftkv_operator.backups.spec import ArchiveSpec, ScheduleSpec, duration
+from raftkv_operator.backups.state import Create, Delete, Replace
+from raftkv_operator.observe.containers import container_spec, container_status, current_termination, exit_message
+from raftkv_operator.observe.credentials import ANNOTATION_CREDENTIALS
+from raftkv_operator.observe.seams import DEPLOYMENTS
+from raftkv_operator.observe.views import controller_uid, format_time, held_up, one_line, parse_time
+from raftkv_operator.resources import images
+from raftkv_operator.resources.common import covers
+from raftkv_operator.status.condition import Condition
+
+ARCHIVING: Final = "Archiving"
+RESTORE_VERIFIED: Final = "RestoreVerified"
+LAG_ALLOWANCE: Final = timedelta(minutes=1)
+"""Age that the newest archived revision may have beyond twice ``archive.every``."""
+DRILL_ALLOWANCE: Final = timedelta(hours=1)
+"""Age that the last successful drill may have beyond twice ``archive.drillEvery``, as in the alert."""
+
+
+@dataclass(frozen=True, slots=True)
+class Progress:
+    """What an archiver reports about itself."""
+
+    revision: int = 0
+    age_seconds: float | None = None
+    """Age of the newest restorable point; None if nothing can be restored."""
+    error: str = ""
+    drill_time: datetime | None = None
+    """Time of the last successful drill."""
+    drill_revision: int = 0
+    drill_error: str = ""
+    """Why the latest drill failed; empty if it succeeded or none has run."""
+
+
+@dataclass(frozen=True, slots=True)
+class Archive:
+    """The observed state of a schedule's archive."""
+
+    deployment: Object | None = None
+    pod: Object | None = None
+    progress: Progress | None = None
+    probe_error: str = ""
+    """Why a running pod did not report its progress."""
+    credentials: str | None = None
+    """Digest of the Secrets for an image that cannot reload them; None if it is unknown or not needed."""
+
+
+def current_pod(pods: Sequence[Object], spec: ScheduleSpec, cluster: Cluster) -> Object | None:
+    """The newest pod that archives this cluster id to this location. Progress of any other archive is no evidence."""
+    place = objects.archive_place(spec.to, cluster)
+    live = [
+        one
+        for one in pods
+        if "deletionTimestamp" not in one["metadata"] and (one.get("status") or {}).get("phase") != "Failed"
+        if place in container_spec(one["spec"], ARCHIVE_CONTAINER).get("args", ())
+    ]
+    return max(live, key=lambda one: str(one["metadata"].get("creationTimestamp", "")), default=None)
+
+
+def address(pod: Object | None) -> str:
+    """The IP address of a pod whose archiver runs; otherwise empty."""
+    if pod is None or "running" not in (container_status(pod, ARCHIVE_CONTAINER).get("state") or {}):
+        return ""
+    return str(pod["status"].get("podIP", ""))
+
+
+def reconcile(
+    schedule: Object, spec: ScheduleSpec, cluster: Cluster | None, seen: Archive
+) -> Create | Replace | Delete | None:
+    """Creates, updates or deletes the Deployment."""
+    actual = seen.deployment
+    if actual is not None and not _manageable(schedule, actual):
+        return None
+    if spec.archive is None or spec.suspend:
+        return None if actual is None else Delete(DEPLOYMENTS, actual["metadata"]["name"], actual["metadata"]["uid"])
+    if cluster is None or not cluster.cluster_id:
+        return None
+    body = objects.archive(schedule, spec.to, spec.archive, cluster)
+    template = body["spec"]["template"]
+    notes = template["metadata"].setdefault("annotations", {})
+    # The hash reveals removed fields, which a comparison with the server's defaulted copy cannot.
+    notes[constants.ANNOTATION_POD] = hashlib.sha256(json.dumps(template, sort_keys=True).encode()).hexdigest()[:16]
+    previous = actual["spec"]["template"]["metadata"].get("annotations") or {} if actual is not None else {}
+    credentials = seen.credentials or previous.get(ANNOTATION_CREDENTIALS)
+    if credentials:
+        notes[ANNOTATION_CREDENTIALS] = credentials
+    if actual is None:
+        return Create(DEPLOYMENTS, body)
+    # While no member is ready, it is unknown which image runs and whether the members accept TLS.
+    if (controller_uid(actual) and _up_to_date(actual, body)) or not any(one.get("ready") for one in cluster.members):
+        return None
+    body["metadata"]["resourceVersion"] = actual["metadata"]["resourceVersion"]
+    return Replace(DEPLOYMENTS, body)
+
+
+def _manageable(schedule: Object, deployment: Object) -> bool:
+    """Whether the Deployment is the schedule's own, or an ownerless copy of it such as Velero restores."""
+    if controller_uid(deployment):
+        return bool(controller_uid(deployment) == schedule["metadata"]["uid"])
+    ours = {constants.LABEL_MANAGED_BY: constants.MANAGED_BY, LABEL_SCHEDULE: schedule["metadata"]["name"]}
+    return covers(deployment["metadata"].get("labels"), ours)
+
+
+def _up_to_date(actual: Object, body: Object) -> bool:
+    wanted = deepcopy(body["spec"])
+    # The API server normalizes quantities and drops empty values. The hash covers these fields.
+    wanted["template"]["spec"].pop("tolerations", None)
+    for container in wanted["template"]["spec"]["containers"]:
+        del container["resources"]
+    return covers(actual.get("spec"), wanted)
+
+
+def archiving(schedule: Object, spec: ArchiveSpec, seen: Archive) -> Condition:
+    """``Archiving`` is True only while the newest archived revision is recent."""
+    progress = seen.progress
+    if seen.deployment is not None and not _manageable(schedule, seen.deployment):
+        name = seen.deployment["metadata"]["name"]
+        message = f"the Deployment {name} has another owner: delete it, or rename this schedule"
+        return Condition(ARCHIVING, "False", "NotRunning", message)
+    if progress is None:
+        if seen.probe_error and not _pod_failure(seen.pod):
+            return Condition(ARCHIVING, "Unknown", "Unreachable", f"the archiver does not answer: {seen.probe_error}")
+        return Condition(ARCHIVING, "False", "NotRunning", f"the archiver is not running: {_not_running(seen)}")
+    cause = f": {progress.error}" if progress.error else ""
+    if progress.age_seconds is None:
+        message = f"nothing can be restored until a snapshot is stored{cause}"
+        return Condition(ARCHIVING, "False", "NothingRestorable", message)
+    limit = (LAG_ALLOWANCE + 2 * duration(spec.every)).total_seconds()
+    if progress.age_seconds > limit:
+        cause = cause or ": see the log of the archive's pod"
+        message = f"the newest archived revision, {progress.revision}, is more than {limit:.0f} s old{cause}"
+        return Condition(ARCHIVING, "False", "Behind", message)
+    return Condition(ARCHIVING, "True", "Running", f"the newest archived revision is at most {limit:.0f} s old")
+
+
+def _pod_failure(pod: Object | None) -> str:
+    if pod is None:
+        return ""
+    state = container_status(pod, ARCHIVE_CONTAINER)
+    return exit_message(pod, ARCHIVE_CONTAINER, current_termination(state)) or held_up(pod.get("status") or {})
+
+
+def _not_running(seen: Archive) -> str:
+    if seen.pod is not None:
+        return _pod_failure(seen.pod) or "its pod is starting"
+    for one in ((seen.deployment or {}).get("status") or {}).get("conditions") or ():
+        if (one.get("type"), one.get("status")) == ("ReplicaFailure", "True"):
+            return one_line(one.get("message") or "its pod was rejected")
+    return "it has no pod yet"
+
+
+def last_drill(spec: ScheduleSpec, cluster: Cluster, seen: Archive, previous: Mapping[str, Any]) -> Object | None:
+    """``status.restoreDrill``. The last success is kept while the archiver is down, but only for the same archive."""
+    place = spec.to.shown(objects.archive_path(cluster))
+    if seen.progress is None or seen.progress.drill_time is None:
+        return dict(previous) if previous.get("archive") == place else None
+    time = format_time(seen.progress.drill_time)
+    return {"archive": place, "lastSuccessTime": time, "revision": seen.progress.drill_revision}
+
+
+def restore_verified(every: str, cluster: Cluster, seen: Archive, last: Object | None, now: datetime) -> Condition:
+    """``RestoreVerified`` is True only while the latest drill succeeded and is recent."""
+    if not images.supports(cluster.runs_as, objects.FILE_CHECKS_VERSION):
+        message = f"archive.drillEvery requires that all members run {objects.FILE_CHECKS_VERSION} or later"
+        return Condition(RESTORE_VERIFIED, "False", "VersionTooOld", message)
+    if seen.progress is None:
+        return Condition(RESTORE_VERIFIED, "Unknown", "NotRunning", "drills run in the archiver, which does not report")
+    if seen.progress.drill_error:
+        message = f"the restore drill failed: {seen.progress.drill_error}"
+        return Condition(RESTORE_VERIFIED, "False", "DrillFailed", message)
+    time = parse_time(last["lastSuccessTime"]) if last is not None else None
+    if last is None or time is None:
+        return Condition(RESTORE_VERIFIED, "Unknown", "DrillPending", "the first restore drill has not finished")
+    if now - time > DRILL_ALLOWANCE + 2 * duration(every):
+        message = f"no restore drill has succeeded since {last['lastSuccessTime']}: see the log of the archive's pod"
+        return Condition(RESTORE_VERIFIED, "False", "DrillOverdue", message)
+    message = f"revision {last['revision']} was restored from the archive and has the same hash as the cluster"
+    return Condition(RESTORE_VERIFIED, "True", "HashMatches", message)

@@ -1,0 +1,185 @@
+"""The observed state of one backup, and the handling of its pod that all of its tasks share. Pure."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+from typing import Any, Final
+
+from raftkv_operator.api import constants
+from raftkv_operator.api.beginning import IMAGE
+from raftkv_operator.api.types import ClusterSpec, Object
+from raftkv_operator.backups.objects import CONTAINER, FINALIZER, LABEL_BACKUP, LABEL_TASK, OPEN_CONTAINER, Cluster
+from raftkv_operator.backups.record import Record
+from raftkv_operator.backups.state import AWAITED_SECONDS, SOON_SECONDS, Delete, Edit, Verdict, timed
+from raftkv_operator.observe.containers import container_spec, container_status, exit_message
+from raftkv_operator.observe.seams import PODS
+from raftkv_operator.observe.views import controller_uid, held_up, parse_time
+from raftkv_operator.resources import helpers
+from raftkv_operator.status.condition import Condition
+
+ENDED: Final = ("Completed", "Failed")
+"""Phases after which nothing more is tried."""
+FILE_MISSING: Final = "FileMissing"
+"""Reason of the ``Failed`` condition when the storage answered and the file is not there."""
+_PULL_FAILURES: Final = ("ErrImagePull", "ImagePullBackOff", "ErrImageNeverPull", "InvalidImageName")
+
+
+@dataclass(frozen=True, slots=True)
+class Seen:
+    """The observed state of one backup."""
+
+    raw: Object
+    now: datetime
+    pod: Object | None = None
+    cluster: Cluster | None = None
+    trouble: str = ""
+    """Why the last step of this operator failed; empty if it succeeded."""
+    waiting: Sequence[Cluster] = ()
+    """Clusters in the namespace that wait to restore this backup."""
+    verifying: int = 0
+    """Number of pods in the namespace that verify a backup."""
+    default_repository: str = IMAGE
+
+    @property
+    def status(self) -> Mapping[str, Any]:
+        """The status as last written."""
+        return self.raw.get("status") or {}
+
+    @property
+    def name(self) -> str:
+        """The object's name."""
+        return str(self.raw["metadata"]["name"])
+
+    @property
+    def record(self) -> Record:
+        """The backup's file and recorded result."""
+        return Record.read(self.raw)
+
+    @property
+    def file(self) -> str:
+        """Path of the file within ``spec.to``."""
+        return f"{self.raw['spec']['cluster']}/{self.record.file}"
+
+    @property
+    def task(self) -> str:
+        """The task of the backup's own pod; empty if it has none."""
+        pod = self.pod
+        if pod is None or controller_uid(pod) != self.raw["metadata"]["uid"]:
+            return ""
+        return str((pod["metadata"].get("labels") or {}).get(LABEL_TASK, "save"))
+
+    @property
+    def held(self) -> bool:
+        """Whether the object has the finalizer."""
+        return FINALIZER in (self.raw["metadata"].get("finalizers") or ())
+
+    @property
+    def runs_as(self) -> Object:
+        """Settings for a pod that needs only the storage, and therefore must also run when the cluster is gone."""
+        cluster = self.cluster or next(iter(self.waiting), None)
+        default = helpers.runs_as(ClusterSpec(image_repository=self.default_repository))
+        stored = self.status.get("runsAs") or {}
+        if cluster is None:
+            return {**default, **stored}
+        # The user that wrote the file may delete it. The stored image is known to run if the backup completed.
+        kept = ["securityContext"]
+        if not cluster.member_pods and "completedAt" in self.status:
+            kept += ["image", "imagePullSecrets"]
+        return {**cluster.runs_as, **{key: stored[key] for key in kept if key in stored}}
+
+    def since(self, moment: str | None) -> timedelta:
+        """The time since a timestamp; zero if it is unset."""
+        return self.now - (parse_time(moment) or self.now)
+
+
+def report(seen: Seen, phase: str, message: str, reason: str = "", **more: Any) -> Object:
+    """The status, with the conditions ``Complete`` and ``Failed`` as a Job has them."""
+    generation = int(seen.raw["metadata"].get("generation", 1))
+    conditions = [
+        timed(Condition(kind, str(phase == ended), reason or phase, message), seen.status, generation, seen.now)
+        for kind, ended in (("Complete", "Completed"), ("Failed", "Failed"))
+    ]
+    kept = {} if phase == "Deleting" else {"conditions": conditions}
+    return {"observedGeneration": generation, "phase": phase, "message": message, **kept, **more}
+
+
+def set_finalizer(seen: Seen, *, wanted: bool) -> Verdict:
+    """Adds or removes the finalizer that deletes the file with the object."""
+    if seen.held == wanted:
+        return Verdict({})
+    others = [one for one in seen.raw["metadata"].get("finalizers") or () if one != FINALIZER]
+    patch = {"metadata": {"finalizers": [*others, *([FINALIZER] if wanted else [])]}}
+    return Verdict({}, Edit(seen.name, patch), SOON_SECONDS)
+
+
+def annotate(seen: Seen, annotations: Mapping[str, str]) -> Verdict:
+    """Adds annotations to the backup."""
+    return Verdict({}, Edit(seen.name, {"metadata": {"annotations": dict(annotations)}}), SOON_SECONDS)
+
+
+def removable(seen: Seen) -> bool:
+    """Whether the pod is this backup's own, or an ownerless copy of it such as Velero restores."""
+    if seen.pod is None:
+        return False
+    labels = seen.pod["metadata"].get("labels") or {}
+    labelled = labels.get(LABEL_BACKUP) == seen.name and labels.get(constants.LABEL_MANAGED_BY) == constants.MANAGED_BY
+    return bool(seen.task) or (labelled and not controller_uid(seen.pod))
+
+
+def remove_pod(seen: Seen, pause_seconds: float = SOON_SECONDS) -> Verdict:
+    """Deletes the pod. ``pause_seconds`` applies if there is none to delete."""
+    pod = seen.pod
+    if pod is None or not removable(seen):
+        return Verdict({}, None, pause_seconds)
+    if "deletionTimestamp" in pod["metadata"]:
+        return Verdict({}, None, AWAITED_SECONDS)
+    return Verdict({}, Delete(PODS, pod["metadata"]["name"], pod["metadata"]["uid"]), SOON_SECONDS)
+
+
+def succeeded(pod: Object) -> bool:
+    """Whether our container exited with 0. A sidecar may keep the pod itself running."""
+    return helpers.phase(pod, CONTAINER) == "Succeeded"
+
+
+def finished(pod: Object) -> bool:
+    """Whether our container has exited or will never start."""
+    return helpers.phase(pod, CONTAINER) in ("Succeeded", "Failed")
+
+
+def running(pod: Object) -> bool:
+    """Whether one of our containers runs."""
+    states = [container_status(pod, name).get("state") or {} for name in (OPEN_CONTAINER, CONTAINER)]
+    return any("running" in one for one in states) or (not any(states) and helpers.phase(pod, CONTAINER) == "Running")
+
+
+def pulls_other_image(pod: Object, user: Object) -> bool:
+    """Whether the pod's image cannot be pulled, and a new pod would use another image."""
+    states = (container_status(pod, name).get("state") or {} for name in (OPEN_CONTAINER, CONTAINER))
+    stuck = any((one.get("waiting") or {}).get("reason") in _PULL_FAILURES for one in states)
+    return stuck and container_spec(pod["spec"], CONTAINER).get("image") != user["image"]
+
+
+def termination(pod: Object, container: str = CONTAINER) -> Mapping[str, Any]:
+    """How a container exited; empty if it has not."""
+    return (container_status(pod, container).get("state") or {}).get("terminated") or {}
+
+
+def result(pod: Object) -> Mapping[str, Any]:
+    """The JSON object in our container's termination message; empty if there is none."""
+    try:
+        found = json.loads(termination(pod).get("message") or "")
+    except ValueError:
+        return {}
+    return found if isinstance(found, dict) else {}
+
+
+def failure(pod: Object) -> str:
+    """Why a finished pod has no usable result."""
+    if succeeded(pod):
+        return "the pod exited without a result: its image is too old, or is not a RaftKV image"
+    container = OPEN_CONTAINER if termination(pod, OPEN_CONTAINER).get("exitCode") else CONTAINER
+    cause = exit_message(pod, container, termination(pod, container)) or held_up(pod["status"])
+    return cause or "the pod failed without a message"

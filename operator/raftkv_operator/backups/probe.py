@@ -1,0 +1,61 @@
+"""Queries an archiver for its progress over HTTP."""
+
+from __future__ import annotations
+
+import json
+import math
+from typing import Final
+
+import aiohttp
+from prometheus_client.parser import text_string_to_metric_families
+
+from raftkv_operator.backups.archiving import Progress
+from raftkv_operator.observe.views import one_line, parse_time
+
+TIMEOUT_SECONDS: Final = 3.0
+MAX_RESPONSE_BYTES: Final = 64 << 10
+
+
+class ProbeError(Exception):
+    """The archiver did not report its progress."""
+
+
+async def probe(host: str, port: int) -> Progress:
+    """The progress of the archiver at an IP address. Raises ``ProbeError``."""
+    url = f"http://[{host}]:{port}/status" if ":" in host else f"http://{host}:{port}/status"
+    try:
+        async with (
+            aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(total=TIMEOUT_SECONDS)) as session,
+            session.get(url, allow_redirects=False, raise_for_status=True) as response,
+        ):
+            body = b""
+            while chunk := await response.content.read(MAX_RESPONSE_BYTES - len(body)):
+                body += chunk
+    except (aiohttp.ClientError, TimeoutError) as error:
+        raise ProbeError(f"GET {url}: {str(error) or 'timed out'}") from error
+    try:
+        text = body.decode()
+        return _from_json(text) if text.lstrip().startswith("{") else _from_metrics(text)
+    except (ArithmeticError, AttributeError, KeyError, TypeError, ValueError) as error:
+        raise ProbeError(f"GET {url}: the response is not an archiver's status") from error
+
+
+def _from_json(text: str) -> Progress:
+    status = json.loads(text)
+    drill = status.get("drill") or {}
+    success, error = drill.get("last_success") or {}, status.get("error")
+    return Progress(
+        revision=int(status["revision"]),
+        age_seconds=float(status["age_seconds"]) if status["restorable"] else None,
+        error=one_line(f"{error['of']}: {error['message']}") if error else "",
+        drill_time=parse_time(success.get("time")),
+        drill_revision=int(success.get("revision", 0)),
+        drill_error=one_line((drill.get("last_failure") or {}).get("message", "")),
+    )
+
+
+def _from_metrics(text: str) -> Progress:
+    """0.2.0 answers every path with its metrics."""
+    values = {one.name: one.value for family in text_string_to_metric_families(text) for one in family.samples}
+    age = values["raftkv_archive_newest_age_seconds"]
+    return Progress(int(values["raftkv_archive_revision"]), age if math.isfinite(age) else None)

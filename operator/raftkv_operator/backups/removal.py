@@ -1,0 +1,75 @@
+"""Deletes the file of a deleted backup whose ``deletionPolicy`` is ``Delete``. Pure.
+
+The finalizer is removed after ``TIME_LIMIT`` at the latest, so that unreachable storage cannot block an uninstall. A
+file that may remain is reported.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from datetime import timedelta
+from typing import Any, Final
+
+from raftkv_operator.api.types import Object
+from raftkv_operator.backups import attempt, objects
+from raftkv_operator.backups.attempt import FILE_MISSING, Seen, remove_pod, report, set_finalizer
+from raftkv_operator.backups.spec import BackupSpec
+from raftkv_operator.backups.state import AWAITED_SECONDS, SOON_SECONDS, Create, Verdict, condition
+from raftkv_operator.observe.seams import PODS
+from raftkv_operator.observe.views import format_time, held_up, parse_time
+
+TIME_LIMIT: Final = timedelta(minutes=5)
+RETRY_PAUSE: Final = timedelta(minutes=1)
+_IN_PROGRESS: Final = "the file is being deleted"
+
+
+def decide(seen: Seen, spec: BackupSpec) -> Verdict:
+    """The next step for a backup that is being deleted."""
+    pod, record = seen.pod, seen.record
+    never_started = seen.status.get("runsAs") is None and pod is None and not record.taken
+    missing = condition(seen.status, "Failed").get("reason") == FILE_MISSING
+    deleted = pod is not None and seen.task == "delete" and attempt.succeeded(pod)
+    if not (seen.held and spec.deletes_file) or never_started or missing or deleted:
+        return set_finalizer(seen, wanted=False)
+    if not record.own and "place" not in seen.status:
+        return leave_file(seen, spec, "it was not verified to be this backup's file")
+    if spec.to.bucket and record.namespace not in ("", seen.raw["metadata"]["namespace"]):
+        return leave_file(seen, spec, f"it belongs to the backup in namespace {record.namespace}")
+    if seen.status.get("phase") != "Deleting":
+        # The limit counts from here and not from the deletion, since the operator may have been down in between.
+        started = {"deletionStartedAt": format_time(seen.now), "nextTry": None}
+        return Verdict(report(seen, "Deleting", _IN_PROGRESS, **started), None, SOON_SECONDS)
+    if seen.since(seen.status.get("deletionStartedAt") or seen.raw["metadata"]["deletionTimestamp"]) >= TIME_LIMIT:
+        cause = seen.trouble or seen.status.get("message", _IN_PROGRESS)
+        return leave_file(seen, spec, "its pod did not finish in time" if cause == _IN_PROGRESS else cause)
+    return _start(seen, spec) if pod is None else _watch(seen, pod)
+
+
+def leave_file(seen: Seen, spec: BackupSpec, cause: str) -> Verdict:
+    """Removes the finalizer and reports that the file may remain."""
+    message = f"the file {spec.to.shown(seen.file)} was not deleted ({cause}): if it exists, delete it manually"
+    return replace(set_finalizer(seen, wanted=False), file_left=message)
+
+
+def _start(seen: Seen, spec: BackupSpec) -> Verdict:
+    again = parse_time(seen.status.get("nextTry"))
+    if again is not None and seen.now < again:
+        return Verdict({}, None, AWAITED_SECONDS)
+    pod = objects.delete_pod(seen.raw, spec.to, seen.file, seen.runs_as)
+    return Verdict(_deleting(seen, seen.trouble), Create(PODS, pod), SOON_SECONDS)
+
+
+def _watch(seen: Seen, pod: Object) -> Verdict:
+    if not attempt.removable(seen):
+        return Verdict(_deleting(seen, f"the pod {pod['metadata']['name']} has another owner"), None, AWAITED_SECONDS)
+    if seen.task != "delete" or pod["metadata"]["uid"] == seen.status.get("failedPod"):
+        return remove_pod(seen)
+    if not attempt.finished(pod):
+        return Verdict(_deleting(seen, held_up(pod["status"])), None, AWAITED_SECONDS)
+    counted = {"failedPod": pod["metadata"]["uid"], "nextTry": format_time(seen.now + RETRY_PAUSE)}
+    return Verdict(_deleting(seen, attempt.failure(pod), **counted), None, SOON_SECONDS)
+
+
+def _deleting(seen: Seen, cause: str, **more: Any) -> Object:
+    """The status. The last cause stays during a retry, because the final report quotes it."""
+    return report(seen, "Deleting", cause or seen.status.get("message", _IN_PROGRESS), **more)

@@ -1,0 +1,99 @@
+"""Decides which of a schedule's backups expires next. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Any, Final
+
+from raftkv_operator.api.types import Object
+from raftkv_operator.backups.attempt import FILE_MISSING
+from raftkv_operator.backups.objects import ANNOTATION_DUE, FINALIZER, Cluster
+from raftkv_operator.backups.record import Record, restored_without_record
+from raftkv_operator.backups.spec import ScheduleSpec
+from raftkv_operator.backups.state import Delete, Edit, condition
+from raftkv_operator.observe.seams import BACKUPS
+from raftkv_operator.observe.views import parse_time
+
+KEPT_FAILURES: Final = 3
+"""Number of failed backups that are kept for diagnosis."""
+
+
+@dataclass(frozen=True, slots=True)
+class Made:
+    """One backup of a schedule."""
+
+    raw: Object
+
+    @property
+    def name(self) -> str:
+        """The object's name."""
+        return str(self.raw["metadata"]["name"])
+
+    @property
+    def status(self) -> Mapping[str, Any]:
+        """The object's status."""
+        return self.raw.get("status") or {}
+
+    @property
+    def phase(self) -> str:
+        """The phase in the status, or ``Deleting`` as soon as the object is deleted."""
+        return "Deleting" if "deletionTimestamp" in self.raw["metadata"] else str(self.status.get("phase", ""))
+
+    @property
+    def due(self) -> datetime | None:
+        """The scheduled time."""
+        return parse_time((self.raw["metadata"].get("annotations") or {}).get(ANNOTATION_DUE))
+
+    @property
+    def taken(self) -> bool:
+        """Whether the backup was taken, or was attempted before the object was applied again."""
+        return Record.read(self.raw).taken or restored_without_record(self.raw)
+
+    def completed(self, now: datetime) -> datetime:
+        """The completion time. A backup without one counts as new."""
+        return parse_time(self.status.get("completedAt")) or now
+
+
+def completed(backups: Sequence[Made], now: datetime) -> list[Made]:
+    """The completed backups, newest first."""
+    return sorted((one for one in backups if one.phase == "Completed"), key=lambda o: o.completed(now), reverse=True)
+
+
+def expired(backups: Sequence[Made], spec: ScheduleSpec, now: datetime) -> list[Made]:
+    """The backups that the retention policy no longer keeps, oldest first. Pinned ones do not count."""
+    counted = [one for one in backups if not one.raw["spec"].get("pinned")]
+    good = completed(counted, now)
+    # The newest backup of each cluster id may be all that remains of a cluster that was lost and re-created. A possibly
+    # incomplete backup does not replace a complete one.
+    newest = {(one.status.get("clusterID"), one.status.get("possiblyIncomplete")): one.name for one in reversed(good)}
+    old = [
+        one
+        for position, one in enumerate(good)
+        if position >= spec.max_count or (spec.max_age is not None and now - one.completed(now) > spec.max_age)
+        if one.name not in newest.values()
+    ]
+    failed = [one for one in counted if one.phase == "Failed" and not _may_have_good_file(one)]
+    failed.sort(key=lambda one: one.due or now, reverse=True)
+    return [*reversed(old), *failed[KEPT_FAILURES:]]
+
+
+def _may_have_good_file(failed: Made) -> bool:
+    """Whether a re-applied backup failed for another reason than a missing file, such as unreachable storage."""
+    return failed.taken and condition(failed.status, "Failed").get("reason") != FILE_MISSING
+
+
+def expire(candidates: Sequence[Made], clusters: Sequence[Cluster]) -> Edit | Delete | None:
+    """The next step in deleting, with its file, the first candidate that no cluster waits to restore."""
+    chosen = next((one for one in candidates if not any(cluster.waits_for(one.raw) for cluster in clusters)), None)
+    if chosen is None:
+        return None
+    meta = chosen.raw["metadata"]
+    finalizers = meta.get("finalizers") or []
+    if chosen.raw["spec"].get("deletionPolicy") == "Delete" and FINALIZER in finalizers:
+        return Delete(BACKUPS, meta["name"], meta["uid"], meta["resourceVersion"])
+    # The finalizer must be in place first, or the object would be deleted without its file.
+    wanted = [*(name for name in finalizers if name != FINALIZER), FINALIZER]
+    version = {"uid": meta["uid"], "resourceVersion": meta["resourceVersion"]}
+    return Edit(meta["name"], {"metadata": {**version, "finalizers": wanted}, "spec": {"deletionPolicy": "Delete"}})
