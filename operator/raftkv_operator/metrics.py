@@ -156,6 +156,10 @@ def cluster_seen(
     for one in (status.get("tls") or {}).get("certificates", ()):
         expires = datetime.fromisoformat(one["expires"].replace("Z", "+00:00")).timestamp()
         _CERTIFICATE.labels(namespace, name, one["secret"]).set(expires)
+    # These conditions are present only while they are False.
+    present = {one["type"] for one in status.get("conditions", ())}
+    for kind in {"SpecApplied", "AuthManaged", "SecretsIntact"} - present:
+        _CONDITION.remove_by_labels({"namespace": namespace, "cluster": name, "type": kind})
     for condition in status.get("conditions", ()):
         for word in ("True", "False", "Unknown"):
             _CONDITION.labels(namespace, name, condition["type"], word).set(condition["status"] == word)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import signal
 import subprocess
 import threading
@@ -155,10 +156,11 @@ def expiring(stage: Stage) -> None:
 
 
 @contextmanager
-def running(folder: Path, *command: Any) -> Iterator[subprocess.Popen[bytes]]:
+def running(folder: Path, *command: Any, env: dict[str, str] | None = None) -> Iterator[subprocess.Popen[bytes]]:
     """A command of ours, until the end of the block."""
     with (folder / f"{command[0]}.log").open("ab") as log:
-        process = subprocess.Popen([RAFTKV, *map(str, command)], stdout=log, stderr=log, stdin=subprocess.DEVNULL)
+        words = [RAFTKV, *map(str, command)]
+        process = subprocess.Popen(words, stdout=log, stderr=log, stdin=subprocess.DEVNULL, env=env)
     try:
         yield process
     finally:
@@ -192,6 +194,23 @@ def archived(stage: Stage) -> None:
             stage.wait_for('raftkv_archive_newest_age_seconds{cluster="archived"} < 30')
 
 
+def drilled(stage: Stage) -> None:
+    """The scratch directory of the restore drill disappears."""
+    labels, address = {"cluster": "drilled"}, listen()
+    alerts = ("RaftKVRestoreDrillFailing", "RaftKVRestoreDrillOverdue")
+    with members(stage, "drilled", 1) as made, stage.scraped(address, job="raftkv-backup", **labels):
+        folder = stage.folder / "drilled"
+        scratch, moved = folder / "scratch", folder / "moved"
+        scratch.mkdir()
+        command = ["archive", folder / "archive", "--endpoints", made.members[0].endpoint, "--listen", address]
+        with running(folder, *command, "--every=1s", "--drill-every=2s", env={**os.environ, "TMPDIR": str(scratch)}):
+            stage.wait_for('raftkv_archive_drill_last_success_timestamp_seconds{cluster="drilled"} > 0')
+            with stage.provokes("the drill has no scratch directory", *alerts, **labels):
+                scratch.rename(moved)
+            with stage.ends(*alerts, **labels):
+                moved.rename(scratch)
+
+
 def followed(stage: Stage) -> None:
     """A cluster follows another one: first that is gone, then `raftkv follow`."""
     address = listen()
@@ -217,4 +236,4 @@ def followed(stage: Stage) -> None:
             again.enter_context(running(stage.folder, *command))
 
 
-BY_HAND = (killed, stalled, slow, full, expiring, archived, followed)
+BY_HAND = (killed, stalled, slow, full, expiring, archived, drilled, followed)

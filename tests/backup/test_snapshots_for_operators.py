@@ -11,13 +11,13 @@ from typing import Any
 from processes import RAFTKV, cluster
 from raftkv_operator.api.location import BackupLocation
 from raftkv_operator.api.types import Names
-from raftkv_operator.backups import objects
+from raftkv_operator.backups import objects, record
 from raftkv_operator.backups.objects import Cluster
 from raftkv_operator.resources import helpers
 from s3_server import KEY, SECRET, S3Server
 
 
-def _run(pod: dict[str, Any], endpoint: str, result: Path) -> None:
+def _run(pod: dict[str, Any], endpoint: str, result: Path, code: int = 0) -> None:
     """As a kubelet does it, with the Secret's keys in the variables that ask for them."""
     (container,) = pod["spec"]["containers"]
     keys = {"AWS_ACCESS_KEY_ID": KEY, "AWS_SECRET_ACCESS_KEY": SECRET}
@@ -31,7 +31,7 @@ def _run(pod: dict[str, Any], endpoint: str, result: Path) -> None:
     words = [f"--endpoints={endpoint}" if one.startswith("--endpoints=") else one for one in words]
     plain = {name: value for name, value in os.environ.items() if name not in keys}
     done = subprocess.run([RAFTKV, *words], env={**plain, **own}, capture_output=True, text=True, check=False)
-    assert done.returncode == 0, done.stderr
+    assert done.returncode == code, done.stderr
 
 
 def test_a_backup_goes_to_a_bucket_and_is_deleted_there(s3: S3Server, tmp_path: Path) -> None:
@@ -53,3 +53,24 @@ def test_a_backup_goes_to_a_bucket_and_is_deleted_there(s3: S3Server, tmp_path: 
     assert "is not there" in subprocess.run(
         [RAFTKV, "snapshot", "verify", to.place("demo/one.db")], capture_output=True, text=True, check=False
     ).stderr  # fmt: skip
+
+
+def test_an_existing_file_is_found_verified_and_never_saved_again(s3: S3Server, tmp_path: Path) -> None:
+    to = BackupLocation.parse({"s3": {"bucket": s3.bucket("again"), "endpoint": s3.endpoint, "secretName": "keys"}})
+    backup = {"metadata": {"name": "one", "namespace": "default", "uid": "0123456789"}, "spec": {"cluster": "demo"}}
+    demo = Cluster.read({"metadata": {"name": "demo", "namespace": "default"}, "spec": {"replicas": 3}})
+    file, glob, result = "demo/one.01234567.db", record.pattern("one"), tmp_path / "result"
+
+    def run(pod, endpoint="", code=0):
+        _run(pod, endpoint, result, code)
+        return json.loads(result.read_text())
+
+    verify = objects.verify_pod(backup, to, file, demo.runs_as, {})
+    assert run(verify, code=70) == {"missing": True}
+    save = objects.save_pod(backup, to, file, demo, {}, 60, unless_exists=glob)
+    with cluster(tmp_path, 1, "adr") as one:
+        saved = run(save, one.members[0].endpoint)
+        assert run(save, one.members[0].endpoint, code=1) == {"files": ["one.01234567.db"]}
+    assert run(objects.search_pod(backup, to, glob, demo.runs_as)) == {"files": ["one.01234567.db"]}
+    verified = run(verify)
+    assert "saved_at" in verified and all(verified[key] == saved[key] for key in ("revision", "bytes", "hash"))

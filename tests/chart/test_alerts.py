@@ -50,6 +50,9 @@ _WELL = {
     f'raftkv_operator_backup_due_timestamp_seconds{{{_CLUSTER}, schedule="nightly"}}': "9999999+0x60",
     f"raftkv_archive_newest_age_seconds{{{_ARCHIVE}}}": "5+0x60",
     f'raftkv_archive_failures_total{{{_ARCHIVE}, of="storage"}}': "7+0x60",
+    f"raftkv_archive_drill_failing{{{_ARCHIVE}}}": "0+0x60",
+    f"raftkv_archive_drill_interval_seconds{{{_ARCHIVE}}}": "86400+0x60",
+    f"raftkv_archive_drill_last_success_timestamp_seconds{{{_ARCHIVE}}}": "-100000+0x60",
     f"raftkv_follows{{{_MEMBER}}}": "1+0x60",
     f"raftkv_follows_silent_seconds{{{_MEMBER}}}": "4+0x60",
     f"raftkv_follow_lag_seconds{{{_FOLLOW}}}": "0+0x60",
@@ -74,6 +77,8 @@ _ILL = {
     "RaftKVArchiveBehind": {"raftkv_archive_newest_age_seconds": "0+60x60"},
     "RaftKVArchiveFailing": {"raftkv_archive_failures_total": "0+1x60"},
     "RaftKVArchiveMissing": {"raftkv_archive_newest_age_seconds": "5+0x30"},
+    "RaftKVRestoreDrillFailing": {"raftkv_archive_drill_failing": "1+0x60"},
+    "RaftKVRestoreDrillOverdue": {"raftkv_archive_drill_last_success": "-200000+0x60"},
     "RaftKVFollowerSilent": {"raftkv_follows_silent_seconds": "0+60x60"},
     "RaftKVFollowerBehind": {"raftkv_follow_lag_seconds": "0+60x60"},
 }
@@ -112,6 +117,8 @@ def test_each_alert_fires_for_its_own_trouble_alone(tmp_path: Path) -> None:
     cases.append(_case({f"up{{{_MEMBER}": "0+0x60"}, ""))  # the operator tells of pods
     cases.append(_case({"raftkv_operator_leader": "1+0x30 0+0x30"}, "RaftKVOperatorMissing"))  # it waits for ever
     cases.append(_case({"raftkv_operator_certificate": "86400+0x120"}, "RaftKVCertificateExpires"))
+    restarted = {"raftkv_archive_drill_last_success": "-200000+0x30 stale _x8 -200000+0x20"}
+    cases.append(_case(restarted, "RaftKVRestoreDrillOverdue"))
     file = tmp_path / "test.yaml"
     file.write_text(yaml.safe_dump({"rule_files": [str(ALERTS.resolve())], "tests": cases}))
     done = subprocess.run([str(promtool), "test", "rules", str(file)], capture_output=True, text=True, check=False)

@@ -9,7 +9,7 @@ import pytest
 from backup_world import BackupWorld
 from raftkv_operator.backups.spec import BackupSpec
 from raftkv_operator.kubectl import backups, cli, commands
-from raftkv_operator.observe.seams import BACKUPS, SCHEDULES
+from raftkv_operator.observe.seams import BACKUPS, CLUSTERS, SCHEDULES
 
 
 @pytest.mark.parametrize(
@@ -91,3 +91,11 @@ def test_programs_get_one_object(
     assert cli.backup(["demo", "--to=backups", "-o", "json", *flags]) == (1 if phase == "Failed" else 0)
     told = json.loads(capsys.readouterr().out)
     assert [told["backup"]] == list(world.of(BACKUPS)) and told["status"].get("phase") == phase
+
+
+def test_allow_incomplete_backs_up_a_cluster_without_a_quorum(world, capsys):
+    for member in world.of(CLUSTERS)["demo"]["status"]["members"]:
+        member["ready"] = False
+    world.result = {**world.result, "quorum": False}
+    assert cli.backup(["demo", "--to=backups", "--allow-incomplete", "--wait"]) == 0
+    assert "possibly incomplete" in capsys.readouterr().out.splitlines()[-1]

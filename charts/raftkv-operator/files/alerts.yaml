@@ -196,6 +196,29 @@ groups:
             more.
           runbook: docs/alerts.md#raftkvarchivemissing
 
+      - alert: RaftKVRestoreDrillFailing
+        expr: raftkv_archive_drill_failing == 1
+        for: 15m
+        labels: {severity: critical}
+        annotations:
+          summary: >-
+            The archive of {{ with $labels.namespace }}{{ . }}/{{ end }}{{ or $labels.cluster $labels.job }}
+            fails its restore drill.
+          runbook: docs/alerts.md#raftkvrestoredrillfailing
+
+      - alert: RaftKVRestoreDrillOverdue
+        # The window bridges the gaps of an archiver that is killed during every drill, which would reset the timer.
+        expr: >-
+          time() - last_over_time(raftkv_archive_drill_last_success_timestamp_seconds[15m])
+          - 2 * last_over_time(raftkv_archive_drill_interval_seconds[15m]) > 3600
+        for: 1h
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            The archive of {{ with $labels.namespace }}{{ . }}/{{ end }}{{ or $labels.cluster $labels.job }}
+            has had no successful restore drill for more than two intervals.
+          runbook: docs/alerts.md#raftkvrestoredrilloverdue
+
       - alert: RaftKVFollowerSilent
         expr: min by (job, namespace, cluster) (raftkv_follows_silent_seconds and raftkv_follows == 1) > 60
         for: 1m

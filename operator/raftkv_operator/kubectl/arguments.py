@@ -33,6 +33,11 @@ def backup() -> argparse.ArgumentParser:
     )  # fmt: skip
     parser.add_argument("--secret", metavar="NAME", help="Secret with the credentials for s3://")
     parser.add_argument("--wait", action="store_true", help="until it is done; the exit code says whether it is good")
+    parser.add_argument(
+        "--allow-incomplete",
+        action="store_true",
+        help="if the quorum is lost, back up a surviving member; acknowledged writes may then be missing",
+    )
     return parser
 
 

@@ -45,13 +45,13 @@ def of_schedules(cluster: str, schedules: Sequence[Object]) -> Object:
     return to
 
 
-def backup(cluster: str, to: Object, now: datetime) -> Object:
+def backup(cluster: str, to: Object, now: datetime, *, allow_incomplete: bool = False) -> Object:
     """The custom resource."""
     return {
         "apiVersion": BACKUPS.api_version,
         "kind": BACKUPS.kind,
         "metadata": {"name": f"{cluster}-{now:%Y%m%d-%H%M%S}"},
-        "spec": {"cluster": cluster, "to": to},
+        "spec": {"cluster": cluster, "to": to, **({"allowIncomplete": True} if allow_incomplete else {})},
     }
 
 

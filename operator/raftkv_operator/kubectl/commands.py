@@ -314,7 +314,7 @@ async def _backup(access: Access, options: argparse.Namespace) -> None:
         to = backups.place(options.to, options.secret)
     else:
         to = backups.of_schedules(options.name, await access.select(SCHEDULES, options.namespace, ""))
-    body = backups.backup(cluster["metadata"]["name"], to, datetime.now(UTC))
+    body = backups.backup(cluster["metadata"]["name"], to, datetime.now(UTC), allow_incomplete=options.allow_incomplete)
     found = await access.create(BACKUPS, options.namespace, body)
     name = found["metadata"]["name"]
     if options.wait:
