@@ -15,6 +15,7 @@ import lmdb
 from google.protobuf import json_format
 
 from raftkv_node.adr import EXIT_UNUSABLE, LogError, repairs
+from raftkv_node.backup.archive import catalogue
 from raftkv_node.backup.archive.archiver import is_archive
 from raftkv_node.backup.archive.replay import Point, parse_time, restored
 from raftkv_node.backup.errors import Kind, SnapshotFileError
@@ -195,7 +196,12 @@ def _source(chosen: argparse.Namespace) -> Iterator[Source]:
     """What is to be read, for as long as it is."""
     place, point = chosen.file, Point(chosen.to_revision, chosen.to_time)
     if _is_archive(place):
-        with restored(open_storage(place), point) as state:
+        storage = open_storage(place)
+        found = catalogue.read(storage)
+        with restored(storage, point, found=found) as state:
+            last = found.last()
+            if point == Point() and last is not None and last.index > state.index:
+                print(f"warning: revisions after {state.revision} are lost, because files are missing", file=sys.stderr)
             yield state
         return
     if point != Point():

@@ -73,10 +73,11 @@ class _Gone(Damaged):
 class Blended(Damaged):
     """The files of a chain come from two clusters that had the same id."""
 
-    def __init__(self, name: str, evidence: str) -> None:
+    def __init__(self, place: str, chain: Chain, segment: Segment, evidence: str) -> None:
+        intact = Chain(chain.base, chain.segments[: chain.segments.index(segment)])
         super().__init__(
-            f"{name} belongs to another history than the files before it ({evidence}): two clusters with the same id "
-            "were archived here. Restore an earlier revision with --to-revision"
+            f"{place}/{segment.name} belongs to another history than the files before it: {evidence}. Two clusters "
+            f"with the same id were archived here. Restore with --to-revision={intact.revision} or earlier"
         )
 
 
@@ -170,6 +171,8 @@ def _made(storage: Storage, found: Catalogue, point: Point, folder: Path) -> Pas
         except _Ends as error:
             first = first or OutOfReach(f"{storage.place} does not reach {wanted}: {error}; it has {found}")
             break
+        except Blended as error:
+            first = first or error
         except (Damaged, NotStored) as error:
             kind = _Gone if isinstance(error, NotStored) else Damaged
             first = first or kind(f"{error}; {storage.place} has {found}")
@@ -211,16 +214,17 @@ def _replay(storage: Storage, found: Catalogue, chain: Chain, point: Point, fold
     store = Store.open(folder, quota_backend_bytes=-1)
     try:
         store.set_durable_index(store.applied_index)
-        entries = _entries(storage, found.cluster_id, chain, tail)
+        reached = 0 < point.revision <= store.revision
+        entries = iter(()) if reached else _entries(storage, found.cluster_id, chain, tail)
         for entry in _until(entries, point.time) if point.time else entries:
-            if point.revision and store.revision >= point.revision:
-                break
             _apply(store, entry, point.revision)
             _forget_compacted(store)
             while labelled and labelled[0].last < entry.index:
                 labelled.popleft()
             if labelled:
-                _check_revision(storage, labelled[0], store, point)
+                _check_revision(storage, chain, labelled[0], store, point)
+            if 0 < point.revision <= store.revision:
+                break  # The next segment is not needed, and may be unusable.
         if store.revision < point.revision:
             raise _Ends(f"its log ends at revision {store.revision}")
         if store.following.loading:
@@ -236,7 +240,7 @@ def _replay(storage: Storage, found: Catalogue, chain: Chain, point: Point, fold
         store.close()
 
 
-def _check_revision(storage: Storage, segment: Segment, store: Store, point: Point) -> None:
+def _check_revision(storage: Storage, chain: Chain, segment: Segment, store: Store, point: Point) -> None:
     """Raises `Blended` if the replay contradicts the revision that the cluster had at the end of `segment`."""
     if 0 < point.revision <= store.revision:
         agrees = store.revision <= segment.revision
@@ -244,7 +248,7 @@ def _check_revision(storage: Storage, segment: Segment, store: Store, point: Poi
         agrees = store.applied_index < segment.last or store.revision == segment.revision
     if not agrees:
         evidence = f"it ends at revision {segment.revision}, but replaying it gives {store.revision}"
-        raise Blended(f"{storage.place}/{segment.name}", evidence)
+        raise Blended(storage.place, chain, segment, evidence)
 
 
 def _explained(what: str, error: StoreError) -> StorageError:
@@ -297,7 +301,7 @@ def _entries(storage: Storage, cluster_id: int, chain: Chain, tail: list[bytes])
         if (joint.index, joint.term) != (position.index, position.term) or terms != sorted(terms):
             raise Damaged(f"{name} does not follow what is before it")
         if joint.anchor and position.anchor and joint.anchor != position.anchor:
-            raise Blended(name, f"they disagree on the log up to entry {position.index}")
+            raise Blended(storage.place, chain, segment, f"they disagree on the log up to entry {position.index}")
         position = Position(joint.index, joint.term, joint.anchor or position.anchor).after(entries)
         yield from entries
 

@@ -167,11 +167,15 @@ class S3Storage(Storage):
         if code in ("NoSuchKey", "404", "NotFound"):
             return NotStored(f"{where} is not there")
         repair = _REPAIRS.get(code) or _REPAIRS.get(str(status), "")
+        if code == "SignatureDoesNotMatch" and self._client.meta.config.request_checksum_calculation != "when_required":
+            repair = (
+                f"{_CHECKSUM_REJECTED}, or else check AWS_SECRET_ACCESS_KEY"  # Google Cloud Storage uses this code.
+            )
         said = str(told.get("Message", "")).strip().rstrip(".")
         return StorageError(f"{where}: {repair or 'the storage refused it'} ({code}{': ' if said else ''}{said})")
 
 
-_CHECKSUM_REJECTED = "the storage rejected the upload's checksum: unset AWS_REQUEST_CHECKSUM_CALCULATION if it is set"
+_CHECKSUM_REJECTED = "the storage may not support AWS's checksums: set AWS_REQUEST_CHECKSUM_CALCULATION=when_required"
 _REPAIRS = {
     "InvalidAccessKeyId": "the storage does not know the access key: set AWS_ACCESS_KEY_ID, or the profile, anew",
     "SignatureDoesNotMatch": (
