@@ -50,6 +50,7 @@ def test_what_is_put_is_found_listed_and_deleted(place: str) -> None:
     assert [one.size_bytes for one in storage.list("b/")] == [0, 3]
     assert all(abs(one.changed - time.time()) < 600 for one in storage.list())
     assert all(storage.get_bytes(name) == data for name, data in files.items())
+    assert storage.find("b/2").size_bytes == 3 and storage.find("b/1") is None
     storage.put_bytes("a", b"another")
     assert storage.get_bytes("a") == b"another"
     storage.delete("b/2")
@@ -134,6 +135,8 @@ def test_each_refusal_of_the_server_says_what_to_change(s3: S3Server, monkeypatc
     with pytest.raises(StorageError, match="there is no bucket missing: make it") as caught:
         open_storage(s3.place("missing/x")).put_bytes("a", b"")
     assert caught.value.exit_code == 70
+    with pytest.raises(StorageError, match="there is no bucket missing"):
+        open_storage(s3.place("missing/x")).find("a")
     monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "another")
     with pytest.raises(StorageError, match="check AWS_SECRET_ACCESS_KEY"):
         list(open_storage(place).list())
