@@ -52,11 +52,30 @@ class TlsConfig:
         require_client_cert: bool = False,
         server_name: str | None = None,
         servers_only: bool = False,
+        *,
+        client_cert_file: str | None = None,
+        client_key_file: str | None = None,
+        crl_file: str | None = None,
+        allowed_common_names: Sequence[str] = (),
+        allowed_hostnames: Sequence[str] = (),
+        min_version: str = "",
+        max_version: str = "",
+        cipher_suites: Sequence[str] = (),
+        trust_any_server: bool = False,
     ) -> None:
         """`cert_file`, `key_file`: PEM; needed by a listener, optional for a link (client certificate).
         `ca_file`: PEM; a listener checks client certificates against it when they are required (or offered), a link
         checks the server's. `server_name`: what the server's certificate must name (default: the host connected to).
-        `servers_only`: a listener refuses certificates that are good for clients alone."""
+        `servers_only`: a listener refuses certificates that are good for clients alone.
+
+        client_cert_file, client_key_file: the certificate that links present instead of `cert_file`.
+        crl_file: revocation lists in PEM or DER format. A certificate whose serial number is listed is refused.
+        allowed_common_names, allowed_hostnames: if not empty, the other side's certificate must match one entry.
+            These require `ca_file`. Like `crl_file`, they apply to both listeners and links.
+        min_version, max_version: "TLS1.2" or "TLS1.3". Both versions are allowed by default.
+        cipher_suites: IANA names of the TLS 1.2 suites. Unavailable suites are skipped. If none remains, only TLS 1.3
+            is used. Defaults to ECDHE with AES-GCM or ChaCha20.
+        trust_any_server: without `ca_file`, links do not verify the server."""
 
     def named(self, server_name: str) -> TlsConfig:
         """The same certificates for a link to a server of this name; they are renewed together."""
@@ -72,7 +91,7 @@ class TlsConfig:
 
     @property
     def validity(self) -> tuple[int, int] | None:
-        """The Unix times from when until when the own certificate holds; None without one."""
+        """The Unix times from when until when all own certificates are valid; None without one."""
 
     @property
     def authorities_validity(self) -> tuple[int, int] | None:
@@ -116,6 +135,8 @@ class Engine:
         deferrable_frames: Sequence[int] = (),
         reserved_descriptors: int = 256,
         max_calls: int = 1_048_576,
+        keepalive_interval_seconds: float = 0.0,
+        keepalive_timeout_seconds: float = 20.0,
     ) -> None:
         """Bounds, and what happens at each:
 
@@ -138,6 +159,8 @@ class Engine:
         max_peer_frame_bytes: a larger frame is a ValueError in peer_send, and closes the link when received.
         max_queued_bytes_per_peer: over it peer_send drops the frame and reports -1.
         keepalive_min_interval_seconds: clients that ping a quiet connection more often (three strikes) get GOAWAY.
+        keepalive_interval_seconds, keepalive_timeout_seconds: an HTTP/2 client that is silent for the interval is
+            pinged, and disconnected if it stays silent for the timeout. Zero for either disables this.
         handshake_timeout_seconds: TLS, HTTP/2 preface, an HTTP/1.1 request's head and body, a peer's hello.
         idle_http1_timeout_seconds: a kept-alive HTTP/1.1 connection without a request is closed.
         peer_backoff_*: bounds of the exponential, jittered pause between two attempts to connect a link.
@@ -166,16 +189,23 @@ class Engine:
         method that is not registered. ValueError for descriptors that make no sense, or have maps. Before start() only
         (RuntimeError)."""
 
-    def listen_grpc(self, host: str, port: int, tls: TlsConfig | None = None) -> int:
+    def listen_grpc(
+        self, host: str, port: int | None, tls: TlsConfig | None = None, *, only: Literal["grpc", "http"] | None = None
+    ) -> int:
         """gRPC, and plain HTTP over HTTP/1.1 or HTTP/2, on one port (ALPN, or the HTTP/2 preface, decides).
         Host: a name, an IPv4 or IPv6 address, "" for all addresses. Port 0 takes a free one. Returns the port.
+        If `port` is None, `host` is the path of a Unix socket, and the result is 0.
+        `only`: "grpc" answers other requests with 404; "http" answers gRPC calls with UNIMPLEMENTED.
         OSError (with address) when it cannot be bound."""
 
-    def listen_http(self, host: str, port: int, tls: TlsConfig | None = None) -> int:
-        """HTTP/1.1 only; else as listen_grpc."""
+    def listen_http(
+        self, host: str, port: int | None, tls: TlsConfig | None = None, *, public_paths: Sequence[str] | None = None
+    ) -> int:
+        """HTTP/1.1 only; else as listen_grpc. If `public_paths` is given, a client without an accepted certificate
+        gets 403 for everything but these paths and the paths below them."""
 
-    def listen_peer(self, host: str, port: int, tls: TlsConfig | None = None) -> int:
-        """Peer links; else as listen_grpc."""
+    def listen_peer(self, host: str, port: int | None, tls: TlsConfig | None = None) -> int:
+        """Peer links; else as listen_grpc. A Unix socket is a ValueError."""
 
     def start(self) -> None:
         """Starts the I/O thread. RuntimeError when called twice."""
@@ -193,6 +223,10 @@ class Engine:
     def tell_common_names(self, told: bool) -> None:
         """Whether calls come with the common name of the certificate that their client has shown, and that was checked:
         as the value of ":common-name" in capture_metadata. Never those of the JSON gateway. At first they do not."""
+
+    def pause_metadata(self, names: Sequence[str]) -> None:
+        """Stops capturing these names of capture_metadata from HTTP/2 requests, and resumes all others. A header
+        that clients send with every call costs nothing while it is paused. Initially no name is paused."""
 
     def wake(self) -> None:
         """Makes the poll that waits, or else the next one, return at once."""

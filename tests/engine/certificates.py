@@ -33,6 +33,17 @@ class Authority:
         self.file = str(folder / f"{name}.crt")
         Path(self.file).write_bytes(self._cert.public_bytes(serialization.Encoding.PEM))
 
+    def revoke(self, *pairs: Pair, encoding: serialization.Encoding = serialization.Encoding.PEM) -> str:
+        """Writes this CA's revocation list with exactly these certificates, and returns its path."""
+        now = datetime.datetime.now(datetime.UTC)
+        builder = x509.CertificateRevocationListBuilder(self._name, now, now + datetime.timedelta(days=1))
+        for pair in pairs:
+            serial = x509.load_pem_x509_certificate(Path(pair.cert).read_bytes()).serial_number
+            builder = builder.add_revoked_certificate(x509.RevokedCertificateBuilder(serial, now).build())
+        path = Path(self.file).with_suffix(".crl")
+        path.write_bytes(builder.sign(self._key, hashes.SHA256()).public_bytes(encoding))
+        return str(path)
+
     def _builder(
         self, subject: x509.Name, key: ec.EllipticCurvePrivateKey, days: tuple[int, int] = (-1, 1)
     ) -> x509.CertificateBuilder:

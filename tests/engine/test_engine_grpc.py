@@ -380,3 +380,12 @@ def test_keepalive_pings_on_a_quiet_stream(launch: Callable[..., Harness]) -> No
         server.engine.stream_send([(call_id, b"alive")])
         assert next(call) == b"alive"
         call.cancel()
+
+
+def test_paused_metadata_is_not_captured(launch: Callable[..., Harness]) -> None:
+    server = launch(capture_metadata=["token", "version"]).start()
+    with grpc.insecure_channel(server.target) as channel:
+        for paused, sent in [(["version"], ["version"]), (["version"], ["token", "version"]), ([], ["version"])]:
+            server.engine.pause_metadata(paused)
+            channel.unary_unary(ECHO)(b"", metadata=[(name, "x") for name in sent], timeout=60)
+    assert [metadata for *_, metadata in server.unary] == [None, (b"x", None), (None, b"x")]

@@ -15,6 +15,7 @@ from certificates import Authority, Pair
 from raftkv_node.server.process.certificates import PATIENCE_SECONDS, PortCertificates
 from raftkv_node.server.process.handshakes import MAX_LINES_A_MINUTE, MINUTE_SECONDS, HandshakeLog
 from raftkv_node.server.process.log import Logger
+from raftkv_node.server.process.tls_settings import TlsSettings
 
 
 class Port:
@@ -23,7 +24,9 @@ class Port:
     def __init__(self, folder: Path, authority: str) -> None:
         self.log = io.StringIO()
         self.now = 0.0
-        self.kept = PortCertificates("client", folder / "tls.crt", folder / "tls.key", Path(authority), required=True)
+        self.kept = PortCertificates(
+            "client", TlsSettings(folder / "tls.crt", folder / "tls.key", Path(authority), True)
+        )
 
     def look(self, seconds: float = 2.0) -> None:
         self.now += seconds
@@ -152,7 +155,7 @@ def test_authorities_alone_may_be_unfit_until_they_are_needed(tmp_path: Path, au
     """A member without a certificate of its own checks others by them, if any speaks TLS."""
     file = tmp_path / "authorities"
     file.write_text("to be written")
-    kept = PortCertificates("peer", None, None, file, required=False)
+    kept = PortCertificates("peer", TlsSettings(ca_file=file))
     assert kept.tls is None and not list(kept.expirations())
     file.write_bytes(Path(authority.file).read_bytes())
     kept.look(0.0, Logger(stream=io.StringIO()))

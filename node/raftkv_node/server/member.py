@@ -67,6 +67,7 @@ from raftkv_node.server.process.level_note import LevelNote
 from raftkv_node.server.process.log import Logger
 from raftkv_node.server.process.log import member as shown
 from raftkv_node.server.process.metrics import Metrics
+from raftkv_node.server.process.tls_settings import AUTO_TLS_DIRECTORY
 from raftkv_node.server.process.wal_dir import configured_entries
 from raftkv_node.server.process.workers import Workers
 from raftkv_node.server.snapshots.archives import ArchiveReads
@@ -881,7 +882,7 @@ def log_options(config: NodeConfig, identity: Identity) -> LogOptions:
         drain_size_bytes=config.adr_drain_size,
         minimum_durability=Level(config.minimum_durability),
         segment_size_bytes=min(SEGMENT_BYTES, config.log_retention_bytes // 4),
-        identity_files=frozenset({identities.FILE_NAME, openings.FILE_NAME}) | configured_entries(config),
+        identity_files=configured_entries(config) | {identities.FILE_NAME, openings.FILE_NAME, AUTO_TLS_DIRECTORY},
         begun=identity.begun,
         begins_cluster=bool(identity.founding) and not identity.begun,
         committed_index=lambda: committed_index(config.data_dir),

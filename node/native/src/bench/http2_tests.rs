@@ -1,4 +1,5 @@
 use super::*;
+use crate::transport::stream::Stream;
 
 fn encoded(text: &str) -> String {
     percent_decoded(text)
@@ -27,7 +28,13 @@ fn connection(authority: &str) -> (std::net::TcpListener, Connection) {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let tcp = mio::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
     let paths = ["/a/B".to_owned(), "/c/D".to_owned()];
-    let connection = Connection::new(Sock::new(tcp, None), false, authority, None, &paths);
+    let connection = Connection::new(
+        Sock::new(Stream::Tcp(tcp), None),
+        false,
+        authority,
+        None,
+        &paths,
+    );
     (listener, connection)
 }
 

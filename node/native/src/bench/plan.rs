@@ -3,8 +3,8 @@
 //! numbers an answer is to be read.
 
 use super::fields::Path;
+use crate::transport::tls::ClientTls;
 use std::net::SocketAddr;
-use std::sync::Arc;
 use std::time::Duration;
 
 /// Something of fixed length that is written into a body before it is sent.
@@ -149,10 +149,7 @@ pub struct Keys {
 pub struct Endpoint {
     pub address: SocketAddr,
     pub authority: String,
-    pub tls: Option<(
-        Arc<rustls::ClientConfig>,
-        rustls::pki_types::ServerName<'static>,
-    )>,
+    pub tls: Option<ClientTls>,
 }
 
 /// A number that is remembered for a key from the start.

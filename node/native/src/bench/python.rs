@@ -6,11 +6,10 @@ use super::plan::{
 };
 use super::run::{self, WAKE};
 use super::stats::{Phase, Shared, Stats};
-use crate::transport::tls::TlsConfig;
+use crate::transport::tls::{TlsConfig, HTTP2};
 use mio::Waker;
 use pyo3::exceptions::{PyRuntimeError, PyValueError};
 use pyo3::prelude::*;
-use rustls::pki_types::ServerName;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
@@ -205,23 +204,8 @@ impl Load {
         if rate.is_some_and(|rate| !rate.is_finite() || rate <= 0.0) {
             return Err(bad("rate: must be above 0"));
         }
-        let config = match tls {
-            None => None,
-            Some(tls) => {
-                let mut config = (*tls.client()?.config()).clone();
-                config.alpn_protocols = vec![b"h2".to_vec()];
-                Some(Arc::new(config))
-            }
-        };
         let endpoint = |(address, authority, host): (String, String, String)| {
-            let tls = match &config {
-                None => None,
-                Some(config) => {
-                    let name = ServerName::try_from(host.clone())
-                        .map_err(|_| bad(format!("{host:?} is no server name")))?;
-                    Some((config.clone(), name))
-                }
-            };
+            let tls = tls.map(|tls| tls.client(&host, HTTP2)).transpose()?;
             let address = address
                 .parse()
                 .map_err(|_| bad(format!("{address:?} is not IP:PORT")))?;

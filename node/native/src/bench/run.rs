@@ -12,6 +12,8 @@ use super::http2::{self, status, Connection};
 use super::plan::{Operation, Plan};
 use super::stats::{End, Phase, Shared, Stats};
 use crate::transport::sock::{self, Sock};
+use crate::transport::stream;
+use crate::transport::tls::ClientTls;
 use mio::net::TcpStream;
 use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Token};
@@ -557,7 +559,10 @@ impl Load {
         let Some(mut connection) = link.connection.take() else {
             return;
         };
-        let _ = self.poll.registry().deregister(&mut connection.sock.tcp);
+        let _ = self
+            .poll
+            .registry()
+            .deregister(connection.sock.stream.source());
         stats.connected -= u64::from(connection.established);
         link.retry_at = Instant::now() + link.retry_after;
         link.retry_after = (link.retry_after * 2).min(RECONNECT_MOST);
@@ -626,19 +631,11 @@ impl Load {
         let endpoint = &self.plan.endpoints[at % self.plan.endpoints.len()];
         let mut tcp = TcpStream::connect(endpoint.address)?;
         sock::tune(&tcp, None);
-        let tls = match &endpoint.tls {
-            None => None,
-            Some((config, name)) => {
-                let session = rustls::ClientConnection::new(config.clone(), name.clone());
-                Some(rustls::Connection::Client(
-                    session.map_err(io::Error::other)?,
-                ))
-            }
-        };
+        let tls = endpoint.tls.as_ref().map(ClientTls::connect).transpose()?;
         let both = Interest::READABLE | Interest::WRITABLE;
         self.poll.registry().register(&mut tcp, Token(at), both)?;
         let secure = tls.is_some();
-        let sock = Sock::new(tcp, tls);
+        let sock = Sock::new(stream::Stream::Tcp(tcp), tls);
         let connection = Connection::new(
             sock,
             secure,

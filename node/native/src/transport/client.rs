@@ -7,6 +7,7 @@ use super::gateway;
 use super::grpc::status;
 use super::h2::{code, Body, Session, Template};
 use super::http1::{self, Limits, Parsed, Reading};
+use super::scope::Scope;
 use super::serve::{ConnectionState, Server, World, GOAWAY_NOTICE};
 use super::shared::{add, HttpReply, HttpRequest};
 use super::sock::{Got, Sock};
@@ -87,6 +88,10 @@ pub struct Client {
     held_up: bool,
     /// All is written; only the client's own end is awaited, so that nothing we sent is lost to a reset.
     lingering: bool,
+    /// When the client last sent anything.
+    heard_at: Instant,
+    /// When a keep-alive ping was sent, if the client has been silent since.
+    pinged_at: Option<Instant>,
 }
 
 impl Client {
@@ -94,26 +99,28 @@ impl Client {
         token: usize,
         serial: u64,
         sock: Sock,
-        is_plain: bool,
+        scope: Scope,
         template: Arc<Template>,
         w: &mut World,
     ) -> Self {
         let mut client = Client {
             serial,
-            state: ConnectionState::new(token, is_plain),
+            state: ConnectionState::new(token, scope),
             sock,
             protocol: Protocol::Sniffing(Vec::new()),
             template,
             deadline: None,
             held_up: false,
             lingering: false,
+            heard_at: w.now,
+            pinged_at: None,
         };
         client.set_deadline(w, Some(w.shared.config.handshake_timeout));
         client
     }
 
-    pub fn source(&mut self) -> &mut mio::net::TcpStream {
-        &mut self.sock.tcp
+    pub fn source(&mut self) -> &mut dyn mio::event::Source {
+        self.sock.stream.source()
     }
 
     fn set_deadline(&mut self, w: &mut World, after: Option<Duration>) {
@@ -135,6 +142,29 @@ impl Client {
         }
         match self.deadline {
             Some(at) if at <= w.now => Fate::Close,
+            _ => Fate::Keep,
+        }
+    }
+
+    /// Pings a silent HTTP/2 client, and closes the connection if the client does not respond in time.
+    pub fn keep_alive(&mut self, w: &mut World) -> Fate {
+        let Protocol::Http2(session) = &mut self.protocol else {
+            return Fate::Keep;
+        };
+        let config = &w.shared.config;
+        // While the inbox is full, the response may be waiting unread in the socket.
+        let is_unread = self.sock.readable && !self.held_up;
+        match self.pinged_at {
+            _ if is_unread || self.state.draining || self.lingering => Fate::Keep,
+            Some(at) if w.now.duration_since(at) >= config.keepalive_timeout => {
+                add(&w.shared.counters.keepalive_timeouts, 1);
+                Fate::Close
+            }
+            None if w.now.duration_since(self.heard_at) >= config.keepalive_interval => {
+                self.pinged_at = Some(w.now);
+                session.ops().ping();
+                self.flush(w)
+            }
             _ => Fate::Keep,
         }
     }
@@ -162,6 +192,7 @@ impl Client {
             match self.sock.read(scratch) {
                 Ok(Got::Bytes(n)) if self.lingering => budget = budget.saturating_sub(n),
                 Ok(Got::Bytes(n)) => {
+                    (self.heard_at, self.pinged_at) = (w.now, None);
                     add(&w.shared.counters.client_bytes_in, n as u64);
                     budget = budget.saturating_sub(n);
                     if !self.feed(w, &scratch[..n]) {
@@ -236,12 +267,13 @@ impl Client {
 
     fn decide(&mut self, w: &mut World, seen: Vec<u8>) -> bool {
         let common = seen.len().min(PREFACE.len());
-        let is_http2 =
-            !self.state.is_plain && (self.sock.alpn_is_h2() || seen[..common] == PREFACE[..common]);
+        let is_http2 = !self.state.scope.is_monitoring()
+            && (self.sock.alpn_is_h2() || seen[..common] == PREFACE[..common]);
         if is_http2 && common < PREFACE.len() && !self.sock.alpn_is_h2() {
             self.protocol = Protocol::Sniffing(seen);
             return true;
         }
+        self.state.is_authenticated = self.sock.is_authenticated();
         if is_http2 {
             self.set_deadline(w, None);
             self.state.common_name = self.sock.common_name();
@@ -464,7 +496,13 @@ impl Client {
     fn linger(&mut self, w: &mut World) -> Fate {
         self.sock.send_close();
         let _ = self.sock.flush();
-        if self.sock.tcp.shutdown(std::net::Shutdown::Write).is_err() {
+        if self
+            .sock
+            .stream
+            .socket()
+            .shutdown(std::net::Shutdown::Write)
+            .is_err()
+        {
             return Fate::Close;
         }
         self.lingering = true;

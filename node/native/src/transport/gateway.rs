@@ -229,7 +229,11 @@ impl JsonAnswer {
 impl Server<'_> {
     /// The gateway, if requests for this target are its own.
     pub fn gateway(&self, target: &str) -> Option<Arc<Gateway>> {
-        let gateway = self.w.gateway.as_ref().filter(|_| !self.c.is_plain)?;
+        let gateway = self
+            .w
+            .gateway
+            .as_ref()
+            .filter(|_| self.c.scope.serves_gateway())?;
         gateway.owns(target).then(|| gateway.clone())
     }
 
@@ -240,6 +244,10 @@ impl Server<'_> {
         call.is_head = request.method == "HEAD";
         let Some(gateway) = gateway else {
             call.kind = Kind::Http;
+            if let Some((code, text)) = self.c.scope.refusal(&request.path, self.c.is_authenticated)
+            {
+                return self.refuse(wire, slot, status::PERMISSION_DENIED, code, text);
+            }
             call.announced = true;
             let call = call.id;
             return self.w.inbox.push(Event::Http { call, request });

@@ -278,13 +278,16 @@ impl Ops {
         unsafe { ng::nghttp2_submit_rst_stream(self.raw, 0, stream_id, error_code) };
     }
 
+    pub fn ping(&mut self) {
+        // SAFETY: queues a frame; a null payload means eight zero bytes.
+        unsafe { ng::nghttp2_submit_ping(self.raw, 0, ptr::null()) };
+    }
+
     /// GOAWAY that still lets streams in; followed by a PING, whose answer says that the client has seen it.
     pub fn shutdown_notice(&mut self) {
-        // SAFETY: queues frames; a null payload means eight zero bytes.
-        unsafe {
-            ng::nghttp2_submit_shutdown_notice(self.raw);
-            ng::nghttp2_submit_ping(self.raw, 0, ptr::null());
-        }
+        // SAFETY: queues a frame.
+        unsafe { ng::nghttp2_submit_shutdown_notice(self.raw) };
+        self.ping();
     }
 
     /// GOAWAY that refuses streams newer than the last one seen.

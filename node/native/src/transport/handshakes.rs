@@ -4,7 +4,6 @@
 //! reason are one entry, and there is room for a few; the rest is counted.
 
 use super::shared::lock;
-use rustls::{AlertDescription, CertificateError, Error, InvalidMessage};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex};
 
@@ -33,8 +32,8 @@ impl Side {
 
 pub struct Failure {
     pub side: Side,
-    /// The last one: its port changes with each try.
-    pub remote: SocketAddr,
+    /// The latest address, since the port changes with each attempt. None for a Unix socket.
+    pub remote: Option<SocketAddr>,
     pub reason: String,
     pub times: u64,
 }
@@ -52,14 +51,15 @@ pub type Handshakes = Arc<Mutex<Failures>>;
 pub struct Reporter {
     pub handshakes: Handshakes,
     pub side: Side,
-    pub remote: SocketAddr,
+    pub remote: Option<SocketAddr>,
 }
 
 impl Reporter {
     pub fn failed(&self, reason: String) {
         let mut failures = lock(&self.handshakes);
+        let host = |remote: Option<SocketAddr>| remote.map(|address| address.ip());
         let same = |one: &&mut Failure| {
-            one.side == self.side && one.remote.ip() == self.remote.ip() && one.reason == reason
+            one.side == self.side && host(one.remote) == host(self.remote) && one.reason == reason
         };
         if let Some(known) = failures.kept.iter_mut().find(same) {
             known.remote = self.remote;
@@ -77,39 +77,6 @@ impl Reporter {
     }
 }
 
-/// An error as etcd writes it, for those that people look for; it must not differ from one try to the next.
-pub fn reason(error: &Error) -> String {
-    let text = match error {
-        Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
-            "tls: first record does not look like a TLS handshake"
-        }
-        Error::NoCertificatesPresented => "tls: client didn't provide a certificate",
-        Error::InvalidCertificate(certificate) => match certificate {
-            CertificateError::Expired
-            | CertificateError::ExpiredContext { .. }
-            | CertificateError::NotValidYet
-            | CertificateError::NotValidYetContext { .. } => {
-                "tls: failed to verify certificate: x509: certificate has expired or is not yet valid"
-            }
-            CertificateError::UnknownIssuer => {
-                "tls: failed to verify certificate: x509: certificate signed by unknown authority"
-            }
-            _ => return format!("tls: failed to verify certificate: {error}"),
-        },
-        Error::AlertReceived(alert) => match alert {
-            AlertDescription::BadCertificate => "remote error: tls: bad certificate",
-            AlertDescription::CertificateExpired => "remote error: tls: expired certificate",
-            AlertDescription::CertificateRevoked => "remote error: tls: revoked certificate",
-            AlertDescription::CertificateUnknown => "remote error: tls: unknown certificate",
-            AlertDescription::UnknownCA => "remote error: tls: unknown certificate authority",
-            AlertDescription::CertificateRequired => "remote error: tls: certificate required",
-            other => return format!("remote error: tls: {other:?}"),
-        },
-        other => return format!("tls: {other}"),
-    };
-    text.into()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -122,7 +89,7 @@ mod tests {
             Reporter {
                 handshakes: handshakes.clone(),
                 side: Side::Client,
-                remote: SocketAddr::new(address.into(), number as u16),
+                remote: Some(SocketAddr::new(address.into(), number as u16)),
             }
             .failed("no".into());
         }

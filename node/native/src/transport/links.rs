@@ -10,9 +10,9 @@ use super::reactor::{Conn, Reactor, Slot, FIRST_INBOUND};
 use super::serve::World;
 use super::shared::{add, Command, Event, LinkGauge, PeerTarget};
 use super::sock::{self, Sock};
+use super::stream::Stream;
 use super::wheel::Timer;
 use mio::net::TcpStream;
-use rustls::pki_types::ServerName;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::sync::Arc;
 
@@ -106,28 +106,16 @@ impl Reactor {
             None => None,
             // A member that has not gone over to TLS yet, or back already: every other round is without.
             Some(tls) if tls.or_plain && round % 2 == 1 => None,
-            Some(tls) => {
-                let host = target
-                    .host
-                    .trim_start_matches('[')
-                    .trim_end_matches(']')
-                    .to_owned();
-                let name = tls
-                    .server_name
-                    .clone()
-                    .or_else(|| ServerName::try_from(host).ok());
-                let session = name.map(|name| rustls::ClientConnection::new(tls.config(), name));
-                match session {
-                    Some(Ok(session)) => Some(rustls::Connection::Client(session)),
-                    _ => return self.retry_later(id),
-                }
-            }
+            Some(tls) => match tls.connect() {
+                Ok(session) => Some(session),
+                Err(_) => return self.retry_later(id),
+            },
         };
-        let mut sock = Sock::new(tcp, tls);
+        let mut sock = Sock::new(Stream::Tcp(tcp), tls);
         sock.reporter = Some(Box::new(Reporter {
             handshakes: self.w.shared.handshakes.clone(),
             side: Side::Link,
-            remote: address,
+            remote: Some(address),
         }));
         self.serial += 1;
         let entry = self.conns.vacant_entry();

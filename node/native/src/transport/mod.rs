@@ -12,6 +12,7 @@
 //! [`client`] is a client's connection, [`serve`] what its streams mean, [`answer`] how they end, [`calls`]
 //! where they live, [`intake`] which of them wait; [`links`] are the outgoing ones to peers; [`http1`], [`grpc`], [`gzip`]
 //! and [`peer`] are formats; [`wheel`] has the deadlines; [`room`] says who is let in, [`handshakes`] who was not, by TLS;
+//! [`scope`] limits what a listener serves; [`stream`] is a TCP or Unix socket, and [`tls`] encrypts it;
 //! [`python`] is the seam itself, described in `_engine.pyi`. [`gateway`] makes calls of JSON that comes by plain HTTP, with
 //! [`json`], and [`wire`] is what HTTP/1.1 and HTTP/2 have in common when they answer.
 
@@ -34,18 +35,18 @@ mod http1;
 mod intake;
 mod json;
 mod links;
-mod mutual;
 mod peer;
 mod python;
 mod reactor;
 mod room;
+mod scope;
 mod serve;
 mod shared;
 pub mod sock;
+pub mod stream;
 pub mod tls;
 mod wheel;
 mod wire;
-mod x509;
 
 /// Adds this room's classes and constants to the extension module.
 pub fn register(m: &Bound<'_, PyModule>) -> PyResult<()> {

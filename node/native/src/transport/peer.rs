@@ -177,8 +177,8 @@ impl Peer {
         }
     }
 
-    pub fn source(&mut self) -> &mut mio::net::TcpStream {
-        &mut self.sock.tcp
+    pub fn source(&mut self) -> &mut dyn mio::event::Source {
+        self.sock.stream.source()
     }
 
     /// True when the time for the handshake is over.
@@ -193,10 +193,10 @@ impl Peer {
     /// The kernel says that the socket is writable: connected, or room in its buffer. False: close.
     pub fn writable(&mut self, w: &mut World) -> bool {
         if self.stage == Stage::Connecting {
-            if !matches!(self.sock.tcp.take_error(), Ok(None)) {
+            if !matches!(self.sock.stream.socket().take_error(), Ok(None)) {
                 return false;
             }
-            match self.sock.tcp.peer_addr() {
+            match self.sock.stream.socket().peer_addr() {
                 Ok(_) => self.stage = Stage::Greeting,
                 Err(_) => return true, // not yet
             }

@@ -13,12 +13,14 @@ use super::handshakes::Failure;
 use super::peer::{framed_bytes, MAX_HELLO_BYTES};
 use super::reactor::{Reactor, FIRST_INBOUND, WAKER};
 use super::room;
+use super::scope::Scope;
 use super::serve::{headers_are_safe, World};
 use super::shared::{
     add, lock, Command, Config, Deferral, Health, HttpReply, Inbox, LinkGauge, ListenKind, Message,
     Outbox, PeerTarget, Shared,
 };
-use super::tls::TlsConfig;
+use super::stream::Listener;
+use super::tls::{self, TlsConfig};
 use super::wheel::Wheel;
 use prost_reflect::DescriptorPool;
 use pyo3::exceptions::{PyOSError, PyRuntimeError, PyValueError};
@@ -71,7 +73,7 @@ impl Engine {
         handshake_timeout_seconds=10.0, idle_http1_timeout_seconds=120.0, peer_backoff_min_seconds=0.05,
         peer_backoff_max_seconds=2.0, capture_metadata=Vec::new(), rounds="auto",
         poll_patience_seconds=0.02, deferrable_frames=Vec::new(), reserved_descriptors=256,
-        max_calls=1_048_576))]
+        max_calls=1_048_576, keepalive_interval_seconds=0.0, keepalive_timeout_seconds=20.0))]
     #[allow(clippy::too_many_arguments)]
     fn new(
         max_connections: usize,
@@ -97,6 +99,8 @@ impl Engine {
         deferrable_frames: Vec<u8>,
         reserved_descriptors: u64,
         max_calls: usize,
+        keepalive_interval_seconds: f64,
+        keepalive_timeout_seconds: f64,
     ) -> PyResult<Self> {
         let choice = Choice::parse(rounds).ok_or_else(|| {
             PyValueError::new_err(format!(
@@ -122,6 +126,8 @@ impl Engine {
                 "keepalive_min_interval_seconds",
                 keepalive_min_interval_seconds,
             )?,
+            keepalive_interval: seconds("keepalive_interval_seconds", keepalive_interval_seconds)?,
+            keepalive_timeout: seconds("keepalive_timeout_seconds", keepalive_timeout_seconds)?,
             handshake_timeout: seconds("handshake_timeout_seconds", handshake_timeout_seconds)?,
             idle_http1_timeout: seconds("idle_http1_timeout_seconds", idle_http1_timeout_seconds)?,
             peer_backoff_min: seconds("peer_backoff_min_seconds", peer_backoff_min_seconds)?,
@@ -180,30 +186,41 @@ impl Engine {
         Ok(())
     }
 
-    #[pyo3(signature = (host, port, tls=None))]
+    #[pyo3(signature = (host, port, tls=None, *, only=None))]
     fn listen_grpc(
         &self,
         py: Python<'_>,
         host: &str,
-        port: u16,
+        port: Option<u16>,
         tls: Option<&TlsConfig>,
+        only: Option<&str>,
     ) -> PyResult<u16> {
-        let tls = tls
-            .map(|tls| tls.server(&[b"h2", b"http/1.1"]))
-            .transpose()?;
-        self.listen(py, host, port, ListenKind::Grpc(tls))
+        let scope = match only {
+            None => Scope::All,
+            Some("grpc") => Scope::Grpc,
+            Some("http") => Scope::Http,
+            Some(other) => {
+                let text = format!("only must be 'grpc', 'http' or None, not '{other}'");
+                return Err(PyValueError::new_err(text));
+            }
+        };
+        let tls = tls.map(|tls| tls.server(tls::HTTP2_OR_HTTP1)).transpose()?;
+        self.listen(py, host, port, ListenKind::Client(scope, tls))
     }
 
-    #[pyo3(signature = (host, port, tls=None))]
+    #[pyo3(signature = (host, port, tls=None, *, public_paths=None))]
     fn listen_http(
         &self,
         py: Python<'_>,
         host: &str,
-        port: u16,
+        port: Option<u16>,
         tls: Option<&TlsConfig>,
+        public_paths: Option<Vec<String>>,
     ) -> PyResult<u16> {
-        let tls = tls.map(|tls| tls.server(&[b"http/1.1"])).transpose()?;
-        self.listen(py, host, port, ListenKind::Http(tls))
+        let public_paths = public_paths.map(Arc::from);
+        let tls = tls.map(|tls| tls.server(tls::HTTP1)).transpose()?;
+        let kind = ListenKind::Client(Scope::Monitoring { public_paths }, tls);
+        self.listen(py, host, port, kind)
     }
 
     #[pyo3(signature = (host, port, tls=None))]
@@ -211,10 +228,13 @@ impl Engine {
         &self,
         py: Python<'_>,
         host: &str,
-        port: u16,
+        port: Option<u16>,
         tls: Option<&TlsConfig>,
     ) -> PyResult<u16> {
-        let tls = tls.map(|tls| tls.server(&[])).transpose()?;
+        if port.is_none() {
+            return Err(PyValueError::new_err("a peer listener requires a TCP port"));
+        }
+        let tls = tls.map(|tls| tls.server(tls::NO_ALPN)).transpose()?;
         self.listen(py, host, port, ListenKind::Peer(tls))
     }
 
@@ -281,6 +301,15 @@ impl Engine {
 
     fn tell_common_names(&self, told: bool) {
         self.shared.names_told.store(told, Ordering::Relaxed);
+    }
+
+    fn pause_metadata(&self, names: Vec<String>) {
+        let capture = self.shared.config.capture.iter();
+        let paused = (0..u64::BITS)
+            .zip(capture)
+            .filter(|(_, captured)| names.iter().any(|name| name.as_bytes() == *captured))
+            .fold(0, |all, (index, _)| all | 1 << index);
+        self.shared.paused_metadata.store(paused, Ordering::Relaxed);
     }
 
     fn flush(&self, py: Python<'_>) {
@@ -441,11 +470,12 @@ impl Engine {
             )));
         }
         check_hello(hello)?;
+        let tls = tls.map(|tls| tls.client(&host, tls::NO_ALPN)).transpose()?;
         let target = PeerTarget {
             host,
             port,
             hello: hello.to_vec(),
-            tls: tls.map(TlsConfig::client).transpose()?,
+            tls,
         };
         let gauge = Arc::new(LinkGauge::default());
         let mut links = lock(&self.shared.links);
@@ -562,7 +592,8 @@ impl Engine {
         let told = |one: Failure| {
             (
                 one.side.name(),
-                one.remote.to_string(),
+                one.remote
+                    .map_or("unix".into(), |remote| remote.to_string()),
                 one.reason,
                 one.times,
             )
@@ -613,21 +644,38 @@ impl Engine {
         });
     }
 
-    fn listen(&self, py: Python<'_>, host: &str, port: u16, kind: ListenKind) -> PyResult<u16> {
+    /// Without a port, `host` is the path of a Unix socket and the result is 0.
+    fn listen(
+        &self,
+        py: Python<'_>,
+        host: &str,
+        port: Option<u16>,
+        kind: ListenKind,
+    ) -> PyResult<u16> {
         let mut listeners = lock(&self.listeners);
         if *listeners == MAX_LISTENERS {
             return Err(PyRuntimeError::new_err(format!(
                 "there are {MAX_LISTENERS} listeners already"
             )));
         }
-        let socket = py.detach(|| bind(host, port)).map_err(|e| {
-            let text = format!("cannot listen on {host}:{port}: {e}");
+        let bound = py.detach(|| match port {
+            Some(port) => {
+                bind(host, port).map(|tcp| Listener::Tcp(mio::net::TcpListener::from_std(tcp)))
+            }
+            None => mio::net::UnixListener::bind(host).map(Listener::Unix),
+        });
+        let socket = bound.map_err(|e| {
+            let port = port.map(|port| format!(":{port}")).unwrap_or_default();
+            let text = format!("cannot listen on {host}{port}: {e}");
             match e.raw_os_error() {
                 Some(errno) => PyOSError::new_err((errno, text)),
                 None => PyOSError::new_err(text),
             }
         })?;
-        let port = socket.local_addr()?.port();
+        let port = match &socket {
+            Listener::Tcp(tcp) => tcp.local_addr()?.port(),
+            Listener::Unix(_) => 0,
+        };
         *listeners += 1;
         self.shared
             .submit(|outbox: &mut Outbox| outbox.commands.push(Command::Listen { socket, kind }));

@@ -13,15 +13,15 @@ use super::room;
 use super::serve::{Server, World};
 use super::shared::{add, lock, sub, Arena, Command, Event, ListenKind, Outbox};
 use super::sock::{self, Sock};
+use super::stream::{Listener, Stream};
 use super::wheel::Timer;
 use super::wire::Wire;
-use mio::net::{TcpListener, TcpStream};
 use mio::{Events, Interest, Poll, Token};
 
 use std::collections::HashMap;
 use std::io::ErrorKind;
 use std::net::SocketAddr;
-use std::os::fd::AsRawFd;
+use std::os::fd::{AsFd, AsRawFd};
 use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -37,6 +37,9 @@ const SCRATCH_BYTES: usize = 64 << 10;
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// A listener takes at most so many connections before others get their turn.
 const ACCEPTS_PER_ROUND: usize = 1024;
+/// Bounds of the time between two keep-alive checks of all clients.
+const MIN_KEEPALIVE_PERIOD: Duration = Duration::from_millis(50);
+const MAX_KEEPALIVE_PERIOD: Duration = Duration::from_secs(10);
 
 pub(super) enum Conn {
     Client(Box<Client>),
@@ -66,7 +69,7 @@ pub struct Reactor {
     pub(super) w: World,
     template: Arc<Template>,
     pub(super) conns: slab::Slab<Slot>,
-    listeners: Vec<(TcpListener, ListenKind)>,
+    listeners: Vec<(Listener, ListenKind)>,
     /// A time is set at which all listeners look for connections again.
     accept_due: bool,
     pub(super) links: HashMap<u64, Link>,
@@ -88,7 +91,8 @@ pub struct Reactor {
 }
 
 impl Reactor {
-    pub fn new(poll: Poll, w: World) -> Self {
+    pub fn new(poll: Poll, mut w: World) -> Self {
+        schedule_keep_alive(&mut w);
         let config = &w.shared.config;
         let template = Template::new(
             config.max_concurrent_streams,
@@ -309,9 +313,9 @@ impl Reactor {
                 return;
             };
             match listener.accept() {
-                Ok((tcp, remote)) => {
+                Ok((stream, remote)) => {
                     let kind = kind.clone();
-                    self.accepted(tcp, remote, kind);
+                    self.accepted(stream, remote, kind);
                 }
                 Err(e)
                     if matches!(
@@ -332,32 +336,31 @@ impl Reactor {
         }
     }
 
-    fn accepted(&mut self, tcp: TcpStream, remote: SocketAddr, kind: ListenKind) {
+    fn accepted(&mut self, stream: Stream, remote: Option<SocketAddr>, kind: ListenKind) {
         let shared = self.w.shared.clone();
         let clients = shared.counters.connections.load(Ordering::Relaxed);
         let is_client = !matches!(kind, ListenKind::Peer(_));
-        if !room::fits(&shared.config, &kind, tcp.as_raw_fd())
+        if !room::fits(&shared.config, &kind, stream.as_fd().as_raw_fd())
             || (is_client && clients >= shared.config.max_connections as u64)
         {
             return add(&shared.counters.connections_rejected, 1); // and closes it
         }
-        let (tls, is_peer, http1_only) = match kind {
-            ListenKind::Grpc(tls) => (tls, false, false),
-            ListenKind::Http(tls) => (tls, false, true),
-            ListenKind::Peer(tls) => (tls, true, false),
+        let (tls, scope) = match kind {
+            ListenKind::Client(scope, tls) => (tls, Some(scope)),
+            ListenKind::Peer(tls) => (tls, None),
         };
-        sock::tune(&tcp, is_peer.then_some(peer::USER_TIMEOUT));
+        if let Stream::Tcp(tcp) = &stream {
+            sock::tune(tcp, (!is_client).then_some(peer::USER_TIMEOUT));
+        }
         let or_plain = tls.as_ref().is_some_and(|tls| tls.or_plain);
-        let tls = tls.and_then(|tls| tls.config());
-        let tls = match tls.map(rustls::ServerConnection::new).transpose() {
-            Ok(tls) => tls.map(rustls::Connection::Server),
-            Err(_) => return add(&shared.counters.connection_errors, 1),
+        let Ok(session) = tls.map(|tls| tls.accept()).transpose() else {
+            return add(&shared.counters.connection_errors, 1);
         };
-        let mut sock = Sock::new(tcp, tls);
+        let mut sock = Sock::new(stream, session);
         if or_plain {
             sock.accept_plain();
         }
-        let side = if is_peer { Side::Peer } else { Side::Client };
+        let side = if is_client { Side::Client } else { Side::Peer };
         sock.reporter = Some(Box::new(Reporter {
             handshakes: shared.handshakes.clone(),
             side,
@@ -366,23 +369,21 @@ impl Reactor {
         self.serial += 1;
         let entry = self.conns.vacant_entry();
         let token = entry.key();
-        let conn = if is_peer {
-            let link = self.next_inbound;
-            self.next_inbound += 1;
-            self.inbound.insert(link, token);
-            Conn::Peer(Box::new(Peer::inbound(
-                token,
-                self.serial,
-                link,
-                sock,
-                remote,
-                &mut self.w,
-            )))
-        } else {
-            add(&shared.counters.connections_accepted, 1);
-            let template = self.template.clone();
-            let client = Client::new(token, self.serial, sock, http1_only, template, &mut self.w);
-            Conn::Client(Box::new(client))
+        let conn = match (scope, remote) {
+            (Some(scope), _) => {
+                add(&shared.counters.connections_accepted, 1);
+                let template = self.template.clone();
+                let client = Client::new(token, self.serial, sock, scope, template, &mut self.w);
+                Conn::Client(Box::new(client))
+            }
+            (None, Some(remote)) => {
+                let link = self.next_inbound;
+                self.next_inbound += 1;
+                self.inbound.insert(link, token);
+                let peer = Peer::inbound(token, self.serial, link, sock, remote, &mut self.w);
+                Conn::Peer(Box::new(peer))
+            }
+            (None, None) => return, // peer listeners are always TCP
         };
         entry.insert(Slot::new(conn));
         self.register(token);
@@ -534,13 +535,12 @@ impl Reactor {
         }
     }
 
-    fn listen(&mut self, socket: std::net::TcpListener, kind: ListenKind) {
-        let mut listener = TcpListener::from_std(socket);
+    fn listen(&mut self, mut listener: Listener, kind: ListenKind) {
         let token = Token(FIRST_LISTENER + self.listeners.len());
         if self
             .poll
             .registry()
-            .register(&mut listener, token, Interest::READABLE)
+            .register(listener.source(), token, Interest::READABLE)
             .is_ok()
         {
             self.listeners.push((listener, kind));
@@ -559,6 +559,21 @@ impl Reactor {
                 self.settle(token, fate);
             }
         }
+    }
+
+    /// Checks all clients at once. Timers cannot be cancelled, so one per connection would accumulate for hours.
+    fn keep_alive(&mut self) {
+        let mut fates = Vec::new();
+        for (token, slot) in &mut self.conns {
+            if let Conn::Client(client) = &mut slot.conn {
+                let fate = client.keep_alive(&mut self.w);
+                fates.extend((fate != Fate::Keep).then_some((token, fate)));
+            }
+        }
+        for (token, fate) in fates {
+            self.settle(token, fate);
+        }
+        schedule_keep_alive(&mut self.w);
     }
 
     fn timer(&mut self, timer: Timer) {
@@ -594,8 +609,18 @@ impl Reactor {
                 self.accept_due = false;
                 (0..self.listeners.len()).for_each(|i| self.accept(i));
             }
+            Timer::KeepAlive => self.keep_alive(),
             Timer::Shutdown => self.done = true,
         }
+    }
+}
+
+fn schedule_keep_alive(w: &mut World) {
+    let config = &w.shared.config;
+    let shorter = config.keepalive_interval.min(config.keepalive_timeout);
+    if !shorter.is_zero() {
+        let period = (shorter / 2).clamp(MIN_KEEPALIVE_PERIOD, MAX_KEEPALIVE_PERIOD);
+        w.wheel.set(w.now + period, Timer::KeepAlive);
     }
 }
 

@@ -5,6 +5,7 @@
 //! socket the lowest free number: one among the last says that all before it are taken, by whomever. Nothing is counted,
 //! and those numbers are never a client's.
 
+use super::scope::Scope;
 use super::shared::{Config, ListenKind};
 use rustix::process::{getrlimit, Resource};
 
@@ -20,9 +21,9 @@ pub fn fits(config: &Config, kind: &ListenKind, number: i32) -> bool {
 fn kept_from(kind: &ListenKind, reserved: u64, limit: u64) -> u64 {
     let reserved = reserved.min(limit / 2);
     match kind {
-        ListenKind::Grpc(_) => reserved,
         // Probes and metrics: who is not asked any more is taken for dead.
-        ListenKind::Http(_) => reserved / 4 * 3,
+        ListenKind::Client(Scope::Monitoring { .. }, _) => reserved / 4 * 3,
+        ListenKind::Client(..) => reserved,
         ListenKind::Peer(_) => reserved / 2,
     }
 }
@@ -32,7 +33,7 @@ pub fn is_left(config: &Config, clients: u64) -> bool {
     use std::os::fd::AsRawFd;
     let next = std::fs::File::open("/").map(|file| file.as_raw_fd());
     clients < config.max_connections as u64
-        && next.is_ok_and(|number| fits(config, &ListenKind::Grpc(None), number))
+        && next.is_ok_and(|number| fits(config, &ListenKind::Client(Scope::All, None), number))
 }
 
 #[cfg(test)]
@@ -43,8 +44,8 @@ mod tests {
     fn log_and_peers_keep_descriptors_that_no_client_gets() {
         let kept = |reserved, limit| {
             [
-                ListenKind::Grpc(None),
-                ListenKind::Http(None),
+                ListenKind::Client(Scope::All, None),
+                ListenKind::Client(Scope::Monitoring { public_paths: None }, None),
                 ListenKind::Peer(None),
             ]
             .map(|kind| kept_from(&kind, reserved, limit))

@@ -18,6 +18,7 @@ use super::gzip;
 use super::h2::{code, Body, Handler, Header, Ops, Sink};
 use super::http1;
 use super::intake::Intake;
+use super::scope::Scope;
 use super::shared::{
     add, lock, sub, Event, HttpReply, HttpRequest, Inbox, Metadata, Shared, COMMON_NAME,
 };
@@ -52,8 +53,9 @@ pub struct World {
 /// A connection, as far as its streams care.
 pub struct ConnectionState {
     pub token: usize,
-    /// Only HTTP/1.1 is spoken here, for probes and metrics: there are no RPCs.
-    pub is_plain: bool,
+    pub scope: Scope,
+    /// The client has presented a certificate that was accepted.
+    pub is_authenticated: bool,
     /// Whose certificate its client has shown.
     pub common_name: Option<Vec<u8>>,
     /// Bytes of answers that the client has not taken.
@@ -76,10 +78,11 @@ pub struct ConnectionState {
 }
 
 impl ConnectionState {
-    pub fn new(token: usize, is_plain: bool) -> Self {
+    pub fn new(token: usize, scope: Scope) -> Self {
         ConnectionState {
             token,
-            is_plain,
+            scope,
+            is_authenticated: false,
             common_name: None,
             queued: 0,
             intake: Intake::default(),
@@ -142,7 +145,7 @@ impl Handler for Server<'_> {
                 .unwrap_or(name),
         };
         for (i, captured) in config.capture.iter().enumerate() {
-            if captured == name && name != COMMON_NAME {
+            if captured == name && name != COMMON_NAME && !self.w.shared.is_paused(i) {
                 let all = call
                     .metadata
                     .get_or_insert_with(|| vec![None; config.capture.len()].into());
@@ -175,6 +178,10 @@ impl Handler for Server<'_> {
             }
             add(&counters.http_calls, 1);
             return;
+        }
+        if !self.c.scope.serves_grpc() {
+            let text = "this address serves only HTTP";
+            return self.refuse(ops, key, status::UNIMPLEMENTED, 404, text);
         }
         let Some(method) = call.method else {
             let path = call.http.as_ref().map_or("", |http| &http.path).to_owned();

@@ -12,9 +12,11 @@
 use super::gauge::StreamGauge;
 use super::grpc;
 use super::handshakes::Handshakes;
+use super::scope::Scope;
+use super::stream::Listener;
 use super::tls::{ClientTls, ServerTls};
 use std::collections::HashMap;
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicU8, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
@@ -48,6 +50,9 @@ pub struct Config {
     pub max_peer_frame_bytes: usize,
     pub max_queued_bytes_per_peer: usize,
     pub keepalive_min_interval: Duration,
+    /// Zero disables pings.
+    pub keepalive_interval: Duration,
+    pub keepalive_timeout: Duration,
     pub handshake_timeout: Duration,
     pub idle_http1_timeout: Duration,
     pub peer_backoff_min: Duration,
@@ -366,7 +371,7 @@ pub enum Command {
         frame: Message,
     },
     Listen {
-        socket: TcpListener,
+        socket: Listener,
         kind: ListenKind,
     },
     Shutdown {
@@ -391,8 +396,7 @@ pub struct PeerTarget {
 
 #[derive(Clone)]
 pub enum ListenKind {
-    Grpc(Option<ServerTls>),
-    Http(Option<ServerTls>),
+    Client(Scope, Option<ServerTls>),
     Peer(Option<ServerTls>),
 }
 
@@ -452,6 +456,7 @@ counters!(
     calls_cancelled,
     deadline_exceeded,
     too_many_pings,
+    keepalive_timeouts,
     client_bytes_in,
     client_bytes_out,
     http2_bytes_in,
@@ -536,6 +541,8 @@ pub struct Shared {
     pub handshakes: Handshakes,
     /// Whether Python wants to know whose certificates clients have shown.
     pub names_told: AtomicBool,
+    /// One bit for each entry of `Config::capture` that is currently not captured from HTTP/2 requests.
+    pub paused_metadata: AtomicU64,
     inbox: Mutex<InboxState>,
     arrived: Condvar,
     outbox: Mutex<Outbox>,
@@ -571,6 +578,7 @@ impl Shared {
             links: Mutex::default(),
             handshakes: Handshakes::default(),
             names_told: AtomicBool::new(false),
+            paused_metadata: AtomicU64::new(0),
             inbox: Mutex::default(),
             arrived: Condvar::new(),
             outbox: Mutex::default(),
@@ -583,6 +591,11 @@ impl Shared {
             health: Mutex::new(Health::Running),
             closed: AtomicBool::new(false),
         }
+    }
+
+    pub fn is_paused(&self, capture_index: usize) -> bool {
+        let paused = self.paused_metadata.load(Ordering::Relaxed);
+        paused.checked_shr(capture_index as u32).unwrap_or(0) & 1 == 1
     }
 
     // Python's side.

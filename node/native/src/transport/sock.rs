@@ -1,30 +1,27 @@
-//! A non-blocking TCP socket, plain or under TLS, with what waits to be written on it.
+//! A non-blocking socket, plain or under TLS, with what waits to be written on it.
 //!
 //! Sockets are registered edge-triggered for both directions once, so no system call is spent on changing interest. The
 //! price is that the owner must read until there is nothing more; [`Sock::read`] says so, and remembers.
 
-use super::handshakes::{self, Reporter};
-use super::x509;
+use super::handshakes::Reporter;
+use super::stream::Stream;
+use super::tls::session::{Session, Stop, HANDSHAKE_RECORD};
 use mio::net::TcpStream;
-use std::io::{self, ErrorKind, Read, Write};
+use std::io::{self, ErrorKind};
 use std::time::Duration;
 
 /// A write buffer that grew beyond this is freed when it has drained.
 const KEPT_BUFFER_BYTES: usize = 16 << 10;
 const KEEPALIVE_IDLE: Duration = Duration::from_secs(60);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
-/// The first byte of whoever begins with TLS (a record with a handshake). No text of HTTP and no link's preface has it.
-const TLS_HANDSHAKE: u8 = 0x16;
 
 pub struct Sock {
-    pub tcp: TcpStream,
-    tls: Option<Box<rustls::Connection>>,
+    pub stream: Stream,
+    tls: Option<Box<Session>>,
     /// The other side may speak without TLS: its first byte will tell. Until then nothing is said to it.
     or_plain: bool,
     /// Under TLS: who hears of a handshake that fails.
     pub reporter: Option<Box<Reporter>>,
-    /// Under TLS: the other side has said anything at all.
-    heard: bool,
     /// Under TLS: plain bytes, gathered so that small frames share a record.
     plain: Vec<u8>,
     out: Vec<u8>,
@@ -57,16 +54,12 @@ pub fn tune(tcp: &TcpStream, user_timeout: Option<Duration>) {
 }
 
 impl Sock {
-    pub fn new(tcp: TcpStream, tls: Option<rustls::Connection>) -> Self {
+    pub fn new(stream: Stream, tls: Option<Session>) -> Self {
         Sock {
-            tcp,
-            tls: tls.map(|mut tls| {
-                tls.set_buffer_limit(None); // bounded by what we hand over, not by rustls
-                Box::new(tls)
-            }),
+            stream,
+            tls: tls.map(Box::new),
             or_plain: false,
             reporter: None,
-            heard: false,
             plain: Vec::new(),
             out: Vec::new(),
             written: 0,
@@ -84,7 +77,7 @@ impl Sock {
     fn tell_apart(&mut self) -> io::Result<Option<Got>> {
         let mut first = [0];
         loop {
-            match self.tcp.peek(&mut first) {
+            match self.stream.peek(&mut first) {
                 Ok(0) => return Ok(Some(Got::End)),
                 Ok(_) => break,
                 Err(e) if e.kind() == ErrorKind::WouldBlock => {
@@ -96,7 +89,7 @@ impl Sock {
             }
         }
         self.or_plain = false;
-        if first[0] != TLS_HANDSHAKE {
+        if first[0] != HANDSHAKE_RECORD {
             self.tls = None;
             self.out.append(&mut self.plain);
         }
@@ -106,13 +99,17 @@ impl Sock {
     pub fn alpn_is_h2(&self) -> bool {
         self.tls
             .as_ref()
-            .is_some_and(|tls| tls.alpn_protocol() == Some(b"h2"))
+            .is_some_and(|tls| tls.protocol() == Some(b"h2"))
     }
 
     /// Under TLS: whose certificate the other side has shown, and been checked by. (The handshake is over.)
     pub fn common_name(&self) -> Option<Vec<u8>> {
-        let chain = self.tls.as_ref()?.peer_certificates()?;
-        x509::common_name(chain.first()?)
+        self.tls.as_ref()?.common_name().map(String::into_bytes)
+    }
+
+    /// Whether the other side has presented a certificate that was accepted.
+    pub fn is_authenticated(&self) -> bool {
+        self.tls.as_ref().is_some_and(|tls| tls.is_authenticated())
     }
 
     /// Bytes that wait to be written.
@@ -130,54 +127,40 @@ impl Sock {
                 return Ok(got);
             }
         }
-        let Some(tls) = &mut self.tls else {
-            return self.read_plain(buf);
-        };
         loop {
-            match tls.reader().read(buf) {
-                Ok(0) => return Ok(Got::End),
+            let Some(tls) = &mut self.tls else {
+                return self.read_plain(buf);
+            };
+            match tls.read(buf, &mut self.out) {
                 Ok(n) => return Ok(Got::Bytes(n)),
-                Err(e) if e.kind() == ErrorKind::WouldBlock => {}
-                Err(e) => return Err(e),
+                Err(Stop::Starved) => {}
+                Err(Stop::Closed) => return Ok(Got::End),
+                Err(Stop::Failed(reason)) => return Err(self.tls_failed(reason)),
             }
-            if !self.readable {
-                return Ok(Got::Nothing);
-            }
-            match tls.read_tls(&mut self.tcp) {
-                Ok(0) => {
-                    // Who closes without a word only looked whether the port is open.
-                    if self.heard && tls.is_handshaking() {
-                        self.report("EOF".into());
-                    }
+            // A client that closes without sending anything has only checked whether the port is open.
+            let is_mid_handshake = tls.is_mid_handshake();
+            match (self.read_plain(buf), &mut self.tls) {
+                (Ok(Got::Bytes(n)), Some(tls)) => tls.receive(&buf[..n]),
+                (Ok(Got::End), _) if is_mid_handshake => {
+                    self.report("EOF".into());
                     return Ok(Got::End);
                 }
-                Ok(_) => {
-                    self.heard = true;
-                    let result = tls.process_new_packets();
-                    if tls.wants_write() {
-                        let _ = tls.write_tls(&mut self.out); // handshake answers, alerts; a Vec takes all
-                    }
-                    if let Err(e) = result {
-                        // By TLS 1.3 a client learns that its certificate is refused when its own part is done.
-                        if tls.is_handshaking() || matches!(e, rustls::Error::AlertReceived(_)) {
-                            self.report(handshakes::reason(&e));
-                        }
-                        return Err(io::Error::new(ErrorKind::InvalidData, e));
-                    }
-                }
-                Err(e) if e.kind() == ErrorKind::WouldBlock => {
-                    self.readable = false;
-                    return Ok(Got::Nothing);
-                }
-                Err(e) if e.kind() == ErrorKind::Interrupted => {}
-                Err(e) => {
-                    if self.heard && tls.is_handshaking() {
-                        self.report(e.kind().to_string());
-                    }
+                (Err(e), _) if is_mid_handshake => {
+                    self.report(e.kind().to_string());
                     return Err(e);
                 }
+                (other, _) => return other,
             }
         }
+    }
+
+    fn tls_failed(&mut self, reason: Option<String>) -> io::Error {
+        let text = reason.as_deref().unwrap_or("tls: the connection failed");
+        let error = io::Error::new(ErrorKind::InvalidData, text);
+        if let Some(reason) = reason {
+            self.report(reason);
+        }
+        error
     }
 
     fn report(&mut self, reason: String) {
@@ -199,36 +182,45 @@ impl Sock {
         if self.or_plain {
             return;
         }
-        self.encrypt();
-        if let Some(tls) = &mut self.tls {
-            tls.send_close_notify();
+        if let (Ok(()), Some(tls)) = (self.encrypt(), &mut self.tls) {
+            tls.close(&mut self.out);
         }
-        self.encrypt();
     }
 
-    /// Turns what is gathered into records. Neither step can fail: rustls' buffer has no limit here, a Vec takes all.
-    fn encrypt(&mut self) {
-        if self.or_plain {
-            return;
+    /// Turns the gathered bytes into records. They keep waiting until the handshake is complete.
+    fn encrypt(&mut self) -> io::Result<()> {
+        let (Some(tls), false) = (&mut self.tls, self.or_plain) else {
+            return Ok(());
+        };
+        let mut result = tls.handshake(&mut self.out);
+        if result.is_ok() && !self.plain.is_empty() {
+            result = tls.write(&self.plain, &mut self.out);
         }
-        let Some(tls) = &mut self.tls else { return };
-        if !self.plain.is_empty() {
-            let _ = tls.writer().write_all(&self.plain);
+        if result.is_ok() {
             self.plain.clear();
             if self.plain.capacity() > KEPT_BUFFER_BYTES {
                 self.plain = Vec::new();
             }
         }
-        while tls.wants_write() && tls.write_tls(&mut self.out).is_ok_and(|n| n > 0) {}
+        match result {
+            Ok(()) | Err(Stop::Starved) => Ok(()),
+            Err(Stop::Closed) => Err(ErrorKind::BrokenPipe.into()),
+            Err(Stop::Failed(reason)) => Err(self.tls_failed(reason)),
+        }
     }
 
     /// Writes what the kernel takes; says how much that was. What is left waits for a writable event.
     pub fn flush(&mut self) -> io::Result<usize> {
-        self.encrypt();
+        let encrypted = self.encrypt();
+        let written = self.write_out(); // also after a TLS failure, whose alert tells the other side the cause
+        encrypted.and(written)
+    }
+
+    fn write_out(&mut self) -> io::Result<usize> {
         let before = self.written;
         let mut total = 0;
         while self.written < self.out.len() {
-            match self.tcp.write(&self.out[self.written..]) {
+            match self.stream.write(&self.out[self.written..]) {
                 Ok(0) => return Err(ErrorKind::WriteZero.into()),
                 Ok(n) => self.written += n,
                 Err(e) if e.kind() == ErrorKind::WouldBlock => {
@@ -257,7 +249,7 @@ impl Sock {
             return Ok(Got::Nothing);
         }
         loop {
-            match self.tcp.read(buf) {
+            match self.stream.read(buf) {
                 Ok(0) => return Ok(Got::End),
                 Ok(n) => {
                     // A short read has emptied the kernel's buffer (epoll(7)); what comes later raises an event.

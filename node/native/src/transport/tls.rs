@@ -1,123 +1,179 @@
-//! TLS by rustls (ring provider): certificates from files, checked when they are named, not at the first handshake.
+//! TLS through the system's OpenSSL. Files are read and checked when they are configured, not at the first handshake.
 //!
-//! Certificates are renewed while the node runs. So listeners and links don't hold a configuration, but the place where
-//! the present one lies, and look there at each handshake. What is put there is complete and checked: no handshake reads
-//! a file, none can meet half of a renewal, and a connection keeps what it began with.
+//! Certificates are renewed while the member runs. Listeners and links therefore share a slot with the current [`Material`],
+//! and read it for each handshake. Material is complete before it enters the slot, so no handshake reads a file or sees half
+//! of a renewal. An established connection is not affected by a renewal.
 //!
-//! A living cluster goes over to TLS member by member. Meanwhile a listener takes plain connections on the same port, too,
-//! and a link that comes to nothing by TLS tries without it: `or_plain`.
+//! A running cluster switches to TLS one member at a time. With `or_plain`, a listener also accepts plaintext on the same
+//! port, and a link alternates between TLS and plaintext until it connects.
 
-use super::mutual::AlsoServers;
+mod files;
+mod protocol;
+pub mod session;
+mod trust;
+
 use super::shared::lock;
-use super::x509::{self, Validity};
+use files::{Files, Identity, Validity};
+use openssl::error::ErrorStack;
+use openssl::ex_data::Index;
+use openssl::ssl::{select_next_proto, AlpnError, Ssl, SslContext, SslVerifyMode};
+use protocol::Protocol;
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
-use rustls::server::WebPkiClientVerifier;
-use rustls::{ClientConfig, RootCertStore, ServerConfig};
+use session::Session;
+use std::io;
 use std::sync::{Arc, Mutex};
+pub use trust::Host;
+use trust::Trust;
 
-/// What the files hold, and what rustls makes of it.
+/// Application protocols in order of preference, in ALPN's wire format.
+pub type Alpn = &'static [u8];
+pub const HTTP2_OR_HTTP1: Alpn = b"\x02h2\x08http/1.1";
+pub const HTTP2: Alpn = b"\x02h2";
+pub const HTTP1: Alpn = b"\x08http/1.1";
+pub const NO_ALPN: Alpn = b"";
+
+/// The OpenSSL contexts that one set of files results in.
 struct Material {
-    identity: Option<(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)>,
-    authorities: Option<Vec<CertificateDer<'static>>>,
-    /// Without the protocols that a listener offers; None without an identity.
-    server: Option<ServerConfig>,
-    client: Arc<ClientConfig>,
+    /// None without an own certificate.
+    server: Option<SslContext>,
+    client: SslContext,
+    /// None without a CA file.
+    trust: Option<Arc<Trust>>,
+    require_client_cert: bool,
+    /// A link without a CA file accepts any server.
+    trust_any_server: bool,
+    validity: Option<Validity>,
+    files_digest: [u8; 32],
 }
 
-impl Material {
-    fn is_same(&self, other: &Material) -> bool {
-        let identity = match (&self.identity, &other.identity) {
-            (Some((chain, key)), Some((others, other))) => {
-                chain == others && key.secret_der() == other.secret_der()
-            }
-            (None, None) => true,
-            _ => false,
-        };
-        identity && self.authorities == other.authorities
-    }
-}
+type Slot = Arc<Mutex<Arc<Material>>>;
 
-/// Where the present material lies.
-type Place = Arc<Mutex<Arc<Material>>>;
-
-/// How a listener speaks TLS.
-pub struct ListenerTls {
-    place: Place,
-    protocols: Vec<Vec<u8>>,
+/// The TLS settings of a listener.
+#[derive(Clone)]
+pub struct ServerTls {
+    slot: Slot,
+    protocols: Alpn,
     pub or_plain: bool,
-    /// The configuration with the protocols, and what it was made of.
-    made: Mutex<Option<(Arc<Material>, Arc<ServerConfig>)>>,
 }
 
-pub type ServerTls = Arc<ListenerTls>;
-
-impl ListenerTls {
-    /// For the next handshake. None: there is no certificate, which [`TlsConfig::server`] has ruled out.
-    pub fn config(&self) -> Option<Arc<ServerConfig>> {
-        let material = lock(&self.place).clone();
-        let mut made = lock(&self.made);
-        if let Some((of, config)) = &*made {
-            if Arc::ptr_eq(of, &material) {
-                return Some(config.clone());
-            }
-        }
-        let mut config = material.server.clone()?;
-        config.alpn_protocols = self.protocols.clone();
-        let config = Arc::new(config);
-        *made = Some((material, config.clone()));
-        Some(config)
+impl ServerTls {
+    pub fn accept(&self) -> io::Result<Session> {
+        let material = lock(&self.slot).clone();
+        // `TlsConfig::server` and `TlsConfig::renew` guarantee a certificate.
+        let context = material.server.as_ref().ok_or(io::ErrorKind::NotFound)?;
+        let mut ssl = Ssl::new(context)?;
+        ssl.set_accept_state();
+        ssl.set_ex_data(protocols_index()?, self.protocols);
+        let Some(trust) = material.trust.clone() else {
+            return Ok(Session::unverified(ssl)?);
+        };
+        let mut mode = SslVerifyMode::PEER;
+        mode.set(
+            SslVerifyMode::FAIL_IF_NO_PEER_CERT,
+            material.require_client_cert,
+        );
+        Ok(Session::verified(ssl, mode, move |chain| {
+            trust.verify_client(chain)
+        })?)
     }
 }
 
-/// How an outgoing link speaks TLS.
+/// Where a server session keeps its listener's protocols. Listeners of different kinds share one context.
+fn protocols_index() -> Result<Index<Ssl, Alpn>, ErrorStack> {
+    static INDEX: Mutex<Option<Index<Ssl, Alpn>>> = Mutex::new(None);
+    let mut index = lock(&INDEX);
+    match *index {
+        Some(index) => Ok(index),
+        None => Ok(*index.insert(Ssl::new_ex_index()?)),
+    }
+}
+
+/// The TLS settings of an outgoing connection.
 #[derive(Clone)]
 pub struct ClientTls {
-    place: Place,
-    /// What the certificate must name; None: the host that is connected to.
-    pub server_name: Option<ServerName<'static>>,
+    slot: Slot,
+    /// The name that the server's certificate must have.
+    host: Host,
+    protocols: Alpn,
     pub or_plain: bool,
 }
 
 impl ClientTls {
-    /// For the next handshake.
-    pub fn config(&self) -> Arc<ClientConfig> {
-        lock(&self.place).client.clone()
+    pub fn connect(&self) -> io::Result<Session> {
+        let material = lock(&self.slot).clone();
+        let mut ssl = Ssl::new(&material.client)?;
+        ssl.set_connect_state();
+        if !self.protocols.is_empty() {
+            ssl.set_alpn_protos(self.protocols)?;
+        }
+        if let Host::Name(name) = &self.host {
+            ssl.set_hostname(name)?;
+        }
+        let host = self.host.clone();
+        match material.trust.clone() {
+            Some(trust) => Ok(Session::verified(ssl, SslVerifyMode::PEER, move |chain| {
+                trust.verify_server(chain, &host)
+            })?),
+            None if material.trust_any_server => Ok(Session::unverified(ssl)?),
+            None => Err(io::ErrorKind::PermissionDenied.into()),
+        }
     }
 }
 
-/// Certificates for a listener or a link; see the type stub.
+/// Certificates and TLS settings for listeners and links; see the type stub.
 #[pyclass(frozen, module = "raftkv_node._engine")]
 pub struct TlsConfig {
-    place: Place,
-    server_name: Option<ServerName<'static>>,
+    slot: Slot,
+    server_name: Option<Host>,
     or_plain: bool,
 }
 
-fn bad(text: String) -> PyErr {
-    PyValueError::new_err(text)
+fn bad(text: impl Into<String>) -> PyErr {
+    PyValueError::new_err(text.into())
 }
 
-fn read_certificates(path: &str) -> PyResult<Vec<CertificateDer<'static>>> {
-    let certificates: Vec<_> = CertificateDer::pem_file_iter(path)
-        .and_then(Iterator::collect)
-        .map_err(|e| bad(format!("cannot read certificates from {path}: {e}")))?;
-    if certificates.is_empty() {
-        return Err(bad(format!("{path} holds no PEM certificate")));
+fn parse_host(name: &str) -> PyResult<Host> {
+    Host::parse(name).ok_or_else(|| bad(format!("{name:?} is no server name")))
+}
+
+fn read_identity(
+    files: &mut Files,
+    cert_file: Option<&str>,
+    key_file: Option<&str>,
+) -> PyResult<Option<Identity>> {
+    match (cert_file, key_file) {
+        (Some(cert), Some(key)) => files.identity(cert, key).map(Some).map_err(bad),
+        (None, None) => Ok(None),
+        _ => Err(bad("cert_file and key_file go together")),
     }
-    Ok(certificates)
 }
 
-fn parse_name(name: &str) -> PyResult<ServerName<'static>> {
-    ServerName::try_from(name.to_owned()).map_err(|_| bad(format!("{name:?} is no server name")))
+fn server_context(
+    protocol: &Protocol,
+    identity: &Identity,
+    trust: Option<&Trust>,
+) -> Result<SslContext, ErrorStack> {
+    let mut context = protocol.context(Some(identity))?;
+    for authority in trust.iter().flat_map(|trust| &trust.authorities) {
+        context.add_client_ca(authority)?;
+    }
+    let index = protocols_index()?;
+    context.set_alpn_select_callback(move |ssl, offered| match ssl.ex_data(index).copied() {
+        None | Some(NO_ALPN) => Err(AlpnError::NOACK),
+        Some(own) => select_next_proto(own, offered).ok_or(AlpnError::ALERT_FATAL),
+    });
+    Ok(context.build())
 }
 
 #[pymethods]
 impl TlsConfig {
     #[new]
-    #[pyo3(signature = (cert_file=None, key_file=None, ca_file=None, require_client_cert=false, server_name=None, servers_only=false))]
+    #[pyo3(signature = (cert_file=None, key_file=None, ca_file=None, require_client_cert=false, server_name=None,
+        servers_only=false, *, client_cert_file=None, client_key_file=None, crl_file=None,
+        allowed_common_names=Vec::new(), allowed_hostnames=Vec::new(), min_version="", max_version="",
+        cipher_suites=Vec::new(), trust_any_server=false))]
+    #[allow(clippy::too_many_arguments)] // keyword arguments in Python
     fn new(
         cert_file: Option<&str>,
         key_file: Option<&str>,
@@ -125,59 +181,70 @@ impl TlsConfig {
         require_client_cert: bool,
         server_name: Option<&str>,
         servers_only: bool,
+        client_cert_file: Option<&str>,
+        client_key_file: Option<&str>,
+        crl_file: Option<&str>,
+        allowed_common_names: Vec<String>,
+        allowed_hostnames: Vec<String>,
+        min_version: &str,
+        max_version: &str,
+        cipher_suites: Vec<String>,
+        trust_any_server: bool,
     ) -> PyResult<Self> {
-        let identity = match (cert_file, key_file) {
-            (Some(cert), Some(key)) => {
-                let chain = read_certificates(cert)?;
-                let key = PrivateKeyDer::from_pem_file(key)
-                    .map_err(|e| bad(format!("cannot read the private key in {key}: {e}")))?;
-                Some((chain, key))
-            }
-            (None, None) => None,
-            _ => return Err(bad("cert_file and key_file go together".into())),
-        };
-        let authorities = ca_file.map(read_certificates).transpose()?;
-        if require_client_cert && authorities.is_none() {
-            return Err(bad("require_client_cert needs a ca_file".into()));
-        }
-        let roots = make_roots(ca_file.unwrap_or_default(), authorities.as_deref())?;
-        let server_name = server_name.map(parse_name).transpose()?;
-        let server = match &identity {
-            None => None,
-            // A key that does not fit its certificate is found here.
-            Some((chain, key)) => Some(make_server(
-                chain,
-                key,
-                authorities.is_some().then(|| roots.clone()),
-                require_client_cert,
+        let protocol = Protocol::new(min_version, max_version, &cipher_suites).map_err(bad)?;
+        let mut files = Files::default();
+        let identity = read_identity(&mut files, cert_file, key_file)?;
+        let client_identity = read_identity(&mut files, client_cert_file, client_key_file)?;
+        let lists = crl_file.map(|path| files.revocation_lists(path));
+        let revocation_lists = lists.transpose().map_err(bad)?.unwrap_or_default();
+        let trust = match ca_file {
+            Some(path) => Some(Trust {
+                authorities: files.certificates(path).map_err(bad)?,
+                revocation_lists,
+                allowed_common_names,
+                allowed_hosts: (allowed_hostnames.iter().map(|name| parse_host(name)))
+                    .collect::<PyResult<_>>()?,
                 servers_only,
-            )?),
+            }),
+            None if require_client_cert => return Err(bad("require_client_cert needs a ca_file")),
+            None if allowed_common_names.len() + allowed_hostnames.len() > 0 => {
+                return Err(bad("allowed certificate names require a trusted CA file"));
+            }
+            None => None,
         };
-        let client = Arc::new(make_client(identity.as_ref(), roots)?);
+        let unusable = |e: ErrorStack| bad(format!("certificate and key cannot be used: {e}"));
+        let server = (identity.as_ref()).map(|own| server_context(&protocol, own, trust.as_ref()));
+        let client = protocol.context(client_identity.as_ref().or(identity.as_ref()));
+        let own = [&identity, &client_identity].into_iter().flatten();
         let material = Material {
-            identity,
-            authorities,
-            server,
-            client,
+            server: server.transpose().map_err(unusable)?,
+            client: client.map_err(unusable)?.build(),
+            trust: trust.map(Arc::new),
+            require_client_cert,
+            trust_any_server,
+            validity: own
+                .filter_map(|own| files::validity(&own.certificate))
+                .reduce(|one, other| (one.0.max(other.0), one.1.min(other.1))),
+            files_digest: files.digest(),
         };
         Ok(TlsConfig {
-            place: Arc::new(Mutex::new(Arc::new(material))),
-            server_name,
+            slot: Arc::new(Mutex::new(Arc::new(material))),
+            server_name: server_name.map(parse_host).transpose()?,
             or_plain: false,
         })
     }
 
     fn named(&self, server_name: &str) -> PyResult<Self> {
         Ok(TlsConfig {
-            place: self.place.clone(),
-            server_name: Some(parse_name(server_name)?),
+            slot: self.slot.clone(),
+            server_name: Some(parse_host(server_name)?),
             or_plain: self.or_plain,
         })
     }
 
     fn or_plain(&self) -> Self {
         TlsConfig {
-            place: self.place.clone(),
+            slot: self.slot.clone(),
             server_name: self.server_name.clone(),
             or_plain: true,
         }
@@ -185,13 +252,13 @@ impl TlsConfig {
 
     fn renew(&self, renewed: &TlsConfig) -> PyResult<bool> {
         let new = renewed.material();
-        let mut old = lock(&self.place);
-        if new.identity.is_some() != old.identity.is_some()
-            || new.authorities.is_some() != old.authorities.is_some()
+        let mut old = lock(&self.slot);
+        if new.server.is_some() != old.server.is_some()
+            || new.trust.is_some() != old.trust.is_some()
         {
-            return Err(bad("renewed certificates must be of the same kind".into()));
+            return Err(bad("renewed certificates must be of the same kind"));
         }
-        let differs = !new.is_same(&old);
+        let differs = new.files_digest != old.files_digest;
         if differs {
             *old = new;
         }
@@ -200,109 +267,46 @@ impl TlsConfig {
 
     #[getter]
     fn validity(&self) -> Option<Validity> {
-        let material = self.material();
-        let (chain, _) = material.identity.as_ref()?;
-        x509::validity(chain.first()?)
+        self.material().validity
     }
 
     #[getter]
     fn authorities_validity(&self) -> Option<Validity> {
-        let material = self.material();
-        let each = material.authorities.iter().flatten();
-        each.filter_map(|one| x509::validity(one))
+        let trust = self.material().trust.clone()?;
+        let each = trust.authorities.iter();
+        each.filter_map(|one| files::validity(one))
             .max_by_key(|validity| validity.1)
-    }
-}
-
-fn make_roots(path: &str, authorities: Option<&[CertificateDer]>) -> PyResult<Arc<RootCertStore>> {
-    let mut roots = RootCertStore::empty();
-    for certificate in authorities.into_iter().flatten() {
-        roots.add(certificate.clone().into_owned()).map_err(|e| {
-            bad(format!(
-                "{path} holds a certificate that cannot be an authority: {e}"
-            ))
-        })?;
-    }
-    Ok(Arc::new(roots))
-}
-
-fn make_server(
-    chain: &[CertificateDer<'static>],
-    key: &PrivateKeyDer<'static>,
-    roots: Option<Arc<RootCertStore>>,
-    require_client_cert: bool,
-    servers_only: bool,
-) -> PyResult<ServerConfig> {
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let builder = ServerConfig::builder_with_provider(provider.clone())
-        .with_safe_default_protocol_versions()
-        .map_err(|e| bad(e.to_string()))?;
-    let builder = match roots {
-        None => builder.with_no_client_auth(),
-        Some(roots) => {
-            let verifier = WebPkiClientVerifier::builder_with_provider(roots.clone(), provider);
-            let verifier = if require_client_cert {
-                verifier
-            } else {
-                verifier.allow_unauthenticated()
-            };
-            let mut verifier = verifier.build().map_err(|e| bad(e.to_string()))?;
-            if servers_only {
-                verifier = Arc::new(AlsoServers::new(verifier, roots));
-            }
-            builder.with_client_cert_verifier(verifier)
-        }
-    };
-    builder
-        .with_single_cert(chain.to_vec(), key.clone_key())
-        .map_err(|e| bad(format!("certificate and key cannot be used: {e}")))
-}
-
-fn make_client(
-    identity: Option<&(Vec<CertificateDer<'static>>, PrivateKeyDer<'static>)>,
-    roots: Arc<RootCertStore>,
-) -> PyResult<ClientConfig> {
-    let builder =
-        ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()))
-            .with_safe_default_protocol_versions()
-            .map_err(|e| bad(e.to_string()))?
-            .with_root_certificates(roots);
-    match identity {
-        None => Ok(builder.with_no_client_auth()),
-        Some((chain, key)) => builder
-            .with_client_auth_cert(chain.clone(), key.clone_key())
-            .map_err(|e| bad(format!("certificate and key cannot be used: {e}"))),
     }
 }
 
 impl TlsConfig {
     fn material(&self) -> Arc<Material> {
-        lock(&self.place).clone()
+        lock(&self.slot).clone()
     }
 
-    /// For a listener that offers `protocols` by ALPN.
-    pub fn server(&self, protocols: &[&[u8]]) -> PyResult<ServerTls> {
+    pub fn server(&self, protocols: Alpn) -> PyResult<ServerTls> {
         if self.material().server.is_none() {
-            return Err(bad("a TLS listener needs cert_file and key_file".into()));
+            return Err(bad("a TLS listener needs cert_file and key_file"));
         }
-        Ok(Arc::new(ListenerTls {
-            place: self.place.clone(),
-            protocols: protocols.iter().map(|p| p.to_vec()).collect(),
+        Ok(ServerTls {
+            slot: self.slot.clone(),
+            protocols,
             or_plain: self.or_plain,
-            made: Mutex::default(),
-        }))
+        })
     }
 
-    /// For an outgoing link.
-    pub fn client(&self) -> PyResult<ClientTls> {
-        if self.material().authorities.is_none() {
+    /// For connections to `host`. A configured server name takes precedence over `host` in verification.
+    pub fn client(&self, host: &str, protocols: Alpn) -> PyResult<ClientTls> {
+        let material = self.material();
+        if material.trust.is_none() && !material.trust_any_server {
             return Err(bad(
-                "a TLS link needs a ca_file to check the other side against".into(),
+                "a TLS link needs a ca_file to check the other side against",
             ));
         }
         Ok(ClientTls {
-            place: self.place.clone(),
-            server_name: self.server_name.clone(),
+            slot: self.slot.clone(),
+            host: (self.server_name.clone()).map_or_else(|| parse_host(host), Ok)?,
+            protocols,
             or_plain: self.or_plain,
         })
     }

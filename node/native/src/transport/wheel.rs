@@ -16,6 +16,7 @@ pub enum Timer {
     Connection { token: usize, serial: u64 },
     Link { link: u64, attempt: u64 },
     Accept,
+    KeepAlive,
     Shutdown,
 }
 

@@ -21,6 +21,7 @@ from raftkv_node.config import NodeConfig
 from raftkv_node.server.process.handshakes import HandshakeLog
 from raftkv_node.server.process.log import Logger
 from raftkv_node.server.process.metrics import Metrics
+from raftkv_node.server.process.tls_settings import TlsSettings, client_settings, metrics_settings, peer_settings
 from raftkv_node.threads import daemon
 
 LOOK_SECONDS: Final = 2.0
@@ -33,12 +34,11 @@ Stamp = tuple[int, ...] | None
 class PortCertificates:
     """The certificates of one port, as they were last fit for use."""
 
-    def __init__(self, port: str, cert: Path | None, key: Path | None, authority: Path | None, required: bool) -> None:
-        """Raises ValueError where they cannot be used, unless only members' certificates are to be checked by them:
-        whether that is ever needed is seen when this member connects."""
+    def __init__(self, port: str, settings: TlsSettings) -> None:
+        """Raises ValueError if a file cannot be used. If there is only a CA file, it may remain unusable until this
+        member connects to a peer over TLS."""
         self.port = port
-        self._cert, self._key, self._authority = cert, key, authority
-        self._required = required
+        self._settings = settings
         self._stamps = self._look_at_files()
         self._again = True
         """To be read at the next look, whatever the files' stamps say."""
@@ -48,17 +48,13 @@ class PortCertificates:
         self.tls: _engine.TlsConfig | None = None
         """What listeners and links were given; its content changes."""
         try:
-            self.tls = self._read()
+            self.tls = self._settings.load()
         except ValueError:
-            if cert is not None:
+            if not settings.has_only_ca:
                 raise
 
     def _look_at_files(self) -> list[Stamp]:
-        return [_stamp(path) for path in (self._cert, self._key, self._authority) if path is not None]
-
-    def _read(self) -> _engine.TlsConfig:
-        cert, key, authority = (str(path) if path else None for path in (self._cert, self._key, self._authority))
-        return _engine.TlsConfig(cert, key, authority, self._required, servers_only=self.port == "peer")
+        return [_stamp(path) for path in self._settings.files]
 
     def expirations(self) -> Iterator[tuple[str, int]]:
         """Until when the own certificate holds, and the last of the authorities: Unix time."""
@@ -87,13 +83,14 @@ class PortCertificates:
         self._say_expired(logger)
 
     def _take_up(self, logger: Logger) -> None:
-        renewed = self._read()
+        renewed = self._settings.load()
         if self.tls is None:
             self.tls = renewed
             return
+        own_files = " or ".join(str(one) for one in (self._settings.cert_file, self._settings.client_cert_file) if one)
         for file, old, new in (
-            (self._cert, self.tls.validity, renewed.validity),
-            (self._authority, self.tls.authorities_validity, renewed.authorities_validity),
+            (own_files, self.tls.validity, renewed.validity),
+            (self._settings.ca_file, self.tls.authorities_validity, renewed.authorities_validity),
         ):
             if old is not None and new is not None and _holds(old) and not _holds(new):
                 raise ValueError(f"what {file} holds is valid from {_shown(new[0])} until {_shown(new[1])}")
@@ -131,18 +128,26 @@ def _shown(moment: int) -> str:
     return datetime.fromtimestamp(moment, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
 
 
+def _unprotected_urls(config: NodeConfig) -> list[str]:
+    """The listen URLs to which a trusted CA does not apply, because they never use TLS."""
+    ports = (
+        (config.trusted_ca_file, config.client_tls, config.listen_client_urls + config.listen_client_http_urls),
+        (config.peer_trusted_ca_file, config.peer_tls, config.listen_peer_urls),
+    )
+    return [url.url for ca_file, mode, urls in ports if ca_file and mode == "url" for url in urls if not url.tls]
+
+
 class Certificates:
     """Those of all ports."""
 
     def __init__(self, config: NodeConfig) -> None:
         """Raises ValueError where one cannot be used."""
-        cert, key, authority = config.cert_file, config.key_file, config.trusted_ca_file
-        self.client = PortCertificates("client", cert, key, authority, config.client_cert_auth) if cert else None
-        with_metrics = cert and (config.metrics_tls != "url" or any(url.tls for url in config.listen_metrics_urls))
-        self.metrics = PortCertificates("metrics", cert, key, None, False) if with_metrics else None
-        cert, key, authority = config.peer_cert_file, config.peer_key_file, config.peer_trusted_ca_file
-        both_ways = cert or authority  # without an own certificate those of others can still be checked
-        self.peer = PortCertificates("peer", cert, key, authority, config.peer_client_cert_auth) if both_ways else None
+        client, peer = client_settings(config), peer_settings(config)
+        metrics = metrics_settings(config, client)
+        self.client = PortCertificates("client", client) if client else None
+        self.metrics = PortCertificates("metrics", metrics) if metrics else None
+        self.peer = PortCertificates("peer", peer) if peer else None
+        self._unprotected = _unprotected_urls(config)
 
     def __iter__(self) -> Iterator[PortCertificates]:
         return (one for one in (self.client, self.peer, self.metrics) if one is not None)
@@ -150,6 +155,13 @@ class Certificates:
     def start(self, engine: _engine.Engine, logger: Logger, metrics: Metrics) -> None:
         """Begins to look after the files, and to tell who was refused; for as long as the process lives."""
         certificates, handshakes = list(self), HandshakeLog(engine, logger)
+
+        for url in self._unprotected:
+            logger.warn(
+                "a plaintext URL accepts connections without a certificate although a trusted CA is set",
+                url=url,
+                remedy="use an https or unixs URL",
+            )
 
         def run() -> None:
             while True:

@@ -17,6 +17,34 @@ EVENTS: Final = {
     "peer": "rejected connection on peer endpoint",
     "link": "no TLS connection to a peer",
 }
+REMEDIES: Final = {
+    "remote error": "the other side refused this member's certificate or TLS settings; its log has the cause",
+    "key too weak": "reissue the certificate and its CA with RSA of at least 2048 bits, ECDSA or Ed25519",
+    "digest algorithm too weak": "reissue the certificate with a SHA-256 signature",
+    "unknown authority": "add the issuing CA to the trusted CA file, and send intermediates with the certificate",
+    "has expired": "renew the certificate or its CA, and check the clocks",
+    "incompatible key usage": (
+        "issue clients' certificates for clientAuth and members' certificates for serverAuth and clientAuth, "
+        "or set --peer-client-cert-file on all members"
+    ),
+    "invalid CA certificate": "reissue the CA certificate with basicConstraints CA:TRUE and keyUsage keyCertSign",
+    "unhandled critical extension": "reissue the certificate without the extension, or mark it as not critical",
+    "subtree violation": "issue the certificate for names that the CA's name constraints permit",
+    "path length": "issue the certificate from a CA whose path length constraint permits the chain",
+    "is revoked": "issue a new certificate; the serial number is in the revocation list",
+    "no allowed common name": "use a certificate with an allowed CN, or add its CN to the allowed names",
+    "any allowed hostname": "use a certificate that lists an allowed hostname as a subject alternative name",
+    "hostname mismatch": "add the host of the peer URL to the certificate's subject alternative names",
+    "IP address mismatch": "add the address of the peer URL to the certificate's subject alternative names",
+    "didn't provide a certificate": (
+        "configure a client certificate from the trusted CA, with an RSA, P-256, P-384, P-521 or Ed25519 key"
+    ),
+    "wrong curve": "use a certificate with an RSA, P-256, P-384, P-521 or Ed25519 key",
+    "does not look like a TLS handshake": "use an https URL on both sides",
+    "unsupported protocol": "use a TLS version between --tls-min-version and --tls-max-version",
+    "no shared cipher": "add a suite that matches the server's key and the client to --cipher-suites",
+}
+"""The remedy for a failure whose reason contains the key. The first match applies."""
 
 
 class Engine(Protocol):
@@ -51,4 +79,7 @@ class HandshakeLog:
                 self._left_out += times
                 continue
             self._said.add(key)
-            self._logger.warn(EVENTS[side], **{"remote-addr": remote, "error": reason, "times": times})
+            fields: dict[str, object] = {"remote-addr": remote, "error": reason, "times": times}
+            if remedy := next((text for cause, text in REMEDIES.items() if cause in reason), None):
+                fields["remedy"] = remedy
+            self._logger.warn(EVENTS[side], **fields)

@@ -4,6 +4,9 @@ from __future__ import annotations
 
 import errno
 import socket
+import stat
+from functools import partial
+from pathlib import Path
 from typing import Final, Protocol, TypedDict
 
 from raftkv_node import _engine
@@ -12,12 +15,14 @@ from raftkv_node.server.process.certificates import Certificates
 
 ABSENT: Final = frozenset({errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL})
 """This machine has no such address, or no addresses of its family."""
+PROBE_PATHS: Final = ("/health", "/livez", "/readyz")
+"""The paths of the metrics port that never require a client certificate."""
 
 
 class Listen(Protocol):
     """One of the engine's ways to listen."""
 
-    def __call__(self, host: str, port: int, tls: _engine.TlsConfig | None = None) -> int: ...
+    def __call__(self, host: str, port: int | None, tls: _engine.TlsConfig | None = None) -> int: ...
 
 
 class ListenError(Exception):
@@ -29,6 +34,8 @@ class ConnectionLimits(TypedDict):
 
     max_concurrent_streams: int
     keepalive_min_interval_seconds: float
+    keepalive_interval_seconds: float
+    keepalive_timeout_seconds: float
 
 
 def connection_limits(config: NodeConfig) -> ConnectionLimits:
@@ -36,24 +43,49 @@ def connection_limits(config: NodeConfig) -> ConnectionLimits:
     return ConnectionLimits(
         max_concurrent_streams=config.max_concurrent_streams,
         keepalive_min_interval_seconds=config.grpc_keepalive_min_time,
+        keepalive_interval_seconds=config.grpc_keepalive_interval,
+        keepalive_timeout_seconds=config.grpc_keepalive_timeout,
     )
 
 
 def open_listeners(config: NodeConfig, engine: _engine.Engine, certificates: Certificates) -> None:
     """Binds every listen URL. No connection is accepted until the engine starts. Raises :class:`ListenError`."""
+    for_clients = partial(engine.listen_grpc, only="grpc" if config.listen_client_http_urls else None)
+    for_http_clients = partial(engine.listen_grpc, only="http")
+    for_metrics = partial(engine.listen_http, public_paths=PROBE_PATHS if config.metrics_client_cert_auth else None)
     listeners = (
-        (config.listen_client_urls, config.client_tls, engine.listen_grpc, certificates.client),
+        (config.listen_client_urls, config.client_tls, for_clients, certificates.client),
+        (config.listen_client_http_urls, config.client_tls, for_http_clients, certificates.client),
         (config.listen_peer_urls, config.peer_tls, engine.listen_peer, certificates.peer),
-        (config.listen_metrics_urls, config.metrics_tls, engine.listen_http, certificates.metrics),
+        (config.listen_metrics_urls, config.metrics_tls, for_metrics, certificates.metrics),
     )
     for urls, mode, listen, kept in listeners:
         tls = kept.tls if kept is not None else None
         bound: set[tuple[str, int, bool]] = set()
-        for url in urls:
+        for url in dict.fromkeys(urls):
+            if tls is None and (url.tls or mode != "url"):
+                raise ListenError(f"cannot listen on {url.url}: TLS requires a certificate and a key")
             try:
-                listen_everywhere(url, listen, tls_for(url, mode, tls), bound)
+                if url.unix:
+                    _remove_stale_socket(url.path)
+                    listen(url.path, None, tls_for(url, mode, tls))
+                else:
+                    listen_everywhere(url, listen, tls_for(url, mode, tls), bound)
             except OSError as error:
                 raise ListenError(f"cannot listen on {url.url}: {error.strerror or error}") from None
+
+
+def _remove_stale_socket(path: str) -> None:
+    """Deletes the socket file of an earlier process. Any other file, or a socket in use, stays and fails the bind."""
+    try:
+        if not stat.S_ISSOCK(Path(path).lstat().st_mode):
+            return
+    except FileNotFoundError:
+        return
+    with socket.socket(socket.AF_UNIX) as probe:
+        probe.setblocking(False)
+        if probe.connect_ex(path) == errno.ECONNREFUSED:
+            Path(path).unlink()
 
 
 def tls_for(url: Address, mode: str, certificates: _engine.TlsConfig | None) -> _engine.TlsConfig | None:
