@@ -302,7 +302,7 @@ SETTINGS: tuple[Flag, ...] = (
         "peer-cert-allowed-cn",
         values.names,
         "",
-        "Comma-separated common names. A connecting member's certificate must have one of them. "
+        "Comma-separated common names. Another member's certificate must have one of them. "
         "Requires --peer-trusted-ca-file.",
         keys=("peer-transport-security.allowed-cn",),
         exception=conditions.peer_certificate_check,
@@ -311,7 +311,7 @@ SETTINGS: tuple[Flag, ...] = (
         "peer-cert-allowed-hostname",
         values.names,
         "",
-        "Comma-separated hostnames or IP addresses. A connecting member's certificate must be valid for one of them. "
+        "Comma-separated hostnames or IP addresses. Another member's certificate must be valid for one of them. "
         "Requires --peer-trusted-ca-file.",
         keys=("peer-transport-security.allowed-hostname",),
         exception=conditions.peer_certificate_check,
