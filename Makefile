@@ -110,8 +110,15 @@ $(COMPILED)/.built: $(VENV)/.built setup.py $(shell find node operator playgroun
 	touch $@
 
 # tests/tools/suites.py lists the suites of each level, runs them, and prints a summary table.
-check test test-all: venv
-	@MAKE="$(MAKE)" $(BIN)/python tests/tools/suites.py $@ $(if $(SUITES),--only $(SUITES))
+RUN_LEVEL = MAKE="$(MAKE)" $(BIN)/python tests/tools/suites.py $@ $(if $(SUITES),--only $(SUITES))
+check: venv
+	@$(RUN_LEVEL)
+
+test: venv
+	@$(RUN_LEVEL)
+
+test-all: venv
+	@$(RUN_LEVEL)
 
 PYTEST := $(BIN)/python -m pytest --durations 25 $(if $(REPORTS),--junitxml=$(REPORTS)/$$$$.xml)
 # A script exits with 77 when this machine lacks one of its prerequisites. That is a failure only in CI.
