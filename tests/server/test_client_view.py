@@ -1,11 +1,13 @@
 """What etcd's clients see while members start, leave or run out of space."""
 
 import queue
+import subprocess
 import time
 
 import grpc
 import pytest
-from processes import channel, cluster, wait_until
+from etcd_process import etcd_programs
+from processes import NodeProcess, channel, cluster, free_ports, wait_until
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
 REQUIRE_LEADER = (("hasleader", "true"),)
@@ -73,3 +75,28 @@ def test_the_process_start_time_is_exported(tmp_path):
     with cluster(tmp_path, 1, "disk") as one:
         # The kernel reports its boot time in whole seconds.
         assert before - 2 <= one.members[0].metric("process_start_time_seconds") <= time.time() + 2
+
+
+def test_a_learner_refuses_with_the_code_on_which_the_client_retries(tmp_path):
+    with cluster(tmp_path, 1, "disk") as one:
+        voter, learner = one.members[0], NodeProcess("n2", tmp_path / "n2", *free_ports(2))
+        with channel(voter.endpoint) as connection:
+            request = rpc_pb2.MemberAddRequest(peerURLs=[learner.peer_url], isLearner=True)
+            rpc_pb2_grpc.ClusterStub(connection).MemberAdd(request, timeout=20)
+        peers = f"n1={voter.peer_url},n2={learner.peer_url}"
+        learner.arguments = ["--initial-cluster", peers, "--initial-cluster-state", "existing"]
+        one.members.append(learner)
+        learner.start()
+        one.wait_healthy()
+        codes = {"3.4": "UNAVAILABLE", "3.5": "UNAVAILABLE", "3.6": "FAILED_PRECONDITION", "": "FAILED_PRECONDITION"}
+        with channel(learner.endpoint) as connection:
+            for version, code in codes.items():
+                metadata = [("client-api-version", version)] if version else []
+                with pytest.raises(grpc.RpcError, match="rpc not supported for learner") as refused:
+                    rpc_pb2_grpc.KVStub(connection).Put(rpc_pb2.PutRequest(key=b"k"), metadata=metadata, timeout=20)
+                assert refused.value.code().name == code
+        etcdctl = [etcd_programs() / "etcdctl", "--command-timeout=30s", "--dial-timeout=30s"]
+        for _ in range(8):
+            command = [*etcdctl, f"--endpoints={learner.endpoint},{voter.endpoint}", "put", "k", "v"]
+            done = subprocess.run(command, capture_output=True, text=True, check=False)
+            assert done.returncode == 0, done.stderr

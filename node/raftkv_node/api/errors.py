@@ -43,3 +43,10 @@ TIMEOUT_WAITING_FOR_APPLIED_INDEX = _error(
     UNAVAILABLE, "request timed out, waiting for the applied index took too long"
 )
 UNHEALTHY = _error(UNAVAILABLE, "unhealthy cluster")
+
+_LEARNER_UNAVAILABLE = _error(UNAVAILABLE, "rpc not supported for learner")
+
+
+def learner_refusal(client_api_version: bytes | None) -> EtcdError:
+    """The error on which this client tries its next endpoint. etcd 3.6 changed the code, and clients compare it."""
+    return _LEARNER_UNAVAILABLE if client_api_version in (b"3.4", b"3.5") else NOT_SUPPORTED_FOR_LEARNER

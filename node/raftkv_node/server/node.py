@@ -18,7 +18,7 @@ from prometheus_client import CollectorRegistry
 
 from raftkv_node import _engine
 from raftkv_node.adr import Newer
-from raftkv_node.api.errors import NO_LEADER, NOT_SUPPORTED_FOR_LEARNER, STOPPED
+from raftkv_node.api.errors import NO_LEADER, STOPPED, learner_refusal
 from raftkv_node.api.methods import ADMIN_METHODS, ALWAYS_SERVED, BY_NUMBER, HIGHEST_LEVEL, KEY_SPACE, Method
 from raftkv_node.config import NodeConfig
 from raftkv_node.pb import health_pb2, rpc_pb2
@@ -44,7 +44,15 @@ from raftkv_node.server.services.auth import AuthService
 from raftkv_node.server.services.cluster import ClusterService
 from raftkv_node.server.services.concurrency import Keys
 from raftkv_node.server.services.corruption import CorruptionChecks
-from raftkv_node.server.services.door import AUTHORIZATION, HAS_LEADER, Calls, Door, Opened
+from raftkv_node.server.services.door import (
+    API_VERSION,
+    API_VERSION_HEADER,
+    AUTHORIZATION,
+    HAS_LEADER,
+    Calls,
+    Door,
+    Opened,
+)
 from raftkv_node.server.services.elections import ElectionService
 from raftkv_node.server.services.gauges import gauges
 from raftkv_node.server.services.kv import KeySpace
@@ -141,6 +149,7 @@ class Node:
         """What each was told last; None: it asks for a service of which nothing is known."""
         self._work_left = False
         self._names_told = False
+        self._captures_api_version = True
         self._cancelled: set[int] = set()
         self._gone: set[int] = set()
         """Calls that were cancelled while others waited to be taken again, and perhaps these, too."""
@@ -230,6 +239,12 @@ class Node:
         if told != self._names_told:
             self._names_told = told
             self.engine.tell_common_names(told)
+
+    def _capture_api_version(self, needed: bool) -> None:
+        """Only a learner needs this header. Go clients send it with every call, which would cost each an allocation."""
+        if needed != self._captures_api_version:
+            self._captures_api_version = needed
+            self.engine.pause_metadata([] if needed else [API_VERSION_HEADER])
 
     def _wake_for_flush(self, _lsn: int) -> None:
         self.engine.wake()
@@ -357,6 +372,7 @@ class Node:
         self._next_tick = max(self._next_tick + self._tick_seconds, now)
         if self.member is not None:
             self.member.tick(now)
+            self._capture_api_version(self.member.is_learner)
             self.cluster.tick()
             self.maintenance.tick(now)
             self.saving.tick()
@@ -445,9 +461,10 @@ class Node:
                 )
             if member.is_learner and method != Method.STATUS:  # as etcd's, it serves serializable ranges beside
                 others = [method != Method.RANGE or not _is_serializable(message) for message in messages]
-                call_ids, messages, metadata = self._refuse_some(
-                    others, NOT_SUPPORTED_FOR_LEARNER, method, call_ids, messages, metadata
-                )
+                for at, call_id in enumerate(call_ids):
+                    if others[at]:
+                        self._refuse(method, [call_id], _learner_refusal(metadata[at] if metadata else None))
+                call_ids, messages, metadata = _without(others, call_ids, messages, metadata)
             if not call_ids:
                 return
             if member.feature_level < HIGHEST_LEVEL and member.feature_level < BY_NUMBER[method].level:
@@ -624,7 +641,7 @@ class Node:
         needs_leader = metadata is not None and metadata[HAS_LEADER] == b"true"
         if refusal is None and member is not None:
             if member.is_learner and method != Method.SNAPSHOT:
-                refusal = NOT_SUPPORTED_FOR_LEARNER
+                refusal = _learner_refusal(metadata)
             elif member.feature_level < BY_NUMBER[method].level and not member.level_may_rise:
                 refusal = member.too_early(BY_NUMBER[method].rpc, BY_NUMBER[method].level)
             elif needs_leader and not member.leader_id and not self._is_starting(now):
@@ -739,6 +756,10 @@ def _without(
         [messages[at] for at in kept],
         [metadata[at] for at in kept] if metadata is not None else None,
     )
+
+
+def _learner_refusal(metadata: _engine.Metadata) -> EtcdError:
+    return learner_refusal(metadata[API_VERSION] if metadata is not None else None)
 
 
 def _wrong_health(message: bytes) -> EtcdError | None:

@@ -26,13 +26,18 @@ from raftkv_node.store.sessions import encode_proof, hash_token, revision_of
 if TYPE_CHECKING:
     from raftkv_node.server.process.signed_tokens import SignedTokens
 
-CAPTURED_METADATA: Final = ("hasleader", "authorization", "token", "grpcgateway-accept", ":common-name")
-"""What the engine hands on of a call's metadata; the last one is whose certificate its client has shown."""
+API_VERSION_HEADER: Final = "client-api-version"
+CAPTURED_METADATA: Final = (
+    *("hasleader", "authorization", "token", "grpcgateway-accept", ":common-name"),
+    API_VERSION_HEADER,
+)
+"""The metadata of a call that the engine captures. `:common-name` is the CN of the client's certificate."""
 HAS_LEADER: Final = 0
 AUTHORIZATION: Final = 1
 _TOKEN: Final = 2
 _GATEWAY: Final = 3
 _COMMON_NAME: Final = 4
+API_VERSION: Final = 5
 _BEARER: Final = b"Bearer "
 _TOLD_ON_STREAMS: Final = (INVALID_AUTH_TOKEN, AUTH_OLD_REVISION)
 """Why not the stream is refused, but what is asked for on it."""
