@@ -45,6 +45,10 @@ def build() -> tuple[Path, Path]:
     sources = gopath / "src/go.etcd.io/etcd/tests/e2e"
     if not binary.exists():
         print("compiling etcd's tests", flush=True)
+        # Debian disables most tests for its own package builds, and turns one failure into a skip.
+        for path in sources.glob("*_test.go"):
+            text = re.sub(r't\.Skip\("Debian-disabled.*', "", path.read_text())
+            path.write_text(text.replace('t.Skip("Debian-Local', 't.Fatal("Debian-Local'))
         settings = {"GO111MODULE": "off", "GOPATH": str(gopath), "CGO_ENABLED": "0", "GOTOOLCHAIN": "local"}
         settings["GOCACHE"] = str(ROOT / ".cache" / "go-build")
         command = [conda.installed("go-nocgo") / "go", "test", "-c", "-vet=off", "-gcflags=all=-N -l", "-o", binary]
