@@ -12,11 +12,15 @@ import pytest
 import yaml
 from control_plane import ApiServer
 from kube import ROOT, wait_until
+from raftkv_operator.api import constants
+from raftkv_operator.api.types import ClusterSpec
+from raftkv_operator.resources import member, network_policy
 
 sys.path.insert(0, str(Path(__file__).parents[1] / "operator"))
 sys.path.insert(0, str(Path(__file__).parents[1] / "chart"))
 
 import test_manifests as manifests
+import test_pod_settings as settings
 import test_values as chart
 from helm import render, why_not
 
@@ -72,6 +76,31 @@ def test_its_schema_and_rules_mean_there_what_the_tests_say(served: ApiServer) -
         assert said(spec), spec
     for name, good in _cases(manifests.test_names):
         assert (said({"replicas": 3}, name) == "") == good, name
+
+
+def test_pod_settings_and_the_network_policy_are_accepted_and_stored_as_written(served: ApiServer) -> None:
+    def created(path: str, body: dict[str, Any]) -> tuple[int, Any]:
+        return served.call("POST", f"{path}?dryRun=All&fieldValidation=Strict", body)
+
+    everything = {"podSelector": {"matchLabels": {}}, "namespaceSelector": {"matchExpressions": []}}
+    spec = {
+        "replicas": 3,
+        "pod": {"serviceAccountName": "store", "env": settings.ENV},
+        "helperPods": settings.HELPER_PODS,
+        "scheduling": {"nodeAffinity": settings.AFFINITY, "leaveHosts": ["old"]},
+        "networkPolicy": {"clients": [everything, {"ipBlock": {"cidr": "10.0.0.0/8", "except": []}}]},
+    }
+    assert _refusal(created(CLUSTERS, _cluster(spec))) == ""
+    reserved = {**spec, "pod": {"env": [{"name": "ETCD_DATA_DIR", "value": "/tmp"}]}}
+    assert constants.MESSAGE_RESERVED_ENV in _refusal(created(CLUSTERS, _cluster(reserved)))
+    parsed = ClusterSpec.parse(spec)
+    workload = member.stateful_set(parsed, manifests.OWNER, 1)
+    assert _refusal(created("/apis/apps/v1/namespaces/default/statefulsets", workload)) == ""
+    assert parsed.network_policy is not None
+    operator = network_policy.operator_peer("raftkv-system/app.kubernetes.io/name=raftkv-operator")
+    policy = network_policy.network_policy(manifests.OWNER, parsed.network_policy, operator)
+    _, stored = created("/apis/networking.k8s.io/v1/namespaces/default/networkpolicies", policy)
+    assert stored["spec"] == policy["spec"], "or the operator would rewrite it for ever"
 
 
 def test_what_cannot_be_changed_is_refused(served: ApiServer) -> None:

@@ -20,7 +20,6 @@ import aiohttp
 import yaml
 from kubernetes.aio import client
 from kubernetes.aio import config as untyped_config
-from kubernetes.aio.config import exec_provider, kube_config
 from yarl import URL
 
 log = logging.getLogger(__name__)
@@ -123,7 +122,7 @@ async def _load(kubeconfig: str | None, context: str | None) -> _Credentials:
     if not any(Path(one).is_file() for one in files):
         raise NoAccessError(f"no kubeconfig ({', '.join(files)}), and not in a pod: name one by --kubeconfig FILE")
     try:
-        merged = kube_config.KubeConfigMerger(named).config
+        merged = config.kube_config.KubeConfigMerger(named).config
         await _Loader(config_dict=merged, active_context=context, config_base_path=None).load_and_set(settings)
         return _Credentials(settings, _tls_context(settings))
     except _UNUSABLE as error:
@@ -155,11 +154,11 @@ def _tls_context(settings: Any) -> ssl.SSLContext:
     return context
 
 
-class _Loader(kube_config.KubeConfigLoader):
+class _Loader(config.kube_config.KubeConfigLoader):  # type: ignore[misc]  # the package has no annotations
     """Reports the failure of an exec plugin. The base class logs it and continues without credentials."""
 
     async def load_from_exec_plugin(self) -> bool:
-        plugin = exec_provider.ExecProvider(self._user["exec"])
+        plugin = config.exec_provider.ExecProvider(self._user["exec"])
         command = plugin.args[0]
         if os.sep in command:
             # As in kubectl, a relative path starts at the kubeconfig's directory.
@@ -176,7 +175,7 @@ class _Loader(kube_config.KubeConfigLoader):
             self.token = f"Bearer {status['token']}"
         if certificate and key:
             self.cert_file, self.key_file = (
-                kube_config.FileOrData(status, None, name, base64_file_content=False).as_file()
+                config.kube_config.FileOrData(status, None, name, base64_file_content=False).as_file()
                 for name in ("clientCertificateData", "clientKeyData")
             )
         return True
