@@ -197,13 +197,13 @@ def _leaf(wish: Wish, role: Role, held: Held, source: Stored, own: bool, now: da
     secret, noted = wish.secret(role), ((constants.ANNOTATION_MADE_FOR, wish.renew),) if wish.renew else ()
     if stored is None or not stored.chain:
         seen = stored.resource_version if stored is not None else ""
-        why = f"{role} need a certificate"
+        why, first = f"{role} need a certificate", dict(noted)
         # A Secret that was deleted during a change of CA must go on trusting the old CA, as the other Secret does.
         old = _former(other, current, now) if own and other is not None else ()
         if other is not None and old:
-            until = _time(other.notes.get(constants.ANNOTATION_TRUSTED_UNTIL)) or now + TRUSTED_FOR
-            noted += ((constants.ANNOTATION_TRUSTED_UNTIL, until.isoformat(timespec="seconds")),)
-        yield Change(role, secret, why, seen, source.resource_version, authorities=(*current, *old), notes=noted)
+            end = _time(other.notes.get(constants.ANNOTATION_TRUSTED_UNTIL)) or now + TRUSTED_FOR
+            first[constants.ANNOTATION_TRUSTED_UNTIL] = end.isoformat(timespec="seconds")
+        yield Change(role, secret, why, seen, source.resource_version, True, (*current, *old), tuple(first.items()))
         return
     why = _outdated(wish, role, stored, source, now) if own else _renewed(stored, source)
     arrives = any(one not in stored.authorities for one in current)
