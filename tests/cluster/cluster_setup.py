@@ -19,6 +19,7 @@ sys.path.insert(0, str(Path(__file__).parents[1] / "e2e"))
 sys.path.insert(0, str(Path(__file__).parents[1] / "image"))
 
 import cluster_hosts as hosts
+from cluster_ca import ensure_ca
 from cluster_hosts import CONTROL_PLANE, KUBECONFIG, ROOT, STATE, ClusterError, docker
 from helm import CHART, helm
 from helm import program as helm_program
@@ -78,6 +79,7 @@ def _image_ids() -> dict[str, str]:
 def start_hosts(names: Sequence[str]) -> None:
     """Creates the hosts that are missing, and starts those that are stopped or paused."""
     hosts.ensure_network()
+    ensure_ca(STATE / "kubernetes" / "pki")
     states = hosts.states()
     for host in names:
         if host not in states:

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from cluster_setup import NAMESPACE, VERSION
+import pytest
+from cluster_setup import NAMESPACE, RELEASE, VERSION
 from cluster_tools import APART, crashed, run_pod
-from kube import Kubectl, member_pods
+from kube import Kubectl, ScenarioError, member_pods, wait_until
 from returns import claim_volume, save
 from trials import DISK, Trial
 from writer import History, check_writes
@@ -14,6 +15,19 @@ from writer import History, check_writes
 
 def _images(kubectl: Kubectl, selector: str) -> set[str]:
     return {container["image"] for pod in kubectl.pods(selector) for container in pod["spec"]["containers"]}
+
+
+def test_the_operator_accepts_a_ca_that_its_python_rejects_by_default(kubectl: Kubectl) -> None:
+    script = (
+        "import socket, ssl; "
+        "context = ssl.create_default_context(cafile='/var/run/secrets/kubernetes.io/serviceaccount/ca.crt'); "
+        "name = 'kubernetes.default.svc'; "
+        "context.wrap_socket(socket.create_connection((name, 443)), server_hostname=name)"
+    )
+    with pytest.raises(ScenarioError, match="CA cert does not include key usage extension"):
+        run_pod(kubectl, "strict", {"image": f"raftkv-operator:{VERSION}", "command": ["python3", "-c", script]})
+    system = Kubectl(kubectl.kubeconfig, NAMESPACE)
+    wait_until("an operator to hold the Lease", lambda: system.get("lease", RELEASE)["spec"]["holderIdentity"], 180)
 
 
 def test_no_write_is_lost_by_scaling_a_host_crash_and_a_restore(

@@ -4,7 +4,7 @@
 . /opt/host/common.sh
 
 if [ ! -e $CONFIG/admin.conf ]; then
-  for certificate in ca apiserver apiserver-kubelet-client sa; do
+  for certificate in apiserver apiserver-kubelet-client sa; do
     kubeadm init phase certs $certificate --config /run/kubeadm.yaml
   done
   kubeconfig admin system:masters >$CONFIG/admin.new
