@@ -122,11 +122,12 @@ def ensure_network() -> None:
 
 
 def _cpu_share() -> list[str]:
-    """Options that give a host the CPU share of one of the machine's processes.
+    """Options that give a host the CPU share of three of the machine's processes, about as many as it keeps busy.
 
-    Under Docker's cgroupfs driver, all containers would otherwise split one such share and starve on a busy machine.
+    Under Docker's cgroupfs driver, all containers would otherwise split the share of one process.
     """
-    return ["--cgroup-parent=/"] if docker("info", "--format={{.CgroupDriver}}") == "cgroupfs" else []
+    cgroupfs = docker("info", "--format={{.CgroupDriver}}") == "cgroupfs"
+    return ["--cgroup-parent=/", "--cpu-shares=3072"] if cgroupfs else []
 
 
 def create(host: str, image: str) -> None:
