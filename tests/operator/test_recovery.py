@@ -48,8 +48,10 @@ def check(world: World, old: int, size: int = 3) -> None:
     assert hex_id(new.cluster_id) == identity["clusterID"] and len(new.members) == size
     assert set(world.clusters[old].members) <= new.removed
     assert {m["number"] for m in identity["members"]} == {3, 4, 5} - {*range(3 + size, 6)}, "the survivor, and new ones"
+    # A deleted StatefulSet stays for as long as its pod hangs on a dead host.
+    kept = [one for one in world.of(STATEFUL_SETS) if "deletionTimestamp" not in one["metadata"]]
     assert {m["number"] for m in identity["members"]} == {
-        int(one["metadata"]["labels"]["raftkv.dev/number"]) for one in world.of(STATEFUL_SETS)
+        int(one["metadata"]["labels"]["raftkv.dev/number"]) for one in kept
     }
     assert world.condition("Ready")["status"] == "True"
     assert len(world.of(CLAIMS)) == 2 + size, "all disks are kept"

@@ -34,7 +34,6 @@ from raftkv_operator.observe.containers import (
     container_status,
     current_termination,
     exit_message,
-    last_line,
 )
 from raftkv_operator.observe.following import Following
 from raftkv_operator.observe.host import HostView
@@ -707,12 +706,6 @@ def held_up(status: Mapping[str, Any]) -> str:
         # The kubelet has refused or evicted the whole pod: too few resources, a taint, a volume.
         return one_line(status.get("message") or "")
     return ""
-
-
-def last_words(ended: Mapping[str, Any]) -> str:
-    """What a container said at its end, or else what was done to it (``OOMKilled``)."""
-    reason = ended.get("reason") or ""
-    return last_line(ended.get("message") or "") or (reason if reason not in ("Error", "Completed") else "")
 
 
 def _claims(pod: Object) -> int:
