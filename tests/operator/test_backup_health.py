@@ -43,6 +43,17 @@ def test_a_schedule_is_not_ready_from_a_failed_backup_until_one_completes():
     assert _condition(world, "Ready")[:2] == ("True", "Scheduled")
 
 
+def test_failed_backups_no_longer_count_once_a_schedule_only_archives():
+    world = BackupWorld()
+    world.fate = lambda _pod: "there is no bucket prod"
+    schedule = world.schedule(immediate=True, archive={})
+    world.run(400)
+    assert _condition(world, "Ready")[1] == "BackupFailed"
+    del schedule["spec"]["schedule"]
+    world.run(30)
+    assert _condition(world, "Ready")[0] == "True"
+
+
 @pytest.mark.parametrize("cause", ["ImagePullBackOff", "exceeded quota"])
 def test_a_schedule_is_not_ready_while_its_backup_cannot_start(cause):
     world = BackupWorld()

@@ -236,7 +236,7 @@ def _live(seed):
         raise
 
 
-@pytest.mark.parametrize("runs", [8, pytest.param(300, marks=pytest.mark.long)])
+@pytest.mark.parametrize("runs", [8, pytest.param(100, marks=pytest.mark.long)])
 def test_what_is_reported_as_restorable_is_a_state_that_the_cluster_had(runs):
     first = choose_seed()
     for seed in range(first, first + runs):

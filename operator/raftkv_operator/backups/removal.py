@@ -37,8 +37,8 @@ def decide(seen: Seen, spec: BackupSpec) -> Verdict:
         return leave_file(seen, spec, f"it belongs to the backup in namespace {record.namespace}")
     if seen.status.get("phase") != "Deleting":
         # The limit counts from here and not from the deletion, since the operator may have been down in between.
-        started = {"deletionStartedAt": format_time(seen.now), "nextTry": None}
-        return Verdict(report(seen, "Deleting", _IN_PROGRESS, **started), None, SOON_SECONDS)
+        status = report(seen, "Deleting", _IN_PROGRESS, deletionStartedAt=format_time(seen.now), nextTry=None)
+        return Verdict(status, None, SOON_SECONDS)
     if seen.since(seen.status.get("deletionStartedAt") or seen.raw["metadata"]["deletionTimestamp"]) >= TIME_LIMIT:
         cause = seen.trouble or seen.status.get("message", _IN_PROGRESS)
         return leave_file(seen, spec, "its pod did not finish in time" if cause == _IN_PROGRESS else cause)

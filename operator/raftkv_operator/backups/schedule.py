@@ -174,7 +174,7 @@ def _ready(seen: Seen, state: str, message: str, of_archive: Sequence[Condition]
         return Condition("Ready", "False", state, message)
     if seen.trouble:
         return Condition("Ready", "False", "ReconcileError", seen.trouble)
-    if failure := _backup_failure(seen):
+    if seen.raw["spec"].get("schedule") and (failure := _backup_failure(seen)):
         return Condition("Ready", "False", _BACKUP_FAILED, failure)
     for one in of_archive:
         if one.type == ARCHIVING and one.status != "True":
@@ -197,9 +197,7 @@ def _backup_failure(seen: Seen) -> str:
     # Deleting the failed backup is no evidence that the next one will succeed.
     previous = condition(seen.status, "Ready")
     succeeded_since = latest is not None and latest.due == seen.last_run
-    still_failing = (
-        previous.get("reason") == _BACKUP_FAILED and not succeeded_since and seen.raw["spec"].get("schedule")
-    )
+    still_failing = previous.get("reason") == _BACKUP_FAILED and not succeeded_since
     return str(previous["message"]) if still_failing else ""
 
 
