@@ -93,6 +93,11 @@ def test_the_absolute_form_of_a_target_is_understood() -> None:
     assert parse("GET", "http://[::1]:2379/health?serializable=true") == HealthQuery(True, frozenset())
 
 
+@pytest.mark.parametrize("target", ["/health/://host/metrics", "/livez/http://host/version", "/readyz/../metrics"])
+def test_a_path_below_a_probe_reaches_no_other_endpoint(target):
+    assert parse("GET", target).status == 404
+
+
 def test_http_answers_are_etcds() -> None:
     assert render_health("").body == b'{"health":"true","reason":""}'
     assert render_health("RAFT NO LEADER")[:1] == (503,)

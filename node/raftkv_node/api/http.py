@@ -63,7 +63,9 @@ HttpQuery = HealthQuery | ProbeQuery | VersionQuery | MetricsQuery
 def parse(method: str, target: str) -> HttpQuery | HttpReply:
     """What a request asks for, or the answer to one that makes no sense."""
     path, _, text = target.partition("#")[0].partition("?")
-    if "://" in path:  # the absolute form, as a proxy is asked
+    # Only the absolute form has a scheme. The metrics port exempts probes from its certificate check by the start of
+    # the target, so "/health/://host/metrics" must not be routed to /metrics.
+    if "://" in path and not path.startswith("/"):
         path = path.partition("://")[2].partition("/")[2]
     query = parse_qs(text, keep_blank_values=True)
     segments = [segment for segment in path.split("/") if segment]
