@@ -103,6 +103,22 @@ def test_the_security_sections_of_the_file_have_their_own_key_names():
     assert (config.grpc_keepalive_timeout, config.quota_backend_bytes) == (3, 8 << 30)
 
 
+@pytest.mark.parametrize("section", ["client-transport-security", "peer-transport-security"])
+@pytest.mark.parametrize("name", ["Example, Inc", ""])
+def test_an_allowed_common_name_that_would_admit_other_names_is_refused(section, name):
+    with pytest.raises(ConfigError, match=f"allowed-cn: '{name}' is empty, or has a comma"):
+        parse(in_file(f"{section}: {{trusted-ca-file: pem, allowed-cn: ['{name}']}}"))
+
+
+def test_a_metrics_url_that_etcd_would_protect_with_the_trusted_ca_is_reported():
+    secure = ["--auto-tls", "--trusted-ca-file=pem", "--listen-client-urls=https://localhost:2379"]
+    metrics = "--listen-metrics-urls=https://localhost:2381"
+    ((names, reason),) = unheeded([*secure, metrics], {})
+    assert names == ("--trusted-ca-file",) and "Set --metrics-client-cert-auth" in reason
+    assert not unheeded([*secure, metrics, "--metrics-client-cert-auth"], {})
+    assert not unheeded([*secure, "--listen-metrics-urls=http://localhost:2381", "--metrics-tls=both"], {})
+
+
 def test_an_unknown_key_is_reported_even_if_it_is_false():
     ((names, reason),) = unheeded([in_file("enable-grpc-gatway: false")], {})
     assert names == ("etcd.yml: enable-grpc-gatway",)

@@ -52,9 +52,21 @@ def read(path: Path) -> list[Entry]:
         text = _text(key, value) if flag is not None else ""
         if flag is not None and flag.parse in _DURATIONS and type(value) in (int, float):
             text += "ns"
+        if flag is not None and flag.name.endswith("-allowed-cn") and isinstance(value, list):
+            _check_common_names(key, value)
         entries.append(Entry(key, flag, text))
     # etcd reads TLS settings only from the sections, so a top-level key must not override them.
     return sorted(entries, key=lambda entry: "." not in entry.key)
+
+
+def _check_common_names(key: str, names: list[Any]) -> None:
+    """The list is later split at commas and stripped. That would admit other names than etcd does, or all of them."""
+    for name in (_text(key, one) for one in names):
+        if values.names(name) != (name,):
+            raise ValueError(
+                f"{key}: {name!r} is empty, or has a comma or surrounding spaces; "
+                "list each name separately, or use allowed-hostname"
+            )
 
 
 def _flag_of(key: str) -> Flag | None:

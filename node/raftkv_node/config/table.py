@@ -219,7 +219,7 @@ SETTINGS: tuple[Flag, ...] = (
         None,
         "CA certificates (PEM). If set, every TLS client must present a certificate that one of them signed.",
         keys=("client-transport-security.trusted-ca-file",),
-        exception=conditions.client_certificate_check,
+        exception=conditions.trusted_ca,
     ),
     _etcd(
         "peer-cert-file",
