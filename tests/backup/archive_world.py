@@ -97,8 +97,8 @@ class Cluster:
         self.term += 1
         self.append(b"")
 
-    def forget_log(self):
-        self.first_index = len(self.log) + 1
+    def forget_log(self, keep=0):
+        self.first_index = max(self.first_index, len(self.log) + 1 - keep)
 
     @property
     def state(self):

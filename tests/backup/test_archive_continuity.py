@@ -115,7 +115,7 @@ def test_without_a_proof_a_new_chain_starts_that_no_release_joins_to_the_old_one
     first, _ = archived(world)
     second = world.cluster()
     second.put(*keys("second", 6))
-    second.forget_log()
+    second.forget_log(keep=1)
     archiver = settle(world.archiver(second))
     second.put("later")
     archiver.step()
@@ -134,6 +134,20 @@ def test_an_idle_cluster_without_its_log_is_compared_by_hash(world):
     with pytest.raises(OtherHistory, match="hash"):
         world.archiver(second).step()
     assert settle(world.archiver(first)).progress.restorable.revision == 6
+
+
+def test_a_snapshot_without_an_anchor_is_never_extended(world):
+    first, second = world.cluster(), world.cluster()
+    first.put(*keys("first", 5))
+    first.forget_log()
+    endpoints = Endpoints(first)
+    archiver = settle(settle(world.archiver(endpoints)))
+    assert len(world.storage.names(".snapshot")) == 1
+    second.put(*keys("second", 6))
+    endpoints.cluster = second
+    settle(archiver)
+    assert world.restore() == (7, second.state)
+    assert world.restore(6) == (6, first.state)
 
 
 def test_a_restarted_archiver_continues_without_a_new_snapshot(world):
@@ -282,7 +296,7 @@ def _act(world, rng, cluster):
     elif action == "compact":
         cluster.compact(cluster.store.revision)
     elif action == "forget":
-        cluster.forget_log()
+        cluster.forget_log(keep=rng.randint(0, 2))
     elif action == "lose" and world.storage.files:
         world.storage.delete(rng.choice(world.storage.names("")))
     elif action == "wipe" and rng.random() < 0.4:
@@ -300,7 +314,11 @@ def _check_restorable(world, rng, archiver, cluster):
         assert revision == wanted
         assert any(one.states.get(revision) == state for one in world.clusters)
     if archiver.progress.restorable is not None:
-        assert world.restore() == (archiver.progress.restorable.revision, cluster.state)
+        revision, state = world.restore()
+        assert revision == archiver.progress.restorable.revision == cluster.store.revision
+        # Without an anchor, an instant switch to an idle cluster at the same index and revision cannot be noticed.
+        candidates = [cluster] if archiver._end.anchor else world.clusters
+        assert any(one.states.get(revision) == state for one in candidates)
 
 
 @pytest.mark.parametrize("runs", [5, pytest.param(100, marks=pytest.mark.long)])

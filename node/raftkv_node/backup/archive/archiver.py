@@ -79,9 +79,9 @@ class Archiver:
         self._end: Position | None = None
         """The position at the end of `_last`."""
         self._trusted = False
-        """Whether this process obtained `_end` from the cluster. Otherwise only an anchor can prove continuity."""
+        """Whether this process obtained `_end` from the cluster, and has reached the cluster ever since."""
         self._compared: Position | None = None
-        """The position at which the cluster's state was found equal to the archived state."""
+        """The position at which this step found the cluster's state equal to the archived state."""
         self._base: Base | None = None
         """The snapshot whose chain reaches `_end`. `None` means that a new chain is needed."""
         self._restorable: Restorable | None = None
@@ -126,6 +126,7 @@ class Archiver:
             cluster_id = self.progress.cluster_id = self._members.describe().cluster_id
             self._live = LiveLog(self._members, cluster_id, self._storage.place)
             self._writer = SegmentWriter(self._storage, cluster_id)
+        self._compared = None
         try:
             self._finish_snapshot()
             self._check_files()
@@ -134,6 +135,9 @@ class Archiver:
                 self._store_log()
         except OtherHistory:
             self._refused = True
+            raise
+        except ClusterError:
+            self._trusted = False
             raise
         finally:
             self._publish()
@@ -213,7 +217,7 @@ class Archiver:
         held_bytes = 0
         while True:
             answer, entries = self._live.read_after(position)
-            if entries is None or not (self._trusted or position.anchor):
+            if entries is None or not (position.anchor or self._is_unchanged(answer)):
                 self._append(held, 0, 0)
                 self._begin_gap(answer)
                 return False
@@ -230,6 +234,15 @@ class Archiver:
                 held, held_bytes = [], 0
             if not entries:
                 return True
+
+    def _is_unchanged(self, answer: admin_pb2.ReadLogResponse) -> bool:
+        """Returns whether the cluster is still at this process's snapshot. Without an anchor it is never extended."""
+        last = self._last
+        return (
+            self._trusted
+            and last is not None
+            and (answer.applied_index, answer.revision) == (last.index, last.revision)
+        )
 
     def _append(self, entries: list[Entry], revision: int, milliseconds: int) -> None:
         if entries:
