@@ -47,7 +47,7 @@ def shell(request: pytest.FixtureRequest) -> tuple[str, ...]:
     ("typed", "offered"),
     [
         ("raftkv sn", "snapshot"),
-        ("raftkv snapshot ", "delete restore save status verify"),
+        ("raftkv snapshot ", "delete list restore save status verify"),
         ("raftkv snapshot save ", ""),
         ("raftkv snapshot save --e", "--endpoints"),
         ("raftkv node --adr-drain-s", "--adr-drain-size"),
