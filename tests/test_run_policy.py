@@ -91,3 +91,8 @@ def test_a_failed_suite_fails_the_level_and_the_later_suites_still_run(capfd):
     table = [line.split()[:2] for line in capfd.readouterr().out.splitlines()[-3:]]
     assert table == [["first", "FAILED"], ["second", "passed"], ["total", "FAILED"]]
     assert suites.run({"only": ["true"]}) == 0
+
+
+def test_a_suite_without_its_prerequisites_is_not_reported_as_passed(capfd):
+    assert suites.run({"dax": ["sh", "-c", 'echo skipped >>"$SKIP_NOTE"']}) == 0
+    assert capfd.readouterr().out.splitlines()[-2].split()[:2] == ["dax", "skipped"]

@@ -1,6 +1,6 @@
 """Runs the suites of one test level and prints a summary table: `make check`, `make test` or `make test-all`.
 
-Each suite is a call of make. A suite that fails does not stop the others, so one run reports every failure.
+Each suite is a call of make. Only a failed build stops the run, so one run reports every failed suite.
 """
 
 from __future__ import annotations
@@ -10,6 +10,7 @@ import os
 import shlex
 import subprocess
 import sys
+import tempfile
 import time
 from dataclasses import dataclass
 from pathlib import Path
@@ -76,15 +77,22 @@ def _clock(seconds: float) -> str:
     return f"{int(seconds) // 60}:{int(seconds) % 60:02}"
 
 
+def _result(command: list[str]) -> str:
+    """make cannot pass on a script's exit code, so a rule that lacks a prerequisite writes to the file `SKIP_NOTE`."""
+    with tempfile.NamedTemporaryFile("r") as note:
+        code = subprocess.run(command, cwd=ROOT, env=os.environ | {"SKIP_NOTE": note.name}, check=False).returncode
+        return "FAILED" if code else "skipped" if note.read() else "passed"
+
+
 def run(commands: dict[str, list[str]]) -> int:
     """Runs each command, prints the table, and returns 1 if any command failed."""
     started, rows, failed = time.monotonic(), [], False
     for name, command in commands.items():
         before = time.monotonic()
         print(f"\n[{_clock(before - started)}] {name}: {shlex.join(command)}", flush=True)
-        code = subprocess.run(command, cwd=ROOT, check=False).returncode
-        failed |= code != 0
-        rows.append((name, "FAILED" if code else "passed", _clock(time.monotonic() - before)))
+        result = "not run" if ("build", "FAILED") in (row[:2] for row in rows) else _result(command)
+        failed |= result == "FAILED"
+        rows.append((name, result, _clock(time.monotonic() - before)))
     rows.append(("total", "FAILED" if failed else "passed", _clock(time.monotonic() - started)))
     print()
     for name, result, duration in [("suite", "result", "time"), *rows]:
