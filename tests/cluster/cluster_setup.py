@@ -173,10 +173,15 @@ def reset_workers(count: int) -> None:
         KUBECTL.run("delete", "node", worker, "--ignore-not-found")
 
 
-def install_chart() -> None:
-    """Installs or upgrades the chart, with the operator's and the members' own images."""
+def install_chart(*, restart: bool = False) -> None:
+    """Installs or upgrades the chart, with the operator's and the members' own images.
+
+    `restart` replaces the operator's pods, because a reloaded image keeps its tag.
+    """
     options = (f"--namespace={NAMESPACE}", "--create-namespace", "--set=image.repository=raftkv-operator")
     helm("upgrade", "--install", RELEASE, str(CHART), *options, "--reset-values", kubeconfig=KUBECONFIG)
+    if restart:
+        Kubectl(KUBECONFIG, NAMESPACE).run("rollout", "restart", f"deployment/{RELEASE}")
     wait_for_operator()
 
 
@@ -205,9 +210,7 @@ def up(workers: int) -> None:
     report("starting the hosts")
     replaced = ensure_workers(workers)
     report("installing the chart")
-    if replaced:
-        Kubectl(KUBECONFIG, NAMESPACE).run("delete", "pods", "--all", "--wait=false")
-    install_chart()
+    install_chart(restart=bool(replaced))
     if "raftkv-node" in replaced:
         _restart_members()
     report("the cluster is ready")
