@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import ipaddress
 import json
 import ssl
 import sys
@@ -14,6 +15,7 @@ from aiohttp import web
 from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
+from kubernetes.aio.config import incluster_config
 from raftkv_operator import wiring
 from raftkv_operator.act.api_connection import NoAccessError
 from raftkv_operator.act.kube import KubeClient
@@ -45,7 +47,7 @@ def strict_by_default(monkeypatch):
 class Certificate:
     """A certificate without keyUsage or key identifiers, like the CA of MicroK8s."""
 
-    def __init__(self, directory, name, issuer=None):
+    def __init__(self, directory, name, issuer=None, alternative_names=None):
         self.key = ec.generate_private_key(ec.SECP256R1())
         self.subject = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, name)])
         signer, now, day = issuer or self, datetime.now(UTC), timedelta(days=1)
@@ -53,7 +55,9 @@ class Certificate:
             signer.subject, self.subject, self.key.public_key(), x509.random_serial_number(), now - day, now + day
         )
         builder = builder.add_extension(x509.BasicConstraints(ca=issuer is None, path_length=None), critical=True)
-        builder = builder.add_extension(x509.SubjectAlternativeName([x509.DNSName(name)]), critical=False)
+        names = [x509.DNSName(name)] if alternative_names is None else alternative_names
+        if names:
+            builder = builder.add_extension(x509.SubjectAlternativeName(names), critical=False)
         pem = serialization.Encoding.PEM
         self.path, self.key_path = directory / f"{name}.crt", directory / f"{name}.key"
         self.path.write_bytes(builder.sign(signer.key, hashes.SHA256()).public_bytes(pem))
@@ -70,6 +74,8 @@ class Server:
         self.ca = Certificate(directory, "ca")
         self.accepted = "first"
         self.served = []
+        self.alternative_names = None
+        self.port = 0
         self.cluster = {"certificate-authority": str(self.ca.path), "tls-server-name": SERVER_NAME}
         (directory / "plugin").write_text(PLUGIN)
         (directory / "plugin").chmod(0o755)
@@ -89,7 +95,7 @@ class Server:
 
     async def _answer(self, request):
         certificate = request.transport.get_extra_info("peercert")
-        token = request.headers.get("Authorization", "").removeprefix("Bearer ")
+        token = request.headers.get("Authorization", "").partition(" ")[2]
         if (certificate["subjectAltName"][0][1] if certificate else token) != self.accepted:
             return web.json_response({"kind": "Status", "code": 401, "message": "Unauthorized"}, status=401)
         self.served.append((request.headers["User-Agent"].partition("/")[0], await request.text()))
@@ -97,7 +103,7 @@ class Server:
 
     @contextlib.asynccontextmanager
     async def client(self):
-        own = Certificate(self.directory, SERVER_NAME, self.ca)
+        own = Certificate(self.directory, SERVER_NAME, self.ca, self.alternative_names)
         tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
         tls.load_cert_chain(own.path, own.key_path)
         tls.load_verify_locations(self.ca.path)
@@ -107,11 +113,10 @@ class Server:
         runner = web.AppRunner(app)
         await runner.setup()
         await web.TCPSite(runner, "127.0.0.1", 0, ssl_context=tls).start()
+        self.port = runner.addresses[0][1]
         plugin = {"apiVersion": "client.authentication.k8s.io/v1", "command": "./plugin"}
         config = {
-            "clusters": [
-                {"name": "c", "cluster": {"server": f"https://127.0.0.1:{runner.addresses[0][1]}", **self.cluster}}
-            ],
+            "clusters": [{"name": "c", "cluster": {"server": f"https://127.0.0.1:{self.port}", **self.cluster}}],
             "users": [{"name": "u", "user": {"exec": plugin}}],
             "contexts": [{"name": "x", "context": {"cluster": "c", "user": "u"}}],
             "current-context": "x",
@@ -159,6 +164,35 @@ def test_a_server_with_another_ca_or_name_is_rejected(server):
         with pytest.raises(KubeError, match="CERTIFICATE_VERIFY_FAILED"):
             server.run(get)
     assert server.served == []
+
+
+def test_a_server_name_in_the_common_name_alone_is_rejected(server):
+    server.alternative_names = []
+    with pytest.raises(KubeError, match="CERTIFICATE_VERIFY_FAILED"):
+        server.run(get)
+    assert server.served == []
+
+
+def test_in_a_pod_the_service_account_is_used_and_its_rotated_token_is_read(server, monkeypatch):
+    token = server.directory / "token"
+    token.write_text("first")
+    server.alternative_names = [x509.IPAddress(ipaddress.ip_address("127.0.0.1"))]
+    monkeypatch.setattr(incluster_config, "SERVICE_TOKEN_FILENAME", str(token))
+    monkeypatch.setattr(incluster_config, "SERVICE_CERT_FILENAME", str(server.ca.path))
+    monkeypatch.setenv("HOME", str(server.directory))
+    monkeypatch.delenv("KUBECONFIG", raising=False)
+    monkeypatch.setenv("KUBERNETES_SERVICE_HOST", "127.0.0.1")
+
+    async def in_a_pod(_):
+        monkeypatch.setenv("KUBERNETES_SERVICE_PORT", str(server.port))
+        async with await KubeClient.connect() as kube:
+            await get(kube)
+            server.accepted = "second"
+            token.write_text("second")
+            await get(kube)
+
+    server.run(in_a_pod)
+    assert len(server.served) == 2
 
 
 def test_kopf_accepts_that_ca_and_renews_the_plugins_token(server):

@@ -146,6 +146,8 @@ def _tls_context(settings: Any) -> ssl.SSLContext:
     """
     context = ssl.create_default_context(cafile=settings.ssl_ca_cert)
     context.verify_flags = context.verify_flags & ~ssl.VERIFY_X509_STRICT | ssl.VERIFY_X509_PARTIAL_CHAIN
+    # kubectl accepts only subject alternative names. Python would fall back to the common name.
+    context.hostname_checks_common_name = False
     if settings.cert_file:
         context.load_cert_chain(settings.cert_file, settings.key_file)
     if not settings.verify_ssl:
