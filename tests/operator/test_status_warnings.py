@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 from operator_world import World, sample, settled
 from raftkv_node.pb import admin_pb2
+from raftkv_node.server.consensus.alarms import FENCES
 from raftkv_operator.act.members import _alarms
 from raftkv_operator.api import constants
 from raftkv_operator.kubectl import text
@@ -117,11 +118,23 @@ def test_an_alarm_is_reported_until_it_is_disarmed(alarm, reason, remedy):
     assert world.condition("Degraded")["status"] == "False"
 
 
-def test_the_operators_own_write_fence_is_no_alarm():
+@pytest.mark.parametrize("fence", FENCES)
+def test_a_write_fence_is_no_alarm(fence):
     world = settled(3)
-    world.alarms = {("CORRUPT", constants.FENCE_ID)}
+    world.alarms = {("CORRUPT", fence)}
     _run(world)
     assert world.condition("Ready")["status"] == "True"
+
+
+@pytest.mark.parametrize(("member_id", "name"), [(0, "the cluster"), (0x1F, "unknown member 1f")])
+@pytest.mark.parametrize("alarm", ["NOSPACE", "CORRUPT"])
+def test_an_alarm_that_names_no_member_is_reported_with_the_command_that_clears_it(alarm, member_id, name):
+    world = settled(3)
+    world.alarms = {(alarm, member_id)}
+    _run(world)
+    assert world.condition("Ready")["status"] == "False"
+    assert world.status["message"].startswith(f"Writes are refused: alarm {alarm} is active for {name}.")
+    assert "etcdctl alarm disarm" in world.status["message"]
 
 
 def test_alarms_are_read_from_a_describe_response():

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
+from raftkv_operator.api import constants
 from raftkv_operator.observe.views import Observed
 
 REASON_NO_SPACE: Final = "NoSpace"
@@ -22,6 +23,8 @@ _ALARMS: Final = {
     ),
 }
 """Condition reason and remedy of each alarm, the more serious first."""
+_FENCE_IDS: Final = (constants.FENCE_ID - 1, constants.FENCE_ID)
+"""Member ids under which ``raftkv`` and the operator stop writes on purpose, for a cutover or a restore."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,12 +40,14 @@ def active_alarm(seen: Observed) -> Alarm | None:
     latch = seen.latch
     if latch is None or seen.deleting_since is not None:
         return None
-    # Member 0 stands for the whole cluster. Any other id that is no member's is a fence: writes were stopped on
-    # purpose, for a cutover or a restore.
-    names = {entry.member_id: f"{seen.name}-{entry.number}" for entry in latch.members} | {0: "the cluster"}
+    members = {entry.member_id: f"{seen.name}-{entry.number}" for entry in latch.members}
+    names = members | {0: "the cluster"}
     raised = {one for node in seen.nodes.values() if node.cluster_id == latch.cluster_id for one in node.alarms}
     for alarm, (reason, remedy) in _ALARMS.items():
-        about = sorted(names[member_id] for name, member_id in raised if name == alarm and member_id in names)
-        if about:
-            return Alarm(reason, f"Writes are refused: alarm {alarm} is active for {', '.join(about)}. {remedy}")
+        ids = {member_id for name, member_id in raised if name == alarm and member_id not in _FENCE_IDS}
+        if ids:
+            about = ", ".join(sorted(names.get(one, f"unknown member {one:x}") for one in ids))
+            # Only the alarm of a member ends by itself, when its cause is gone or the member is replaced.
+            disarm = "" if ids <= members.keys() else ". Then run etcdctl alarm disarm"
+            return Alarm(reason, f"Writes are refused: alarm {alarm} is active for {about}. {remedy}{disarm}")
     return None
