@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 from backup_world import RESULT, BackupWorld
 from raftkv_operator import metrics
-from raftkv_operator.backups.objects import LABEL_TASK
+from raftkv_operator.backups.objects import ANNOTATION_CHECK, LABEL_TASK
 from raftkv_operator.backups.removal import TIME_LIMIT
 from raftkv_operator.observe.seams import BACKUPS, CLUSTERS, DEPLOYMENTS, EVENTS, PODS, SCHEDULES, SECRETS
 
@@ -397,3 +397,16 @@ def test_a_schedule_with_drills_notices_a_lost_backup_file():
     world.run(400)
     assert backup["status"]["phase"] == "Failed" and schedule["status"]["backups"] == 0
     assert "no longer exists" in _condition(world, "Ready")[2]
+
+
+def test_a_check_request_without_a_time_zone_does_not_freeze_the_status():
+    world = BackupWorld()
+    world.schedule(schedule="@hourly", immediate=True, archive={"drillEvery": "1d"})
+    world.run(60)
+    (backup,) = world.of(BACKUPS).values()
+    backup["metadata"]["annotations"][ANNOTATION_CHECK] = "2026-12-01"
+    world.run(120)
+    assert "fileSeenAt" in backup["status"]
+    world.archivers.error = "storage: unreachable"
+    world.run(300)
+    assert _condition(world, "Archiving")[:2] == ("False", "Behind")

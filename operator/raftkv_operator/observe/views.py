@@ -41,13 +41,14 @@ from raftkv_operator.observe.secrets import SecretView
 
 
 def parse_time(text: str | None) -> datetime | None:
-    """An API timestamp; None for None and for what is none."""
+    """Parses a timestamp; None if it is unset or invalid. A hand-written one without a time zone is read as UTC."""
     if not text:
         return None
     try:
-        return datetime.fromisoformat(text.replace("Z", "+00:00"))
+        moment = datetime.fromisoformat(text.replace("Z", "+00:00"))
     except ValueError:
         return None
+    return moment if moment.tzinfo is not None else moment.replace(tzinfo=UTC)
 
 
 def format_time(moment: datetime) -> str:
