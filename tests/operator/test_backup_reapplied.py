@@ -7,7 +7,7 @@ import json
 import pytest
 from backup_world import RESULT, TO, BackupWorld
 from raftkv_operator.backups.backup import MAX_VERIFY_PODS
-from raftkv_operator.backups.objects import LABEL_TASK
+from raftkv_operator.backups.objects import ANNOTATION_DUE, LABEL_TASK
 from raftkv_operator.backups.record import ANNOTATION_FILE, ANNOTATION_RESULT
 from raftkv_operator.observe.seams import BACKUPS, CLUSTERS, EVENTS, PODS, SCHEDULES
 
@@ -172,6 +172,28 @@ def test_a_copy_in_another_namespace_does_not_delete_the_shared_file():
     world.run(60)
     (event,) = world.of(EVENTS).values()
     assert len(world.files) == 1 and not world.of(BACKUPS) and "namespace default" in event["message"]
+
+
+def test_a_file_that_was_found_by_its_name_in_a_shared_bucket_is_not_deleted():
+    world, original = _with_old_backup(deletionPolicy="Delete", to={"s3": {"bucket": "prod"}})
+    copy = world.reapply(BACKUPS, "one", annotations=False)
+    copy["metadata"] |= {"namespace": "staging", "labels": {"velero.io/restore-name": "r"}}
+    world.run(60)
+    assert _status(world)["phase"] == "Completed"
+    world.remove(BACKUPS, "one")
+    world.run(60)
+    assert list(world.files) == [original["place"]] and not world.of(BACKUPS)
+    (event,) = world.of(EVENTS).values()
+    assert "may belong to a backup in another namespace" in event["message"]
+
+
+def test_a_late_run_that_release_0_2_0_began_is_not_mistaken_for_a_copy():
+    world = BackupWorld()
+    backup = world.backup()
+    backup["metadata"]["annotations"] = {ANNOTATION_DUE: "2026-12-01T02:00:00Z"}
+    backup["status"] = {"phase": "Pending", "failures": 1, "runsAs": {"image": "raftkv:0.2.0"}}
+    world.run(60)
+    assert _status(world)["phase"] == "Completed"
 
 
 def test_an_ownerless_copy_of_its_pod_is_replaced():

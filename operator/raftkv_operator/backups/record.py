@@ -90,7 +90,9 @@ def missing_annotations(raw: Object) -> dict[str, str]:
     wanted = {ANNOTATION_FILE: record.file}
     if status.get("phase") == "Completed":
         result = {name: status[name] for name in _RESULT_FIELDS if status.get(name) is not None}
-        origin = {"file": record.file, "namespace": record.namespace or raw["metadata"]["namespace"]}
+        # A file that was found by its name may be from another namespace that shares the bucket.
+        namespace = record.namespace or (raw["metadata"]["namespace"] if record.own else "")
+        origin = {"file": record.file, "namespace": namespace}
         wanted[ANNOTATION_RESULT] = json.dumps({**origin, **result}, sort_keys=True)
     elif restored_without_record(raw):
         return {}  # the file has to be found first
@@ -110,7 +112,9 @@ def restored_without_record(raw: Object) -> bool:
     requested = parse_time(notes.get(ANNOTATION_REQUESTED) or notes.get(ANNOTATION_DUE))
     created = parse_time(meta.get("creationTimestamp"))
     late = requested is not None and created is not None and created - requested > _MAX_CREATION_DELAY
-    return late or LABEL_VELERO_RESTORE in (meta.get("labels") or {})
+    # 0.2.0 recorded only the due time, so a missed run that it made up for is late too. A copy has no status.
+    begun = "runsAs" in (raw.get("status") or {})
+    return (late and not begun) or LABEL_VELERO_RESTORE in (meta.get("labels") or {})
 
 
 def created_by_operator(raw: Object) -> bool:

@@ -35,6 +35,8 @@ def decide(seen: Seen, spec: BackupSpec) -> Verdict:
         return leave_file(seen, spec, "it was not verified to be this backup's file")
     if spec.to.bucket and record.namespace not in ("", seen.raw["metadata"]["namespace"]):
         return leave_file(seen, spec, f"it belongs to the backup in namespace {record.namespace}")
+    if spec.to.bucket and not record.own and not record.namespace:
+        return leave_file(seen, spec, "it was found by its name, and may belong to a backup in another namespace")
     if seen.status.get("phase") != "Deleting":
         # The limit counts from here and not from the deletion, since the operator may have been down in between.
         status = report(seen, "Deleting", _IN_PROGRESS, deletionStartedAt=format_time(seen.now), nextTry=None)
