@@ -132,6 +132,15 @@ def test_a_cluster_restored_by_an_older_operator_is_recorded_after_the_upgrade()
     assert "came from this same request" in stall_message(world)
 
 
+def test_a_cluster_restored_and_recovered_by_an_older_operator_is_recorded_after_the_upgrade():
+    world = running(manifest())
+    restore_in_place(world)
+    forget_requests(world)
+    world.settle()
+    reapply(world, manifest())
+    assert "came from this same request" in stall_message(world)
+
+
 def test_claims_of_an_older_operator_that_superseded_a_cluster_are_treated_as_a_repeat():
     world = running(manifest("", ""))
     reapply(world, manifest())

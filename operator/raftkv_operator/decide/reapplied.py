@@ -23,7 +23,7 @@ from raftkv_operator.observe.views import ClaimView, Observed
 def record(picture: Picture) -> Action | None:
     """Writes the requests on each member's claim. The rule runs before the cluster opens to clients."""
     known = [key for claim in _claims(picture.seen) for key in claim.bootstrap_requests or ()]
-    new = [key for key in _carried_out(picture) if key not in known]
+    new = [key for key in (*_before_recovery(picture), *_carried_out(picture)) if key not in known]
     # The newest claim has the most recent order, so each key counts at its last position.
     keys = tuple(reversed(dict.fromkeys(reversed([*known, *new]))))[-MAX_REQUESTS:]
     if not keys and not picture.latch.given_up:
@@ -35,6 +35,21 @@ def record(picture: Picture) -> Action | None:
         if claim.bootstrap_requests is None or set(claim.bootstrap_requests) != set(keys):
             return RecordBootstrapRequests(member.number, member.name, claim.uid, keys)
     return None
+
+
+def _before_recovery(picture: Picture) -> list[str]:
+    """The request that presumably created a cluster which was recovered before any claim had a record.
+
+    A recovery replaces the origin in the status, so only the spec is left. A wrong guess costs one confirmation.
+    """
+    recorded = any(claim.bootstrap_requests is not None for claim in _claims(picture.seen))
+    if recorded or not picture.latch.given_up or picture.spec.bootstrap_identity != NEW:
+        return []
+    return [_new_key(picture.spec)]
+
+
+def _new_key(spec: ClusterSpec) -> str:
+    return restore_key(spec.restore.title) if spec.restore is not None else NEW
 
 
 def _carried_out(picture: Picture) -> list[str]:
@@ -54,7 +69,7 @@ def repeated_new(spec: ClusterSpec, seen: Observed, current: Collection[int]) ->
 
     ``current`` holds the IDs of the kept clusters that no other cluster has superseded.
     """
-    key = restore_key(spec.restore.title) if spec.restore is not None else NEW
+    key = _new_key(spec)
     earlier = [claim for claim in _claims(seen) if claim.issued_for]
     if any(key in (claim.bootstrap_requests or ()) for claim in earlier):
         certainty = "came"
