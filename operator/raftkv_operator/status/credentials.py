@@ -70,7 +70,7 @@ def unmanaged_auth(spec: ClusterSpec, seen: Observed) -> Condition | None:
     else:
         reason, problem = "AuthNotInSpec", "authentication is enabled, but spec.auth is unset"
     remedy = "Set spec.auth to manage the users, or set spec.auth.enabled to false to turn authentication off"
-    return Condition(AUTH_MANAGED, "False", reason, f"{problem}, so backups cannot log in. {remedy}")
+    return Condition(AUTH_MANAGED, "False", reason, f"{problem}. {remedy}")
 
 
 def _missing_text(name: str) -> str:
