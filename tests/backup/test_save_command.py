@@ -13,6 +13,8 @@ import pytest
 from processes import RAFTKV, Cluster, cluster, wait_until
 from raftkv_node.backup import save
 from raftkv_node.backup.errors import Kind
+from raftkv_node.backup.storage import StorageError
+from raftkv_node.backup.storage.s3 import S3Storage
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.store import StoreCorrupt
 from users import Client
@@ -91,6 +93,19 @@ def test_writes_stop_with_a_snapshot_that_succeeds(one: Cluster, tmp_path: Path)
     assert run("save", missing, *save).returncode == 70
     with pytest.raises(grpc.RpcError, match="corrupt cluster"):
         client.kv.Put(rpc_pb2.PutRequest(key=b"k"))
+
+
+def test_credentials_that_allow_only_uploads_suffice(one: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    def denied(*_: object) -> None:
+        raise StorageError("access was denied")
+
+    uploaded = []
+    monkeypatch.setattr(S3Storage, "__init__", lambda *_: None)
+    monkeypatch.setattr(S3Storage, "put", lambda _self, name, *_: uploaded.append(name))
+    for method in ("get", "find", "list", "delete"):
+        monkeypatch.setattr(S3Storage, method, denied)
+    assert save.save_main(["s3://bucket/backup.db", "--endpoints", one.members[0].endpoint, "--user=root:pw"]) == 0
+    assert uploaded == ["backup.db"]
 
 
 def test_a_member_that_has_lost_the_others_is_told(tmp_path: Path) -> None:

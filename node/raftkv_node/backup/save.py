@@ -197,7 +197,8 @@ def _marked(place: str, quorum: bool) -> Iterator[None]:
         mark_incomplete(place, True)
     yield
     if quorum:
-        mark_incomplete(place, False)
+        with suppress(StorageError):  # Credentials may allow only uploads. A stale marker merely causes a warning.
+            mark_incomplete(place, False)
 
 
 def _save_here(
