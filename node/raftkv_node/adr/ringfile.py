@@ -26,9 +26,9 @@ RING_SUFFIX = ".ring"
 #: Behind the name of a ring whose loss was accepted: kept for inspection.
 DAMAGED_SUFFIX = ".damaged"
 #: An empty file beside the rings of a member whose disk is damaged.
-REMOVED_FILE = "removed"
-"""An empty file beside the rings of a removed member. Its modification time starts their retention period."""
 KEEP_FILE = "keep"
+#: An empty file beside the rings of a removed member. Its modification time starts their retention period.
+REMOVED_FILE = "removed"
 
 _MAGIC = b"RAFTKVRB"
 #: magic, version, crc32c, sequence, cluster, member, number, ring uuid, disk uuid, size, generation, start and
