@@ -9,9 +9,14 @@ from debian import PackageUnavailable
 from etcd_process import EtcdProcess
 from moving import Client, Follow, assert_same, urls, wait_level
 from processes import cluster, wait_until
-from raftkv_node.backup.follow import closure
-from raftkv_node.backup.follow.remote import Access
+from raftkv_node.backup.follow import closure, continuity
+from raftkv_node.backup.follow.follower import Follower
+from raftkv_node.backup.follow.progress import Progress
+from raftkv_node.backup.follow.remote import Access, Remote
+from raftkv_node.backup.follow.source import Rate, Source
+from raftkv_node.backup.follow.steps import FOLLOWING, LOADING, Overtaken, Target
 from raftkv_node.pb import rpc_pb2
+from raftkv_node.store.encoding import record, record_id
 
 
 @pytest.fixture
@@ -83,6 +88,64 @@ def test_a_source_that_restarts_or_compacts_is_still_followed(etcd, tmp_path):
         follow.wait_for("a new snapshot is taken")
         assert_same(source, target, wait_level(source, target))
         assert follow.end() == 0
+
+
+def new_follower(etcd, replica, buffer):
+    source, target = (Remote(Access("cluster", (urls(one),))) for one in (etcd, replica))
+    return Follower(Source(source, Rate(0)), Target(target), buffer, 1 << 20, Progress())
+
+
+def test_a_half_sent_revision_is_compared_once_it_is_complete(etcd, tmp_path):
+    source = Client(etcd.members[0].endpoint)
+    with cluster(tmp_path / "replica", 1, "disk") as replica:
+        target = Client(replica.members[0].endpoint)
+
+        def follow(last):
+            follower = new_follower(etcd, replica, tmp_path)
+            follower.run(lambda: follower.target.state.revision >= last)
+            return follower.target
+
+        def resume(steps, first_value):
+            """The replica has the first record of a revision with two, as sent by a follower that was then killed."""
+            puts = [rpc_pb2.PutRequest(key=b"%d/%d" % (steps.state.revision, n), value=b"source") for n in range(2)]
+            txn = rpc_pb2.TxnRequest(success=[rpc_pb2.RequestOp(request_put=put) for put in puts])
+            last = source.kv.Txn(txn, timeout=20).header.revision
+            first = record(puts[0].key, last, last, 1, value=first_value, lease=0)
+            steps.step(FOLLOWING, [(record_id(last, 0), first)])
+            return follow(last)
+
+        steps = resume(follow(source.put(b"shared")), b"source")
+        assert_same(source, target)
+        with pytest.raises(continuity.Diverged):
+            resume(steps, b"another history")
+        assert steps.look().phase == LOADING, "the mixture can be neither read nor promoted"
+
+
+def test_another_process_that_loads_the_replica_is_no_divergence(etcd, tmp_path):
+    write(Client(etcd.members[0].endpoint), [0, 1, 0], b"a")
+    with cluster(tmp_path / "replica", 1, "disk") as replica:
+        ahead, behind = (new_follower(etcd, replica, tmp_path) for _ in range(2))
+        snapshot = ahead.source.snapshot(tmp_path / "snapshot.db")
+        first, *others = snapshot.records()
+        ahead.target.source = ahead.source.where()[0]
+        ahead.target.step(LOADING)
+        ahead.target.step(LOADING, [first])
+        behind.target.look()
+        ahead.target.step(LOADING, others)
+        with pytest.raises(Overtaken):
+            continuity.check_snapshot_continues(snapshot, behind.target, tmp_path / "keys")
+        continuity.check_snapshot_continues(snapshot, behind.target, tmp_path / "keys")
+
+
+def test_a_hash_that_times_out_keeps_the_connection_of_the_watch(monkeypatch):
+    monkeypatch.setattr(continuity, "READ_SECONDS", 0.1)
+    monkeypatch.setattr(continuity, "compare_keys", lambda *_: 0)
+    with socket.create_server(("127.0.0.1", 0)) as silent:
+        remote = Remote(Access("source", (f"127.0.0.1:{silent.getsockname()[1]}",)))
+        channel = remote.channel()
+        continuity.check_same_state(remote, remote, 1)
+        assert remote.channel() is channel
+        remote.close()
 
 
 def test_only_an_endpoint_that_was_seen_to_stop_counts_as_closed(etcd, monkeypatch):
@@ -159,3 +222,7 @@ def test_a_rotated_password_reaches_the_replica(etcd, tmp_path):
         target = Client(replica.members[0].endpoint)
         assert target.auth.Authenticate(rpc_pb2.AuthenticateRequest(name="root", password="new"), timeout=20).token
         assert follow.end() == 0
+        (tmp_path / "wrong").write_text("wrong")
+        follow = Follow(etcd, replica, tmp_path / "third", *flags, f"--password-file={tmp_path / 'wrong'}")
+        assert follow.process.wait(60) == 1
+        assert "authentication failed for user root" in follow.said()

@@ -12,15 +12,16 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
+import grpc
 import lmdb
 
 from raftkv_node.backup.etcd_file import SnapshotFile
-from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
+from raftkv_node.pb import rpc_pb2
 from raftkv_node.store.encoding import is_tombstone, main_of, record_key
 
 from .comparing import READ_SECONDS, Different, compare_keys, keys_at
-from .remote import Remote, RemoteError
-from .steps import FOLLOWING, Target
+from .remote import Remote, RemoteError, stub
+from .steps import FOLLOWING, Overtaken, Target
 
 _INDEX_MAX_BYTES: Final = 1 << 40
 
@@ -50,12 +51,15 @@ def check_same_state(source: Remote, replica: Remote, revision: int) -> None:
 
 
 def _hash(remote: Remote, revision: int) -> object:
-    """A value that is equal for equal histories. If the cluster has no hash at the revision, it equals no other."""
+    """A value that is equal for equal histories. If the cluster has no hash at the revision, it equals no other.
+
+    The call is not retried. `Remote.ask` closes the connection after a timeout, which would end the watch, so a store
+    that is too large to be hashed in time would never finish its proof.
+    """
+    call = stub("Maintenance", remote.channel()).HashKV
     try:
-        answer = remote.ask(
-            rpc_pb2_grpc.MaintenanceStub, "HashKV", rpc_pb2.HashKVRequest(revision=revision), READ_SECONDS
-        )
-    except RemoteError:
+        answer = call(rpc_pb2.HashKVRequest(revision=revision), timeout=READ_SECONDS, metadata=remote.metadata())
+    except grpc.RpcError:
         return object()
     return answer.hash, max(0, answer.compact_revision)
 
@@ -88,6 +92,8 @@ def check_snapshot_continues(snapshot: SnapshotFile, target: Target, scratch: Pa
             differing = txn.stat()["entries"]
     finally:
         shutil.rmtree(scratch, ignore_errors=True)
+    if differing and not readable and target.look().position != state.position:
+        raise Overtaken(f"{target.remote.access.name} was loaded by another process during the comparison")
     if differing:
         raise Diverged(f"{differing} keys from revision {state.revision} or earlier differ")
 

@@ -63,6 +63,8 @@ class Follower:
         """Whether only another snapshot helps."""
         self._proven = False
         """Whether the source has shown that it has the replica's history, and no connection has failed since."""
+        self._resumed_revision = 0
+        """A revision whose first part predates the last proof, and could not be read by it. 0 if there is none."""
 
     def run(self, done: Callable[[], bool]) -> None:
         """Until `done`, or until the cluster is opened. `RemoteError`: something is refused, and people have to
@@ -93,6 +95,9 @@ class Follower:
             raise Diverged(f"the source is at revision {newest}, and the cluster at {state.revision}")
         if self.target.remote.login_refused and state.phase == FOLLOWING:
             self._copy_users()
+            self._check_login()
+        if not self._proven and state.phase == FOLLOWING and main_of(state.position) > state.revision:
+            self._resumed_revision = main_of(state.position)
         if state.phase != FOLLOWING or self._anew:
             self._load()
             self._anew = False
@@ -110,6 +115,25 @@ class Follower:
             if COMPACTED.message in str(error):
                 raise Compacted from error
             raise
+
+    def _prove_resumed(self) -> None:
+        """Checks the replica after it has shown records of an earlier attempt, which could not be read until now."""
+        try:
+            self._prove(self.target.state.revision)
+        except Diverged:
+            self.target.step(LOADING)  # A mixture of two histories must be neither served nor promoted.
+            raise
+        self._resumed_revision = 0
+
+    def _check_login(self) -> None:
+        """Stops if the replica rejects the password although it has the source's users. Each retry costs a snapshot."""
+        remote = self.target.remote
+        self.target.look()  # Every call repeats a refused login.
+        if remote.login_refused:
+            raise RemoteError(
+                f"{remote.access.name}: authentication failed for user {remote.access.user}. "
+                "Set --user and --password-file to a user of the source who has the role root"
+            )
 
     def _close(self) -> None:
         """End the watch, if there is one."""
@@ -144,12 +168,8 @@ class Follower:
             raise
         self._leases = take_in(snapshot, self.target, self.progress, self._buffer)
         self._users_at = 0
-        if resumes:
-            try:
-                self._prove(snapshot.revision)  # The values of the earlier attempt could not be read until now.
-            except Diverged:
-                self.target.step(LOADING)  # A mixture of two histories must be neither served nor promoted.
-                raise
+        if resumes or self._resumed_revision:
+            self._prove_resumed()
 
     # -- what changes -------------------------------------------------------------------------------------------------
 
@@ -169,6 +189,8 @@ class Follower:
                 raise ended
             if self._changes.size_bytes >= STEP_BYTES or not self._spool.waiting_bytes:
                 self._send()
+            if 0 < self._resumed_revision <= self.target.state.revision:
+                self._prove_resumed()
 
     def _take(self, response: rpc_pb2.WatchResponse) -> None:
         if response.compact_revision:
