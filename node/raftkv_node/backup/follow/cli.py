@@ -83,6 +83,10 @@ def parser() -> argparse.ArgumentParser:
 
 
 def _interrupt(*_: object) -> None:
+    raise Interrupted
+
+
+def _interrupt_once(*_: object) -> None:
     """Handles the first signal only, so that a second one cannot cut short the removal of a fence."""
     for number in _SIGNALS:
         signal.signal(number, signal.SIG_IGN)
@@ -100,7 +104,7 @@ def main(arguments: Sequence[str]) -> int:
         return EXIT_USAGE
     try:
         for number in _SIGNALS:
-            signal.signal(number, _interrupt)
+            signal.signal(number, _interrupt_once if options.cutover else _interrupt)
         there = Access(
             "the source", options.source, options.source_cacert, options.source_cert, options.source_key,
             options.source_user, password_file=options.source_password_file,
