@@ -88,6 +88,12 @@ def test_both_mode_still_accepts_plaintext(start):
     assert (status(member.client, None), status(member.client, client_context())) == (200, 0)
 
 
+def test_an_address_listed_with_http_and_https_serves_both(start, ca):
+    member = start("--listen-client-urls=http://127.0.0.1:{client},https://127.0.0.1:{client}")
+    clients = (None, client_context(ca.pair("known")), client_context())
+    assert [status(member.client, client) for client in clients] == [200, 200, 0]
+
+
 def test_each_port_applies_its_own_revocation_list_and_reloads_it(start, ca, tmp_path):
     one, other = ca.pair("one"), ca.pair("other")
     peer_list = Path(ca.revoke(other)).rename(tmp_path / "peer.crl")

@@ -65,14 +65,24 @@ def open_listeners(config: NodeConfig, engine: _engine.Engine, certificates: Cer
         for url in dict.fromkeys(urls):
             if tls is None and (url.tls or mode != "url"):
                 raise ListenError(f"cannot listen on {url.url}: TLS requires a certificate and a key")
+            # As in etcd, an address that is listed with and without TLS serves both.
+            is_shared = mode == "url" and any(_is_counterpart(url, other) for other in urls)
+            if is_shared and not url.tls:
+                continue
+            url_tls = tls_for(url, "both" if is_shared else mode, tls)
             try:
                 if url.unix:
                     _remove_stale_socket(url.path)
-                    listen(url.path, None, tls_for(url, mode, tls))
+                    listen(url.path, None, url_tls)
                 else:
-                    listen_everywhere(url, listen, tls_for(url, mode, tls), bound)
+                    listen_everywhere(url, listen, url_tls, bound)
             except OSError as error:
                 raise ListenError(f"cannot listen on {url.url}: {error.strerror or error}") from None
+
+
+def _is_counterpart(url: Address, other: Address) -> bool:
+    """Whether two URLs name the same address, and only one of them uses TLS."""
+    return url.tls != other.tls and (url.host, url.port, url.path) == (other.host, other.port, other.path)
 
 
 def _remove_stale_socket(path: str) -> None:
