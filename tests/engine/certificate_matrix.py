@@ -68,7 +68,7 @@ class Issued:
         self, issuer=None, *extensions, key="P-256", name=None, days=(-1, 1), digest=None, critical=False, **form
     ):
         self.issuer = issuer or self
-        self.key = new_key(key, is_issuer=issuer is None)
+        self.key = new_key(key, is_issuer=issuer is None) if isinstance(key, str) else key
         self.name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name or f"subject {next(_numbers)}")])
         since, until = (datetime.datetime.now(datetime.UTC) + datetime.timedelta(days=day) for day in days)
         serial = x509.random_serial_number()
@@ -186,12 +186,32 @@ def _chains(root):
     yield "expired root", Case(Issued(Issued(None, _IS_CA, days=(-9, -1))), expired)
 
 
+def _cross_signed(root):
+    """A client whose issuer has several certificates, of which at most one leads to the trusted root."""
+    issuer = Issued(None, _IS_CA, name="cross-signed")
+    same = {"key": issuer.key, "name": "cross-signed"}
+    by_root, by_other = Issued(root, _IS_CA, **same), Issued(Issued(None, _IS_CA), _IS_CA, **same)
+    client, expired = Issued(issuer, LOCALHOST), Issued(root, _IS_CA, days=(-9, -1), **same)
+    namesake = Issued(root, _IS_CA, name="cross-signed")
+    for name, intermediates, refusal in [
+        ("trusted path first", [by_root, by_other], ""),
+        ("trusted path last", [by_other, by_root], ""),
+        ("self-signed issuer first", [issuer, by_root], ""),
+        ("expired path first", [expired, by_root], ""),
+        ("no valid path", [by_other, issuer, expired], "unknown authority|has expired"),
+        ("trusted issuer with another key", [by_other, namesake], "unknown authority"),
+    ]:
+        yield f"cross-signed, {name}", Case(client, refusal, trusted=[root], sent=[client, *intermediates])
+
+
 class Matrix:
     """All cases, with one CA file and a server certificate in a directory."""
 
     def __init__(self, directory: Path) -> None:
         root, rsa_root = Issued(None, _IS_CA), Issued(None, _IS_CA, key="RSA-2048")
-        self.cases = dict([*_keys_and_signatures(root, rsa_root), *_extensions(root), *_chains(root)])
+        self.cases = dict(
+            [*_keys_and_signatures(root, rsa_root), *_extensions(root), *_chains(root), *_cross_signed(root)]
+        )
         self.root = root
         self.server = Issued(root, LOCALHOST).write(directory / "server")
         trusted = [case.client.chain[-1:] if case.trusted is None else case.trusted for case in self.cases.values()]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import socket
 import ssl
 from collections.abc import Callable
+from contextlib import ExitStack
 from pathlib import Path
 
 import grpc
@@ -12,6 +13,7 @@ import pytest
 from certificates import Authority, Pair
 from engine_harness import CHAT, ECHO, Harness, wait_for
 from raftkv_node import _engine as native
+from tls_client import client_context
 
 
 @pytest.fixture
@@ -140,3 +142,23 @@ def test_files_that_cannot_be_used(authority: Authority, server_pair: Pair, tmp_
         engine.listen_grpc("127.0.0.1", 0, native.TlsConfig(ca_file=authority.file))
     with pytest.raises(ValueError, match="a TLS link needs"):
         engine.peer_connect(1, "127.0.0.1", 1, b"", native.TlsConfig(server_pair.cert, server_pair.key))
+
+
+def test_a_burst_of_handshakes_is_spread_over_rounds(launch: Callable[..., Harness], server_pair: Pair) -> None:
+    server = launch(handshake_timeout_seconds=120)
+    port = server.engine.listen_grpc("127.0.0.1", 0, native.TlsConfig(server_pair.cert, server_pair.key))
+    context = client_context()
+    with ExitStack() as stack:
+        clients = []
+        for _ in range(50):  # every ClientHello is waiting when the engine starts
+            plain = socket.create_connection(("127.0.0.1", port))
+            plain.setblocking(False)
+            clients.append(stack.enter_context(context.wrap_socket(plain, do_handshake_on_connect=False)))
+            with pytest.raises(ssl.SSLWantReadError):
+                clients[-1].do_handshake()
+        server.start(grpc=False)
+        for client in clients:
+            client.settimeout(60)
+            client.sendall(b"GET /health HTTP/1.0\r\n\r\n")
+            assert client.recv(1000).startswith(b"HTTP/1.1 200")
+    assert server.stat("handshakes_deferred") > 0

@@ -86,6 +86,22 @@ def test_members_connect_with_each_key_type(matrix, tmp_path, kind, version):
         assert member.event(_engine.EV_PEER_UP)[2] == b"welcome me"
 
 
+@pytest.mark.parametrize("name", ["trusted path last", "trusted issuer with another key"])
+def test_a_link_tries_each_path_of_a_cross_signed_server(matrix, tmp_path, name):
+    case = matrix.cases[f"cross-signed, {name}"]
+    own = case.client.write(tmp_path / "own", case.sent)
+    with Harness() as member:
+        port = member.engine.listen_peer("127.0.0.1", 0, _engine.TlsConfig(own.cert, own.key))
+        member.start(grpc=False).engine.peer_connect(
+            1, "127.0.0.1", port, b"", _engine.TlsConfig(ca_file=matrix.ca_file)
+        )
+        if case.refusal:
+            wait_for(lambda: case.refusal in logged(member.engine), "the refusal")
+            assert not member.of(_engine.EV_PEER_INBOUND)
+        else:
+            member.event(_engine.EV_PEER_UP)
+
+
 @pytest.mark.parametrize("kind", ["RSA-1024", "P-224", "secp256k1", "Ed448"])
 def test_an_unusable_own_key_is_refused_at_the_start(matrix, tmp_path, kind):
     own = Issued(matrix.root, LOCALHOST, key=kind).write(tmp_path / "own")

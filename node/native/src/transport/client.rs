@@ -19,6 +19,9 @@ use std::time::{Duration, Instant};
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// A connection reads at most this much before others get their turn.
 const READ_BUDGET_BYTES: usize = 256 << 10;
+/// A handshake step takes about a millisecond. Without a limit, a thousand reconnecting clients would delay the peers'
+/// heartbeats for as long as an election timeout.
+const MAX_HANDSHAKE_STEPS_PER_ROUND: usize = 16;
 /// Frames are taken from nghttp2 up to this much ahead of the socket; the rest stays in the calls' queues.
 const WRITE_AHEAD_BYTES: usize = 128 << 10;
 /// A client that leaves more frames than this unread (short answers, resets, acknowledgements) is not read from either.
@@ -180,6 +183,13 @@ impl Client {
 
     /// Reads what there is, within the budget, and writes what that led to.
     pub fn read(&mut self, w: &mut World, scratch: &mut [u8]) -> Fate {
+        if self.sock.is_handshaking() {
+            if w.handshake_steps == MAX_HANDSHAKE_STEPS_PER_ROUND {
+                add(&w.shared.counters.handshakes_deferred, 1);
+                return Fate::Again;
+            }
+            w.handshake_steps += 1;
+        }
         let mut budget = READ_BUDGET_BYTES;
         let mut end = false;
         while budget > 0 && (self.lingering || !self.state.closing) {

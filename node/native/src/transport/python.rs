@@ -254,6 +254,7 @@ impl Engine {
             inbox: Inbox::default(),
             wheel: Wheel::new(now),
             now,
+            handshake_steps: 0,
         };
         let driver = Arc::new(Driver::new(
             shared,

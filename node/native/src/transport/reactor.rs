@@ -152,6 +152,7 @@ impl Reactor {
         }
         self.w.shared.awake();
         self.w.now = Instant::now();
+        self.w.handshake_steps = 0;
         self.read_round(&events, full);
         self.events = Some(events);
         self.publish();

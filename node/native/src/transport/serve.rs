@@ -48,6 +48,8 @@ pub struct World {
     pub inbox: Inbox,
     pub wheel: Wheel,
     pub now: Instant,
+    /// How many reads of clients in a TLS handshake the current round has done.
+    pub handshake_steps: usize,
 }
 
 /// A connection, as far as its streams care.

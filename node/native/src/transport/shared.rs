@@ -457,6 +457,7 @@ counters!(
     deadline_exceeded,
     too_many_pings,
     keepalive_timeouts,
+    handshakes_deferred,
     client_bytes_in,
     client_bytes_out,
     http2_bytes_in,

@@ -96,6 +96,10 @@ impl Sock {
         Ok(None)
     }
 
+    pub fn is_handshaking(&self) -> bool {
+        self.tls.as_ref().is_some_and(|tls| !tls.is_established())
+    }
+
     pub fn alpn_is_h2(&self) -> bool {
         self.tls
             .as_ref()

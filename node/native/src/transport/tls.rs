@@ -8,6 +8,7 @@
 //! port, and a link alternates between TLS and plaintext until it connects.
 
 mod files;
+mod paths;
 mod protocol;
 pub mod session;
 mod trust;

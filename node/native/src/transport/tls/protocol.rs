@@ -7,8 +7,9 @@ use openssl::ssl::{
 };
 
 const TLS12_SUITES: &str = "ECDHE+AESGCM:ECDHE+CHACHA20";
+/// AES-128 comes first, as in Go, because it is the fastest.
 const TLS13_SUITES: &str =
-    "TLS_AES_256_GCM_SHA384:TLS_AES_128_GCM_SHA256:TLS_CHACHA20_POLY1305_SHA256";
+    "TLS_AES_128_GCM_SHA256:TLS_AES_256_GCM_SHA384:TLS_CHACHA20_POLY1305_SHA256";
 const GROUPS: &str = "X25519:P-256:P-384:P-521";
 const SIGNATURES: &str = "ecdsa_secp256r1_sha256:ecdsa_secp384r1_sha384:ecdsa_secp521r1_sha512:\
     ed25519:rsa_pss_rsae_sha256:rsa_pss_rsae_sha384:rsa_pss_rsae_sha512:\

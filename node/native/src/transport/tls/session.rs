@@ -1,10 +1,11 @@
 //! The TLS state of one connection. It works on buffers and never touches a socket.
 
+use super::paths;
 use super::trust::{self, Refusal};
 use openssl::error::ErrorStack;
-use openssl::ssl::{Error, ErrorCode, Ssl, SslStream, SslVerifyMode};
+use openssl::ssl::{Error, ErrorCode, Ssl, SslRef, SslStream, SslVerifyMode};
 use openssl::stack::StackRef;
-use openssl::x509::{X509VerifyResult, X509};
+use openssl::x509::{X509StoreContextRef, X509VerifyResult, X509};
 use std::io::{self, ErrorKind, Read, Write};
 use std::sync::{Arc, OnceLock};
 
@@ -72,14 +73,55 @@ pub enum Stop {
     Failed(Option<String>),
 }
 
-/// The result of verifying the other side's certificate; unset if it has sent none.
-type Verdict = Arc<OnceLock<Result<(), Refusal>>>;
+type Verify = dyn Fn(&StackRef<X509>) -> Result<(), Refusal> + Send + Sync;
+
+/// Verifies the other side of one session.
+struct Verifier {
+    verify: Box<Verify>,
+    /// The result for the path that OpenSSL has picked. Unset until the other side sends a certificate.
+    first_verdict: OnceLock<Result<(), Refusal>>,
+}
+
+impl Verifier {
+    /// Returns whether the handshake continues. The context has no trust store, so OpenSSL's own pass only picks a path.
+    /// It calls back once for each finding, and every call gets the same answer.
+    fn during_handshake(&self, context: &mut X509StoreContextRef) -> bool {
+        let verdict = self.first_verdict.get_or_init(|| match context.chain() {
+            Some(chain) => (self.verify)(chain),
+            None => Err(Refusal::new("no certificate")),
+        });
+        drop(ErrorStack::get()); // left by attempts with other anchors
+                                 // The binding exposes all certificates that were sent only after the handshake, so that decision is postponed.
+        let chain = context.chain();
+        let is_final = |refusal: &&Refusal| !chain.is_some_and(|c| refusal.depends_on_path(c));
+        let refusal = verdict.as_ref().err().filter(is_final);
+        context.set_error(refusal.map_or(X509VerifyResult::OK, |refusal| refusal.result));
+        refusal.is_none()
+    }
+
+    /// The final decision. Returns whether the other side has presented a certificate.
+    fn after_handshake(&self, ssl: &SslRef) -> Result<bool, Refusal> {
+        let Some(leaf) = ssl.peer_certificate() else {
+            return Ok(false);
+        };
+        let refusal = match self.first_verdict.get() {
+            Some(Ok(())) => return Ok(true),
+            Some(Err(refusal)) => refusal.clone(),
+            None => return Err(Refusal::new("the certificate was not verified")),
+        };
+        let paths = paths::candidates(&leaf, ssl.peer_cert_chain().into_iter().flatten())?;
+        let is_accepted = paths.iter().any(|path| (self.verify)(path).is_ok());
+        drop(ErrorStack::get());
+        is_accepted.then_some(true).ok_or(refusal)
+    }
+}
 
 pub struct Session {
     stream: SslStream<Records>,
     stage: Stage,
-    /// None if the other side is not verified.
-    verdict: Option<Verdict>,
+    /// None if the other side is not verified, and after the handshake.
+    verifier: Option<Arc<Verifier>>,
+    is_authenticated: bool,
     first_byte: Option<u8>,
 }
 
@@ -89,7 +131,8 @@ impl Session {
         Ok(Session {
             stream: SslStream::new(ssl, Records::default())?,
             stage: Stage::Handshaking,
-            verdict: None,
+            verifier: None,
+            is_authenticated: false,
             first_byte: None,
         })
     }
@@ -100,24 +143,14 @@ impl Session {
         mode: SslVerifyMode,
         verify: impl Fn(&StackRef<X509>) -> Result<(), Refusal> + Send + Sync + 'static,
     ) -> Result<Self, ErrorStack> {
-        let verdict = Verdict::default();
-        let shared = verdict.clone();
-        // The context has no trust store, so OpenSSL's own pass only puts the chain in order. It calls back once for each
-        // finding, and every call gets the same answer.
-        ssl.set_verify_callback(mode, move |_, context| {
-            let verdict = shared.get_or_init(|| match context.chain() {
-                Some(chain) => verify(chain),
-                None => Err(Refusal::new("no certificate")),
-            });
-            drop(ErrorStack::get()); // left by attempts with other anchors
-            context.set_error(match verdict {
-                Ok(()) => X509VerifyResult::OK,
-                Err(refusal) => refusal.result,
-            });
-            verdict.is_ok()
+        let verifier = Arc::new(Verifier {
+            verify: Box::new(verify),
+            first_verdict: OnceLock::new(),
         });
+        let shared = verifier.clone();
+        ssl.set_verify_callback(mode, move |_, context| shared.during_handshake(context));
         let mut session = Session::unverified(ssl)?;
-        session.verdict = Some(verdict);
+        session.verifier = Some(verifier);
         Ok(session)
     }
 
@@ -136,8 +169,7 @@ impl Session {
 
     /// Whether the other side has presented a certificate that was accepted.
     pub fn is_authenticated(&self) -> bool {
-        let verdict = self.verdict.as_ref().and_then(|verdict| verdict.get());
-        self.is_established() && matches!(verdict, Some(Ok(())))
+        self.is_authenticated
     }
 
     /// The common name of the other side's accepted certificate.
@@ -158,13 +190,17 @@ impl Session {
             return Ok(());
         }
         self.call(out, SslStream::do_handshake)?;
-        self.stage = Stage::Established;
-        // A certificate must never pass merely because the callback did not run.
-        let has_certificate = self.stream.ssl().peer_certificate().is_some();
-        if self.verdict.is_some() && has_certificate && !self.is_authenticated() {
-            self.stage = Stage::Failed;
-            return Err(Stop::Failed(Some("tls: unverified certificate".into())));
+        let verifier = self.verifier.take();
+        match verifier.map_or(Ok(false), |verifier| {
+            verifier.after_handshake(self.stream.ssl())
+        }) {
+            Ok(is_authenticated) => self.is_authenticated = is_authenticated,
+            Err(refusal) => {
+                self.stage = Stage::Failed;
+                return Err(Stop::Failed(Some(refusal.reason)));
+            }
         }
+        self.stage = Stage::Established;
         Ok(())
     }
 
@@ -213,7 +249,8 @@ impl Session {
 
     /// The log text for an error, in Go's wording where there is one. None for an error after a successful handshake.
     fn handshake_failure(&self, error: &Error) -> Option<String> {
-        if let Some(Err(refusal)) = self.verdict.as_ref().and_then(|verdict| verdict.get()) {
+        let verdict = self.verifier.as_ref().and_then(|v| v.first_verdict.get());
+        if let Some(Err(refusal)) = verdict {
             return Some(refusal.reason.clone());
         }
         let errors = error.ssl_error().map_or(&[][..], ErrorStack::errors);

@@ -9,6 +9,8 @@
 //! * Only the extended key usage restricts a certificate's role. OpenSSL also considers the key usage and Netscape's
 //!   certificate type, and does not honour `anyExtendedKeyUsage`.
 
+use super::paths::names_issuer;
+use openssl::asn1::Asn1Time;
 use openssl::error::ErrorStack;
 use openssl::nid::Nid;
 use openssl::stack::StackRef;
@@ -17,7 +19,6 @@ use openssl::x509::verify::{X509CheckFlags, X509VerifyFlags, X509VerifyParam};
 use openssl::x509::{
     CrlStatus, X509Crl, X509PurposeId, X509Ref, X509StoreContext, X509VerifyResult, X509,
 };
-use std::cmp::Ordering;
 use std::net::IpAddr;
 use x509_cert::certificate::{CertificateInner, Raw};
 use x509_cert::der::oid::db::rfc5280::{
@@ -85,6 +86,16 @@ impl Refusal {
             result: X509VerifyResult::APPLICATION_VERIFICATION,
             reason: format!("tls: failed to verify certificate: {reason}"),
         }
+    }
+
+    /// Whether another path through the intermediates might be accepted.
+    pub fn depends_on_path(&self, chain: &Chain) -> bool {
+        let (Ok(leaf), Ok(now)) = (leaf(chain), Asn1Time::days_from_now(0)) else {
+            return false;
+        };
+        let is_leaf_current = leaf.not_before() <= now && leaf.not_after() >= now;
+        let is_outdated = matches!(self.result.as_raw(), code::NOT_YET_VALID | code::EXPIRED);
+        chain.len() > 1 && is_leaf_current && (is_outdated || is_unknown_issuer(self.result))
     }
 
     /// Uses Go's wording for the common causes, which is what people search their logs for.
@@ -220,10 +231,7 @@ fn leaf(chain: &Chain) -> Result<&X509Ref, Refusal> {
 
 /// Whether verification against this anchor is worth trying.
 fn may_anchor(anchor: &X509Ref, chain: &Chain) -> bool {
-    chain.iter().any(|one| {
-        let order = anchor.subject_name().try_cmp(one.issuer_name());
-        matches!(order, Ok(Ordering::Equal)) || anchor == one
-    })
+    (chain.iter()).any(|one| names_issuer(one, anchor) || anchor == one)
 }
 
 /// Runs OpenSSL's verification. Without an anchor it always fails, with the result that selects the right alert.
