@@ -238,6 +238,14 @@ class FakeKube:
         found = [raft.members[member_id][0] for raft in self.world.clusters.values() if member_id in raft.members]
         return any((one.number, one.disk_uuid) == (entry["number"], entry["diskUUID"]) for one in found)
 
+    def _check_unused_founder(self, old: Object, new: Object) -> None:
+        """M2: the first member changes only while its disk is empty and no pod can restore a backup on it."""
+        name = f"{NAME}-{old['founder']}"
+        pod, workload = self.world.pod_of(old["founder"]), self.world.get(STATEFUL_SETS, name)
+        restores = pod["spec"].get("initContainers") or workload["spec"]["template"]["spec"].get("initContainers")
+        if restores or not new.get("founder") or int(old["clusterID"], 16) in self.world.clusters:
+            raise ViolationError("a second founder was chosen")
+
     def _check_latch(self, old: Object | None, new: Object) -> None:
         """M1, M2: what was issued stays, numbers only grow."""
         if old is None:
@@ -254,7 +262,7 @@ class FakeKube:
         if old["phase"] == "Opened" and new["phase"] != "Opened":
             raise ViolationError("an opened cluster was closed")
         if old.get("founder") and new.get("founder") != old["founder"]:
-            raise ViolationError("a second founder was chosen")
+            self._check_unused_founder(old, new)
         self.world.rules.condemned(old, new)
         before = {m["number"]: m for m in old.get("members", ())}
         for member in new["members"]:

@@ -150,7 +150,7 @@ class Rules:
         before = [m["number"] for m in old["members"] if m.get("memberID") not in removed and not m.get("condemned")]
         known = {m["number"] for m in old["members"]}
         reserved = [m for m in new["members"] if m["number"] not in known and "memberID" not in m]
-        if not reserved or len(before) < world.spec.replicas:
+        if not reserved or len(before) < world.spec.replicas or self._none_can_restore(old, before):
             return
         losses = {number: self.loss(number) for number in before}
         lost = [number for number, loss in losses.items() if loss]
@@ -162,6 +162,15 @@ class Rules:
             raise ViolationError("J1: a member is replaced, and the disks and hosts of all are there")
         if all(self._is_early(number, losses[number]) for number in lost):
             raise ViolationError(f"J6: {NAME}-{lost[0]} is replaced before its time")
+
+    def _none_can_restore(self, latch: Object, numbers: list[int]) -> bool:
+        """Whether the cluster awaits a restore from a node-local claim, and all these disks are on other hosts."""
+        world, restore = self._world, self._world.spec.restore
+        if restore is None or restore.location is None or int(latch["clusterID"], 16) in world.clusters:
+            return False
+        backup = world.get(CLAIMS, restore.location.claim_name)
+        disks = [world.get(CLAIMS, f"data-{NAME}-{number}") for number in numbers]
+        return backup is not None and all(world.local_host(one) not in ("", world.local_host(backup)) for one in disks)
 
     def _check_patience(self, number: int, loss: str) -> None:
         if self._is_early(number, loss):

@@ -11,7 +11,7 @@ from typing import Final, Self
 
 from raftkv_operator.api.objects import Object
 
-_PLACEMENT: Final = "placement with claim "
+_PLACEMENT: Final = "placement "
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,7 +33,12 @@ class Preparation:
     @classmethod
     def placement(cls, claim_name: str, volumes: tuple[Object, ...]) -> Self:
         """Only adds volumes to the pod, which restricts it to the hosts that can mount them."""
-        return cls(f"{_PLACEMENT}{claim_name}", "", (), volumes=volumes)
+        return cls(f"{_PLACEMENT}with claim {claim_name}", "", (), volumes=volumes)
+
+    @classmethod
+    def passed_over(cls, claim_name: str) -> Self:
+        """Adds nothing to the pod. Its title records that the member cannot run where this claim can be mounted."""
+        return cls(f"{_PLACEMENT}apart from claim {claim_name}", "", ())
 
 
 def changes_disk(title: str) -> bool:

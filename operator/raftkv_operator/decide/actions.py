@@ -101,6 +101,7 @@ Step = Literal[
     "ReserveNumbers",
     "ReplaceMember",
     "BindMember",
+    "ChangeFirstMember",
     "NoteOrigin",
     "NoteRevision",
     "OpenCluster",

@@ -38,8 +38,8 @@ def numbers(picture: Picture) -> Action | Stall | None:
             return Stall("NameConflict", f"an object of the name {member.name} belongs to another owner")
     if latch.phase == "Opened" and picture.configuration is None:
         return None  # who counts is not known, and a new member could not join
-    missing = picture.spec.replicas - len(picture.counted)
     allowed = member_limit(picture) - len(picture.counted)
+    missing = max(allowed, picture.spec.replicas - len(picture.counted))
     if allowed > 0:
         return _reserve(picture, allowed)
     unbound = [m for m in picture.counted if not m.entry.bound]

@@ -16,12 +16,17 @@ from raftkv_operator.decide.founding import founding
 from raftkv_operator.decide.member import MemberView
 from raftkv_operator.decide.picture import Picture
 from raftkv_operator.decide.recovery import refounding
-from raftkv_operator.decide.restore_placement import placement, unschedulable
+from raftkv_operator.decide.restore_placement import passed_over, placement, unschedulable
 
 
 def wished(picture: Picture, member: MemberView) -> Preparation | None:
     """What is to be done to a member's disk before its node starts."""
-    return founding(picture, member) or refounding(picture, member) or placement(picture, member)
+    return (
+        passed_over(picture, member)
+        or founding(picture, member)
+        or refounding(picture, member)
+        or placement(picture, member)
+    )
 
 
 def prepare(picture: Picture) -> Iterator[Answer]:
@@ -33,6 +38,9 @@ def prepare(picture: Picture) -> Iterator[Answer]:
             continue
         if pod.preparation == title and (conflict := unschedulable(picture, member)):
             yield conflict
+        elif passed_over(picture, member):
+            if pod.preparation != title:
+                yield RestartMember(member.number, member.name, pod.uid, "it cannot run where the backup's volume is")
         elif title and not changes_disk(title):
             if pod.preparation != title and not member.entry.bound:
                 yield RestartMember(member.number, member.name, pod.uid, "it must run where the backup's volume is")

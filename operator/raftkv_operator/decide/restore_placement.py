@@ -3,16 +3,32 @@
 A node-local disk is provisioned on the host of the first pod that uses it, and the first member's disk is restored in
 place (M1). Its very first pod therefore lists the backup's claim, so that the scheduler picks a host that suits both
 volumes. No other member is created until the restore is done, because its pod could occupy that host.
+
+A disk can still be bound to another host: the spec named another backup at first, or the storage class binds
+immediately. That member is passed over. Its StatefulSet records this, its pod starts without the backup, and it joins
+later as a learner. The next member is tried, and a new one is added when none is left. No disk is deleted for this.
+Members beyond ``spec.replicas`` are removed after the restore, as in any scale-in (M10).
 """
 
 from __future__ import annotations
 
+from dataclasses import replace
+from datetime import timedelta
+from typing import Final
+
+from raftkv_operator.api.location import BackupLocation
 from raftkv_operator.api.preparation import Preparation
-from raftkv_operator.decide.actions import Wait
+from raftkv_operator.decide.actions import Action, Wait, WriteLatch
 from raftkv_operator.decide.member import MemberView
 from raftkv_operator.decide.picture import Picture
 from raftkv_operator.decide.rewinding import source
+from raftkv_operator.observe.views import PodView
 
+MAX_EXTRA_MEMBERS: Final = 2
+"""Maximum number of members beyond ``spec.replicas`` that are created to get a disk on the backup's host."""
+_SCHEDULER_DELAY: Final = timedelta(seconds=30)
+"""Time for the scheduler to update its message after a host has become ready."""
+_TEMPORARY_OBSTACLES: Final = ("Insufficient", "Too many pods", "were unschedulable")
 _VOLUME_CONFLICTS = ("volume node affinity conflict", "PersistentVolume's node affinity")
 """The scheduler's wording before and since Kubernetes 1.32."""
 
@@ -24,17 +40,53 @@ def member_limit(picture: Picture) -> int:
         return replicas
     if restore.location is None:
         return 0  # the RaftKVBackup may turn out to be on a claim
-    return min(replicas, 1) if restore.location.claim_name else replicas
+    return len(_passed_over(picture)) + 1 if restore.location.claim_name else replicas
 
 
 def placement(picture: Picture, member: MemberView) -> Preparation | None:
     """The backup's volume for the pod of the future first member; None for any other pod."""
-    restore = source(picture)
-    if restore is None or restore.location is None or not restore.location.claim_name or not _pending(picture):
+    location = _backup_on_claim(picture)
+    if location is None:
         return None
-    if member.number != (picture.latch.founder or picture.present[0].number):
+    candidates = [m.number for m in _candidates(picture)]
+    chosen = picture.latch.founder if picture.latch.founder in candidates else next(iter(candidates), 0)
+    if member.number != chosen:
         return None
-    return Preparation.placement(restore.location.claim_name, tuple(restore.location.volumes()))
+    return Preparation.placement(location.claim_name, tuple(location.volumes()))
+
+
+def passed_over(picture: Picture, member: MemberView) -> Preparation | None:
+    """The mark for a member whose disk is on another host than the backup's volume; None for any other member."""
+    location = _backup_on_claim(picture)
+    if location is None or member.set is None:
+        return None
+    mark, marked = Preparation.passed_over(location.claim_name), _passed_over(picture)
+    if member.number in marked:
+        return mark
+    pod, restore = member.pod, source(picture)
+    current = (restore.title if restore is not None else "", Preparation.placement(location.claim_name, ()).title)
+    if pod is None or pod.preparation not in current:
+        return None  # the pod was made for another backup
+    attempts_left = len(marked) + 1 < picture.spec.replicas + MAX_EXTRA_MEMBERS
+    return mark if attempts_left and unschedulable(picture, member) and _only_obstacle(picture, pod) else None
+
+
+def change_first_member(picture: Picture) -> Action | None:
+    """Chooses another first member, once the previous choice has shown that its disk was never restored (M2).
+
+    Its node must report the empty disk from a pod that restores nothing, and its next pod must restore nothing either.
+    """
+    latch = picture.latch
+    old = next((m for m in picture.present if m.number == latch.founder), None)
+    if old is None or old.number not in _passed_over(picture) or picture.configuration is not None:
+        return None
+    if not old.empty or old.pod is None or old.set is None or old.pod.preparation != old.set.preparation:
+        return None
+    new = next((m for m in _candidates(picture) if m.entry.bound), None)
+    if new is None:
+        return None
+    words = f"restoring on {new.name}, because the disk of {old.name} is on another host than the backup's volume"
+    return WriteLatch("ChangeFirstMember", replace(latch, founder=new.number), words, new.name)
 
 
 def unschedulable(picture: Picture, member: MemberView) -> Wait | None:
@@ -50,6 +102,39 @@ def unschedulable(picture: Picture, member: MemberView) -> Wait | None:
         "volume on the disk's host, and restore from there",
         member.name,
     )
+
+
+def _only_obstacle(picture: Picture, pod: PodView) -> bool:
+    """Whether the volume conflict concerns the member's own host.
+
+    The scheduler also reports the conflict, for all other hosts, while a host that has both volumes is down or full.
+    """
+    seen = picture.seen
+    host = seen.hosts.get(seen.disk_hosts.get(pod.number, pod.pinned_to))
+    if host is None or not host.usable or host.closed(picture.spec):
+        return False
+    settled = host.since is None or seen.now - host.since >= _SCHEDULER_DELAY
+    return settled and not any(words in pod.held_up for words in _TEMPORARY_OBSTACLES)
+
+
+def _backup_on_claim(picture: Picture) -> BackupLocation | None:
+    """The location of a backup that is on a claim and has not been restored yet."""
+    restore = source(picture)
+    location = restore.location if restore is not None and _pending(picture) else None
+    return location if location is not None and location.claim_name else None
+
+
+def _passed_over(picture: Picture) -> set[int]:
+    location = _backup_on_claim(picture)
+    if location is None:
+        return set()
+    title = Preparation.passed_over(location.claim_name).title
+    return {m.number for m in picture.present if m.set is not None and m.set.preparation == title}
+
+
+def _candidates(picture: Picture) -> list[MemberView]:
+    marked = _passed_over(picture)
+    return [m for m in picture.present if m.number not in marked]
 
 
 def _pending(picture: Picture) -> bool:
