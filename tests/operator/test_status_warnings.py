@@ -118,6 +118,29 @@ def test_an_alarm_is_reported_until_it_is_disarmed(alarm, reason, remedy):
     assert world.condition("Degraded")["status"] == "False"
 
 
+@pytest.mark.parametrize(
+    ("alarms", "reason", "remedy", "stalled"),
+    [
+        (("ADR_DRAIN_NO_SPACE", "ADR_RING_FULL"), "VolumeFull", "spec.storage.size", "True"),
+        (("ADR_RING_FULL",), "LogBufferFull", "faster storage", "False"),
+    ],
+)
+def test_a_log_alarm_is_reported_while_it_lasts(alarms, reason, remedy, stalled):
+    world = settled(3)
+    world.alarms = {(alarm, _member_ids(world)[1]) for alarm in alarms}
+    _run(world)
+    message = world.status["message"]
+    assert message.startswith(f"Writes may be blocked: alarm {alarms[0]} is active for demo-2.") and remedy in message
+    for kind, word in (("Ready", "False"), ("Degraded", "True")):
+        assert (world.condition(kind)["status"], world.condition(kind)["reason"]) == (word, reason)
+    assert world.condition("Stalled")["status"] == stalled
+    assert _warnings(world) == [reason]
+
+    world.alarms = set()
+    world.settle()
+    world.check_settled()
+
+
 @pytest.mark.parametrize("fence", FENCES)
 def test_a_write_fence_is_no_alarm(fence):
     world = settled(3)
@@ -141,13 +164,16 @@ def test_alarms_are_read_from_a_describe_response():
     answer = admin_pb2.DescribeResponse(
         identity=admin_pb2.Identity(member_id=7),
         alarms=[
+            "ADR_DRAIN_NO_SPACE: no room for the log",
+            "ADR_DRAIN_STALLED: nothing was brought to disk",
             "ADR_RING_FULL: the disk is slow",
             "NOSPACE: 9 of 8 bytes are in use",
             "NOSPACE: raised for member 1f; see etcdctl alarm list",
             "CORRUPT: raised for member 0; see etcdctl alarm list",
         ],
     )
-    assert _alarms(answer) == {("NOSPACE", 7), ("NOSPACE", 0x1F), ("CORRUPT", 0)}
+    of_log = {("ADR_DRAIN_NO_SPACE", 7), ("ADR_RING_FULL", 7)}
+    assert _alarms(answer) == of_log | {("NOSPACE", 7), ("NOSPACE", 0x1F), ("CORRUPT", 0)}
 
 
 def test_a_permission_error_in_the_log_buffer_names_the_host_and_its_directory():

@@ -46,7 +46,7 @@ MAX_CHANNELS: Final = 2000
 
 READS: Final = frozenset({"Describe", "GetConfiguration", "Follow"})
 """Calls that change nothing."""
-_ALARM: Final = re.compile(r"(NOSPACE|CORRUPT): (?:raised for member ([0-9a-f]+);)?")
+_ALARM: Final = re.compile(r"(NOSPACE|CORRUPT|ADR_DRAIN_NO_SPACE|ADR_RING_FULL): (?:raised for member ([0-9a-f]+);)?")
 _SECURE: Final = "https://"
 T = TypeVar("T")
 # The generated stubs carry no types.
@@ -304,7 +304,7 @@ class MemberClient:
 
 
 def _alarms(answer: Any) -> frozenset[tuple[str, int]]:
-    """The cluster-wide alarms in a Describe response. An alarm that names no member is about the one that answers."""
+    """The alarms in Describe that block writes. An alarm that names no member is about the one that answers."""
     found = filter(None, map(_ALARM.match, answer.alarms))
     return frozenset((one[1], int(one[2], 16) if one[2] else answer.identity.member_id) for one in found)
 

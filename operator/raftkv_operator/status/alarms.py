@@ -1,4 +1,4 @@
-"""Alarms under which a cluster refuses writes although its members are running."""
+"""Alarms under which writes fail or wait although the members are running."""
 
 from __future__ import annotations
 
@@ -10,6 +10,8 @@ from raftkv_operator.observe.views import Observed
 
 REASON_NO_SPACE: Final = "NoSpace"
 REASON_CORRUPT: Final = "CorruptAlarm"
+REASON_VOLUME_FULL: Final = "VolumeFull"
+REASON_LOG_BUFFER_FULL: Final = "LogBufferFull"
 
 _ALARMS: Final = {
     "CORRUPT": (
@@ -21,8 +23,19 @@ _ALARMS: Final = {
         "The database has reached its quota. Delete keys and run etcdctl compact, or raise "
         "spec.options.quotaBackendBytes",
     ),
+    "ADR_DRAIN_NO_SPACE": (
+        REASON_VOLUME_FULL,
+        "The volume has no space for the log. Raise spec.storage.size, or free space on a shared file system",
+    ),
+    "ADR_RING_FULL": (
+        REASON_LOG_BUFFER_FULL,
+        "The log buffer is full because the disk is too slow or fails. Check the disk, reduce the write rate, or use "
+        "faster storage",
+    ),
 }
 """Condition reason and remedy of each alarm, the more serious first."""
+_LOG_ALARM_PREFIX: Final = "ADR_"
+"""A log alarm affects one member. It blocks writes only if that member leads or is needed for the quorum."""
 _FENCE_IDS: Final = (constants.FENCE_ID - 1, constants.FENCE_ID)
 """Member ids under which ``raftkv`` and the operator stop writes on purpose, for a cutover or a restore."""
 
@@ -34,9 +47,14 @@ class Alarm:
     reason: str
     message: str
 
+    @property
+    def needs_action(self) -> bool:
+        """Whether the alarm lasts until someone intervenes. A log buffer drains once the disk catches up."""
+        return self.reason != REASON_LOG_BUFFER_FULL
+
 
 def active_alarm(seen: Observed) -> Alarm | None:
-    """The most serious alarm that a member reports; None if the cluster accepts writes."""
+    """The most serious alarm that a member reports; None if there is none."""
     latch = seen.latch
     if latch is None or seen.deleting_since is not None:
         return None
@@ -49,5 +67,6 @@ def active_alarm(seen: Observed) -> Alarm | None:
             about = ", ".join(sorted(names.get(one, f"unknown member {one:x}") for one in ids))
             # Only the alarm of a member ends by itself, when its cause is gone or the member is replaced.
             disarm = "" if ids <= members.keys() else ". Then run etcdctl alarm disarm"
-            return Alarm(reason, f"Writes are refused: alarm {alarm} is active for {about}. {remedy}{disarm}")
+            effect = "Writes may be blocked" if alarm.startswith(_LOG_ALARM_PREFIX) else "Writes are refused"
+            return Alarm(reason, f"{effect}: alarm {alarm} is active for {about}. {remedy}{disarm}")
     return None

@@ -47,7 +47,7 @@ def build_status(spec: ClusterSpec | None, seen: Observed, outlook: Outlook, old
     updated = upgrade.updated(spec, seen, old)
     alarm = active_alarm(seen)
     if alarm is not None and outlook.rest:
-        outlook = replace(outlook, kind=alarm.reason, text=alarm.message, stalled=True, rest=False)
+        outlook = replace(outlook, kind=alarm.reason, text=alarm.message, stalled=alarm.needs_action, rest=False)
     recovery = survey(spec, seen, members, old) if not asleep else None
     text = _sentence(spec, seen, outlook, quorum, members, upgrade.progress(updated.reason, updated.message))
     if alarm is not None and alarm.message not in text:
