@@ -119,7 +119,7 @@ class FakeKube:
             if resource is DEPLOYMENTS:
                 self.world.move.check(self.world, body)
             current.update(copy_of(body))
-            current["metadata"]["generation"] += 1
+            current["metadata"]["generation"] = current["metadata"].get("generation", 1) + 1
             self.world.touch(current)
             return copy_of(current)
 

@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import base64
+from copy import deepcopy
 from functools import cache
 
 import pytest
 from operator_move import SOURCE
 from operator_world import World, sample
 from raftkv_node.backup.follow.cli import parser
+from raftkv_operator.api.constants import ANNOTATION_POD
 from raftkv_operator.observe.following import FollowPhase
 from raftkv_operator.observe.seams import DEPLOYMENTS, SECRETS
 
@@ -137,6 +139,48 @@ def test_the_follower_keeps_its_image_when_an_upgrade_cannot_be_pulled(world):
     world.apply({**world.cluster["spec"], "version": "9.9.9"})
     run(world, passes=20)
     assert template(world)["spec"]["containers"][0]["image"] == image
+
+
+def _on_old_members(**follow):
+    world = World({**replica(), "version": "0.2.0"})
+    set_password(world, b"first")
+    world.settle()
+    world.apply({**replica(**follow), "version": "0.2.0"})
+    run(world)
+    return world
+
+
+def _version(world):
+    return template(world)["spec"]["containers"][0]["image"].rpartition(":")[2]
+
+
+def test_the_follower_is_upgraded_with_the_members_and_not_with_the_operator():
+    world = _on_old_members()
+    assert _version(world) == "0.2.0"
+    world.apply({**replica(), "version": "0.3.0"})
+    world.settle()
+    assert _version(world) == "0.3.0"
+
+
+def test_an_upgrade_of_the_members_does_not_interrupt_a_cutover():
+    world = _on_old_members(cutover=True)
+    before = template(world)
+    world.apply({**replica(cutover=True), "version": "0.3.0"})
+    run(world, passes=25)
+    assert world.status["version"] == "0.3.0" and template(world) == before
+
+
+def test_an_upgrade_of_the_operator_does_not_interrupt_a_cutover():
+    world = _on_old_members(cutover=True)
+    # Release 0.2.0 wrote the same flags but for --listen, and no pod annotations.
+    world.get(DEPLOYMENTS, "demo-follow")["metadata"]["annotations"][ANNOTATION_POD] = "older"
+    del template(world)["metadata"]["annotations"]
+    (container,) = template(world)["spec"]["containers"]
+    container["args"] = [one.replace("$(POD_IP)", "") for one in container["args"]]
+    before = deepcopy(template(world))
+    assert run(world) == "TakingOver" and template(world) == before
+    world.apply({**replica(cutover=True, sourceIsClosed=True), "version": "0.2.0"})
+    assert run(world) == "Done"
 
 
 def test_helper_pod_settings_reach_the_follower(world):

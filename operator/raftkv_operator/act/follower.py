@@ -10,7 +10,13 @@ from raftkv_operator.api import constants
 from raftkv_operator.api.follow import FollowerPlan
 from raftkv_operator.api.types import ClusterSpec, Object
 from raftkv_operator.decide.following import RunFollower, StopFollower
-from raftkv_operator.observe.containers import MEMBER_CONTAINER, container_status, current_termination, exit_message
+from raftkv_operator.observe.containers import (
+    MEMBER_CONTAINER,
+    container_spec,
+    container_status,
+    current_termination,
+    exit_message,
+)
 from raftkv_operator.observe.credentials import ANNOTATION_CREDENTIALS, digest
 from raftkv_operator.observe.following import (
     REFUSED,
@@ -92,8 +98,12 @@ class FollowerKeeper:
         self._credentials = present if current is None or busy else current
         outdated = False
         if spec.follow is not None and any(map(_runs, self._member_pods)):  # otherwise the image to use is unknown
-            made_from = self._deployment(spec, owner, plan)["metadata"]["annotations"][constants.ANNOTATION_POD]
-            outdated = notes.get(constants.ANNOTATION_POD) != made_from
+            desired = self._deployment(spec, owner, plan)
+            outdated = (
+                notes.get(constants.ANNOTATION_POD) != desired["metadata"]["annotations"][constants.ANNOTATION_POD]
+            )
+            if plan.cutover and not trouble and _is_upgrade(raw["spec"]["template"], desired["spec"]["template"]):
+                outdated = False
         return FollowerView(meta["uid"], meta["resourceVersion"], plan, outdated, trouble, *_refusals(pod))
 
     def _deployment(self, spec: ClusterSpec, owner: Owner, plan: FollowerPlan) -> Object:
@@ -114,6 +124,14 @@ class FollowerKeeper:
             return
         body["metadata"] |= {"uid": action.present.uid, "resourceVersion": action.present.resource_version}
         await self.kube.replace(DEPLOYMENTS, names.namespace, names.follower, body)
+
+
+def _is_upgrade(actual: Object, desired: Object) -> bool:
+    """Whether a pod template has the desired flags, and is from release 0.2.0 of the operator or has another image."""
+    old, new = (container_spec(one["spec"], CONTAINER) for one in (actual, desired))
+    old_flags, new_flags = ([flag for flag in one.get("args", ()) if "--listen=" not in flag] for one in (old, new))
+    older_operator = constants.ANNOTATION_FOLLOWER not in (actual["metadata"].get("annotations") or {})
+    return old_flags == new_flags and (older_operator or old["image"] != new["image"])
 
 
 def _runs(member_pod: Object) -> bool:

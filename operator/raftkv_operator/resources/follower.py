@@ -19,7 +19,6 @@ CONTAINER: Final = "follow"
 METRICS_PORT: Final = 9180
 GRACE_SECONDS: Final = 60
 """A cutover that is ended in the middle has its source take writes again first."""
-_OLDEST_VERSION: Final = "0.3.0"
 _SOURCE_DIR: Final = "/etc/raftkv/source"
 
 
@@ -40,8 +39,7 @@ def follower(
 ) -> Object:
     """The Deployment. ``by_tls`` says whether the members use TLS, and ``credentials`` is the digest of its Secrets."""
     names, labels = owner.names, selector(owner.names.cluster)
-    # Older releases take a failed DNS lookup as proof that the source is closed, and do not detect a restored source.
-    user = images.at_least(images.runs_as(spec, member_pods), _OLDEST_VERSION)
+    user = images.runs_as(spec, member_pods)
     words, env, secrets = _reach(follow, owner, plan, by_tls)
     arguments = [
         "follow",
