@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from datetime import timedelta
+
 import pytest
 from backup_world import RESULT, BackupWorld
 from raftkv_operator import metrics
@@ -372,6 +374,25 @@ def test_a_drill_that_stops_running_becomes_overdue():
     world.archivers.drills_hang = True
     world.run(HOUR + 180)
     assert _condition(world, "RestoreVerified")[:2] == ("False", "DrillOverdue")
+
+
+def test_a_first_drill_that_never_finishes_becomes_overdue():
+    world = BackupWorld()
+    world.archivers.drills_hang = True
+    world.schedule(archive={"drillEvery": "1m"})
+    world.run(60)
+    world.now += timedelta(hours=1)
+    world.run(30)
+    assert _condition(world, "RestoreVerified")[1] == "DrillPending" and _condition(world, "Ready")[0] == "True"
+    world.run(120)
+    assert _condition(world, "Ready")[:2] == ("False", "RestoreNotVerified")
+    for unreachable in (True, False):
+        world.archivers.unreachable = unreachable
+        world.run(60)
+        assert _condition(world, "RestoreVerified")[:2] == ("False", "DrillOverdue")
+    world.archivers.drills_hang = False
+    world.run(60)
+    assert _condition(world, "RestoreVerified")[0] == _condition(world, "Ready")[0] == "True"
 
 
 def test_a_drill_that_the_members_cannot_run_is_reported():

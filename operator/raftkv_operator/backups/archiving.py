@@ -173,20 +173,35 @@ def last_drill(spec: ScheduleSpec, cluster: Cluster, seen: Archive, previous: Ma
     return {"archive": place, "lastSuccessTime": time, "revision": seen.progress.drill_revision}
 
 
-def restore_verified(every: str, cluster: Cluster, seen: Archive, last: Object | None, now: datetime) -> Condition:
-    """``RestoreVerified`` is True only while the latest drill succeeded and is recent."""
+def restore_verified(
+    every: str, cluster: Cluster, seen: Archive, last: Object | None, previous: Mapping[str, Any], now: datetime
+) -> Condition:
+    """``RestoreVerified`` is True only while the latest drill succeeded and is recent.
+
+    ``previous`` is the condition as last written. Its transition time shows how long the first drill has been pending.
+    """
     if not images.supports(cluster.runs_as, objects.FILE_CHECKS_VERSION):
         message = f"archive.drillEvery requires that all members run {objects.FILE_CHECKS_VERSION} or later"
         return Condition(RESTORE_VERIFIED, "False", "VersionTooOld", message)
+    limit = DRILL_ALLOWANCE + 2 * duration(every)
+    text = "the first restore drill is overdue: see the log of the archive's pod"
+    first_overdue = Condition(RESTORE_VERIFIED, "False", "DrillOverdue", text)
+    # The report stays until a drill ends, or each restart of the archiver would reset the deadline.
+    reported = last is None and previous.get("message") == text
     if seen.progress is None:
+        if reported:
+            return first_overdue
         return Condition(RESTORE_VERIFIED, "Unknown", "NotRunning", "drills run in the archiver, which does not report")
     if seen.progress.drill_error:
         message = f"the restore drill failed: {seen.progress.drill_error}"
         return Condition(RESTORE_VERIFIED, "False", "DrillFailed", message)
     time = parse_time(last["lastSuccessTime"]) if last is not None else None
     if last is None or time is None:
+        since = parse_time(previous.get("lastTransitionTime")) if previous.get("status") == "Unknown" else None
+        if reported or (since is not None and now - since > limit):
+            return first_overdue
         return Condition(RESTORE_VERIFIED, "Unknown", "DrillPending", "the first restore drill has not finished")
-    if now - time > DRILL_ALLOWANCE + 2 * duration(every):
+    if now - time > limit:
         message = f"no restore drill has succeeded since {last['lastSuccessTime']}: see the log of the archive's pod"
         return Condition(RESTORE_VERIFIED, "False", "DrillOverdue", message)
     message = f"revision {last['revision']} was restored from the archive and has the same hash as the cluster"

@@ -166,7 +166,8 @@ def _archive_conditions(
     if not every:
         return [progress], None
     drill = archiving.last_drill(spec, seen.cluster, seen.archive, previous or {})
-    return [progress, archiving.restore_verified(every, seen.cluster, seen.archive, drill, seen.now)], drill
+    before = condition(seen.status, RESTORE_VERIFIED)
+    return [progress, archiving.restore_verified(every, seen.cluster, seen.archive, drill, before, seen.now)], drill
 
 
 def _ready(seen: Seen, state: str, message: str, of_archive: Sequence[Condition]) -> Condition:
