@@ -1,8 +1,11 @@
-"""A client of RaftKV, and of any cluster that speaks etcd's v3 API.
+"""A client for RaftKV and for any other cluster that serves the etcd v3 API.
 
-`Client` is for threads, `raftkv_client.aio.Client` has the same names for asyncio. Both are thin: what they do is
-written once, as flows (`steps`) that neither wait nor connect. `members` says who is asked and what is repeated;
-`watching`, `leases` and `locks` hold what lasts longer than a call; `threads` and `tasks` do the steps.
+`Client` is synchronous and thread-safe. `raftkv_client.aio.Client` has the same API for asyncio. Both are thin
+wrappers. Each operation is implemented once, as a "flow": a generator that yields I/O steps and does no I/O itself (see
+`steps`).
+
+`members` selects the member for each request and decides on retries. `watching`, `leases` and `locks` implement the
+features that outlive a single request. `threads` and `tasks` execute the steps.
 """
 
 from raftkv_client.client import Client, Leaders, Leadership, Lease, Lock, Watch

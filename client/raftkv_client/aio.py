@@ -1,4 +1,4 @@
-"""The client for asyncio, with the names of `raftkv_client.Client`."""
+"""The asyncio client. It has the same API as `raftkv_client.Client`."""
 
 from __future__ import annotations
 
@@ -32,10 +32,10 @@ LEASE_SECONDS = 10
 
 
 class Client:
-    """A connection to a cluster, for one event loop.
+    """A connection to a cluster, usable from a single event loop.
 
-    Every call has a `timeout` in seconds; where it is not given, the client's holds. Keys and values are bytes, or
-    text, which is sent as UTF-8; answers have bytes.
+    Each request takes a `timeout` in seconds, which defaults to the client's timeout. Keys and values are bytes or
+    strings. Strings are encoded as UTF-8. Responses always contain bytes.
     """
 
     def __init__(
@@ -61,19 +61,25 @@ class Client:
         await self.close()
 
     async def close(self) -> None:
-        """Ends all calls and watches. Leases that are still open end by themselves."""
+        """Closes the client and cancels all calls and watches.
+
+        Open leases are not revoked. They expire when their TTL runs out.
+        """
         self._members.closed = True
         await self._tasks.close()
 
     @property
     def endpoint(self) -> str:
-        """The member that is asked now."""
+        """The address of the member that currently receives this client's requests."""
         return self._endpoints[self._members.current]
 
     async def get(
         self, key: Data, *, revision: int = 0, serializable: bool = False, timeout: float | None = None
     ) -> KeyValue | None:
-        """A key; None when it is missing. `serializable`: one member's word, which may be old."""
+        """Returns the key with its value and metadata, or None if the key does not exist.
+
+        With `serializable`, one member answers from its local state, which may be stale.
+        """
         return await self._tasks.run(keys.get(self._members, key, revision, serializable, timeout))
 
     async def get_prefix(
@@ -86,7 +92,7 @@ class Client:
         keys_only: bool = False,
         timeout: float | None = None,
     ) -> Range:
-        """All keys that begin with a prefix ("" for all that there are), as they were at one revision."""
+        """Returns all keys that start with `prefix`, read at a single revision. An empty prefix matches every key."""
         first = as_bytes(prefix)
         return await self.get_range(
             first or b"\0",
@@ -109,45 +115,54 @@ class Client:
         keys_only: bool = False,
         timeout: float | None = None,
     ) -> Range:
-        """All keys from the first one up to, and without, the end, as they were at one revision."""
+        """Returns all keys from `first` (inclusive) to `end` (exclusive), read at a single revision."""
         span = keys.Span(as_bytes(first), as_bytes(end), limit, revision, serializable, keys_only)
         return await self._tasks.run(keys.get_range(self._members, span, timeout))
 
     async def put(
         self, key: Data, value: Data, *, lease: LeaseId = 0, previous: bool = False, timeout: float | None = None
     ) -> Written:
-        """Writes a key. `previous`: tell what was there before."""
+        """Writes a key. With `previous`, the result includes the key's previous state."""
         return await self._tasks.run(self._members.ask(requests.put(key, value, lease, previous), timeout))
 
     async def delete(self, key: Data, *, previous: bool = False, timeout: float | None = None) -> Deleted:
-        """Deletes a key, if it is there."""
+        """Deletes a key if it exists."""
         return await self._tasks.run(self._members.ask(requests.delete(as_bytes(key), b"", previous), timeout))
 
     async def delete_prefix(self, prefix: Data, *, previous: bool = False, timeout: float | None = None) -> Deleted:
-        """Deletes all keys that begin with a prefix, at one revision."""
+        """Atomically deletes all keys that start with `prefix`."""
         first = as_bytes(prefix)
         asked = requests.delete(first or b"\0", prefix_end(first), previous)
         return await self._tasks.run(self._members.ask(asked, timeout))
 
     async def create(self, key: Data, value: Data, *, lease: LeaseId = 0, timeout: float | None = None) -> int | None:
-        """Writes a key that is missing. Its revision, or None when it is there."""
+        """Writes a key only if it does not exist. Returns the revision of the write, or None if the key exists."""
         return await self._tasks.run(keys.create(self._members, key, value, lease, timeout))
 
     async def replace(
         self, key: Data, value: Data, revision: int, *, lease: LeaseId = 0, timeout: float | None = None
     ) -> int | None:
-        """Writes a key whose `mod_revision` is still this one. The new one, or None when it has changed."""
+        """Writes a key only if its `mod_revision` equals `revision`.
+
+        Returns the revision of the write, or None if the key has changed.
+        """
         return await self._tasks.run(keys.replace(self._members, key, value, revision, lease, timeout))
 
     async def remove(self, key: Data, revision: int, *, timeout: float | None = None) -> int | None:
-        """Deletes a key whose `mod_revision` is still this one. The deletion's, or None when it has changed."""
+        """Deletes a key only if its `mod_revision` equals `revision`.
+
+        Returns the revision of the deletion, or None if the key has changed.
+        """
         return await self._tasks.run(keys.remove(self._members, key, revision, timeout))
 
     async def modify(
         self, key: Data, change: Callable[[bytes | None], Data], *, timeout: float | None = None
     ) -> KeyValue:
-        """Puts what `change` makes of the value (None when the key is missing), again and again until nobody wrote in
-        between. The key keeps its lease."""
+        """Updates a key with a read-modify-write loop and returns the key's new state.
+
+        `change` receives the current value, or None if the key does not exist, and returns the new value. It is called
+        again whenever another writer modified the key in the meantime. The key keeps its lease.
+        """
         return await self._tasks.run(keys.modify(self._members, key, change, timeout))
 
     async def txn(
@@ -158,58 +173,66 @@ class Client:
         *,
         timeout: float | None = None,
     ) -> TxnResult:
-        """Does `then` if all comparisons hold, else `otherwise`, in one step."""
+        """Runs a transaction: atomically executes `then` if all comparisons in `when` hold, or else `otherwise`."""
         return await self._tasks.run(self._members.ask(requests.txn(Txn(when, then, otherwise)), timeout))
 
     def watch(
         self, key: Data, *, start_revision: int = 0, previous: bool = False, timeout: float | None = None
     ) -> Watch:
-        """Changes of a key, from a revision on or from now on; for ever, or until DeadlineExceeded."""
+        """Returns a watch on a key, starting at `start_revision` or, if that is 0, after the current revision.
+
+        Without `timeout`, the watch runs indefinitely. With `timeout`, it raises DeadlineExceeded after that many
+        seconds.
+        """
         watching = Watching(self._members, as_bytes(key), b"", start_revision, previous, timeout)
         return Watch(self._tasks, watching)
 
     def watch_prefix(
         self, prefix: Data, *, start_revision: int = 0, previous: bool = False, timeout: float | None = None
     ) -> Watch:
-        """Changes of all keys that begin with a prefix."""
+        """Returns a watch on all keys that start with `prefix`. The other parameters are those of `watch`."""
         first = as_bytes(prefix)
         span = first or b"\0", prefix_end(first)
         return Watch(self._tasks, Watching(self._members, *span, start_revision, previous, timeout))
 
     async def grant(self, ttl: int, *, timeout: float | None = None) -> int:
-        """The id of a lease that nobody renews: its keys are gone after so many seconds."""
+        """Grants a lease and returns its ID. The lease is not renewed, so its keys are deleted after `ttl` seconds."""
         return (await self._tasks.run(self._members.ask(requests.grant(ttl), timeout)))[0]
 
     async def revoke(self, lease: LeaseId, *, timeout: float | None = None) -> None:
-        """Ends a lease, and deletes its keys."""
+        """Revokes a lease, which deletes its keys."""
         await self._tasks.run(self._members.ask(requests.revoke(lease), timeout))
 
     def lease(self, ttl: int = LEASE_SECONDS, *, on_lost: Callable[[], object] | None = None) -> Lease:
-        """A lease that is kept alive while it is open."""
+        """Returns a lease that is granted when it is opened and is renewed until it is closed."""
         return Lease(self._tasks, Keeping(self._members, ttl), on_lost)
 
     def lock(self, name: Data, *, ttl: int = LEASE_SECONDS, timeout: float | None = None) -> Lock:
-        """A lock; `timeout` is for how long to wait for others, which is for ever where it is not given."""
+        """Returns a distributed lock that is not yet acquired.
+
+        `timeout` limits how long acquiring waits for other holders. If it is unset, acquiring waits indefinitely.
+        """
         return Lock(self, Claim(self._members, name, b"", timeout), ttl)
 
     def elect(self, name: Data, value: Data, *, ttl: int = LEASE_SECONDS, timeout: float | None = None) -> Leadership:
-        """A candidacy; entering it waits until it is elected."""
+        """Returns a candidate for the election `name`. Entering it as a context manager waits until it is elected."""
         return Leadership(self, Claim(self._members, name, value, timeout), ttl)
 
     async def leader(self, name: Data, *, timeout: float | None = None) -> KeyValue | None:
-        """The key of who is elected, with the value that it stands for."""
+        """Returns the key and proclaimed value of the leader of the election `name`, or None if there is no leader."""
         return (await self._tasks.run(holder(self._members, name, timeout)))[0]
 
     def leaders(self, name: Data) -> Leaders:
-        """Who is elected, and everyone who is after that."""
+        """Returns an iterator over the current leader of the election `name` and each later leader."""
         return Leaders(self._tasks, Observing(self._members, name))
 
 
 class Watch:
-    """Events, one by one. It goes on by itself when a member or connection fails, and loses and repeats none.
+    """An iterator over watch events.
 
-    Entering it, or its first event, begins it. Iteration raises Compacted when it has to go on from a revision that is
-    no longer kept.
+    The watch reconnects automatically when a member or a connection fails, without losing or repeating events. It
+    starts when it is entered as a context manager or when the first event is requested. Iteration raises Compacted if
+    the watch has to resume from a revision that has been compacted.
     """
 
     def __init__(self, tasks: Tasks, watching: Watching) -> None:
@@ -236,19 +259,21 @@ class Watch:
 
     @property
     def revision(self) -> int:
-        """All events up to this revision were handed out: a later watch may start at the next one."""
+        """The revision up to which all events have been delivered. A later watch can start at the next revision."""
         return self._watching.revision
 
     def close(self) -> None:
-        """Ends it, and the iteration that waits for an event."""
+        """Cancels the watch and stops any iteration that is waiting for an event."""
         self._watching.close()
 
 
 class Lease:
-    """A lease that a task renews from entering to leaving, which deletes its keys.
+    """A lease that a background task renews for the duration of its context.
+
+    Leaving the context revokes the lease, which deletes its keys.
 
     Attributes:
-        lost: set when it has ended before that. Its keys are gone, or will be in a moment.
+        lost: an event that is set if the lease is lost before it is closed. Its keys are then deleted, or soon will be.
     """
 
     def __init__(self, tasks: Tasks, keeping: Keeping, on_lost: Callable[[], object] | None) -> None:
@@ -264,7 +289,7 @@ class Lease:
 
     @property
     def ttl(self) -> int:
-        """Its seconds, which may be more than were asked for."""
+        """The TTL in seconds. The cluster may grant a longer TTL than was requested."""
         return self._keeping.ttl
 
     async def __aenter__(self) -> Self:
@@ -277,7 +302,7 @@ class Lease:
         await self.close()
 
     async def open(self) -> None:
-        """Grants it, once, and begins to renew it."""
+        """Grants the lease and starts renewing it. Call this method only once."""
         await self._tasks.run(self._keeping.grant())
         self._task = asyncio.create_task(self._keep(), name=f"raftkv-lease-{self.id:x}")
 
@@ -288,7 +313,7 @@ class Lease:
                 self._on_lost()
 
     async def close(self) -> None:
-        """Ends it, and deletes its keys."""
+        """Stops renewing the lease and revokes it, which deletes its keys."""
         self._keeping.closed = True
         if self._task is not None:
             self._task.cancel()
@@ -296,10 +321,11 @@ class Lease:
 
 
 class Lock:
-    """A lock, held from entering to leaving, or until its lease is lost.
+    """A distributed lock that is held for the duration of its context, or until its lease is lost.
 
-    A holder that stalls may find out late that it holds no more. So let what it writes depend on the lock: put `held`
-    into `when` of the transaction, or give `fence` to what is written to, which refuses a smaller one than it has seen.
+    A holder that stalls may notice too late that it has lost the lock, so its writes should be conditional on the lock.
+    For a transaction, add `held` to `when`. For an external system, pass `fence` as a fencing token. That system must
+    reject any token lower than the highest that it has seen.
     """
 
     def __init__(self, client: Client, claim: Claim, ttl: int) -> None:
@@ -309,22 +335,22 @@ class Lock:
 
     @property
     def key(self) -> bytes:
-        """The key that stands for it."""
+        """The key that represents this holder's claim on the lock."""
         return self._claim.key
 
     @property
     def fence(self) -> int:
-        """The revision that created its key, greater for each later holder."""
+        """The fencing token: the create revision of the lock's key. Each later holder has a higher token."""
         return self._claim.fence
 
     @property
     def held(self) -> Compare:
-        """The condition that it is still held."""
+        """A transaction comparison that is true while this holder still holds the lock."""
         return Key(self.key).create_revision == self.fence
 
     @property
     def lost(self) -> asyncio.Event:
-        """Set when the lease has ended while the lock was held."""
+        """An event that is set if the lease is lost while the lock is held."""
         return self.lease.lost
 
     async def __aenter__(self) -> Self:
@@ -337,10 +363,10 @@ class Lock:
         await self.release()
 
     async def acquire(self) -> None:
-        """Waits until nobody else holds it.
+        """Waits until the lock is acquired.
 
         Raises:
-            DeadlineExceeded: when that takes longer than allowed.
+            DeadlineExceeded: if the lock is not acquired within its timeout.
         """
         await self.lease.open()
         try:
@@ -354,15 +380,19 @@ class Lock:
 
 
 class Leadership(Lock):
-    """An election that was won, until it is left or its lease is lost."""
+    """Leadership of an election, held for the duration of its context or until its lease is lost."""
 
     async def proclaim(self, value: Data) -> None:
-        """Stands for another value. Raises LeaseLost when somebody else may have been elected."""
+        """Updates the leader's value. Raises LeaseLost if another candidate may have been elected."""
         await self._tasks.run(self._claim.proclaim(value, self.lease.id))
 
 
 class Leaders:
-    """The keys of those who are elected: the one of now, then each new one or value. Of quick changes the last one."""
+    """An iterator over the leader keys of an election.
+
+    It yields the current leader first, and then each change of the leader or of its value. If several changes happen in
+    quick succession, only the last may be reported.
+    """
 
     def __init__(self, tasks: Tasks, observing: Observing) -> None:
         self._tasks = tasks

@@ -1,4 +1,4 @@
-"""Where members are, and how they are connected to."""
+"""Endpoint parsing, TLS credentials and gRPC channel options."""
 
 from __future__ import annotations
 
@@ -12,15 +12,15 @@ import grpc
 Option: TypeAlias = tuple[str, int | str]
 
 OPTIONS: tuple[Option, ...] = (
-    # A cluster's members are no matter for a proxy of the web.
+    # Connections to members must not go through an HTTP proxy.
     ("grpc.enable_http_proxy", 0),
-    # Ranges and events may be longer than gRPC's 4 MB.
+    # Range and watch responses can exceed gRPC's default limit of 4 MB.
     ("grpc.max_receive_message_length", -1),
-    # A member that hangs, or a cut cable, is noticed by pings; etcd allows one in five seconds.
+    # Keepalive pings detect a hung member or a broken network. etcd allows one ping every five seconds.
     ("grpc.keepalive_time_ms", 10_000),
     ("grpc.keepalive_timeout_ms", 5_000),
     ("grpc.http2.max_pings_without_data", 0),
-    # The least of these is also how long a connection may take to come about.
+    # gRPC also uses the minimum reconnect backoff as the timeout of a connection attempt.
     ("grpc.initial_reconnect_backoff_ms", 100),
     ("grpc.min_reconnect_backoff_ms", 2_000),
     ("grpc.max_reconnect_backoff_ms", 2_000),
@@ -29,12 +29,12 @@ OPTIONS: tuple[Option, ...] = (
 
 @dataclass(frozen=True, slots=True)
 class Tls:
-    """How to connect by TLS, with PEM files.
+    """TLS settings. All files are in PEM format.
 
     Attributes:
-        ca_file: the authorities to trust; those that gRPC brings where it is not given.
-        cert_file: this client's certificate, for members that ask for one, with its `key_file`.
-        server_name: the name that the members' certificates have, where it is not the endpoint's.
+        ca_file: the CA certificates to trust. If unset, gRPC's default roots are used.
+        cert_file: the client certificate, for members that require one. Requires `key_file`.
+        server_name: the name to verify in the members' certificates, if it differs from the endpoint's host.
     """
 
     ca_file: str | Path | None = None
@@ -44,7 +44,10 @@ class Tls:
 
 
 def targets(endpoints: str | Sequence[str], tls: Tls | None) -> tuple[list[str], Tls | None]:
-    """Addresses without schemes, and TLS where an `https://` asks for it."""
+    """Returns the endpoints without their schemes, and the TLS settings to use (None for plaintext).
+
+    If `tls` is unset, `https://` endpoints use the default TLS settings.
+    """
     named = endpoints.split(",") if isinstance(endpoints, str) else list(endpoints)
     found, schemes = [], set()
     for one in named:
@@ -64,7 +67,7 @@ def targets(endpoints: str | Sequence[str], tls: Tls | None) -> tuple[list[str],
 
 
 def credentials(tls: Tls) -> Any:
-    """gRPC's credentials, from the files as they are now."""
+    """Reads the current contents of the PEM files and returns gRPC channel credentials."""
     if (tls.cert_file is None) != (tls.key_file is None):
         raise ValueError("cert_file and key_file go together")
     ca, key, cert = (Path(one).read_bytes() if one else None for one in (tls.ca_file, tls.key_file, tls.cert_file))

@@ -1,4 +1,4 @@
-"""What can go wrong. The texts are etcd's."""
+"""The client's exceptions. Errors from the server keep etcd's message text."""
 
 from __future__ import annotations
 
@@ -6,11 +6,11 @@ from raftkv_client.steps import Failure
 
 
 class Error(Exception):
-    """The base of all errors of this package.
+    """The base class of all errors in this package.
 
     Attributes:
-        code: gRPC's name of the status, such as INVALID_ARGUMENT.
-        may_have_happened: whether a write may have taken place all the same. Read before you write again.
+        code: the name of the gRPC status code, for example INVALID_ARGUMENT.
+        may_have_happened: True if the write may have been applied despite the error. Read before retrying the write.
     """
 
     def __init__(self, text: str, code: str = "", may_have_happened: bool = False) -> None:
@@ -20,27 +20,27 @@ class Error(Exception):
 
 
 class Unavailable(Error):
-    """No member could answer: none was reached, or they have no leader."""
+    """No member could serve the request, because none was reachable or the cluster has no leader."""
 
 
 class DeadlineExceeded(Error, TimeoutError):
-    """The time for the call is over."""
+    """The call timed out."""
 
 
 class PermissionDenied(Error):
-    """The user may not do this, or did not log in with the right password."""
+    """The user lacks the required permission, or authentication failed."""
 
 
 class LeaseLost(Error):
-    """The lease has ended, and its keys are gone."""
+    """The lease has expired or was revoked, and its keys are deleted."""
 
 
 class Compacted(Error):
-    """The revision asked for is no longer kept.
+    """The requested revision has been compacted.
 
     Attributes:
-        compact_revision: the oldest one that can still be read, where the member said it (watches), else 0. Read anew
-            and watch from there.
+        compact_revision: the oldest revision that can still be read, or 0 if the member did not report it. Members
+            report it only for watches. To recover, read the keys again and watch from the revision of that read.
     """
 
     def __init__(self, text: str, compact_revision: int = 0) -> None:
@@ -53,7 +53,7 @@ _DENIED = ("permission denied", "authentication failed", "invalid auth token", "
 
 
 def error_of(failure: Failure, may_have_happened: bool = False) -> Error:
-    """The error that a user sees."""
+    """Converts a failed gRPC call to the exception that is raised to the caller."""
     code, text = failure.code, failure.text
     if COMPACTED in text:
         return Compacted(text)

@@ -1,4 +1,4 @@
-"""Abilities that take more than one request."""
+"""Key operations that are built on the basic requests: paginated reads, conditional writes and read-modify-write."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from raftkv_client.values import Data, KeyValue, LeaseId, Range, as_bytes
 
 PAGE_KEYS = 1000
 COMPACTED_READS = 3
-"""How often a range is begun anew when its revision is compacted between two pages."""
+"""Maximum attempts to read a range. The read restarts if its revision is compacted between two pages."""
 
 
 def get(members: Members, key: Data, revision: int, serializable: bool, timeout: float | None) -> Flow[KeyValue | None]:
@@ -25,7 +25,7 @@ def get(members: Members, key: Data, revision: int, serializable: bool, timeout:
 
 @dataclass(frozen=True, slots=True)
 class Span:
-    """Which keys are wanted, and how they are read."""
+    """A key range and the options for reading it."""
 
     first: bytes
     end: bytes
@@ -36,7 +36,7 @@ class Span:
 
 
 def get_range(members: Members, span: Span, timeout: float | None) -> Flow[Range]:
-    """All keys of a range as they were at one revision, page by page. Each page has the whole timeout."""
+    """Reads a range page by page, all at the same revision. The timeout applies to each page separately."""
     for _ in range(COMPACTED_READS - 1):
         try:
             return (yield from _pages(members, span, timeout))
@@ -63,19 +63,19 @@ def _pages(members: Members, span: Span, timeout: float | None) -> Flow[Range]:
 
 
 def create(members: Members, key: Data, value: Data, lease: LeaseId, timeout: float | None) -> Flow[int | None]:
-    """Puts a key that is missing; its revision, or None when it is there."""
+    """Puts a key only if it does not exist. Returns the revision of the put, or None if the key exists."""
     return (yield from _if(members, Txn([Key(key).missing], [Put(key, value, lease)]), timeout))
 
 
 def replace(
     members: Members, key: Data, value: Data, revision: int, lease: LeaseId, timeout: float | None
 ) -> Flow[int | None]:
-    """Puts a key that nobody has put since that revision; the new revision, or None when somebody has."""
+    """Puts a key only if its `mod_revision` equals `revision`. Returns the new revision, or None on a mismatch."""
     return (yield from _if(members, Txn([Key(key).mod_revision == revision], [Put(key, value, lease)]), timeout))
 
 
 def remove(members: Members, key: Data, revision: int, timeout: float | None) -> Flow[int | None]:
-    """Deletes a key that nobody has put since that revision."""
+    """Deletes a key only if its `mod_revision` equals `revision`. Returns the new revision, or None on a mismatch."""
     return (yield from _if(members, Txn([Key(key).mod_revision == revision], [Delete(key)]), timeout))
 
 
@@ -87,7 +87,7 @@ def _if(members: Members, txn: Txn, timeout: float | None) -> Flow[int | None]:
 def modify(
     members: Members, key: Data, change: Callable[[bytes | None], Data], timeout: float | None
 ) -> Flow[KeyValue]:
-    """Reads, changes and puts a key, again and again until nobody came in between. It keeps its lease."""
+    """Reads a key, applies `change` and writes the result, retrying on concurrent writes. The key keeps its lease."""
     while True:
         old = yield from get(members, key, 0, False, timeout)
         value = as_bytes(change(old.value if old else None))

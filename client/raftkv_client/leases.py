@@ -1,4 +1,4 @@
-"""Keeping a lease alive."""
+"""Lease keep-alive logic."""
 
 from __future__ import annotations
 
@@ -11,14 +11,14 @@ from raftkv_client.steps import Flow, Pause
 
 RENEWALS_PER_TTL = 3
 TRUSTED_PART = 0.9
-"""Of its time to live: the rest is for the owner to hear of the end before it comes."""
+"""Fraction of the TTL for which a lease is considered valid. The margin warns the owner before the lease expires."""
 
 
 class Keeping:
-    """A lease that is renewed until it is closed or lost.
+    """Renews a lease until it is closed or lost.
 
-    Its end is counted from when the last renewal that was answered had been *sent*, so that this side never believes in
-    it for longer than the cluster does.
+    The local expiry time is measured from when the last acknowledged renewal was *sent*. The client therefore never
+    considers the lease valid for longer than the cluster does.
     """
 
     def __init__(self, members: Members, ttl: int) -> None:
@@ -36,7 +36,7 @@ class Keeping:
         self._until = begin + self.ttl * TRUSTED_PART
 
     def keep(self) -> Flow[bool]:
-        """Renews it. It ends when the lease is lost (True) or was closed (False)."""
+        """Renews the lease periodically. Returns True when the lease is lost, or False when it is closed."""
         while not self.closed:
             left = self._until - time.monotonic()
             if left <= 0:
@@ -57,7 +57,7 @@ class Keeping:
         return False
 
     def revoke(self) -> Flow[None]:
-        """Ends it, and deletes its keys. Where no member answers it ends by itself, and nobody is told."""
+        """Revokes the lease, which deletes its keys. Errors are ignored, because the lease then expires anyway."""
         self.closed = True
         try:
             yield from self._members.ask(requests.revoke(self.id), min(self.ttl, self._members.timeout))

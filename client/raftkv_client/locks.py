@@ -1,6 +1,7 @@
-"""Locks and elections as etcd's own client library makes them, so that both sides may be mixed.
+"""Locks and elections that use the same protocol as etcd's client library, so the two clients can be mixed.
 
-Who wants it puts a key NAME/<lease in hex> under a lease of its own, and has it when no older key is left below NAME/.
+Each contender puts the key NAME/<lease ID in hex>, attached to its own lease. A contender holds the lock, or is the
+leader, when no older key remains under NAME/.
 """
 
 from __future__ import annotations
@@ -17,11 +18,11 @@ from raftkv_client.watching import Watching
 
 
 class Claim:
-    """A place in the queue for a name.
+    """One contender's position in the queue for a lock or an election.
 
     Attributes:
-        key: the claim's own key, known once it is enrolled.
-        fence: the revision that created it. Of two holders the later one has the greater.
+        key: the contender's key. It is set by `acquire`.
+        fence: the create revision of `key`. A later holder always has a higher value.
     """
 
     def __init__(self, members: Members, name: Data, value: Data, timeout: float | None) -> None:
@@ -36,23 +37,23 @@ class Claim:
         self.fence = 0
 
     def lost(self) -> None:
-        """The lease has ended: nothing is worth waiting for."""
+        """Records that the lease is lost and interrupts any wait in `acquire`."""
         self._lost = True
         if self._watching is not None:
             self._watching.close()
 
     def acquire(self, lease: int) -> Flow[None]:
-        """Until it is this claim's turn.
+        """Joins the queue and waits until this claim is the oldest.
 
         Raises:
-            LeaseLost: when the lease ends before.
-            DeadlineExceeded: when it takes longer than allowed.
+            LeaseLost: if the lease is lost first.
+            DeadlineExceeded: if the timeout expires first.
         """
         if self._timeout is not None:
             self._deadline = time.monotonic() + self._timeout
         self.key = self._prefix + b"%x" % lease
         put, missing = Put(self.key, self._value, lease), Key(self.key).missing
-        # Repeatable: nobody else writes this key, and a second try finds what the first one wrote.
+        # Safe to retry: no other client writes this key, and a retry reads the key that the first attempt wrote.
         enrolled = yield from self._members.ask(requests.txn(Txn([missing], [put], [Get(self.key)]), repeatable=True))
         self.fence = enrolled.revision if enrolled.succeeded else enrolled.found[0].create_revision
         while True:
@@ -65,13 +66,13 @@ class Claim:
             raise LeaseLost("the lease ended before it was this claim's turn")
 
     def _ahead(self) -> Flow[Range]:
-        """The claim just before this one."""
+        """Reads the claim immediately before this one in the queue. The result is empty if there is none."""
         newest = {"sort_target": "CREATE", "sort_order": "DESCEND", "limit": 1}
         asked = requests.read(self._prefix, prefix_end(self._prefix), max_create_revision=self.fence - 1, **newest)
         return (yield from self._members.ask(asked))
 
     def _wait(self, key: bytes, revision: int) -> Flow[None]:
-        """Until the key is deleted."""
+        """Waits until `key` is deleted after `revision`. Also returns if that revision has been compacted."""
         left = None if self._deadline is None else self._deadline - time.monotonic()
         if left is not None and left <= 0:
             raise DeadlineExceeded("somebody else has it", "DEADLINE_EXCEEDED")
@@ -91,10 +92,10 @@ class Claim:
         raise LeaseLost("the lease ended before it was this claim's turn")
 
     def proclaim(self, value: Data, lease: int) -> Flow[None]:
-        """Another value, while it is still this claim's.
+        """Updates the value of this claim's key, provided that the claim still holds the leadership.
 
         Raises:
-            LeaseLost: when it is not.
+            LeaseLost: if the claim no longer holds the leadership.
         """
         held = Key(self.key).create_revision == self.fence
         done = yield from self._members.ask(requests.txn(Txn([held], [Put(self.key, value, lease)]), repeatable=True))
@@ -103,7 +104,7 @@ class Claim:
 
 
 def holder(members: Members, name: Data, timeout: float | None) -> Flow[tuple[KeyValue | None, int]]:
-    """The oldest claim for a name, which has it, and the revision at which it was read."""
+    """Returns the current holder's key (the oldest claim for `name`, or None) and the revision of the read."""
     prefix = as_bytes(name) + b"/"
     oldest = {"sort_target": "CREATE", "sort_order": "ASCEND", "limit": 1}
     found = yield from members.ask(requests.read(prefix, prefix_end(prefix), **oldest), timeout)
@@ -111,7 +112,7 @@ def holder(members: Members, name: Data, timeout: float | None) -> Flow[tuple[Ke
 
 
 class Observing:
-    """One leader after the other, and what they say."""
+    """Follows the leader of an election and the value that the leader proclaims."""
 
     def __init__(self, members: Members, name: Data) -> None:
         self._members = members
@@ -128,7 +129,7 @@ class Observing:
             self._watching.close()
 
     def next(self) -> Flow[KeyValue | None]:
-        """The leader's key, when it is another one or has another value; None when this was closed."""
+        """Waits until the leader or its value changes and returns the leader's key. Returns None after `close`."""
         while not self.closed:
             if not (yield from self._changed()):
                 continue
@@ -139,7 +140,11 @@ class Observing:
         return None
 
     def _changed(self) -> Flow[bool]:
-        """Waits for a change that the last read did not see; the first read needs none."""
+        """Waits for one watch event and returns True if the leader should be read again.
+
+        Returns True immediately before the first read. Returns False if the last read already covered the event, or if
+        the watch was closed.
+        """
         if not self._seen:
             return True
         if self._watching is None:

@@ -1,4 +1,4 @@
-"""Which member is asked, what is done when it does not answer, and who asks."""
+"""Member selection, retries, failover and authentication for requests."""
 
 from __future__ import annotations
 
@@ -14,7 +14,8 @@ from raftkv_client.steps import Failure, Flow, Metadata, Pause, Send
 
 T = TypeVar("T")
 Observer: TypeAlias = Callable[[str, float, str], object]
-"""Told of every request to a member: its method (KV/Put), the seconds, and the outcome (OK, or gRPC's status)."""
+"""Callback for each request to a member. It receives the method (such as KV/Put), the duration in seconds, and the gRPC
+status name (OK on success)."""
 
 FIRST_PAUSE_SECONDS = 0.05
 LONGEST_PAUSE_SECONDS = 1.0
@@ -22,26 +23,29 @@ SHORTEST_TRY_SECONDS = 1.0
 LOGINS_PER_CALL = 3
 
 _NOT_SENT = ("failed to connect to all addresses", "DNS resolution failed")
-"""How gRPC's texts begin when there was no connection to send a request on."""
+"""Prefixes of the gRPC error messages which mean that no connection was available, so the request was not sent."""
 _REFUSED_BEFORE = (
     "etcdserver: no leader",
     "etcdserver: too many requests",
     "etcdserver: rpc not supported for learner",
 )
-"""Members answer these before a write is proposed."""
+"""Errors that a member returns before it proposes the write."""
 _LOG_IN = ("invalid auth token", "revision of auth store is old", "user name is empty")
-"""A token is missing or old; nothing was done."""
+"""Errors for a missing or outdated auth token. The request had no effect."""
 _NO_LOGIN_NEEDED = "authentication is not enabled"
 
 
 def certainly_not_done(failure: Failure) -> bool:
-    """Whether the request cannot have had any effect."""
+    """Returns True if the failed request cannot have had any effect."""
     not_sent = failure.code == "UNAVAILABLE" and failure.text.startswith(_NOT_SENT)
     return not_sent or failure.text in _REFUSED_BEFORE
 
 
 def pause_after(failures: int, members: int) -> float:
-    """Seconds to wait: none while there is a member that was not asked, then longer with each round."""
+    """Returns the seconds to wait before the next attempt.
+
+    The delay is zero until every member has been tried. After each full round it grows exponentially, with jitter.
+    """
     rounds, rest = divmod(failures, members)
     if rest:
         return 0.0
@@ -50,7 +54,7 @@ def pause_after(failures: int, members: int) -> float:
 
 
 class Members:
-    """The members of a cluster, one of which is asked as long as it answers."""
+    """Routes requests to the members of a cluster. The same member is used until a request to it fails."""
 
     def __init__(
         self,
@@ -73,7 +77,7 @@ class Members:
         self._observer = observer
 
     def leave(self, member: int) -> None:
-        """Ask another one from now on, unless somebody has already left it."""
+        """Switches from `member` to the next member, unless another call has already switched."""
         if self.current == member:
             self.current = (member + 1) % self.count
 
@@ -82,7 +86,10 @@ class Members:
             self._observer(method, time.monotonic() - begin, outcome)
 
     def metadata(self, local: bool, deadline: float) -> Flow[Metadata]:
-        """What goes along with a call, after a login where one is needed."""
+        """Returns the gRPC metadata for a call, authenticating first if a token is needed.
+
+        Unless `local` is set, the metadata requires the member to have a leader.
+        """
         leader = () if local else (("hasleader", "true"),)
         if self._user is None:
             return leader
@@ -98,7 +105,7 @@ class Members:
         return (*leader, ("token", token)) if token else leader
 
     def log_in_again(self, text: str, metadata: Metadata) -> bool:
-        """Whether a call that was refused with this text wants another login; its token is not used again then."""
+        """Returns True if the error `text` calls for authenticating again, and discards the rejected token if so."""
         if self._user is None or not any(one in text for one in _LOG_IN):
             return False
         if self._token == dict(metadata).get("token", ""):
@@ -106,10 +113,12 @@ class Members:
         return True
 
     def ask(self, request: Request[T], timeout: float | None = None) -> Flow[T]:
-        """The answer of any member. A write goes out again only when it certainly was not done.
+        """Sends the request to an available member and returns the parsed response.
+
+        A request that is not `repeatable` is retried only if it certainly had no effect.
 
         Raises:
-            Error: when it was refused, or the time is over.
+            Error: if the request is rejected or times out.
         """
         deadline = time.monotonic() + (self.timeout if timeout is None else timeout)
         logins = 0
@@ -124,7 +133,7 @@ class Members:
                     raise error_of(failure, unsure) from None
 
     def _ask(self, request: Request[T], deadline: float, metadata: Metadata) -> Flow[T]:
-        """Member after member, until one answers or refuses."""
+        """Tries the members in turn until one responds, the failure cannot be retried, or the deadline passes."""
         failures = 0
         message = request.message.SerializeToString()
         while True:
@@ -150,13 +159,13 @@ class Members:
                 return request.parse(answer_to(request.method).FromString(answer))
 
     def _seconds(self, request: Request[T], left: float) -> float:
-        """For one try. What may be repeated leaves half of its time to the other members."""
+        """Returns the timeout of one attempt. A repeatable request keeps half the remaining time for other members."""
         if request.repeatable and self.count > 1:
             return max(left / 2, min(left, SHORTEST_TRY_SECONDS))
         return max(left, 0.0)
 
 
 _ELSEWHERE = ("UNAVAILABLE", "DEADLINE_EXCEEDED")
-"""After these another member may know better."""
+"""Status codes after which another member may be able to serve the request."""
 _UNSURE = (*_ELSEWHERE, "CANCELLED", "UNKNOWN", "INTERNAL")
-"""After these a write may have happened."""
+"""Status codes after which a write may have been applied."""

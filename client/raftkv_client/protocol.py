@@ -1,6 +1,6 @@
-"""etcd's messages, in a descriptor pool of their own.
+"""etcd's protobuf messages, loaded into a private descriptor pool.
 
-Other clients of etcd register the same names in protobuf's default pool, where each may be there once.
+Other etcd clients register the same names in protobuf's default pool, which allows each name only once.
 """
 
 from __future__ import annotations
@@ -26,13 +26,13 @@ _POOL = _load()
 
 @cache
 def message(name: str) -> Any:
-    """The class of a message of etcd's API."""
+    """Returns the class of the etcd API message with the given name."""
     return GetMessageClass(_POOL.FindMessageTypeByName(f"etcdserverpb.{name}"))
 
 
 @cache
 def answer_to(method: str) -> Any:
-    """The class of the answers to a method, such as KV/Range."""
+    """Returns the response class of a method such as KV/Range."""
     service, _, name = method.partition("/")
     found = _POOL.FindServiceByName(f"etcdserverpb.{service}").methods_by_name[name]
     return GetMessageClass(found.output_type)

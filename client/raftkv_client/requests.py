@@ -1,4 +1,4 @@
-"""Requests of etcd's API, and what their answers say."""
+"""Builders for etcd API requests, and parsers for their responses."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class Request(Generic[T]):
-    """A call to be made.
+    """An RPC to send, together with the parser for its response.
 
     Attributes:
-        repeatable: whether it does no harm when it is done twice, so that it may be sent again after no answer.
-        local: whether a member that knows no leader may answer.
+        repeatable: True if executing the request twice is harmless, so it can be retried when no response arrives.
+        local: True if a member without a leader may serve the request.
     """
 
     method: str
@@ -63,7 +63,7 @@ def _txn_result(answer: Any) -> TxnResult:
 
 
 def read(key: bytes, end: bytes = b"", **fields: Any) -> Request[Range]:
-    """A range; `fields` are those of etcd's RangeRequest."""
+    """Builds a Range request. `fields` are additional fields of etcd's RangeRequest."""
     asked = message("RangeRequest")(key=key, range_end=end, **fields)
     return Request("KV/Range", asked, _range, repeatable=True, local=asked.serializable)
 
@@ -83,7 +83,10 @@ def txn(what: Txn, *, repeatable: bool = False) -> Request[TxnResult]:
 
 
 def grant(ttl: int) -> Request[tuple[int, int]]:
-    """Id and time to live of a new lease. Repeatable: one whose answer was lost has no keys, and ends by itself."""
+    """Builds a LeaseGrant request, whose result is the ID and the TTL of the new lease.
+
+    The request is safe to retry. If a response is lost, the unused lease has no keys and expires.
+    """
     asked = message("LeaseGrantRequest")(TTL=ttl)
     return Request("Lease/LeaseGrant", asked, lambda answer: (answer.ID, answer.TTL), repeatable=True)
 
@@ -94,7 +97,10 @@ def revoke(lease: LeaseId) -> Request[None]:
 
 
 def keep_alive(lease: int) -> Request[int]:
-    """Its time to live from now on; 0 when it has ended. The method is a stream, which serves as a single call, too."""
+    """Builds a LeaseKeepAlive request, whose result is the renewed TTL, or 0 if the lease no longer exists.
+
+    LeaseKeepAlive is a streaming RPC, but it also works as a unary call.
+    """
     asked = message("LeaseKeepAliveRequest")(ID=lease)
     return Request("Lease/LeaseKeepAlive", asked, lambda answer: int(answer.TTL), repeatable=True)
 

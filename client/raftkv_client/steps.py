@@ -1,7 +1,7 @@
-"""What the logic asks of the two shells: one step at a time, so that it is written once for threads and for asyncio.
+"""The I/O steps that the client logic yields, so that one implementation serves both threads and asyncio.
 
-A flow is a generator. It yields steps, is sent their results, and is thrown a `Failure` when a member did not do its
-part.
+A flow is a generator that yields one step at a time. The executor (`threads` or `tasks`) performs the step and sends
+the result back into the generator. If a call fails, the executor throws a `Failure` into the generator instead.
 """
 
 from __future__ import annotations
@@ -15,14 +15,14 @@ Metadata: TypeAlias = tuple[tuple[str, str], ...]
 
 
 class Stream(Protocol):
-    """A call whose answers come one by one."""
+    """A call with a stream of responses."""
 
     def cancel(self) -> object: ...
 
 
 @dataclass(frozen=True, slots=True)
 class Send:
-    """A request to a member; the result is its answer."""
+    """A step that sends a unary request to a member. Its result is the response."""
 
     member: int
     method: str
@@ -33,7 +33,7 @@ class Send:
 
 @dataclass(frozen=True, slots=True)
 class Open:
-    """A request with many answers; the result is a stream, which may not be connected yet."""
+    """A step that starts a server-streaming call. Its result is the stream, which may not be connected yet."""
 
     member: int
     method: str
@@ -44,14 +44,14 @@ class Open:
 
 @dataclass(frozen=True, slots=True)
 class Receive:
-    """The next answer of a stream."""
+    """A step that waits for the next response on a stream."""
 
     stream: Stream
 
 
 @dataclass(frozen=True, slots=True)
 class Pause:
-    """Nothing, for some seconds."""
+    """A step that sleeps for `seconds`."""
 
     seconds: float
 
@@ -61,7 +61,7 @@ Flow: TypeAlias = Generator[Step, Any, T]
 
 
 class Failure(Exception):
-    """A call that ended without an answer: gRPC's name of the status, and its text."""
+    """A failed gRPC call, with the name of its status code and its error message."""
 
     def __init__(self, code: str, text: str) -> None:
         super().__init__(code, text)

@@ -1,4 +1,4 @@
-"""Does the steps of flows in an asyncio task."""
+"""Executes the I/O steps of flows in an asyncio task."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ T = TypeVar("T")
 
 
 class Tasks:
-    """Connections to all members, for one event loop: that of the first call."""
+    """Holds the gRPC channels to all members and runs flows. It is bound to the event loop of its first call."""
 
     def __init__(self, targets: Sequence[str], tls: Tls | None) -> None:
         self._targets = targets
@@ -30,7 +30,7 @@ class Tasks:
             await one.close()
 
     async def run(self, flow: Flow[T]) -> T:
-        """What the flow returns."""
+        """Runs the flow to completion and returns its result."""
         try:
             step = next(flow)
             while True:
@@ -64,7 +64,7 @@ class Tasks:
             task = asyncio.current_task()
             if task is None or task.cancelling():
                 raise
-            # Nobody cancelled the task: the call was, from this side.
+            # The task was not cancelled, so the client cancelled the gRPC call itself.
             raise Failure("CANCELLED", "the call was cancelled") from None
 
     def _method(self, step: Send | Open) -> Any:
@@ -77,7 +77,7 @@ class Tasks:
         return known
 
     def _channel(self, member: int) -> Any:
-        """Made when it is needed, since it belongs to the loop that runs then."""
+        """Returns the member's channel. It is created on first use, because a channel is bound to the running loop."""
         if member not in self._channels:
             target = self._targets[member]
             if self._credentials is None:

@@ -1,4 +1,4 @@
-"""Does the steps of flows in the calling thread."""
+"""Executes the I/O steps of flows in the calling thread."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ T = TypeVar("T")
 
 
 class Threads:
-    """Connections to all members, usable from any thread."""
+    """Holds the gRPC channels to all members and runs flows. It is usable from any thread."""
 
     def __init__(self, targets: Sequence[str], tls: Tls | None) -> None:
         how = options(tls)
@@ -30,7 +30,7 @@ class Threads:
             one.close()
 
     def run(self, flow: Flow[T], pause: Callable[[float], object] = time.sleep) -> T:
-        """What the flow returns. `pause` waits for so many seconds, or less."""
+        """Runs the flow to completion and returns its result. `pause` sleeps for at most the given seconds."""
         try:
             step = next(flow)
             while True:
@@ -57,7 +57,7 @@ class Threads:
             raise Failure(error.code().name, error.details() or "") from None
         except StopIteration:
             raise Failure("UNAVAILABLE", "the member has ended the stream") from None
-        except ValueError as error:  # gRPC's word for a channel that is closed
+        except ValueError as error:  # gRPC raises ValueError for a closed channel
             raise Failure("CANCELLED", str(error)) from None
 
     def _method(self, step: Send | Open) -> Any:

@@ -14,7 +14,7 @@ V = TypeVar("V", int, Data)
 
 @dataclass(frozen=True, slots=True)
 class Compare:
-    """One condition; made by `Key`."""
+    """One condition of a transaction. Create it with `Key`."""
 
     key: bytes
     target: str
@@ -52,7 +52,7 @@ class Field(Generic[V]):
 
 
 class Key:
-    """A key to compare: `Key("a").value == "1"`, `Key("a").missing`."""
+    """Builds transaction comparisons on a key, for example `Key("a").value == "1"` or `Key("a").missing`."""
 
     __slots__ = ("_key",)
 
@@ -61,27 +61,27 @@ class Key:
 
     @property
     def value(self) -> Field[Data]:
-        """Its value. Every comparison of a key that is missing is false."""
+        """The key's value. Every value comparison is false if the key does not exist."""
         return Field(self._key, "VALUE")
 
     @property
     def version(self) -> Field[int]:
-        """How often it was put since it was created; 0 when it is missing."""
+        """The number of puts since the key was created, or 0 if the key does not exist."""
         return Field(self._key, "VERSION")
 
     @property
     def create_revision(self) -> Field[int]:
-        """The revision that created it; 0 when it is missing."""
+        """The revision at which the key was created, or 0 if the key does not exist."""
         return Field(self._key, "CREATE")
 
     @property
     def mod_revision(self) -> Field[int]:
-        """The revision that put it last; 0 when it is missing."""
+        """The revision of the last put to the key, or 0 if the key does not exist."""
         return Field(self._key, "MOD")
 
     @property
     def lease(self) -> Field[int]:
-        """The id of its lease, or 0."""
+        """The ID of the key's lease, or 0 if the key has no lease."""
         return Field(self._key, "LEASE")
 
     @property
@@ -95,7 +95,7 @@ class Key:
 
 @dataclass(frozen=True, slots=True)
 class Get:
-    """Read a key, or all that begin with it."""
+    """A transaction operation that reads a key or, with `prefix`, all keys that start with it."""
 
     key: Data
     prefix: bool = False
@@ -103,7 +103,7 @@ class Get:
 
 @dataclass(frozen=True, slots=True)
 class Put:
-    """Write a key."""
+    """A transaction operation that writes a key."""
 
     key: Data
     value: Data
@@ -112,7 +112,7 @@ class Put:
 
 @dataclass(frozen=True, slots=True)
 class Delete:
-    """Delete a key, or all that begin with it."""
+    """A transaction operation that deletes a key or, with `prefix`, all keys that start with it."""
 
     key: Data
     prefix: bool = False
@@ -120,7 +120,7 @@ class Delete:
 
 @dataclass(frozen=True, slots=True)
 class Txn:
-    """A transaction inside of another one."""
+    """A transaction that can be nested in another transaction as an operation."""
 
     when: Sequence[Compare] = ()
     then: Sequence[Operation] = ()
@@ -132,11 +132,11 @@ Operation: TypeAlias = Get | Put | Delete | Txn
 
 @dataclass(frozen=True, slots=True)
 class TxnResult:
-    """What became of a transaction.
+    """The result of a transaction.
 
     Attributes:
-        succeeded: whether all comparisons held, so that `then` was done; else `otherwise` was.
-        results: one for each operation that was done, in order.
+        succeeded: True if all comparisons held and `then` was executed. False if `otherwise` was executed.
+        results: one result for each executed operation, in order.
     """
 
     succeeded: bool
@@ -145,7 +145,7 @@ class TxnResult:
 
     @property
     def found(self) -> tuple[KeyValue, ...]:
-        """What its Gets found, one after the other."""
+        """The keys returned by the transaction's `Get` operations, in order. Nested transactions are not included."""
         return tuple(kv for one in self.results if isinstance(one, Range) for kv in one)
 
 
@@ -179,7 +179,7 @@ def _operation(one: Operation) -> Any:
 
 
 def txn_message(txn: Txn) -> Any:
-    """etcd's message for a transaction."""
+    """Converts a transaction to etcd's TxnRequest message."""
     return message("TxnRequest")(
         compare=[_compare(one) for one in txn.when],
         success=[_operation(one) for one in txn.then],
@@ -188,7 +188,7 @@ def txn_message(txn: Txn) -> Any:
 
 
 def only_reads(txn: Txn) -> bool:
-    """Whether neither branch writes anything."""
+    """Returns True if neither branch of the transaction contains a write."""
     return all(
         isinstance(one, Get) or (isinstance(one, Txn) and only_reads(one)) for one in (*txn.then, *txn.otherwise)
     )

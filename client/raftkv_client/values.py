@@ -1,4 +1,4 @@
-"""What calls take and return."""
+"""Argument and result types of the client's methods."""
 
 from __future__ import annotations
 
@@ -7,11 +7,11 @@ from dataclasses import dataclass
 from typing import Literal, Protocol, TypeAlias
 
 Data: TypeAlias = str | bytes
-"""A key or a value; text is sent as UTF-8."""
+"""A key or a value. Strings are encoded as UTF-8."""
 
 
 class HasLease(Protocol):
-    """Anything that a key can be tied to."""
+    """An object with a lease ID, which can be passed wherever a lease is expected."""
 
     @property
     def id(self) -> int: ...
@@ -29,14 +29,14 @@ def lease_id(lease: LeaseId) -> int:
 
 
 def prefix_end(prefix: bytes) -> bytes:
-    """The first key after all that begin with the prefix; "\\0" stands for the end of all keys."""
+    """Returns the exclusive range end for a prefix. The result "\\0" means that the range has no upper bound."""
     head = prefix.rstrip(b"\xff")
     return head[:-1] + bytes([head[-1] + 1]) if head else b"\0"
 
 
 @dataclass(frozen=True, slots=True)
 class KeyValue:
-    """A key as it was at some revision."""
+    """A key with its value and metadata at some revision."""
 
     key: bytes
     value: bytes
@@ -48,12 +48,12 @@ class KeyValue:
 
 @dataclass(frozen=True, slots=True)
 class Range:
-    """Keys in their order, all as they were at one revision.
+    """The sorted keys of a range, all read at the same revision.
 
     Attributes:
-        revision: the store's when they were read. Watch from the next one to miss nothing.
-        more: whether there are more than the limit allowed.
-        count: how many there are, however many the limit allowed.
+        revision: the revision at which the keys were read. Watch from the next revision to miss no change.
+        more: True if the limit truncated the result.
+        count: the total number of keys in the range, regardless of the limit.
     """
 
     kvs: tuple[KeyValue, ...]
@@ -70,7 +70,7 @@ class Range:
 
 @dataclass(frozen=True, slots=True)
 class Written:
-    """A put: its revision, and what was there before where that was asked for."""
+    """The result of a put: its revision and, if requested, the key's previous state."""
 
     revision: int
     previous: KeyValue | None
@@ -78,7 +78,7 @@ class Written:
 
 @dataclass(frozen=True, slots=True)
 class Deleted:
-    """A deletion: how many keys there were, and their values where they were asked for."""
+    """The result of a delete: its revision, the number of deleted keys and, if requested, their previous states."""
 
     revision: int
     count: int
@@ -87,7 +87,7 @@ class Deleted:
 
 @dataclass(frozen=True, slots=True)
 class Event:
-    """A change of a key. Of a deleted one `kv` has only the key and the revision."""
+    """A change to a key. In a DELETE event, `kv` contains only the key and the revision of the deletion."""
 
     type: Literal["PUT", "DELETE"]
     kv: KeyValue

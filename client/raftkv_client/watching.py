@@ -1,4 +1,4 @@
-"""A watch that goes on where it was when its connection breaks."""
+"""A watch that resumes from its last revision when its connection breaks."""
 
 from __future__ import annotations
 
@@ -15,15 +15,15 @@ from raftkv_client.values import Event
 
 _METHOD = "Watch/Watch"
 _CONNECTS_AGAIN = ("UNAVAILABLE", "INTERNAL", "CANCELLED")
-"""A member that ends, a connection that breaks, a member that has lost its leader."""
+"""Status codes on which the watch reconnects: the member stopped, the connection broke, or the leader was lost."""
 _BUSY = "etcdserver: too many requests"
 
 
 class Watching:
-    """Events of a range in the order of their revisions, each once.
+    """Delivers the events of a key range in revision order, each exactly once.
 
-    One request opens the stream and nothing is sent after it, so that all connections are the same: a request from the
-    revision after the last one that came whole.
+    A single create request opens the stream, and nothing else is sent on it. Reconnecting therefore works like the
+    first connection: it watches from the revision after the last one that was received completely.
     """
 
     def __init__(
@@ -52,27 +52,27 @@ class Watching:
 
     @property
     def revision(self) -> int:
-        """The last one all of whose events were handed out; -1 when not even the beginning is known."""
+        """The last revision whose events have all been delivered, or -1 if the start revision is not known yet."""
         return self._delivered
 
     def close(self) -> None:
-        """Ends it, from any thread; whoever waits for an event gets None."""
+        """Cancels the watch, from any thread. A pending `next` returns None."""
         self.closed = True
         if self._stream is not None:
             self._stream.cancel()
 
     def open(self) -> Flow[None]:
-        """Until a member watches: no event after that is missed.
+        """Waits until a member has created the watch. No event after that point is missed.
 
         Raises:
-            Error: when that does not happen in the time for a call.
+            Error: if the watch is not created within the client's request timeout.
         """
         give_up = time.monotonic() + self._members.timeout
         while not (self.created or self.closed):
             yield from self._advance(give_up)
 
     def next(self) -> Flow[Event | None]:
-        """The next event; None when the watch was closed."""
+        """Returns the next event, or None if the watch was closed."""
         while not self._pending:
             if self.closed:
                 return None
@@ -83,11 +83,12 @@ class Watching:
         return found
 
     def _advance(self, give_up: float | None) -> Flow[None]:
-        """One answer, or one failure and what follows from it."""
+        """Receives and processes one response, connecting first if necessary, or handles one failure."""
         try:
             if not self._intact:
                 yield from self._connect()
-            # A wait that is abandoned (a cancelled task) may have lost an answer: the next one connects anew.
+            # A cancelled wait (for example, a cancelled task) may have lost a response, so the next wait must
+            # reconnect.
             stream, self._intact = self._stream, False
             assert stream is not None
             answer = answer_to(_METHOD).FromString((yield Receive(stream)))
@@ -123,17 +124,18 @@ class Watching:
         if answer.created:
             self.created = True
             if not self._next:
-                # It begins after what the member had then.
+                # Without a start revision, the watch starts after the member's current revision.
                 self._next, self._delivered = revision + 1, revision
         elif answer.events:
             self._pending.extend(map(event, answer.events))
             self._next = answer.events[-1].kv.mod_revision + 1
         elif revision >= self._next:
-            # Quiet, but alive: everything up to this revision was sent, so that a later compaction does no harm.
+            # Progress notification: all events up to this revision were sent. Advancing the resume point keeps a later
+            # compaction from failing a reconnect.
             self._next, self._delivered = revision + 1, revision
 
     def _refused(self, answer: Any) -> None:
-        """The member ends the watch, and says why."""
+        """Raises the error for a watch that the member has cancelled, based on the reason in the response."""
         reason = answer.cancel_reason
         if answer.compact_revision or COMPACTED in reason:
             text = f"etcdserver: mvcc: {COMPACTED}"
@@ -141,7 +143,7 @@ class Watching:
         raise Failure("PERMISSION_DENIED" if "permission denied" in reason else "", reason or "the watch was cancelled")
 
     def _broken(self, failure: Failure, give_up: float | None) -> Flow[None]:
-        """A pause before the next connection, unless there is nothing to wait for."""
+        """Handles a failed stream: backs off before the next connection, or raises if the watch must not reconnect."""
         self._members.observe(_METHOD, self._opened, failure.code or "CANCELLED")
         if self._members.closed:
             raise Error("the client is closed", "CANCELLED")
