@@ -1,8 +1,13 @@
-"""The node: one thread that takes turns with the engine, and what it serves.
+"""The server process: a single-threaded event loop over the Rust engine, and the services that it runs.
 
-Imports point down only. `lifecycle` starts and ends the process, `node` takes the turns, `force` begins anew from one
-member. `services/` is what clients and the operator call. `member` is a node with an identity, built of the rooms below
-it: `streams/` (watches, long answers, calls that wait), `peers/` (links to the other members, and whom they let in),
-`snapshots/`, `consensus/` (from a turn's writes to applied entries) and `membership/`. `process/` is what every floor
-uses.
+A "turn" is one iteration of the event loop. Imports point downwards only, through these layers:
+
+- `lifecycle` starts and stops the process, `node` runs the event loop, and `force` creates a new cluster from the data
+  of one member.
+- `services/` holds the services that clients and the operator call.
+- `member` is a node that has an identity. It is built from the packages below.
+- `streams/` holds watches, large responses and blocking calls. `peers/` holds the connections to other members and
+  their admission checks. `snapshots/` transfers snapshots.
+- `consensus/` turns writes into applied entries. `membership/` changes the cluster's configuration.
+- `process/` holds utilities that every layer uses.
 """

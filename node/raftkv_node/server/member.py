@@ -1,8 +1,14 @@
-"""A node with an identity: consensus, log, store, links, and its part of each turn.
+"""A cluster member: its Raft core, log, store and peer connections, and its part of each event loop iteration (turn).
 
-The order inside a turn is the law of the design: what has arrived is stepped, what clients want is proposed as one
-entry, the core's output is persisted with one fence, messages and replies that waited for it leave, committed entries
-are applied as one batch, reads that the applied index has reached are served, watchers are told.
+The design depends on this order within a turn:
+
+1. Received messages are stepped through the Raft core.
+2. Client writes are proposed as one entry.
+3. The core's output is persisted with one fence.
+4. Messages and replies that waited for durability are sent.
+5. Committed entries are applied as one batch.
+6. Reads whose read index has been applied are served.
+7. Watchers are notified.
 """
 
 from __future__ import annotations
@@ -87,14 +93,14 @@ from raftkv_node.store.snapshot import SnapshotSink, SnapshotSource
 from raftkv_node.store.store import Store
 
 MAX_APPLY_GAP: Final = 5000
-"""Entries committed but not applied; beyond, new writes are answered with etcd's "too many requests"."""
+"""Maximum number of committed but unapplied entries. Above it, new writes fail with etcd's "too many requests"."""
 APPLY_BUDGET_SECONDS: Final = 0.002
 SEGMENT_BYTES: Final = 64 << 20
-"""Size of the log's segments, but at most a quarter of what the log may keep: it is released by whole segments."""
+"""Size of a log segment. It is capped at a quarter of the log retention, because only whole segments are released."""
 PUBLISH_RETRY_SECONDS: Final = 2.0
 COMMIT_NOTICE_SECONDS: Final = 0.002
-"""A commit that no append carries is told after this: a client that writes one thing after the other mostly writes
-again before, and the followers are spared a turn for each of its writes."""
+"""Delay before a commit index that no append has carried is sent in a message of its own. A client that writes
+sequentially usually writes again within this time, which saves the followers one turn per write."""
 WAS_REMOVED: Final = EtcdError(UNAVAILABLE, "raftkv: this member was removed from the cluster")
 _CONTEXT: Final = struct.Struct("<Q")
 
@@ -106,11 +112,11 @@ class Engine(Transport, AnswerTransport, Protocol):
 
 
 class Failure(Exception):
-    """The node cannot go on; the text is one sentence."""
+    """A fatal error that stops the node. The message is one sentence."""
 
 
 class Member:
-    """See the module's text."""
+    """A node that has an identity. Owns the Raft core, the log, the store, the peer connections and client streams."""
 
     def __init__(
         self,
@@ -125,7 +131,7 @@ class Member:
         logger: Logger,
         tls: PeerTls | None = None,
     ) -> None:
-        """Opens log and store. Raises the log's and the store's errors, before anything was changed or sent."""
+        """Opens the log and the store. Their errors are raised before anything is changed or sent."""
         self.config = config
         self.identity = identity
         self.metrics = metrics
@@ -139,23 +145,26 @@ class Member:
         ).SerializeToString(deterministic=True)
         self._removed: frozenset[int] = frozenset()
         self._just_removed: frozenset[int] = frozenset()
-        """Their links end with the next tick: a client may have asked one of them for its removal, and waits."""
+        """Newly removed members. Their connections stay open until the next tick, because a client may have asked one
+        of them for its own removal and still waits for the response."""
         self._committed: Configuration | None = None
         self.feature_level = 0
-        """What every member can do, as far as is known here to be committed."""
+        """The cluster's feature level, which every member supports, from the latest configuration known to be
+        committed."""
         self._settings: bytes | None = None
         self._recorded_url = ""
-        """Where the others look for this member."""
+        """This member's peer URL in the configuration, which the other members dial."""
         self._opened = False
         self._last_leader = 0
         self._log_alarms: frozenset[str] = frozenset()
         self._released = 0
         self._commit_told = 0
         self.tell_commit_at: float | None = None
-        """When the commit index is to be told to members that nobody waits at."""
+        """Time at which to send the commit index to members that have no waiting clients. None if nothing is due."""
         self.sweeping = Sweeping()
         self._leader_refuses = False
-        """The leader took no proposal lately: the next one is handed over with the next tick, or to the next leader."""
+        """True if the leader recently rejected a proposal. Proposing resumes at the next tick or with the next
+        leader."""
         self.removed_from_cluster = False
         self._leader_lost_at: float | None = monotonic()
         openings = DiskOpenings(
@@ -177,7 +186,7 @@ class Member:
         self.introductions.look_at_gate(monotonic())
 
     def _open_disk(self) -> None:
-        """Log and store, and a snapshot between them whose installation was interrupted."""
+        """Opens the log and the store, and resolves a snapshot installation that was interrupted."""
         config = self.config
         log_files = WaitingFiles()
         self.log, recovered = Log.open(replace(log_options(config, self.identity), files=log_files))
@@ -192,7 +201,7 @@ class Member:
         self.quota = Quota(self.store, self._logger)
 
     def _build_consensus(self, founding: Configuration, openings: DiskOpenings, tls: PeerTls | None) -> None:
-        """The core with its log, and the links to the other members."""
+        """Creates the Raft core, the peer connections and the snapshot transfer components."""
         config, identity = self.config, self.identity
         self._founding = founding.encode()
         self.raft = Raft(
@@ -228,7 +237,7 @@ class Member:
         self.receiving = SnapshotReceiver(self.raft, self._workers, self.metrics, self._logger, self)
 
     def _build_membership(self) -> None:
-        """What the leader decides about members."""
+        """Creates the components with which the leader manages membership, restarts, leadership and feature levels."""
         tick = self.config.heartbeat_interval / 1000
         self.changes = ConfigurationChanges(self.raft, tick, self.config.request_timeout_seconds)
         self.tickets = Tickets(self.raft, self.changes, lambda: self.introductions.generations)
@@ -243,13 +252,16 @@ class Member:
         )
 
     def _finalize_after_seconds(self) -> float | None:
-        """For how long an upgrade can be taken back; None: always. By hand this member's flag counts."""
+        """Returns how long an upgrade can be rolled back, or None for no limit.
+
+        A standalone member uses its own flag. Under the operator, the replicated settings apply.
+        """
         if not self.identity.operated:
             return self.config.finalize_upgrade_after
         return settings(self.raft.configuration.settings).finalize_after_seconds or None
 
     def _build_answers(self) -> None:
-        """Writes on their way to the log and back, reads, and streams."""
+        """Creates the components that serve clients: the write path, reads, leases and streams."""
         config, store, transport, metrics = self.config, self.store, self._transport, self.metrics
         timeout, limit_bytes = config.request_timeout_seconds, config.max_request_bytes
         self.writes = Writes(
@@ -294,21 +306,21 @@ class Member:
 
     @property
     def configuration(self) -> Configuration:
-        """The configuration in force."""
+        """The Raft configuration currently in effect."""
         return self.raft.configuration
 
     @property
     def opened(self) -> bool:
-        """Whether clients are served (M2)."""
+        """Whether the cluster has been opened to clients (M2)."""
         encoded = self.raft.configuration.settings
-        if encoded is not self._settings:  # asked for every batch of calls
+        if encoded is not self._settings:  # cached, because this is read for every batch of calls
             self._opened = settings(encoded).opened
             self._settings = encoded
         return self._opened
 
     @property
     def leader_id(self) -> int:
-        """The leader, 0 when none is known."""
+        """The leader's member ID, or 0 if no leader is known."""
         return self.raft.leader_id
 
     @property
@@ -317,7 +329,10 @@ class Member:
 
     @property
     def is_standby(self) -> bool:
-        """No voter, and no vacancy that it waits for: it serves what needs no vote (M13)."""
+        """Whether this member is a standby: a non-voter that is not waiting to fill a vacancy (M13).
+
+        A standby serves the requests that need no vote.
+        """
         configuration = self.configuration
         own = self.identity.member_id
         if configuration.is_voter(own) or own not in configuration.ids:
@@ -329,39 +344,44 @@ class Member:
 
     @property
     def is_learner(self) -> bool:
-        """On its way to a vote: answers as etcd's learner does."""
+        """Whether this member is a non-voter that awaits promotion. Such a member responds like an etcd learner."""
         return not self.is_voter and not self.is_standby
 
     @property
     def may_vote(self) -> bool:
-        """M5, M6: whether this member takes part in consensus at all."""
+        """Whether this member may take part in consensus at all (M5, M6)."""
         return self.introductions.may_vote
 
     @property
     def _founds_alone(self) -> bool:
-        """Whether this is the one voter of a cluster in which nobody has stood for election yet: there is no leader to
-        wait for, and an election timeout would only delay the members that are to join."""
+        """Whether this member is the only voter of a cluster that has never held an election.
+
+        There is no leader to wait for in that case, and an election timeout would only delay joining members.
+        """
         return self.raft.term == 0 and self.raft.configuration.all_voters == {self.identity.member_id}
 
     def ask_leader(self, method: int, message: bytes, deadline: float, done: Done, user: str = "") -> bool:
-        """Hand a user's call to the leader, which is another member; false: there is no way to it, or not yet (L5)."""
+        """Forwards a user's call to the leader, which must be another member.
+
+        Returns False if the leader is unreachable, or if the cluster's feature level is too low for the method (L5).
+        """
         if BY_NUMBER[method].level > self.feature_level:
             return False
         return self.questions.ask(self.leader_id, method, message, deadline, done, user)
 
     @property
     def as_root(self) -> bytes:
-        """Whose commands are that clients else give, when this member gives them of itself."""
+        """Caller identity (root) for client-type commands that this member issues itself, such as auto-compaction."""
         return encode_caller(self.store.accounts, ROOT)
 
     def published(self) -> dict[int, rpc_pb2.Member]:
-        """What members have published of themselves."""
+        """Returns the attributes (name and client URLs) that members have published, by member ID."""
         return {one: rpc_pb2.Member.FromString(encoded) for one, encoded in self.store.members.items()}
 
     # -- what introductions need (introductions.py) -------------------------------------------------------------------
 
     def keep(self, identity: Identity) -> None:
-        """Change what the identity file knows beside the ids, durably, before anything depends on it."""
+        """Durably saves an updated identity, with the same IDs, before anything depends on the change."""
         identities.save(self.config.data_dir, identity)
         self.identity = identity
 
@@ -370,30 +390,34 @@ class Member:
 
     @property
     def connected(self) -> Collection[int]:
-        """Members that can be told something."""
+        """IDs of the members to which messages can currently be sent."""
         return self.peers.connected
 
     def tell(self, to: int, openings: bytes) -> None:
-        """Tell one of them what is stored here."""
+        """Sends the log generations that this member has stored (`openings`) to the member `to`."""
         self.peers.tell(to, openings)
 
     def receipt(self, member: int) -> tuple[int, int]:
-        """The newest (term, index) that a member has promised since its last hello; (0, 0): none."""
+        """Returns the latest (term, index) that `member` has acknowledged since its last handshake, or (0, 0) if
+        none."""
         return self.replica.receipts.get(member, (0, 0))
 
     def forget_receipt(self, member: int) -> None:
-        """The member has said hello with another opening."""
+        """Discards the last acknowledgement of `member`, which has reconnected with a different log generation."""
         self.replica.receipts.pop(member, None)
 
     def was_removed(self) -> None:
-        """Serve nobody any more: what this member has only gets older. Watchers are to go on elsewhere."""
+        """Marks this member as removed from the cluster, and closes all client streams.
+
+        Its data can only become staler, so it stops serving and watchers must resume on another member.
+        """
         if not self.removed_from_cluster:
             self.removed_from_cluster = True
             self._logger.warn("this member was removed from the cluster")
             self._abandon_streams(WAS_REMOVED)
 
     def _abandon_streams(self, error: EtcdError) -> None:
-        """Clients are to come again, or to go on elsewhere."""
+        """Closes all client streams with `error`, so that clients retry here or on another member."""
         self.watches.abandon(error)
         self.range_streams.abandon(error)
         self.range_answers.abandon(error)
@@ -403,16 +427,16 @@ class Member:
     # -- the turn -----------------------------------------------------------------------------------------------------
 
     def receive(self, batches: Sequence[tuple[int, list[bytes]]], now: float) -> None:
-        """Frames of other members."""
+        """Decodes the frames received from other members and processes their Raft messages."""
         self.hear(self.peers.receive(batches, now))
 
     def hear(self, messages: Sequence[Message]) -> None:
-        """Messages of members that were let in. M5: none reaches the core before this member takes part."""
+        """Passes messages from admitted peers to the Raft core. Drops them until this member may take part (M5)."""
         if messages and self.may_vote:
             self.replica.step(messages)
 
     def tick(self, now: float) -> None:
-        """One heartbeat interval has passed."""
+        """Runs the member's periodic work. Called once per heartbeat interval."""
         if self.may_vote:
             if self._founds_alone:
                 self.raft.campaign()
@@ -464,7 +488,10 @@ class Member:
             self.stepped.cancel_without_leader(NO_LEADER)
 
     def advance(self, now: float) -> bool:
-        """Everything between what has arrived and the answers; whether work is left for the next turn."""
+        """Proposes writes, persists and sends Raft output, applies committed entries and serves reads.
+
+        Returns True if work is left for the next turn.
+        """
         self.keep_alives.advance(now)
         leases_left = self.lessor.advance()
         self._propose(now)
@@ -479,8 +506,8 @@ class Member:
         for ready in self.replica.advance():
             self._take(ready, now)
         if not (self.replica.committed and self.raft.is_leader):
-            # the leader waits for a follower's acknowledgement, not for what that one applies next; its own clients
-            # come first
+            # A follower flushes before it applies, because the leader is waiting for its acknowledgement. A leader with
+            # entries to apply defers the flush, so that its own clients come first.
             self._transport.flush()
         if self.replica.restored is not None:
             self._install(now)
@@ -496,8 +523,8 @@ class Member:
             for ready in self.replica.advance():
                 self._take(ready, now)
             more = more or bool(self.replica.committed) or self.raft.has_ready()
-        # Once for each commit index: a member that cannot be told now (its window is full, say) hears it with the next
-        # append or heartbeat. To try again at once would be a turn without end.
+        # Each commit index is announced only once. A member that cannot receive it now (for example, because its window
+        # is full) gets it with the next append or heartbeat. Retrying at once would be a busy loop.
         if self.raft.commit_index == self._commit_told or not self.raft.commit_untold:
             self.tell_commit_at = None
         elif self.tell_commit_at is None:
@@ -510,7 +537,7 @@ class Member:
         return more or leases_left or (self.writes.may_propose() and self._accepting)
 
     def _compact(self, now: float) -> None:
-        """As a client would, when it is time."""
+        """Proposes an automatic compaction if one is due, with the same command that a client would use."""
         store = self.store
         leads = self.raft.is_leader and not store.follows
         revision = self._auto_compaction.tick(now, store.revision, store.compact_revision, leads)
@@ -520,28 +547,31 @@ class Member:
             self.writes.accept(commands.COMPACT, [NOBODY], [request], now, self.as_root)
 
     def _report_dropped(self) -> None:
-        """What was on its way to a member is lost: the core sends it nothing more but one append, until it answers."""
+        """Reports peers whose outgoing messages were dropped to the Raft core as unreachable.
+
+        The core then sends such a peer only one append until the peer responds.
+        """
         for one in self.peers.dropped:
             self.raft.report_unreachable(one)
         self.peers.dropped.clear()
 
     @property
     def _accepting(self) -> bool:
-        """Whether proposals can be handed over now."""
+        """Whether a proposal can be submitted now: the leader accepts proposals and the log buffer is not full."""
         return self._leader_accepts and self.log.pressure() < PRESSURE_FULL
 
     @property
     def _leader_accepts(self) -> bool:
-        """Whether the leader would take a proposal. While the lead is handed over, they wait."""
+        """Whether the leader would accept a proposal. Proposals wait during a leadership transfer."""
         return not (self.raft.leader_id == 0 or self._leader_refuses or self.raft.transferee)
 
     @property
     def overloaded(self) -> bool:
-        """Whether applying is so far behind what is committed that no write is taken."""
+        """Whether the applied index is so far behind the commit index that new writes are rejected."""
         return self.raft.commit_index - self.store.applied_index > MAX_APPLY_GAP
 
     def _propose(self, now: float) -> None:
-        """Make one entry of the writes that wait, and hand it to the log or to the leader."""
+        """Batches queued writes into one entry, and appends it locally or forwards it to the leader."""
         writes = self.writes
         if not writes.may_propose() or not self._leader_accepts:
             return
@@ -565,13 +595,16 @@ class Member:
             self._fail(writes.refused(proposal.first_seq, refusal(error)))
 
     def _check_level(self, kinds: bytes) -> None:
-        """L5_NOTHING_EARLY: older members would stop at what they do not know. Calls are refused before (`node.py`)."""
+        """Raises `Failure` if a command needs a higher feature level than the cluster has (L5_NOTHING_EARLY).
+
+        Older members would stop at a command that they do not know. `node.py` rejects such calls before this check.
+        """
         level = commands.level_of(kinds)
         if level > self.feature_level:
             raise Failure(f"L5_NOTHING_EARLY: a command of feature level {level}, at level {self.feature_level}")
 
     def _take(self, ready: Ready, now: float) -> None:
-        """What a Ready tells besides log and messages."""
+        """Handles the parts of a `Ready` other than log writes and ordinary messages."""
         self.ahead.look(ready.entries)
         if ready.soft_state is not None:
             self._leader_may_have_changed(ready.soft_state, now)
@@ -598,7 +631,7 @@ class Member:
             self._configuration_committed(committed)
 
     def _configuration_committed(self, configuration: Configuration) -> None:
-        """What holds for good once it is committed."""
+        """Acts on the parts of a configuration that are irreversible once committed: removals and the feature level."""
         removed = configuration.removed
         if removed != self._removed:
             self._just_removed |= removed - self._removed
@@ -609,7 +642,10 @@ class Member:
         self._look_at_level(configuration)
 
     def _look_at_level(self, committed: Configuration) -> None:
-        """L4: it never falls, and from here on nobody is heard who cannot do it. Newer: this member cannot."""
+        """Adopts a higher feature level from the committed configuration, and disconnects peers that lack it (L4).
+
+        The level never decreases. Raises `Newer` if this member does not support the level.
+        """
         level = settings(committed.settings).feature_level
         if level > self.feature_level:
             newer.check_configuration(committed.encode())
@@ -618,30 +654,39 @@ class Member:
             self.peers.cut_off(self.introductions.too_old)
 
     def _term_begins(self, term: int) -> None:
-        """The first entry of a leader's term is applied: from here on the leader may change the configuration. A new
-        cluster is at its level before it answers clients, or soon after."""
+        """Lets the leader check the feature level once the first entry of its term is applied.
+
+        The leader may change the configuration from that point on. A new cluster therefore reaches its feature level
+        before it serves clients, or soon after.
+        """
         if self.raft.is_leader and self.raft.term == term:
             self.levels.look(monotonic())
 
     def too_early(self, what: str, level: int) -> EtcdError:
-        """L5: how a call is answered that needs a later feature level."""
+        """Returns the error for a call that requires a higher feature level than the cluster has (L5)."""
         return too_early(what, level, self.feature_level, self.configuration, self.introductions.runs)
 
     @property
     def level_may_rise(self) -> bool:
-        """Whether that may be at any moment, so that a call can wait for it: no leader is there yet that could have
-        raised it, the entry is on its way, or the cluster is new (L3)."""
+        """Whether the feature level may rise at any moment, so that a call can wait for it.
+
+        That is the case if there is no leader yet that could have raised it, if the entry that raises it is not yet
+        committed, or if the cluster is new (L3).
+        """
         known = self.raft.configuration
         on_its_way = settings(known.settings).feature_level > self.feature_level
         return not self.leader_id or on_its_way or is_new(known, self.introductions.runs)
 
     def _level_changed(self, level: int) -> None:
-        """The cluster has come to this feature level, or was there when this member started."""
+        """Logs and records the feature level, when the cluster reaches it or when this member starts."""
         self._logger.info("feature level", reached=level, oldest_release=FIRST_RELEASE.get(level, "unknown"))
         self._level_note.raised(level)
 
     def _rejected(self, first_seq: int, reason: ProposalReason) -> None:
-        """The leader did not take a proposal; where it leads no more, another soon will."""
+        """Handles a forwarded proposal that the leader rejected.
+
+        If leadership has moved or is moving, the proposal is queued again for the next leader. Otherwise it fails.
+        """
         if reason in (ProposalReason.TRANSFERRING, ProposalReason.NOT_LEADER):
             self.writes.propose_again(first_seq)
             self._leader_refuses = True
@@ -666,11 +711,12 @@ class Member:
             self._logger.warn("no leader", term=state.term)
 
     def _configured(self, configuration: Configuration) -> None:
-        """Another configuration is in force: links and bindings follow it."""
+        """Updates the peer connections and the members' disk bindings after a new configuration takes effect."""
         own = self.identity.member_id
         urls = peer_urls(configuration, own)
         if own not in configuration.ids:
-            # a joining member hears from the leader first; until then it knows those that it was told
+            # A joining member is not in its own configuration until it hears from the leader. Until then it uses the
+            # peers that it was given when it joined.
             known = {one.member_id: one.peer_url for one in self.identity.peers if one.member_id != own}
             urls = {one: url for one, url in {**known, **urls}.items() if one not in configuration.removed}
         self._look_at_address(configuration)
@@ -680,8 +726,11 @@ class Member:
             self.peers.cut_off(self.introductions.too_old)
 
     def _look_at_address(self, configuration: Configuration) -> None:
-        """Say so where the others look for this member at another address than it has. While they reach it at none it
-        is heard by those alone whom it reaches itself; two such members never hear each other."""
+        """Warns if this member's peer URL in the configuration is not one that it advertises.
+
+        A member that cannot be dialed communicates only with the peers that it dials itself. Two such members can never
+        communicate with each other.
+        """
         recorded = peer_url(configuration, self.identity.member_id)
         if recorded == self._recorded_url:
             return
@@ -703,7 +752,7 @@ class Member:
             self._logger.debug("change of voters refused", reason=error.message)
 
     def _stamp(self) -> None:
-        """Note when own entries became durable here and were first acknowledged by another member."""
+        """Records when this member's proposals were logged, became durable and were first acknowledged by a peer."""
         now = monotonic()
         durable, acknowledged = self.raft.durable_index, self.replica.acknowledged_index
         for proposal in self.writes.appended_entries():
@@ -719,14 +768,14 @@ class Member:
         self._answers.errors([one for one in errors if one[0] != NOBODY])
 
     def _check(self) -> None:
-        """Fail closed: a member whose log or store has failed must not go on."""
+        """Raises `Failure` if the log or the store has failed, because the member must then stop (fail closed)."""
         if self.log.failed is not None:
             raise Failure(f"the log failed: {self.log.failed}") from self.log.failed
         if self.store.failed is not None:
             raise Failure(f"the store failed: {self.store.failed}") from self.store.failed
 
     def _look_at_log(self) -> None:
-        """Say once that the log is in trouble, of which kind, and that it is well again."""
+        """Logs each alarm of the Raft log once when it is raised and once when it clears."""
         alarms = self.log.alarms()
         if alarms.keys() == self._log_alarms:
             return
@@ -752,12 +801,12 @@ class Member:
         return SnapshotSource(self.store.backend, self.identity.cluster_id, self._founding)
 
     def open_sink(self) -> SnapshotSink:
-        """On a worker: a place for a snapshot that is received."""
+        """Creates the destination for an incoming snapshot. Runs on a worker thread."""
         map_bytes = self.store.backend.map_bytes
         return SnapshotSink(self.config.data_dir / install.PARTIAL, self.identity.cluster_id, map_bytes)
 
     def complete(self, sink: SnapshotSink) -> Prepared:
-        """On a worker: a whole snapshot becomes durable, and is opened."""
+        """Makes a fully received snapshot durable and opens it as a store. Runs on a worker thread."""
         began = monotonic()
         snapshot = sink.finish()
         folder = install.complete(self._files, self.config.data_dir)
@@ -765,12 +814,15 @@ class Member:
         return Prepared(snapshot, self._open_store(folder, start_thread=False))
 
     def discard(self, store: Store) -> None:
-        """On a worker: a snapshot that was made durable is of no use."""
+        """Closes and deletes a snapshot that was made durable but is not needed. Runs on a worker thread."""
         store.close(commit=False)
         install.discard(self._files, self.config.data_dir)
 
     def _install(self, now: float) -> None:
-        """The log is replaced, durably: the store follows at once, and the disk on a worker."""
+        """Switches to the snapshot's store after the snapshot has durably replaced the log.
+
+        The store is replaced immediately. A worker thread swaps the directories on disk.
+        """
         prepared = self.receiving.prepared
         assert prepared is not None and self.replica.restored == prepared.snapshot
         revision = self.store.revision
@@ -786,9 +838,10 @@ class Member:
         self.receiving.installed(now, swap)
 
     def _release(self) -> None:
-        """Let go of what of the log is in a synced commit (D14) and not kept for members that lag.
+        """Releases log entries that are covered by a synced backend commit (D14) and not retained for lagging members.
 
-        A snapshot on its way keeps what follows it, up to as much again: its receiver will ask for that next.
+        While a snapshot is being sent, the entries after it are kept, up to twice the retention size, because the
+        receiver requests them next.
         """
         if self.replica.installing or self.receiving.swapping:
             return
@@ -809,7 +862,7 @@ class Member:
     # -- what it publishes --------------------------------------------------------------------------------------------
 
     def _publish(self, now: float) -> None:
-        """Tell the cluster name and client URLs, through the log, until the log has them."""
+        """Proposes this member's name and client URLs, and retries until the store has them."""
         own = self.identity.member_id
         if now < self._publish_at or not self.leader_id or own not in self.configuration.ids:
             return
@@ -820,7 +873,7 @@ class Member:
     # -- the end ------------------------------------------------------------------------------------------------------
 
     def transfer_target(self) -> int:
-        """The voter to hand the lead to: the one that has most; 0 where there is none."""
+        """Returns the connected voter with the highest match index, or 0 if there is none or this is not the leader."""
         if not self.raft.is_leader:
             return 0
         states = self.raft.status().members
@@ -832,7 +885,7 @@ class Member:
         return -max(heirs)[1] if heirs else 0
 
     def stream_closed(self, call_id: int) -> bool:
-        """A client's stream is over; whether it was one that is known here."""
+        """Handles the end of a client stream. Returns True if `call_id` was one of this member's streams."""
         return any(
             some.closed(call_id)
             for some in (self.keep_alives, self.watches, self.range_streams, self.range_answers, self.stepped)
@@ -840,19 +893,22 @@ class Member:
 
     @property
     def busy(self) -> bool:
-        """Whether clients wait for answers."""
+        """Whether any client is waiting for a response."""
         moving = self.range_streams.moving or self.range_answers.moving
         return bool(self.writes.pending or self.writes.waiting or self.reads.waiting or moving)
 
     def abandon(self) -> None:
-        """End everything that clients wait for."""
+        """Fails all pending requests and closes all streams with `STOPPED`."""
         self._fail(self.writes.abandon(STOPPED))
         self.reads.abandon(STOPPED)
         self.changes.abandon(STOPPED)
         self._abandon_streams(STOPPED)
 
     def close(self, clean: bool = True) -> None:
-        """D9: the store commits what is durable, the log is drained and marked clean, last."""
+        """Closes the store and then the log (D9).
+
+        On a clean shutdown the store commits the durable entries first. The log is drained and marked clean last.
+        """
         self.sending.abandon()
         self.archives.abandon()
         self.store.close(commit=clean)
@@ -864,7 +920,7 @@ def _rejection(reason: ProposalReason) -> ProposalError:
 
 
 def log_options(config: NodeConfig, identity: Identity) -> LogOptions:
-    """The log's options from flags and identity."""
+    """Builds the log's options from the flags and the member's identity."""
     return LogOptions(
         data_dir=config.data_dir,
         identity=LogIdentity(
@@ -891,6 +947,9 @@ def log_options(config: NodeConfig, identity: Identity) -> LogOptions:
 
 
 def settle_snapshot(files: Files, data_dir: Path, recovered: Recovered) -> bool:
-    """Before the store is opened: an interrupted installation is finished (true), or comes to nothing."""
+    """Finishes or discards an interrupted snapshot installation. Must run before the store is opened.
+
+    Returns True if an installation was finished.
+    """
     mark = recovered.snapshot
     return install.settle(files, data_dir, (mark.index, mark.term) if mark is not None else None)

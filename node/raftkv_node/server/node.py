@@ -1,7 +1,8 @@
-"""The node: one thread that takes turns with the engine, in whatever phase the node is.
+"""The node's event loop, which polls the engine and dispatches requests on a single thread.
 
-Without an identity it only answers the administration service, health and probes. With one, a :class:`Member` does
-the rest. Calls are sorted by what they need: the key space in groups, watches as streams, everything rare one by one.
+One iteration of the loop is called a "turn". A node without an identity serves only the admin service, health checks
+and probes. Once it has an identity, a :class:`Member` serves everything else. Key-value calls are handled in batches,
+watches as streams, and infrequent calls one at a time.
 """
 
 from __future__ import annotations
@@ -77,13 +78,14 @@ if TYPE_CHECKING:
 
 WORKER_THREADS: Final = 2
 FULL_BUFFER_POLL_SECONDS: Final = 0.005
-"""How often a full log buffer is tried again."""
+"""Interval between attempts to append to a full log buffer."""
 DEFERRED_SECONDS: Final = 0.002
-"""How long acknowledgements that can commit nothing wait for more, at most; a member that lags is sent more then."""
+"""Maximum time for which acknowledgements that cannot commit anything are held back to wait for more. Processing them
+lets the leader send more entries to a lagging member."""
 MAX_DEFERRED_FRAMES: Final = 1000
-"""So many of them do not wait any longer."""
+"""Maximum number of acknowledgements that are held back."""
 READ_BUDGET_SECONDS: Final = 0.001
-"""Time for reads in a turn; more of them wait for the next one."""
+"""Time budget for reads in one turn. The remaining reads wait for the next turn."""
 NOT_OPEN: Final = EtcdError(UNAVAILABLE, "raftkv: the cluster is not open to clients yet")
 NOT_COMPARED: Final = EtcdError(UNAVAILABLE, "raftkv: this member compares its data with the others' first")
 NOT_STARTED: Final = EtcdError(UNAVAILABLE, "raftkv: this node has no identity yet")
@@ -99,17 +101,17 @@ _CLIENT_EVENTS: Final = frozenset(
     }
 )
 LEAVE_SECONDS: Final = 1.0
-"""From the removal of a member to its end, as with etcd."""
+"""Delay between a member's removal and the exit of its process, as in etcd."""
 _EARLY_CALLS: Final = 1000
-"""Batches of calls that wait for the cluster's feature level; one more is refused."""
+"""Maximum number of call batches that wait for the cluster's feature level to rise. Further ones are rejected."""
 _EVENTS_BEFORE_OPENING: Final = 100
-"""What a client may send on a stream that is not opened yet; one that sends more loses it."""
+"""Maximum number of events buffered for a stream that is not open yet. A stream that exceeds it is closed."""
 _HEALTH_WATCHES: Final = 10_000
-"""Open health streams; one more is refused."""
+"""Maximum number of open health streams. Further ones are rejected."""
 
 
 class Node:
-    """See the module's text. ``run`` returns when the node is to stop."""
+    """Runs the event loop and dispatches requests to the services. ``run`` returns when the node must stop."""
 
     def __init__(
         self,
@@ -146,17 +148,18 @@ class Node:
         self._tick_seconds = config.heartbeat_interval / 1000
         self._next_tick = monotonic()
         self._health_streams: dict[int, bool | None] = {}
-        """What each was told last; None: it asks for a service of which nothing is known."""
+        """Last health status sent on each stream. None if the stream asked about an unknown service."""
         self._work_left = False
         self._names_told = False
         self._captures_api_version = True
         self._cancelled: set[int] = set()
         self._gone: set[int] = set()
-        """Calls that were cancelled while others waited to be taken again, and perhaps these, too."""
+        """Calls that were cancelled while some calls were waiting to be retried. They may be among the waiting
+        calls."""
         self._opening: dict[int, list[tuple[Any, ...]]] = {}
-        """Streams of which it is asked whose they are, and what has come on them meanwhile."""
+        """Streams that are waiting for authentication, with the events received on each in the meantime."""
         self._early: list[tuple[int, list[int], list[bytes], list[_engine.Metadata] | None, float]] = []
-        """Calls that wait for the cluster's feature level, and when they came."""
+        """Calls that wait for the cluster's feature level to rise, with their arrival times."""
         self._discovery: Discovery | None = None
         if identity.issued and not identity.retired:
             self._become_member()
@@ -166,10 +169,11 @@ class Node:
     # -- identity -----------------------------------------------------------------------------------------------------
 
     def take_identity(self, identity: Identity) -> None:
-        """Save an identity that was just issued and begin to be that member."""
+        """Saves a newly issued identity and starts running as that member."""
         folder = self.config.data_dir
         if identities.load_or_format(folder, self.config.number, self.config.name) != self.identity:
-            # the log's lock (D11) comes with the log: two that wait on one folder find out here
+            # The data directory is locked only when the log is opened (D11). Two processes that wait for an identity in
+            # the same directory detect each other here.
             raise Failure(f"another process has changed the identity in {folder}")
         identities.save(self.config.data_dir, identity)
         self.identity = identity
@@ -234,14 +238,18 @@ class Node:
         )
 
     def _tell_common_names(self) -> None:
-        """Once there are users, clients' certificates say whose calls are."""
+        """Makes the engine report the common names of client certificates, which identify callers once users exist."""
         told = self.config.client_cert_auth and self.member is not None and bool(self.member.store.accounts.users)
         if told != self._names_told:
             self._names_told = told
             self.engine.tell_common_names(told)
 
     def _capture_api_version(self, needed: bool) -> None:
-        """Only a learner needs this header. Go clients send it with every call, which would cost each an allocation."""
+        """Turns the capture of the API version header on or off.
+
+        Only a learner needs the header. Go clients send it with every call, so capturing it costs an allocation per
+        call.
+        """
         if needed != self._captures_api_version:
             self._captures_api_version = needed
             self.engine.pause_metadata([] if needed else [API_VERSION_HEADER])
@@ -250,19 +258,20 @@ class Node:
         self.engine.wake()
 
     def retire(self, identity: Identity) -> None:
-        """Wipe ring and disk and end the process, after the answer is out."""
+        """Requests that the log buffer and the data directory be wiped and the process exit, after the response is
+        sent."""
         self.retiring = identity
         self.stopping = True
 
     # -- the turn -----------------------------------------------------------------------------------------------------
 
     def run(self, until: Callable[[], bool] | None = None) -> None:
-        """Take turns until the node is to stop (or ``until`` says so)."""
+        """Runs the event loop until the node must stop or, if ``until`` is given, until it returns True."""
         while not self.stopping if until is None else not until():
             self.turn()
 
     def turn(self) -> None:
-        """One turn; the design's law."""
+        """Runs one iteration of the event loop. The design depends on the order of its steps."""
         batch = self._poll()
         started = monotonic()
         if batch:
@@ -283,7 +292,7 @@ class Node:
             if self.key_space.reads_left:
                 self._work_left = self.key_space.serve(monotonic() + READ_BUDGET_SECONDS) or self._work_left
         if self.config.client_cert_auth:
-            self._tell_common_names()  # before anybody hears that users have to log in
+            self._tell_common_names()  # must happen before any client learns that auth is enabled
         if self.answers.flush():
             self._work_left = True
         if member is not None:
@@ -293,8 +302,10 @@ class Node:
             self.metrics.turn.add(monotonic() - started)
 
     def _poll(self) -> _engine.Batch:
-        """Wait for what this turn is about. Acknowledgements that can commit nothing yet wait for others, or for
-        anything else that comes."""
+        """Waits for the next batch of input from the engine, or until the next timer is due.
+
+        Acknowledgements that cannot commit anything yet are held back until more of them, or any other input, arrive.
+        """
         timeout = 0.0 if self._work_left else max(0.0, self._next_tick - monotonic())
         member = self.member
         if member is None:
@@ -316,7 +327,7 @@ class Node:
                 self._unary(method, call_ids, messages, metadata, now)
             except REQUEST_FAULTS as error:
                 if method in ADMIN_METHODS:
-                    raise  # these change what the node is: half done they must not be left
+                    raise  # admin calls change the node's identity or state, and must not be left half done
                 self._fault(error, method)
                 self._refuse(method, call_ids, INTERNAL_FAULT)
         for event in batch.events:
@@ -337,7 +348,7 @@ class Node:
             self._end_faulty(event)
 
     def _forget_cancelled(self) -> None:
-        """Nobody waits any more for these calls."""
+        """Drops the queued writes of calls that their clients have cancelled."""
         if self.member is not None:
             self.member.writes.cancel(self._cancelled)
             if self._early or self.door.waiting:
@@ -345,13 +356,16 @@ class Node:
         self._cancelled.clear()
 
     def _fault(self, error: Exception, number: int) -> None:
-        """A request has met a fault of ours: say where. Its caller gets INTERNAL, and everybody else is served on."""
+        """Logs an internal error that a request triggered, with its source location.
+
+        The request's caller receives INTERNAL, and the node continues to serve other clients.
+        """
         frames = traceback.extract_tb(error.__traceback__)[-4:]
         where = " ".join(f"{Path(frame.filename).name}:{frame.lineno}" for frame in frames)
         self.logger.error("a request could not be handled", error=repr(error), kind=number, where=where)
 
     def _end_faulty(self, event: tuple[Any, ...]) -> None:
-        """End the stream or HTTP request of an event that could not be handled."""
+        """Fails the stream or HTTP request whose event could not be handled."""
         if event[0] == _engine.EV_HTTP:
             self.engine.http_reply(event[1], 500, "text/plain", b"internal error\n")
             return
@@ -366,9 +380,9 @@ class Node:
             self.take_identity(identity)
 
     def _tick(self, now: float) -> None:
-        """A heartbeat interval has passed. After a pause of the process one tick is given, not all that were missed."""
+        """Runs the periodic work of one heartbeat interval. Ticks missed while the process was paused are skipped."""
         if now > self._next_tick + self._tick_seconds and self.member is not None and self.member.raft.is_leader:
-            self.metrics.heartbeat_send_failures += 1  # as etcd counts those that a busy leader sends too late
+            self.metrics.heartbeat_send_failures += 1  # etcd also counts heartbeats that a busy leader sends late
         self._next_tick = max(self._next_tick + self._tick_seconds, now)
         if self.member is not None:
             self.member.tick(now)
@@ -390,8 +404,10 @@ class Node:
         self._client_room.tick(now)
 
     def _leave(self, now: float) -> None:
-        """A removed member that was started by hand ends, as etcd's do: clients that still have its address write to
-        the others only once nobody listens there. What it has to answer goes out first."""
+        """Stops a removed standalone member after `LEAVE_SECONDS`, so that pending responses are sent first.
+
+        etcd members exit too. Clients that still have this address fail over only when nothing listens on it.
+        """
         if not self._leave_at:
             self._leave_at = now + LEAVE_SECONDS
         elif now >= self._leave_at:
@@ -459,7 +475,7 @@ class Node:
                 call_ids, messages, metadata = self._refuse_some(
                     needing, NO_LEADER, method, call_ids, messages, metadata
                 )
-            if member.is_learner and method != Method.STATUS:  # as etcd's, it serves serializable ranges beside
+            if member.is_learner and method != Method.STATUS:  # as in etcd, a learner also serves serializable ranges
                 others = [method != Method.RANGE or not _is_serializable(message) for message in messages]
                 for at, call_id in enumerate(call_ids):
                     if others[at]:
@@ -478,7 +494,7 @@ class Node:
             self._one_by_one(method, call_ids, messages, metadata, now, "")
 
     def _serve_calls(self, calls: Calls, now: float, user: str) -> None:
-        """Calls of one user, or of nobody, who may make them."""
+        """Serves authorized calls that all belong to `user`, which is empty for anonymous calls."""
         if calls.method in KEY_SPACE:
             look = self.door.user_now(calls, user)
             self.key_space.handle(calls.method, calls.call_ids, calls.messages, now, user, look)
@@ -494,7 +510,10 @@ class Node:
         metadata: list[_engine.Metadata] | None,
         came: float,
     ) -> None:
-        """L5: calls of a later feature level wait where it may rise at any moment, for as long as a write may."""
+        """Queues or rejects calls that require a higher feature level than the cluster has (L5).
+
+        The calls wait if the level may rise at any moment, for at most the request timeout.
+        """
         in_time = monotonic() < came + self.config.request_timeout_seconds
         if in_time and member.level_may_rise and len(self._early) < _EARLY_CALLS:
             self._early.append((method, call_ids, messages, metadata, came))
@@ -502,13 +521,13 @@ class Node:
             self._refuse(method, call_ids, member.too_early(BY_NUMBER[method].rpc, BY_NUMBER[method].level))
 
     def _try_early(self) -> None:
-        """Those that wait are taken as if they had just come; some will wait again."""
+        """Retries the calls that wait for a higher feature level. Some of them may be queued again."""
         early, self._early = self._early, []
         for method, call_ids, messages, metadata, came in early:
             self._unary_again(method, call_ids, messages, metadata, came)
 
     def _take_again(self, calls: Calls, came: float) -> None:
-        """Calls that had to wait until it was known whose they are."""
+        """Retries calls that had to wait until their caller was identified."""
         self._unary_again(calls.method, calls.call_ids, calls.messages, calls.metadata, came)
 
     def _unary_again(
@@ -519,7 +538,7 @@ class Node:
         metadata: list[_engine.Metadata] | None,
         came: float,
     ) -> None:
-        if self._gone:  # a lock would be held for nobody
+        if self._gone:  # skip cancelled calls, which could otherwise acquire a lock for a client that is gone
             gone = [one in self._gone for one in call_ids]
             self._gone.difference_update(call_ids)
             call_ids, messages, metadata = _without(gone, call_ids, messages, metadata)
@@ -556,7 +575,7 @@ class Node:
                 self._services[method].take(call, message, now)
 
     def _refusal(self) -> EtcdError | None:
-        """Why clients are not served at all now."""
+        """Returns the error with which client requests are currently rejected, or None if clients are served."""
         if self.stopping:
             return STOPPED
         if self.member is None:
@@ -582,7 +601,7 @@ class Node:
         messages: list[bytes],
         metadata: list[_engine.Metadata] | None,
     ) -> tuple[list[int], list[bytes], list[_engine.Metadata] | None]:
-        """The others."""
+        """Rejects the calls flagged in `refused` with `error`, and returns the remaining calls."""
         if not any(refused):
             return call_ids, messages, metadata
         self._refuse(method, [one for one, is_refused in zip(call_ids, refused, strict=True) if is_refused], error)
@@ -607,7 +626,7 @@ class Node:
                 member.range_streams.receive(number, event[2], now)
                 member.stepped.receive(number, event[2])
         elif kind == _engine.EV_STREAM_HALF_CLOSE:
-            if member is not None:  # a watch goes on: its client has said all that it wants to hear of
+            if member is not None:  # a watch stays open: its client has only finished sending requests
                 member.range_streams.half_closed(number)
                 member.stepped.half_closed(number)
                 member.keep_alives.half_closed(number)
@@ -679,10 +698,10 @@ class Node:
         token: bytes,
         refusal: EtcdError | None,
     ) -> None:
-        """It is known whose the stream is."""
+        """Opens or rejects a stream once its caller has been identified, and replays the events buffered for it."""
         events = self._opening.pop(call_id, None)
         if events is None:
-            return  # its client has given up
+            return  # the client has cancelled the stream
         if refusal is not None:
             self._refuse_stream(call_id, method, refusal)
         elif method == Method.RANGE_STREAM:
@@ -704,7 +723,7 @@ class Node:
         self.engine.stream_close(call_id, error.grpc_code, error.message)
 
     def _came_early(self, event: tuple[Any, ...]) -> bool:
-        """Keeps what comes on a stream before it is opened; whether it is that."""
+        """Buffers or handles an event for a stream that is not open yet. Returns True if the event was consumed."""
         kind, number = event[0], event[1]
         if kind == _engine.EV_CANCELLED:
             del self._opening[number]
@@ -749,7 +768,8 @@ class Node:
 def _without(
     left_out: list[bool], call_ids: list[int], messages: list[bytes], metadata: list[_engine.Metadata] | None
 ) -> tuple[list[int], list[bytes], list[_engine.Metadata] | None]:
-    """The other calls, each with its own message and metadata: by these it is known whose it is."""
+    """Returns the calls not flagged in `left_out`. Each keeps its own message and metadata, which identify its
+    caller."""
     kept = [at for at, is_left_out in enumerate(left_out) if not is_left_out]
     return (
         [call_ids[at] for at in kept],
@@ -763,7 +783,8 @@ def _learner_refusal(metadata: _engine.Metadata) -> EtcdError:
 
 
 def _wrong_health(message: bytes) -> EtcdError | None:
-    """Only the whole server has a health, as with etcd."""
+    """Returns the error for an invalid health request, or None. As in etcd, only the whole server has a health
+    status."""
     try:
         return UNKNOWN_SERVICE if health_pb2.HealthCheckRequest.FromString(message).service else None
     except DecodeError:

@@ -1,1 +1,1 @@
-"""From the writes of a turn to entries that are durable, agreed and applied, and the reads that wait for them."""
+"""The write path from client requests to durable, committed and applied entries, and linearizable reads."""

@@ -1,11 +1,13 @@
-"""Fetching what apply needs before its turn comes (D17): which entries, when, and how long apply waits.
+"""Prefetches the records that applying an entry will read (D17).
 
-An entry is looked at when it enters the log, long before it is committed: what it will read and is not in memory is
-read on a worker meanwhile. When its turn to be applied comes, it is looked at again, since the entries before it may
-have changed everything; mostly nothing is missing, and it is applied. Otherwise apply stops in front of it, turns go on
-(heartbeats, appends, reads), and the worker's wake brings it back. An entry is fetched for at most twice, and waited
-for only so long; then it is applied with what is there, and what is missing is read on the turn and counted. A worker's
-error ends the wait as well: reading on the spot then meets the same error, and the store fails closed.
+An entry is examined when it enters the log, long before it is committed. A worker thread reads the records that the
+entry needs and that are not in memory. The entry is examined again when it is next to be applied, because earlier
+entries may have changed what it needs. Usually nothing is missing, and it is applied.
+
+Otherwise apply pauses at that entry until the worker wakes the event loop. The loop continues to handle heartbeats,
+appends and reads. An entry gets at most two fetches, and the wait is limited. After that the entry is applied anyway,
+and the missing records are read on the event loop thread and counted. An error on the worker also ends the wait. The
+synchronous read then hits the same error, and the store fails closed.
 """
 
 from __future__ import annotations
@@ -24,20 +26,23 @@ from raftkv_node.store.errors import CommandError
 from raftkv_node.store.store import Store
 
 MAX_ENTRIES_AHEAD: Final = 64
-"""Entries looked at before their turn; those beyond are looked at when others are applied, or when it is their turn."""
+"""Maximum number of entries examined in advance. Later entries are examined as others are applied, or when they are
+next to be applied."""
 MAX_FETCHES: Final = 4
-"""Fetches on workers at a time, and one more for the entry whose turn it is. Each reads `AHEAD_ENTRY_BYTES` at most."""
+"""Maximum number of concurrent fetches, plus one for the next entry to apply. Each reads at most
+`AHEAD_ENTRY_BYTES`."""
 MAX_HELD_BYTES: Final = 32 << 20
-"""With so much fetched and not applied, nothing more is fetched but for the entry whose turn it is."""
+"""Limit on bytes that are prefetched but not applied. At the limit, only the next entry to apply is fetched for."""
 QUEUED_WAIT_SECONDS: Final = 0.1
-"""Apply waits so long for a worker to be free; checked in every turn, at the latest with each tick."""
+"""Maximum time that apply waits for a free worker. It is checked in every turn, so at least once per tick."""
 FETCH_WAIT_SECONDS: Final = 5.0
-"""Apply waits so long for a read that a worker has begun: reading on the turn would wait for the same disk."""
+"""Maximum time that apply waits for a read that a worker has started. A synchronous read would wait for the same
+disk."""
 _MAX_ROUNDS: Final = 2
 
 
 class _Plan:
-    """What one entry needs, and what is there of it."""
+    """The prefetch state of one entry: the records that it needs and those fetched so far."""
 
     __slots__ = (
         "begun",
@@ -60,15 +65,15 @@ class _Plan:
         self.held_bytes = 0
         self.rounds = 0
         self.looked = False
-        """Whether it was found out at least once what is missing."""
+        """Whether the missing records have been determined at least once."""
         self.fetching = False
         self.begun = False
-        """A worker has begun to read; set there."""
+        """Whether a worker has started to read. The worker thread sets it."""
         self.waiting_since = 0.0
 
 
 class Ahead:
-    """Plans and fetches by entry. For the turn; only `_Plan.begun` is set by workers."""
+    """Plans and runs prefetches for each entry. Runs on the event loop thread. Workers set only `_Plan.begun`."""
 
     def __init__(
         self, own_id: int, store: Store, writes: Writes, workers: Workers, clock: Callable[[], float] = monotonic
@@ -81,12 +86,15 @@ class Ahead:
         self._plans: dict[int, _Plan] = {}
         self._fetches = 0
         self.held_bytes = 0
-        """What was fetched and is not applied yet."""
+        """Size of the records that are prefetched but not yet applied."""
         self.fetched_total = 0
-        """Records that workers have read ahead."""
+        """Number of records that workers have prefetched."""
 
     def look(self, entries: Iterable[Entry], waiting: bool = False) -> None:
-        """Entries are in the log, or committed and `waiting`: fetch for those that need it, as far as there is room."""
+        """Starts prefetches for the entries that need them, within the limits.
+
+        The entries have just been appended to the log or, if `waiting` is set, are committed and waiting to be applied.
+        """
         if not self._store.may_be_cold:
             return
         for entry in entries:
@@ -103,7 +111,8 @@ class Ahead:
                 self._fetch(plan)
 
     def ready(self, entry: Entry) -> bool:
-        """Whether the entry, whose turn it is, can be applied; else a worker wakes the node when it can."""
+        """Returns True if `entry`, the next to apply, can be applied now. Otherwise a worker wakes the node when it
+        can."""
         if not self._store.may_be_cold:
             return True
         plan = self._plans.get(entry.index)
@@ -118,12 +127,15 @@ class Ahead:
         return not plan.fetching
 
     def fetched(self, entry: Entry) -> dict[bytes, bytes]:
-        """The records that are there for an entry whose turn it is."""
+        """Returns the records prefetched for `entry`, which is the next to apply."""
         plan = self._plans.get(entry.index)
         return plan.records if plan is not None and plan.term == entry.term else {}
 
     def take(self, entry: Entry) -> tuple[Needs | None, dict[bytes, bytes] | None]:
-        """What is known of an entry that is applied now: its needs, and the records that were fetched."""
+        """Removes the plan of an entry that is being applied, and returns its needs and prefetched records.
+
+        Returns (None, None) if the entry has no valid plan.
+        """
         plan = self._plans.pop(entry.index, None) if self._plans else None
         if plan is None:
             return None, None
@@ -132,9 +144,12 @@ class Ahead:
         return (needs, plan.records) if plan.term == entry.term else (None, None)
 
     def _has_time(self, entry: Entry) -> bool:
-        """Whether it is enough to look when its turn has come.  Swaps of this member's clients seldom fail, and to find
-        out takes a look at each key: just before apply, which then finds them in the processor's caches, that is
-        nearly free."""
+        """Returns True if examining `entry` can wait until just before it is applied.
+
+        That holds for compare-and-put transactions from this member's clients. They rarely fail, and finding out
+        requires a lookup of each key. Just before apply the lookup is nearly free, because apply then finds the keys in
+        the CPU caches.
+        """
         data = entry.data
         if entry.type == EntryType.CONFIG or self._store.mvcc.collect_prev or not commands.holds(data, commands.TXN):
             return False
@@ -163,11 +178,11 @@ class Ahead:
             else:
                 batch = commands.decode_batch(entry.data)
         except CommandError:
-            return None  # applying it says so
+            return None  # the error is raised when the entry is applied
         return self._store.needs_of(batch, own is not None)
 
     def _fetch(self, plan: _Plan) -> None:
-        """Have a worker read what is missing, if anything is."""
+        """Submits a worker job that reads the plan's missing records, if there are any."""
         store, needs = self._store, plan.needs
         assert needs is not None
         plan.looked = True
@@ -183,7 +198,7 @@ class Ahead:
             try:
                 found = store.read_records(ids)
             except Exception:
-                found = {}  # apply reads on the spot, and meets the error where it is latched
+                found = {}  # apply then reads synchronously and hits the error where the store records the failure
             self._workers.done.append(lambda: self._fetched(plan, found))
 
         plan.begun, plan.waiting_since = False, 0.0
@@ -215,14 +230,14 @@ class Ahead:
         plan.held_bytes = size
 
     def _drop(self, plan: _Plan) -> None:
-        """The plan is used or void: what a worker still brings for it is thrown away."""
+        """Releases a plan that is used or obsolete. The result of a fetch still in progress is discarded."""
         self.held_bytes -= plan.held_bytes
         plan.held_bytes = 0
         if plan.fetching:
             plan.needs = None
 
     def _forget(self) -> None:
-        """Drop plans of entries that were applied without them."""
+        """Drops the plans of entries that were applied without using them."""
         applied = self._store.applied_index
         for index in [one for one in self._plans if one <= applied]:
             self._drop(self._plans.pop(index))

@@ -1,8 +1,9 @@
-"""The alarms of the cluster: what this member raises and withdraws by itself, and what is told of all.
+"""Cluster alarms: raises and clears this member's NOSPACE alarm automatically, and logs all alarm changes.
 
-A member whose backend has no room raises NOSPACE, through the log, and withdraws it once there is room again. For one
-that has been silent for a while the leader withdraws it: what a dead member lacks must keep nobody from writing. When
-it is back and has no room, it raises it anew. Below feature level 1 each member knows of its own only.
+A member whose backend is over its quota raises NOSPACE through the Raft log, and clears it when space is available
+again. The leader clears the alarm of a member that has been disconnected for a while, because a dead member's full
+backend must not block writes. If that member returns and is still over its quota, it raises the alarm again. Below
+feature level 1, each member knows only its own alarm.
 """
 
 from __future__ import annotations
@@ -20,17 +21,17 @@ from raftkv_node.store.alarms import FENCE, OPERATOR_FENCE
 from raftkv_node.store.store import Store
 
 SILENT_SECONDS: Final = 10.0
-"""Of a member that is not connected for so long the leader withdraws what it has raised by itself."""
+"""Time for which a member must be disconnected before the leader clears the alarms that it raised automatically."""
 AGAIN_SECONDS: Final = 2.0
-"""A command may be lost on its way: what is not there by then is proposed again."""
+"""Delay before an alarm change that has not taken effect is proposed again. A proposal can be lost."""
 
 FENCES: Final = (FENCE, OPERATOR_FENCE)
 Standing = frozenset[tuple[int, int]]
-"""Pairs of alarm and member."""
+"""A set of (alarm type, member ID) pairs."""
 
 
 class ClusterAlarms:
-    """For the turn."""
+    """Tracks the cluster's alarms and proposes automatic changes to them. Runs on the event loop thread."""
 
     def __init__(self, own_id: int, store: Store, quota: Quota, writes: Writes, logger: Logger) -> None:
         self._own = own_id
@@ -44,22 +45,23 @@ class ClusterAlarms:
 
     @property
     def standing(self) -> Standing:
-        """All that stand, as far as is known here."""
+        """All active alarms known to this member, including its own NOSPACE alarm before it is replicated."""
         own = [(int(rpc_pb2.NOSPACE), self._own)] if self._quota.exceeded else []
         return frozenset((*self._store.alarms.raised, *own))
 
     @property
     def names(self) -> frozenset[str]:
-        """Which ones, of whomever."""
+        """The names of the alarm types that are active for any member."""
         return frozenset(alarm_name(alarm) for alarm, _ in self.standing)
 
     @property
     def corrupt(self) -> bool:
-        """Whether any member's data are said to be damaged. Where only writes are stopped, reads are to go on."""
+        """Whether any member has a CORRUPT alarm. Alarms that only fence writes are excluded, so that reads
+        continue."""
         return any(alarm == rpc_pb2.CORRUPT and one not in FENCES for alarm, one in self._store.alarms.raised)
 
     def tick(self, now: float, level: int, leads: bool, connected: Collection[int]) -> None:
-        """Tell what has changed; propose what is to change. `level` is the cluster's feature level."""
+        """Logs alarm changes and proposes the automatic ones that are due. `level` is the cluster's feature level."""
         raised = frozenset(self._store.alarms.raised)
         if raised != self._told:
             if (rpc_pb2.NOSPACE, self._own) in self._told - raised:
@@ -83,13 +85,13 @@ class ClusterAlarms:
         self._told = raised
 
     def _silent(self, now: float, connected: Collection[int]) -> list[int]:
-        """Members with an alarm that have not been there for long."""
+        """Returns the members that have an alarm and have been disconnected for at least `SILENT_SECONDS`."""
         away = {one for _, one in self._store.alarms.raised if one != self._own and one not in connected}
         self._silent_since = {one: self._silent_since.get(one, now) for one in away}
         return [one for one, since in self._silent_since.items() if now - since >= SILENT_SECONDS]
 
     def _wanted(self, silent: Collection[int]) -> Iterator[rpc_pb2.AlarmRequest]:
-        """Changes of what was raised by itself."""
+        """Yields the requests that bring the automatically raised alarms up to date."""
         request, raised = rpc_pb2.AlarmRequest, self._store.alarms.raised
         own = raised.get((rpc_pb2.NOSPACE, self._own))
         if self._quota.exceeded and own is None:
@@ -102,5 +104,5 @@ class ClusterAlarms:
 
 
 def alarm_name(alarm: int) -> str:
-    """As etcd writes it."""
+    """Returns etcd's name for an alarm type."""
     return rpc_pb2.AlarmType.Name(alarm)

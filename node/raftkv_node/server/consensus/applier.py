@@ -1,4 +1,4 @@
-"""Applying what is committed, and answering those of this member's clients who wait for it."""
+"""Applies committed entries to the store, and responds to this member's clients that wait for them."""
 
 from __future__ import annotations
 
@@ -41,17 +41,21 @@ METHOD_OF_KIND: Final = {
     commands.ROLE_GRANT_PERMISSION: int(Method.ROLE_GRANT_PERMISSION),
     commands.ROLE_REVOKE_PERMISSION: int(Method.ROLE_REVOKE_PERMISSION),
 }
-"""Of commands that are calls of clients."""
+"""The gRPC method for each command kind that corresponds to a client call."""
 
 
 def removed_members(stored: bytes, configuration: bytes) -> list[int]:
-    """Whom this very entry removes. It follows from what is stored: a member that was restarted finds the same."""
+    """Returns the IDs of the members that `configuration` removes, compared with the `stored` configuration.
+
+    The result depends only on stored state, so a restarted member computes the same one.
+    """
     before = Configuration.decode(stored).removed if stored else frozenset()
     return sorted(Configuration.decode(configuration).removed - before)
 
 
 def apply_offline(store: Store, entry: Entry) -> None:
-    """What a member does with an entry that nobody waits for, where no member runs: everything may take its time."""
+    """Applies one entry as a member would, for use when no member is running. There are no responses and no time
+    budget."""
     store.set_durable_index(entry.index)
     if entry.type == CONFIG:
         removed = removed_members(store.configuration, entry.data)
@@ -63,7 +67,7 @@ def apply_offline(store: Store, entry: Entry) -> None:
 
 
 class Applier:
-    """Applies entries in order, within the turn's budget."""
+    """Applies committed entries in order, within the time budget of a turn."""
 
     def __init__(
         self,
@@ -94,11 +98,12 @@ class Applier:
         self._term_begins = term_begins
         self._compactions: list[tuple[PendingCompaction, int]] = []
         self._preparing = 0
-        """The entry that is being prepared: what it needs was fetched before."""
+        """Index of the entry that is being prepared. Its prefetch has already finished."""
 
     def run(self, deadline: float) -> bool:
-        """Applies until nothing is left, the budget is used or a value is not fetched yet; whether entries are left
-        that may be applied at once.
+        """Applies entries until none is left, `deadline` passes, or an entry has to wait for a prefetch.
+
+        Returns True if entries remain that could be applied immediately.
         """
         committed = self._replica.committed
         store = self._store
@@ -111,7 +116,7 @@ class Applier:
             if entry.type > CONFIG:
                 raise UnknownCommand("an entry of the log", f"type {entry.type}")
             if entry.index != self._preparing and not self._ahead.ready(entry):
-                # Look further while it waits, so that many such entries do not wait one after the other.
+                # Prefetch for the following entries during the wait, so that their fetches overlap.
                 self._ahead.look([one for one, _ in islice(committed, 1, MAX_ENTRIES_AHEAD)], waiting=True)
                 waits = True
                 break
@@ -131,7 +136,7 @@ class Applier:
         return bool(committed) and not waits and not store.backpressure
 
     def _prepare(self, entry: Entry, deadline: float) -> bool:
-        """Whether the entry can be applied in one go; what can be done before is, while the turn's budget lasts."""
+        """Does an entry's preparatory work until `deadline`. Returns True once the entry can be applied in one step."""
         if entry.type == CONFIG:
             return True
         self._preparing = entry.index
@@ -170,7 +175,7 @@ class Applier:
             self._answer(proposal, applied.results, committed_at)
 
     def _answer(self, proposal: Proposal, results: list[Result], committed_at: float) -> None:
-        """Reply to the clients of an entry; the time of each stage counts for each of its requests."""
+        """Responds to the clients of an applied entry. The entry's stage timings are recorded once per request."""
         applied_at = monotonic()
         call_ids = proposal.call_ids
         if all(type(result) is bytes for result in results) and NOBODY not in call_ids:
@@ -190,7 +195,7 @@ class Applier:
 
     def _answer_one(self, call_id: int, kind: int, result: Result) -> None:
         if call_id == NOBODY:
-            if kind in METHOD_OF_KIND:  # an automatic compaction is no call
+            if kind in METHOD_OF_KIND:  # an automatic compaction does not count as a call
                 self._metrics.handled(METHOD_OF_KIND[kind], 0, -1)
             return
         if isinstance(result, bytes):
@@ -204,7 +209,7 @@ class Applier:
             self._compactions.append((result, call_id))
 
     def _count(self, proposal: Proposal, committed_at: float, applied_at: float) -> None:
-        """Add the entry's times to the stages; stages that it did not pass here count as nothing."""
+        """Records the entry's latency for each stage. A stage that it did not pass on this member counts as zero."""
         weight = len(proposal.call_ids)
         logged = proposal.logged or proposal.proposed
         durable = max(logged, proposal.durable)
@@ -218,7 +223,7 @@ class Applier:
         self._metrics.commit.add(committed_at - proposal.received, weight)
 
     def finish_compactions(self) -> None:
-        """Answer physical compactions whose purge is done."""
+        """Responds to physical compaction requests whose purge has finished."""
         if not self._compactions:
             return
         for done in self._store.finished_compactions():

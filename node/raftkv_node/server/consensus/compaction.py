@@ -1,7 +1,7 @@
-"""Automatic compaction: up to which revision history is to go, and when.
+"""Automatic compaction: decides when to compact, and at which revision.
 
-Every member notes which revisions there were, so that one that comes to lead knows since when each is; the leader alone
-compacts, by a command as clients send it.
+Every member samples the current revision, so that a new leader knows the age of past revisions. Only the leader
+compacts. It uses the same command as a client.
 """
 
 from __future__ import annotations
@@ -12,33 +12,34 @@ from typing import Final, Protocol
 from raftkv_node.config import NodeConfig
 
 MOST_SECONDS: Final = 3600.0
-"""By time it is compacted as often as the retention is long, but every hour at least."""
+"""Maximum interval between periodic compactions. Below it, the interval equals the retention time."""
 LOOKS: Final = 10
-"""Between two compactions it is noted so often which revision there is."""
+"""Number of times that the current revision is sampled between two periodic compactions."""
 REVISIONS_SECONDS: Final = 300.0
-"""How often it is compacted by revisions."""
+"""Interval between compactions in revision mode."""
 FIRST_REVISION: Final = 1
-"""That of an empty store: nothing is before it."""
+"""The revision of an empty store. There is no history before it."""
 
 
 class Retention(Protocol):
-    """What is kept."""
+    """A policy that decides how much history is kept."""
 
     step_seconds: float
-    """How often it is asked."""
+    """Interval between calls to `oldest`."""
 
     def oldest(self, now: float, revision: int) -> int:
-        """The oldest revision that is to be kept now; `revision` is the newest."""
+        """Returns the oldest revision to keep, or 0 or less if no compaction is due. `revision` is the current one."""
 
 
 class Periodic:
-    """What is younger than a time."""
+    """Retention policy that keeps the revisions younger than a given duration."""
 
     def __init__(self, seconds: float) -> None:
         self._seconds = seconds
         self.step_seconds = min(seconds, MOST_SECONDS) / LOOKS
         self._noted: deque[tuple[float, int]] = deque()
-        """Moments and their revisions; the first one is as old as the time, as soon as there is such a one."""
+        """Samples of (time, revision). The first is at least as old as the retention time, once such a sample
+        exists."""
         self._compact_at = 0.0
 
     def oldest(self, now: float, revision: int) -> int:
@@ -53,7 +54,7 @@ class Periodic:
 
 
 class Revisions:
-    """So many revisions."""
+    """Retention policy that keeps a fixed number of revisions."""
 
     step_seconds = REVISIONS_SECONDS
 
@@ -65,16 +66,16 @@ class Revisions:
 
 
 class AutoCompaction:
-    """For the turn."""
+    """Schedules compactions according to a retention policy. Runs on the event loop thread."""
 
     def __init__(self, retention: Retention | None) -> None:
         self._retention = retention
         self._look_at = 0.0
         self._wanted = 0
-        """What is to be compacted, until it is."""
+        """The target revision. It is requested repeatedly until the store is compacted to it."""
 
     def tick(self, now: float, revision: int, compacted: int, leads: bool) -> int:
-        """The revision to compact at now, or 0. What is lost on its way is wanted again with the next look."""
+        """Returns the revision to compact at now, or 0 for none. A lost proposal is repeated at the next check."""
         retention = self._retention
         if retention is None or now < self._look_at:
             return 0
@@ -84,6 +85,6 @@ class AutoCompaction:
 
 
 def auto_compaction(config: NodeConfig) -> AutoCompaction:
-    """As the flags say; without them there is none."""
+    """Creates the compaction schedule from the flags. If no retention is set, it never compacts."""
     seconds, revisions = config.compaction_seconds, config.compaction_revisions
     return AutoCompaction(Periodic(seconds) if seconds else Revisions(revisions) if revisions else None)

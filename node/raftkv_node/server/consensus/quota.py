@@ -1,7 +1,7 @@
-"""Whether the backend has room for writes, told once when it has none and once when it has again.
+"""Tracks whether the backend is over its quota, and logs each change once.
 
-etcd raises an alarm, `NOSPACE`, that a person has to disarm. Here writes are taken again by themselves as soon as there
-is room, and the alarm goes with what caused it: it stands until what was refused would be taken.
+etcd raises a `NOSPACE` alarm that an operator has to disarm. RaftKV accepts writes again automatically as soon as there
+is space. The alarm stays active until the rejected write would fit.
 """
 
 from __future__ import annotations
@@ -10,33 +10,34 @@ from raftkv_node.server.process.log import Logger
 from raftkv_node.store.store import Store
 
 ALARM_NO_SPACE = "NOSPACE"
-"""etcd's name."""
+"""The alarm's name in etcd."""
 MOST_OF_QUOTA = 10
-"""No more room than this part of the quota is waited for: an empty backend may be too small for what was refused."""
+"""The free space needed to clear the alarm is at most the quota divided by this value. The rejected write might not fit
+even in an empty backend."""
 
 
 class Quota:
-    """For the turn."""
+    """The quota state of this member's backend. Runs on the event loop thread."""
 
     def __init__(self, store: Store, logger: Logger) -> None:
         self._store = store
         self._logger = logger
         self._refused_bytes = 0
         self.exceeded = False
-        """Whether the alarm stands."""
+        """Whether this member's NOSPACE alarm is active."""
 
     def refused(self, size_bytes: int) -> None:
-        """A write of that size found no room."""
+        """Records that a write of `size_bytes` was rejected for lack of space."""
         self._refused_bytes = max(self._refused_bytes, size_bytes)
         self.look()
 
     def disarmed(self) -> None:
-        """Somebody has disarmed the alarm: a large write that found no room is to keep out small ones no longer."""
+        """Handles a disarmed alarm by forgetting the largest rejected write, so that it no longer blocks small ones."""
         self._refused_bytes = 0
         self.look()
 
     def look(self) -> None:
-        """Find out whether there is room, and tell a change."""
+        """Checks whether the quota is exceeded, and logs a change."""
         store = self._store
         exceeded = store.exceeds_quota(min(self._refused_bytes, store.quota_bytes // MOST_OF_QUOTA))
         if exceeded == self.exceeded:
@@ -49,7 +50,7 @@ class Quota:
             self._logger.info("the backend has room again", in_use_bytes=store.db_size_in_use_bytes)
 
     def reason(self) -> str:
-        """For people: what is wrong, and what to do."""
+        """Returns a human-readable description of the problem and its remedy."""
         used, quota = self._store.db_size_in_use_bytes, self._store.quota_bytes
         return (
             f"{used} of {quota} bytes are in use: writes are refused until keys are deleted and compacted, "

@@ -1,10 +1,11 @@
-"""Linearizable reads: one question to the quorum per turn, and the wait until this member has applied far enough.
+"""Linearizable reads: one ReadIndex request per turn, then a wait until this member has applied the read index.
 
-A turn's reads share one ReadIndex request. Each try has a context of its own, so that a late answer to an earlier try
-is nobody's; a try that fails is repeated until the callers' time is up, since a read changes nothing. While a few tries
-are on their way the next reads gather and share the following one.
+All reads of a turn share one ReadIndex request. Each attempt has its own context, so a late response to an earlier
+attempt is ignored. A failed attempt is retried until the request timeout, which is safe because reads change nothing.
+While the maximum number of attempts is in flight, new reads accumulate and share the next attempt.
 
-What waits is a plain function, called with None once the read may be served from the present state, or with the error.
+A waiting read is a callback. It is called with None once the read may be served from the current state, or with an
+error.
 """
 
 from __future__ import annotations
@@ -26,13 +27,13 @@ MAX_TRIES_IN_FLIGHT: Final = 4
 MAX_WAITING_READS: Final = 50_000
 RETRY_SECONDS: Final = 0.5
 SHARED_SECONDS: Final = 0.5
-"""Reads that came within so long share a try, and the time until which they wait."""
+"""Reads that arrive within this interval share one attempt and one deadline."""
 _CONTEXT: Final = struct.Struct("<Q")
 
 
 @dataclass(slots=True)
 class _Group:
-    """Reads that share a try."""
+    """Reads that share one ReadIndex attempt."""
 
     resumes: list[Resume]
     received: float
@@ -42,7 +43,7 @@ class _Group:
 
 
 class Reads:
-    """Reads that wait for the quorum, or for the applied index."""
+    """The reads that wait for quorum confirmation or for the applied index."""
 
     def __init__(self, timeout_seconds: float) -> None:
         self._timeout = timeout_seconds
@@ -53,17 +54,18 @@ class Reads:
         self._asked: dict[bytes, _Group] = {}
         self._confirmed: list[tuple[int, int, _Group]] = []
         self.waiting = 0
-        """Reads that are not served yet."""
+        """Number of reads that are not served yet."""
         self.failures = 0
         self.slow = 0
 
     def add(self, resume: Resume, now: float) -> None:
-        """Queue a read; at the limit it fails at once."""
+        """Queues a read. Fails it immediately if `MAX_WAITING_READS` reads are already waiting."""
         if self.waiting >= MAX_WAITING_READS:
             resume(TOO_MANY_REQUESTS)
             return
         if self._gathering and self._gathering_since + SHARED_SECONDS <= now:
-            # Without a leader they wait: the first one's time must not end that of one that has just come.
+            # Reads accumulate while there is no leader. Start a new group, so that a new read does not inherit the
+            # deadline of a much older one.
             self._retry.append(_Group(self._gathering, self._gathering_since))
             self._gathering = []
         if not self._gathering:
@@ -72,7 +74,7 @@ class Reads:
         self.waiting += 1
 
     def next_try(self, now: float, has_leader: bool) -> bytes | None:
-        """The context to ask the quorum under now, if anybody waits for it."""
+        """Starts the next ReadIndex attempt and returns its context, or returns None if no attempt should start now."""
         if not has_leader or len(self._asked) >= MAX_TRIES_IN_FLIGHT:
             return None
         if self._retry and self._retry[0].wait_until <= now:
@@ -89,7 +91,7 @@ class Reads:
         return group.context
 
     def confirmed(self, context: bytes, index: int, now: float) -> float | None:
-        """The quorum has answered; returns how long it took, or None if nobody asked (any more)."""
+        """Records the read index for an attempt. Returns the attempt's duration, or None if the context is unknown."""
         group = self._asked.pop(context, None)
         if group is None:
             return None
@@ -98,7 +100,8 @@ class Reads:
         return now - group.started
 
     def failed(self, context: bytes, reason: ReadFailureReason, now: float) -> None:
-        """A try failed: repeat it, at once where a new leader may be known already."""
+        """Schedules a retry of a failed attempt. After a leader change it is immediate, as the new leader may be
+        known."""
         group = self._asked.pop(context, None)
         if group is None:
             return
@@ -108,7 +111,7 @@ class Reads:
         self._retry.append(group)
 
     def serve(self, applied: int) -> None:
-        """Resume the reads that the applied index has reached."""
+        """Resumes the reads whose read index is at most `applied`."""
         while self._confirmed and self._confirmed[0][0] <= applied:
             group = heappop(self._confirmed)[2]
             self.waiting -= len(group.resumes)
@@ -116,7 +119,7 @@ class Reads:
                 resume(None)
 
     def expire(self, now: float) -> None:
-        """End reads that have waited for longer than a request may; ask again where an answer is overdue."""
+        """Fails reads that have exceeded the request timeout, and retries attempts whose response is overdue."""
         for context, group in list(self._asked.items()):
             if group.received + self._timeout <= now:
                 del self._asked[context]
@@ -139,7 +142,7 @@ class Reads:
                 self._end(group, TIMEOUT_WAITING_FOR_APPLIED_INDEX)
 
     def abandon(self, error: EtcdError) -> None:
-        """End all reads."""
+        """Fails all waiting reads with `error`."""
         groups = [*self._asked.values(), *self._retry, *(group for _, _, group in self._confirmed)]
         groups.append(_Group(self._gathering, 0.0))
         self._asked.clear()

@@ -1,11 +1,11 @@
-"""Consensus and its log in the turn: what the core asks for is persisted, sent and applied in the order of D4.
+"""Connects the Raft core to the log: persists, sends and hands over the core's output in the order that D4 requires.
 
-With a ring an append is durable when it returns, so one turn does it all: append with one fence, send what promised
-durability, apply. In disk mode the append is handed to the log's flusher; votes and acknowledgements wait for the
-flush that covers them, and turns go on meanwhile. A hard state that differs only in its commit index waits for the next
-append (it saves work at a restart, no more).
+With a log buffer, an append is durable when it returns. One turn can therefore append with one fence, send the messages
+that promise durability, and apply. In disk mode, the log's flusher thread makes the append durable. Votes and
+acknowledgements wait for the flush that covers them, while the event loop continues. A hard state that differs only in
+its commit index is written with the next append, because it only saves work at a restart.
 
-Old entries that a slow member needs are read on a worker and handed back to the turn.
+Old entries that a slow member needs are read on a worker thread and handed back to the event loop.
 """
 
 from __future__ import annotations
@@ -37,20 +37,21 @@ from raftkv_node.server.process.workers import Workers
 from raftkv_node.store.store import Store
 
 WINDOW_BYTES: Final = 16 << 20
-"""Entries kept in memory for members that lag a little; more lag is served from the log's files."""
+"""Size of the entries that a leader keeps in memory for lagging members. Older entries are read from the log's
+files."""
 FOLLOWER_WINDOW_BYTES: Final = 2 << 20
-"""Of a member that sends to nobody: enough for those who are nearly as far as it is, should it come to lead."""
+"""The same limit for a non-leader. It is enough to serve nearly up-to-date members if this member becomes leader."""
 WINDOW_ENTRIES: Final = 20_000
-"""The bound of both in entries."""
+"""Number of applied entries kept in memory, on both leaders and followers."""
 COMPACT_EVERY_ENTRIES: Final = 1_000
 
 
 class EntriesGone(Exception):
-    """Old entries that a member needs are not in the log any more."""
+    """Raised when old entries that a member needs can no longer be read from the log."""
 
 
 class Fetched(NamedTuple):
-    """Old entries for a member, read on a worker."""
+    """Old entries that a worker thread has read for a lagging member."""
 
     request: FetchRequest
     previous_term: int
@@ -58,7 +59,7 @@ class Fetched(NamedTuple):
 
 
 class Replica:
-    """Drives the consensus core against log and peers."""
+    """Drives the Raft core: writes its output to the log and sends its messages to peers."""
 
     def __init__(
         self,
@@ -82,22 +83,25 @@ class Replica:
         self._blocked: tuple[Ready, list[Record]] | None = None
         self._restoring: tuple[int, Snapshot] | None = None
         self.restored: Snapshot | None = None
-        """A snapshot that has replaced the log, durably: the store is to take it over."""
+        """A snapshot that has durably replaced the log and must now be installed in the store."""
         self.committed: deque[tuple[Entry, float]] = deque()
-        """Entries to apply, in order, and when they were known to be committed."""
+        """Entries to apply, in order, each with the time at which it was known to be committed."""
         self.append_began = self.durable_at = 0.0
-        """When the latest append began, and when the latest Ready became durable."""
+        """Time at which the latest append began, and time at which the latest `Ready` became durable."""
         self.acknowledged_index = 0
-        """Highest index of the own log that another member has acknowledged."""
+        """Highest index of this member's log that another member has acknowledged."""
         self.receipts: dict[int, tuple[int, int]] = {}
-        """By member the newest (term, index) that it has promised since its last hello: it was durable there (M5)."""
+        """The latest (term, index) that each member has acknowledged as durable since its last handshake (M5)."""
 
     # -- input --------------------------------------------------------------------------------------------------------
 
     def step(self, messages: Sequence[Message]) -> None:
-        """Give the core the messages of this turn; remember whose acknowledgement completed a quorum."""
+        """Passes received messages to the Raft core, and counts whose acknowledgement completed a quorum.
+
+        Appends that carry entries are dropped while the log buffer is full.
+        """
         raft = self.raft
-        full: bool | None = None  # asked once, and only where it matters
+        full: bool | None = None  # computed at most once, and only if needed
         for message in messages:
             if message.type == APPEND_RESPONSE:
                 before = raft.commit_index
@@ -119,7 +123,7 @@ class Replica:
                     self._note_receipt(message)
 
     def _note_receipt(self, message: Message) -> None:
-        """A promise was received: its sender had it durably."""
+        """Records the (term, index) of a vote or an acknowledgement, which its sender has stored durably."""
         term, index = message.term, message.index
         known = self.receipts.get(message.sender)
         if known is None or term > known[0] or (term == known[0] and index > known[1]):
@@ -128,7 +132,10 @@ class Replica:
     # -- output -------------------------------------------------------------------------------------------------------
 
     def advance(self) -> list[Ready]:
-        """Work off what the core has to say; returns it for what concerns others (reads, configuration, leader)."""
+        """Processes the core's pending output, and returns each `Ready` for the caller to handle the remaining parts.
+
+        Those parts include reads, configuration changes and leader changes.
+        """
         if self._fetched:
             self._take_fetched()
         if self._unflushed:
@@ -141,9 +148,10 @@ class Replica:
             if ready.messages:
                 self._send(ready.messages)
                 if ready.entries:
-                    self._flush()  # the others append while this one does
+                    self._flush()  # lets the followers append in parallel with this member
             if ready.snapshot is not None:
-                # what was to be applied is in it; what follows waits for it
+                # The snapshot covers the entries that were waiting to be applied. Later entries wait until it is
+                # installed.
                 self.committed.clear()
                 self._restoring = (ready.number, ready.snapshot)
             if ready.committed_entries:
@@ -155,7 +163,10 @@ class Replica:
         return taken
 
     def _persist(self, ready: Ready) -> bool:
-        """Step 1 and 3 of the core's contract. False: the buffer is full; the rest waits until more is drained."""
+        """Writes a `Ready` to the log and reports it as persisted once durable (steps 1 and 3 of the core's contract).
+
+        Returns False if the log buffer is full. The remaining records then wait until more of it is drained.
+        """
         if ready.hard_state is not None:
             self._lazy_hard_state = ready.hard_state
         if not ready.must_sync and not ready.configuration:
@@ -177,8 +188,10 @@ class Replica:
         return self._write(ready, batch)
 
     def _write(self, ready: Ready, batch: list[Record]) -> bool:
-        """Append the records, in parts where they are more than the buffer has room for: what a crash leaves of them is
-        a shorter log that promised nothing."""
+        """Appends the records, in parts if they do not fit in the log buffer. Returns False if some have to wait.
+
+        A crash between two parts leaves a shorter log, which is safe because none of it was acknowledged.
+        """
         self.append_began = monotonic()
         try:
             lsn = self.log.append(batch)
@@ -200,7 +213,10 @@ class Replica:
         return True
 
     def _fitting(self, batch: list[Record]) -> int:
-        """How many records to try, at least one: half of the room, since a record does not wrap around the end."""
+        """Returns how many records of `batch` to try to append, at least one.
+
+        Only half of the free space is used, because a record cannot wrap around the end of the ring.
+        """
         room = self.log.headroom() // 2
         for number, record in enumerate(batch):
             room -= records.record_bytes(len(record[4]))
@@ -209,7 +225,7 @@ class Replica:
         return len(batch)
 
     def _unblock(self) -> bool:
-        """Go on with a write that found the buffer full; whether nothing is in the way any more."""
+        """Retries a write that found the log buffer full. Returns True if no write is blocked any more."""
         if self._blocked is None:
             return True
         (ready, batch), self._blocked = self._blocked, None
@@ -217,11 +233,12 @@ class Replica:
 
     @property
     def blocked(self) -> bool:
-        """Whether the buffer is full: nothing is taken from the core until more is drained."""
+        """Whether a write is waiting for space in the log buffer. No output is taken from the core until it
+        succeeds."""
         return self._blocked is not None
 
     def _after(self, ready: Ready, lsn: int = 0) -> None:
-        """Send what promises durability, once it holds; report it to the core."""
+        """Sends the messages that promise durability and notifies the core, now or once `lsn` is durable."""
         if not self._unflushed and (lsn == 0 or self.log.durable_lsn >= lsn):
             self._durable(ready.number, ready.messages_after_persist)
         else:
@@ -243,11 +260,11 @@ class Replica:
 
     @property
     def installing(self) -> bool:
-        """Whether a snapshot has replaced the log, and not yet the store: nothing is applied meanwhile."""
+        """Whether a snapshot has replaced the log but not yet the store. No entries are applied in that state."""
         return self._restoring is not None or self.restored is not None
 
     def store_replaced(self) -> None:
-        """The store has taken the snapshot over."""
+        """Reports to the core that the store has installed the snapshot."""
         assert self.restored is not None
         self.raft.applied(self.restored.index)
         self.restored = None
@@ -255,7 +272,8 @@ class Replica:
     # -- applied ------------------------------------------------------------------------------------------------------
 
     def applied(self, index: int) -> None:
-        """Report entries as applied; forget old ones in memory now and then."""
+        """Reports the entries up to `index` as applied, and trims the in-memory entries when they exceed their
+        limits."""
         raft = self.raft
         raft.applied(index)
         base = raft.window_base_index
@@ -305,9 +323,10 @@ class Replica:
 
 
 def initial_state(recovered: Recovered, log: Log, store: Store, founding: Configuration) -> InitialState:
-    """What the core starts from: the entries above what the backend holds, and the configuration that it has applied.
+    """Builds the core's initial state from the backend's applied configuration and the entries after its applied index.
 
-    Raises :class:`Refused` (*corrupt*) where the log does not reach down to the backend, or ends below it (D15).
+    Raises :class:`Refused` (*corrupt*) if the log starts after the backend's applied entry, ends before it, or has a
+    different term for it (D15).
     """
     base_index, base_term = store.applied_index, store.applied_term
     last = recovered.last_index
@@ -352,7 +371,10 @@ def raft_config(
     pre_vote: bool,
     random: Callable[[int, int], int],
 ) -> Config:
-    """The core's settings for a node. Entries may be applied before their own flush: the backend commits behind it."""
+    """Returns the Raft core's settings for a member.
+
+    Entries may be applied before they are durable locally, because the backend commits only entries that are durable.
+    """
     return Config(
         id=member_id,
         random=random,

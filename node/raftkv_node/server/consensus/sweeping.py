@@ -1,10 +1,10 @@
-"""Forgets compacted history beside everything else, and never at the expense of it.
+"""Removes compacted history in the background, without slowing down client requests.
 
-What a compaction makes unreachable is looked for key by key, on every member at once and on the thread that serves
-clients. Done in one go that is felt: the slowest renewals of a million leases take four times as long. So it gets a
-share of the thread's time, in slices: a small one, unless clients make history so fast that it would fall behind. A
-share and not a slice for each turn: the turns of a saturated member are long, and change more keys than one slice looks
-at.
+The records that a compaction makes unreachable are found key by key. This happens on all members at the same time, on
+the thread that serves clients. Doing it all at once is noticeable: with a million leases, the slowest renewals take
+four times as long. The sweep therefore runs in slices and gets a share of the thread's time. The share is small, unless
+clients create history so fast that the sweep would fall behind. One slice per turn would not be enough, because a
+saturated member's turns are long and change more keys than one slice examines.
 """
 
 from __future__ import annotations
@@ -15,28 +15,30 @@ from typing import Final
 from raftkv_node.store.store import SWEEP_KEYS, Store
 
 REST_PER_WORK: Final = 19.0
-"""A twentieth of the thread's time."""
+"""Ratio of pause to work. It gives the sweep a twentieth of the thread's time."""
 HURRIED_REST_PER_WORK: Final = 4.0
-"""A fifth. To forget a record takes less than a quarter of what it took to make it."""
+"""Ratio of pause to work under heavy writes, which gives the sweep a fifth of the thread's time. Removing a record
+takes less than a quarter of the time that creating it took."""
 HURRY_CHANGES: Final = SWEEP_KEYS // 4
-"""So many since the last slice end its rest early."""
+"""Number of changes since the last slice that ends the pause early."""
 MAX_WORK_SECONDS: Final = 0.004
-"""In one turn."""
+"""Maximum time spent on the sweep in one turn."""
 
 
 class Sweeping:
-    """When the next slice is due."""
+    """Schedules the slices of the sweep that removes compacted history."""
 
     def __init__(self) -> None:
         self.due_at: float | None = None
-        """None: nothing is to be done, or what is left has to wait for reads or for a commit."""
+        """Time at which the next slice is due. None if there is no work, or if the rest waits for reads or for a
+        commit."""
         self._hurried_at = 0.0
         self._rests_since = 0.0
         self._changes = 0
-        """That the store had made then."""
+        """The store's total of puts and deletes at the end of the last slice."""
 
     def run(self, store: Store) -> None:
-        """If it is time: does one slice, and in a hurry as many more as the rest before them has paid for."""
+        """Runs one slice if it is due. Under heavy writes, runs more slices in proportion to the preceding pause."""
         if not store.compacting:
             self.due_at = None
             return

@@ -1,8 +1,8 @@
-"""The time in the log: so that a backup of the log can be restored to a moment.
+"""Writes timestamps into the Raft log, so that a backup of the log can be restored to a point in time.
 
-Entries carry no time of their own, which would cost each write something. Instead the leader appends an entry that says
-how late it is, a second after the last such one at the earliest, and only behind entries that have none behind them: an
-idle cluster writes nothing. All that stands before it was there by then.
+Entries carry no timestamp of their own, because that would add a cost to every write. Instead the leader appends a
+timestamp entry at most once per second. It does so only if entries were appended since the last timestamp, so an idle
+cluster writes nothing. Every entry before a timestamp entry existed at that time.
 """
 
 from __future__ import annotations
@@ -16,16 +16,16 @@ from raftkv_node.store.store import Store
 
 SECONDS: Final = 1.0
 NO_MEMBER: Final = 0
-"""The origin of these entries: they are no writes of clients that came through a member."""
+"""The origin of timestamp entries. They are not client writes that arrived through a member."""
 
 
 def unix_milliseconds() -> int:
-    """By this machine's clock."""
+    """Returns this host's wall-clock time in milliseconds since the Unix epoch."""
     return int(time() * 1000)
 
 
 class TimeMarks:
-    """See the module's text. For the turn."""
+    """Appends timestamp entries to the log while this member is the leader. Runs on the event loop thread."""
 
     def __init__(self, raft: Raft, store: Store) -> None:
         self._raft = raft
@@ -34,15 +34,18 @@ class TimeMarks:
         self._marked_index = self._said = 0
 
     def tick(self, now: float, level: int) -> None:
-        """A leader, who can append now: says the time if it is due. `level`: the cluster's feature level (L5)."""
+        """Appends a timestamp entry if one is due. Must be called only on a leader that can append now.
+
+        `level` is the cluster's feature level (L5).
+        """
         raft, store = self._raft, self._store
         if now < self._next or raft.last_index <= self._marked_index or level < commands.LEVELS[commands.TIME]:
             return
         if store.applied_term != raft.term:
-            return  # what leaders before have said may not be applied yet
+            return  # timestamps from earlier leaders may not be applied yet
         moment = unix_milliseconds()
         if moment <= max(self._said, store.newest_time):
-            return  # a clock that was put back, or another leader's that is ahead
+            return  # the clock was set back, or an earlier leader's clock was ahead
         payload = commands.MOMENT.pack(moment)
         try:
             ref = raft.propose(commands.encode_batch(NO_MEMBER, moment, (commands.TIME,), (payload,)))

@@ -1,17 +1,23 @@
-"""Clients' writes on their way: waiting to be proposed, proposed and waiting to be applied, answered.
+"""Tracks client writes from the queue, through their proposal, until they are applied or fail.
 
-What one turn accepts travels as one entry. The requests of an entry are numbered consecutively from its first sequence,
-which starts at a random number in each life of the process, so that an entry of an earlier life finds nobody waiting.
+The writes accepted in one turn are proposed as one entry. An entry's requests are numbered consecutively from its first
+sequence number. The numbering starts at a random value in each process, so an entry from before a restart matches no
+waiting client.
 
-A proposal whose fate is unknown is never handed over again (M16). Its fate is known when it is applied; when the leader
-has refused it; or when an entry of a later term than it was handed over in is applied here, and it was not applied
-before. For a leader takes proposals in its own term only, and terms never fall along the log: it is not in it, and
-never will be. What is so known to be lost waits to be proposed again, as if it had just come; a change of the leader is
-to its callers a delay, and most often not even that, because the new leader has it in its log. Where entries are passed
-over (a snapshot has their effect), what was handed over before is of unknown fate for ever, and its callers are told.
+A proposal whose outcome is unknown is never submitted again (M16). The outcome is known in three cases:
 
-Holding new writes back while some entries are on their way makes entries larger just when the machine is busy, and
-costs an idle one nothing.
+- The proposal is applied.
+- The leader has rejected it.
+- It has not been applied, and an entry is applied whose term is later than the term in which it was submitted. A leader
+  accepts proposals only in its own term, and terms never decrease along the log, so the proposal is not in the log and
+  never will be.
+
+A proposal that is known to be lost is queued again. For clients a leader change is therefore only a delay, and usually
+not even that, because the new leader has the entry in its log. If a snapshot replaces entries, the outcome of the
+proposals in flight can never be known, and their clients receive an error.
+
+New writes are held back while several entries are in flight. That makes entries larger when the machine is busy, and
+costs nothing when it is idle.
 """
 
 from __future__ import annotations
@@ -28,32 +34,32 @@ from raftkv_node.store import commands
 from raftkv_node.store.errors import TOO_MANY_REQUESTS, EtcdError
 
 SHARED_SECONDS: Final = 0.5
-"""Requests that came within so long may share an entry, and with it the time until which they wait."""
+"""Requests that arrive within this interval may share an entry, and therefore a deadline."""
 NOBODY: Final = 0
-"""The call id of a command that no client waits for. (The engine's ids start at 1.)"""
+"""The call ID of a command that no client waits for. The engine's IDs start at 1."""
 _CALLER: Final = bytes((commands.CALLER,))
 
 
 @dataclass(frozen=True, slots=True)
 class WriteLimits:
-    """Bounds of what waits; what happens at each is said beside it."""
+    """Limits on batching and on queued writes. Each field describes the behavior at its limit."""
 
     max_batch_requests: int = 1024
-    """Requests in an entry; more wait for the next one."""
+    """Maximum number of requests in an entry. Further requests wait for the next entry."""
     max_batch_bytes: int = 1 << 20
-    """Bytes in an entry, but at least one request; more wait for the next one."""
+    """Maximum size of an entry, which always holds at least one request. Further requests wait for the next entry."""
     max_entries_in_flight: int = 4
-    """Own entries that are proposed and not applied; at the limit new writes wait."""
+    """Maximum number of this member's entries that are proposed but not applied. At the limit, new writes wait."""
     max_waiting_requests: int = 50_000
-    """Writes that wait to be proposed; one more is answered with etcd's "too many requests"."""
+    """Maximum number of queued writes. Further writes fail with etcd's "too many requests"."""
     max_waiting_bytes: int = 128 << 20
-    """Bytes of writes that wait to be proposed; at the limit as above."""
+    """Maximum total size of queued writes. Above it, new writes fail with etcd's "too many requests"."""
 
 
 @final
 @mypyc_attr(acyclic=True)
 class Proposal:
-    """An entry of this member's own on its way. Times are of the turn's clock, in seconds; 0: not yet."""
+    """An in-flight entry that this member proposed. Times are monotonic, in seconds, and 0 until the event occurs."""
 
     __slots__ = (
         "acknowledged",
@@ -78,21 +84,21 @@ class Proposal:
         self.kinds = kinds
         self.payloads = payloads
         self.received = received
-        """When the first of its requests arrived."""
+        """Arrival time of the entry's first request."""
         self.proposed = 0.0
         self.logged = 0.0
-        """When its append to the own log began; by then it is on its way to the others, too."""
+        """Time at which the local append began. By then the entry has also been sent to the other members."""
         self.durable = 0.0
         self.acknowledged = 0.0
-        """When another member first acknowledged it."""
+        """Time at which another member first acknowledged the entry."""
         self.term = 0
-        """Where it stands in the own log; 0: it was forwarded."""
+        """With `index`, the entry's position in the local log. Both are 0 if the proposal was forwarded."""
         self.index = 0
         self.handed_term = 0
-        """The term in which it was handed over: that of its entry, if it ever becomes one."""
+        """The term in which the proposal was submitted. If it ever becomes an entry, the entry has this term."""
 
     def groups(self) -> list[Group]:
-        """Its requests, those of one kind and caller together that stand together."""
+        """Returns the proposal's requests, with consecutive requests of the same kind and caller grouped together."""
         result: list[Group] = []
         caller = b""
         for kind, call_id, payload in zip(self.kinds, self.call_ids, self.payloads, strict=True):
@@ -107,13 +113,14 @@ class Proposal:
 
 
 Errors = list[tuple[int, EtcdError]]
-"""Calls to end, and how."""
+"""Calls to fail, as (call ID, error) pairs."""
 Group = tuple[int, list[int], list[bytes], float, bytes]
-"""Requests of one kind: calls, payloads, when they arrived, and whose they are (`commands.CALLER`)."""
+"""Requests of one kind, as (kind, call IDs, payloads, arrival time, caller). See `commands.CALLER` for the caller."""
 
 
 def bytes_of(payloads: list[bytes]) -> int:
-    """All of them together. (`sum(map(len, payloads))` goes through three objects where this is compiled.)"""
+    """Returns the total size of the payloads. In compiled code, `sum(map(len, payloads))` would go through three
+    objects."""
     size = 0
     for payload in payloads:
         size += len(payload)
@@ -121,7 +128,7 @@ def bytes_of(payloads: list[bytes]) -> int:
 
 
 class Writes:
-    """The queue before the log, and what is between log and answer."""
+    """The queue of writes that wait to be proposed, and the proposals that wait to be applied."""
 
     def __init__(self, first_seq: int, limits: WriteLimits, timeout_seconds: float) -> None:
         self._limits = limits
@@ -130,16 +137,16 @@ class Writes:
         self._queue: deque[Group] = deque()
         self._waiting_bytes = 0
         self.waiting = 0
-        """Requests that are not proposed yet."""
+        """Number of requests that are not proposed yet."""
         self._in_flight: dict[int, Proposal] = {}
         self._by_index: deque[Proposal] = deque()
         self.pending = 0
-        """Requests that are proposed and not answered."""
+        """Number of requests that are proposed but not answered."""
         self.passed_index = 0
-        """The last entry that was applied here."""
+        """Index of the last entry that this member applied."""
 
     def accept(self, kind: int, call_ids: list[int], payloads: list[bytes], now: float, caller: bytes = b"") -> Errors:
-        """Queues writes of one kind and caller; returns those that there is no room for."""
+        """Queues writes of one kind and caller. Returns errors for those that do not fit in the queue."""
         room = self._limits.max_waiting_requests - self.waiting
         refused: Errors = []
         if len(call_ids) > room or self._waiting_bytes > self._limits.max_waiting_bytes:
@@ -153,7 +160,7 @@ class Writes:
         return refused
 
     def cancel(self, call_ids: Collection[int]) -> None:
-        """Drop writes that nobody waits for any more and that are not proposed yet."""
+        """Drops the writes of cancelled calls, unless they are already proposed."""
         kept: deque[Group] = deque()
         for kind, ids, payloads, arrived, caller in self._queue:
             if not any(one in call_ids for one in ids):
@@ -167,11 +174,14 @@ class Writes:
         self._queue = kept
 
     def may_propose(self) -> bool:
-        """Whether something waits and the entries in flight leave room for one more."""
+        """Returns True if writes are queued and the in-flight limit allows another entry."""
         return bool(self._queue) and len(self._in_flight) < self._limits.max_entries_in_flight
 
     def take(self, now: float, small: bool = False) -> Proposal:
-        """The next entry, made of what waits, or an eighth of it; it counts as in flight until it is settled."""
+        """Builds the next proposal from queued writes. It counts as in flight until it is settled.
+
+        If `small` is set, the batch limits are reduced to an eighth.
+        """
         call_ids: list[int] = []
         kinds: list[bytes] = []
         payloads: list[bytes] = []
@@ -212,21 +222,21 @@ class Writes:
         return proposal
 
     def appended(self, proposal: Proposal, term: int, index: int) -> None:
-        """The own log has the entry there: this member leads."""
+        """Records the position at which this member, as the leader, appended the proposal to its log."""
         proposal.term, proposal.index = term, index
         proposal.handed_term = term
         self._by_index.append(proposal)
 
     def appended_entries(self) -> Iterable[Proposal]:
-        """Own entries in the own log that are not settled."""
+        """Returns the unsettled proposals that this member appended to its own log."""
         return self._by_index
 
     def find(self, first_seq: int) -> Proposal | None:
-        """The proposal with that first sequence, if anybody still waits for it."""
+        """Returns the in-flight proposal that starts at `first_seq`, or None."""
         return self._in_flight.get(first_seq)
 
     def settle(self, first_seq: int) -> Proposal | None:
-        """The proposal that an applied entry of this member carries, if anybody still waits for it."""
+        """Removes and returns the in-flight proposal that starts at `first_seq`. Returns None if there is none."""
         proposal = self._in_flight.pop(first_seq, None)
         if proposal is None:
             return None
@@ -237,14 +247,16 @@ class Writes:
         return proposal
 
     def refused(self, first_seq: int, error: EtcdError = LEADER_CHANGED) -> Errors:
-        """The leader did not take the entry: it is certainly not in the log."""
+        """Settles a proposal as failed, for example because the leader rejected it, and returns `error` for each
+        call."""
         proposal = self.settle(first_seq)
         return [] if proposal is None else [(call_id, error) for call_id in proposal.call_ids]
 
     def propose_again(self, first_seq: int) -> None:
-        """The proposal is certainly not in the log, and never will be: its requests go first when it is proposed next.
+        """Puts a proposal's requests back at the front of the queue.
 
-        They may exceed the bounds of what waits by the entries in flight.
+        The caller must know that the proposal is not in the log and never will be. The queue may exceed its limits by
+        the size of the entries in flight.
         """
         proposal = self.settle(first_seq)
         if proposal is None:
@@ -255,7 +267,11 @@ class Writes:
             self._waiting_bytes += bytes_of(group[2])
 
     def passed(self, index: int, term: int) -> Errors:
-        """An entry was applied (its own proposal, if any, was settled before); what this tells of the others."""
+        """Records an applied entry, and requeues the proposals from earlier terms, which are now known to be lost.
+
+        The entry's own proposal, if any, must already be settled. If indexes were skipped, returns errors for all
+        proposals in flight.
+        """
         if index > self.passed_index + 1:
             return self.skipped_to(index)
         self.passed_index = index
@@ -266,7 +282,10 @@ class Writes:
         return []
 
     def skipped_to(self, index: int) -> Errors:
-        """A snapshot has the effect of the entries up to here: what is in flight may be among them."""
+        """Handles a snapshot that covers the entries up to `index`, and returns errors for all proposals in flight.
+
+        Their outcome is unknown, because the snapshot may include them.
+        """
         self.passed_index = index
         errors: Errors = []
         for first_seq in list(self._in_flight):
@@ -274,7 +293,7 @@ class Writes:
         return errors
 
     def expire(self, now: float, has_leader: bool) -> Errors:
-        """What has waited for longer than a request may."""
+        """Removes the writes that have exceeded the request timeout, and returns their errors."""
         errors: Errors = []
         while self._queue and self._queue[0][3] + self._timeout <= now:
             _, call_ids, payloads, _, _ = self._queue.popleft()
@@ -287,7 +306,7 @@ class Writes:
         return errors
 
     def abandon(self, error: EtcdError) -> Errors:
-        """Everything that waits, at the end."""
+        """Removes all queued and in-flight writes at shutdown, and returns `error` for each."""
         errors: Errors = [(call_id, error) for _, call_ids, _, _, _ in self._queue for call_id in call_ids]
         self._queue.clear()
         self.waiting = self._waiting_bytes = 0
@@ -297,7 +316,7 @@ class Writes:
 
 
 def _fitting(payloads: list[bytes], requests: int, size_bytes: int) -> int:
-    """How many of the payloads fit, at least one."""
+    """Returns how many of the payloads fit within both limits, at least one."""
     if len(payloads) <= requests and bytes_of(payloads) <= size_bytes:
         return len(payloads)
     number, total = 0, 0
