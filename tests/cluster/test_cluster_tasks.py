@@ -218,7 +218,8 @@ def test_task_12_moves_from_a_running_etcd(installed: Trial, kubectl: Kubectl) -
     finally:
         history = source.stop()
     with _writes(moved):
-        kubectl.run("delete", "statefulset", "etcd")
+        kubectl.run("delete", "statefulset", "etcd", "--cascade=foreground")
+        moved.patch({"bootstrap": {"follow": fields(12, "sourceIsClosed:")}})
         moved.wait("Done", lambda: '"Done"' in shell(read_phase) and settled(kubectl, 3))
     check_writes(member_pods(kubectl), history)
 
@@ -232,8 +233,8 @@ def test_task_09_leaves_a_host_and_replaces_a_broken_one(demo: Trial) -> None:
 
         broken = max(member_hosts(demo).values())  # never node-1, whose Node object the tests' kube-proxy watches
         hosts.kill(broken)
+        demo.wait("the loss", lambda: demo.says(f"host {broken} is not ready"))
         shell(inline(9, "kubectl raftkv replace"))
-        demo.wait("the loss", lambda: demo.status()["readyReplicas"] == 2)
         shell(inline(9, "kubectl delete node"), {"NAME": broken})
         demo.wait("another host", lambda: broken not in member_hosts(demo).values() and settled(KUBECTL, 3))
     setup.ensure_workers(_HOSTS)
