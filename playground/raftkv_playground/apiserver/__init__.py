@@ -1,7 +1,12 @@
-"""The playground's Kubernetes API server. Start it with ``server.serve``; talk to it over HTTPS only.
+"""The playground's Kubernetes API server. Start it with ``server.serve``. Clients access it only over HTTPS.
 
-A request's way: ``server`` (listening, credentials) -> ``api`` (authentication, authorization, routing) ->
-``resources`` (the steps of every write), ``watching`` (list and watch), ``subresources``, ``reviews``, ``proxy`` ->
-``store``. What differs by kind is in ``kinds`` (the model), ``builtins`` and ``strategies`` (built-in kinds) and
-``crd`` (custom ones); ``schema`` knows what values look like; ``fields`` keeps track of who wrote which field.
+A request passes through these modules in order:
+
+1. ``server``: listens and manages credentials.
+2. ``api``: authenticates, authorizes and routes the request.
+3. ``resources`` (the steps of every write), ``watching`` (list and watch), ``subresources``, ``reviews`` or ``proxy``.
+4. ``store``: holds the objects.
+
+Kind-specific behaviour is in ``kinds`` (the data model), ``builtins`` and ``strategies`` (built-in kinds), and ``crd``
+(custom resources). ``schema`` describes the structure of values. ``fields`` tracks which manager owns each field.
 """

@@ -1,4 +1,4 @@
-"""``python -m raftkv_playground.apiserver``: one API server, until SIGINT or SIGTERM."""
+"""Entry point of ``python -m raftkv_playground.apiserver``, which runs an API server until SIGINT or SIGTERM."""
 
 from __future__ import annotations
 

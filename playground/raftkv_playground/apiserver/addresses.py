@@ -1,4 +1,4 @@
-"""Addresses of services: cluster IPs from one network, and node ports."""
+"""Allocation of Service cluster IPs and node ports."""
 
 from __future__ import annotations
 
@@ -13,7 +13,11 @@ ATTEMPTS = 1000
 
 
 class Addresses:
-    """Free addresses are found by looking at the services that exist; there is no second record to go stale."""
+    """Allocator of cluster IPs and node ports.
+
+    The allocator finds free addresses by scanning the existing Services, so it has no separate record that could become
+    stale.
+    """
 
     def __init__(self, store: Store, network: str) -> None:
         self._store = store
@@ -23,7 +27,10 @@ class Addresses:
         return {str(s["spec"].get("clusterIP")) for s in self._store.scan(("", "services"))}
 
     def allocate(self) -> str:
-        """A random free address of the network. 500 when none was found in ``ATTEMPTS`` tries."""
+        """Returns a random free address in the service network.
+
+        Raises a 500 failure if none is found in ``ATTEMPTS`` tries.
+        """
         used = self._used()
         first, size = int(self._network.network_address), self._network.num_addresses
         for _ in range(ATTEMPTS):
@@ -33,7 +40,7 @@ class Addresses:
         raise Failure(500, "InternalError", "failed to allocate a serviceIP: range is full")
 
     def claim(self, address: str, name: str) -> None:
-        """Check an address that a client chose."""
+        """Validates a client-chosen cluster IP. Raises a 422 failure if it is malformed, out of range or in use."""
         try:
             parsed = ipaddress.ip_address(address)
         except ValueError:

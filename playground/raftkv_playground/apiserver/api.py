@@ -1,4 +1,4 @@
-"""The HTTP front: authentication, authorization, and the way of each request to its handler."""
+"""The HTTP front end, which authenticates and authorizes each request and routes it to its handler."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ _APPLY = "application/apply-patch+yaml"
 
 
 class Api:
-    """Handles every request; ``handle`` is the one entry."""
+    """Dispatcher for all HTTP requests. ``handle`` is the only entry point."""
 
     def __init__(
         self,
@@ -101,7 +101,7 @@ class Api:
             self.authorizer.check(user, Attributes(verb, path=path))
             return self._other(request, path)
         attributes = attributes_of(request.method, target, request.query)
-        # Counted as they come: a watch must not be missing for as long as it lasts.
+        # Count requests on arrival. Otherwise a watch would be missing from the metrics until it ends.
         self._requests[user.name, attributes.verb, attributes.full_resource] += 1
         self.authorizer.check(user, attributes)
         kind = self.registry.find(target.group, target.version, target.plural)
@@ -114,7 +114,10 @@ class Api:
         return await self._resource(request, kind, target, user, warnings)
 
     def _impersonated(self, request: web.Request, user: User) -> User:
-        """The user that the request acts as (kubectl's ``--as`` and ``--as-group``), if the real one may."""
+        """Returns the effective user after impersonation (kubectl's ``--as`` and ``--as-group``).
+
+        Raises a 403 failure if the authenticated user lacks the ``impersonate`` permission.
+        """
         name = request.headers.get("Impersonate-User")
         groups = request.headers.getall("Impersonate-Group", [])
         if not name:
@@ -162,8 +165,11 @@ class Api:
         raise PlainNotFound
 
     def _metrics(self) -> str:
-        """The requests so far, in Prometheus' text format. Who asked is a label, which the real server's counter lacks:
-        here it is known what each client costs."""
+        """Returns the request counters in the Prometheus text format.
+
+        Unlike the real API server's counter, this one has a ``user`` label, which shows the load that each client
+        causes.
+        """
         name = "raftkv_playground_apiserver_requests_total"
         lines = [f"# HELP {name} Requests by user, verb and resource, counted as they come.", f"# TYPE {name} counter"]
         for (user, verb, resource), count in sorted(self._requests.items()):
@@ -208,7 +214,7 @@ class Api:
     def _one(
         self, request: web.Request, kind: Kind, item: Object, status: int = 200, warnings: list[str] | None = None
     ) -> web.Response:
-        """One object in the form that the client wants."""
+        """Returns a response with one object in the format that the Accept header requests."""
         wanted = wanted_of(request)
         if wanted.form == "table":
             meta = {"resourceVersion": item["metadata"].get("resourceVersion", "")}
@@ -348,7 +354,7 @@ def _namespace(kind: Kind, target: Target) -> str:
 
 
 def apply_patch(media: str, old: Object, patch: Any, kind: Kind) -> Object:
-    """A plain patch of any of the three types."""
+    """Returns ``old`` with a JSON patch, JSON merge patch or strategic merge patch applied, depending on ``media``."""
     if media == _JSON:
         return patches.json_patch(old, patch)
     if not isinstance(patch, dict):

@@ -1,9 +1,11 @@
-"""Who is asking (bearer tokens), and what they may do (RBAC).
+"""Authentication with bearer tokens, and authorization with RBAC.
 
-Tokens are random strings that the server keeps in memory: static ones handed out at start (the admin's, and those of
-ServiceAccounts for the playground's own processes), and those that ``serviceaccounts/token`` issues, which expire and
-die with their account. Members of ``system:masters`` may do everything; everyone else what Roles and ClusterRoles
-bound to them say.
+Tokens are random strings that the server keeps in memory. Static tokens are created at startup for the admin and for
+the ServiceAccounts of the playground's own processes. Tokens issued through ``serviceaccounts/token`` expire, and also
+become invalid when their ServiceAccount is deleted.
+
+Members of ``system:masters`` have all permissions. Other users have the permissions of the Roles and ClusterRoles that
+are bound to them.
 """
 
 from __future__ import annotations
@@ -29,7 +31,7 @@ class User:
     extra: tuple[tuple[str, tuple[str, ...]], ...] = ()
 
     def info(self) -> Object:
-        """The ``UserInfo`` of reviews."""
+        """Returns the user as a ``UserInfo`` object for review responses."""
         out: Object = {"username": self.name}
         if self.uid:
             out["uid"] = self.uid
@@ -43,7 +45,7 @@ ANONYMOUS = User("system:anonymous", ("system:unauthenticated",))
 
 
 def service_account(namespace: str, name: str, uid: str = "") -> User:
-    """The user that a ServiceAccount is."""
+    """Returns the user name and groups under which a ServiceAccount authenticates."""
     groups = ("system:serviceaccounts", f"system:serviceaccounts:{namespace}", "system:authenticated")
     return User(f"system:serviceaccount:{namespace}:{name}", groups, uid)
 
@@ -57,7 +59,7 @@ class _Issued:
 
 @dataclass(frozen=True, slots=True)
 class Attributes:
-    """What a request wants to do: a verb on a resource, or (``path``) on a URL that is none."""
+    """The authorization attributes of a request: a verb and either a resource or a non-resource URL (``path``)."""
 
     verb: str
     group: str = ""
@@ -74,18 +76,18 @@ class Attributes:
 
 
 class Authenticator:
-    """Tokens and the users that they stand for."""
+    """Maps bearer tokens to users."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
         self._tokens: dict[str, _Issued] = {}
 
     def add(self, token: str, user: User) -> None:
-        """A static token, valid as long as the server runs."""
+        """Registers a static token, which is valid until the server exits."""
         self._tokens[token] = _Issued(user)
 
     def issue(self, namespace: str, account: Object, seconds: int) -> tuple[str, float]:
-        """A token of a ServiceAccount, and when it expires (seconds since the epoch)."""
+        """Issues a token for a ServiceAccount. Returns the token and its expiry time in seconds since the epoch."""
         now = time.time()
         for old in [t for t, i in self._tokens.items() if i.expires is not None and i.expires < now]:
             del self._tokens[old]
@@ -96,7 +98,7 @@ class Authenticator:
         return token, expires
 
     def user_of(self, token: str) -> User | None:
-        """The user of a valid token."""
+        """Returns the token's user, or None if the token is unknown or expired or its ServiceAccount was deleted."""
         issued = self._tokens.get(token)
         if issued is None or (issued.expires is not None and issued.expires < time.time()):
             return None
@@ -107,7 +109,10 @@ class Authenticator:
         return issued.user
 
     def authenticate(self, header: str | None) -> User:
-        """The user of an Authorization header; none is anonymous, a bad one 401."""
+        """Returns the user for an Authorization header.
+
+        A request without the header is anonymous. An invalid header raises a 401 failure.
+        """
         if not header:
             return ANONYMOUS
         scheme, _, token = header.partition(" ")
@@ -118,7 +123,7 @@ class Authenticator:
 
 
 class Authorizer:
-    """RBAC over the stored roles and bindings."""
+    """RBAC authorizer that evaluates the stored roles and bindings."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
@@ -129,7 +134,7 @@ class Authorizer:
         return any(_rule_allows(rule, wanted) for rule in self.rules(user, wanted.namespace))
 
     def check(self, user: User, wanted: Attributes) -> None:
-        """403 unless the user may."""
+        """Raises a 403 failure unless the user is authorized for the request."""
         if self.allowed(user, wanted):
             return
         if wanted.path:
@@ -145,7 +150,7 @@ class Authorizer:
         )
 
     def rules(self, user: User, namespace: str) -> list[Object]:
-        """All rules that apply to the user: cluster-wide ones, and those of the namespace."""
+        """Returns the policy rules bound to the user, both cluster-wide and in ``namespace``."""
         found: list[Object] = []
         rbac = "rbac.authorization.k8s.io"
         for binding in self._store.scan((rbac, "clusterrolebindings")):
@@ -221,7 +226,7 @@ PUBLIC_PATHS = ("/healthz", "/livez", "/readyz", "/version", "/version/")
 
 
 def bootstrap_objects() -> list[tuple[str, Object]]:
-    """(plural, object) of the cluster roles and bindings that every cluster has."""
+    """Returns the default ClusterRoles and ClusterRoleBindings as (plural, object) pairs."""
 
     def role(name: str, *rules: Object) -> tuple[str, Object]:
         return "clusterroles", {"metadata": {"name": name, "labels": labels}, "rules": list(rules)}

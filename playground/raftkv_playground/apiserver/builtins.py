@@ -1,4 +1,4 @@
-"""The built-in kinds that the server has, in discovery's order."""
+"""The built-in kinds that the server supports, in the order in which discovery lists them."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def _add(
 
 
 def register(registry: Registry) -> None:
-    """Add all built-in kinds to ``registry``."""
+    """Adds all built-in kinds to ``registry``."""
     _core(registry)
     _apps(registry)
     _others(registry)

@@ -1,4 +1,4 @@
-"""Discovery: which groups, versions and resources there are, in the legacy and the aggregated form."""
+"""API discovery, which lists the served groups, versions and resources in the legacy and aggregated formats."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ _AGGREGATED = "application/json;g=apidiscovery.k8s.io;v={};as=APIGroupDiscoveryL
 
 
 def version(text: str) -> Object:
-    """The ``/version`` document for a version such as ``v1.36.2``."""
+    """Returns the ``/version`` document for a version such as ``v1.36.2``."""
     major, minor, *_ = text.removeprefix("v").split(".")
     return {
         "major": major,
@@ -32,7 +32,10 @@ def version(text: str) -> Object:
 
 
 def _aggregated_version(request: web.Request) -> str | None:
-    """The first aggregated form on the Accept header, if it stands before plain JSON."""
+    """Returns the first aggregated discovery version in the Accept header.
+
+    Returns None if the header lists no such version before plain JSON.
+    """
     for entry in request.headers.get("Accept", "").split(","):
         parts = {p.strip() for p in entry.split(";")}
         if "as=APIGroupDiscoveryList" in parts and "g=apidiscovery.k8s.io" in parts:

@@ -1,4 +1,4 @@
-"""Failures of requests, as the Status objects that clients know."""
+"""Request failures and their representation as Kubernetes Status objects."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ Object = dict[str, Any]
 
 
 class Failure(Exception):
-    """A request that is refused; ``status()`` is the body of the answer."""
+    """A rejected request. ``status()`` returns the response body."""
 
     def __init__(
         self, code: int, reason: str, message: str, details: Object | None = None, headers: dict[str, str] | None = None
@@ -39,12 +39,12 @@ class Failure(Exception):
 
 
 class PlainNotFound(Exception):
-    """A path that no handler knows: a plain text 404, not a Status."""
+    """Raised for a path that has no handler. The response is a plain-text 404 instead of a Status."""
 
 
 @dataclass(frozen=True, slots=True)
 class FieldError:
-    """One complaint about one field: a cause in the details of ``Invalid``."""
+    """A validation error for one field, reported as a cause in the details of an ``Invalid`` Status."""
 
     reason: str
     field: str
@@ -55,7 +55,7 @@ class FieldError:
 
     @property
     def blocks_rules(self) -> bool:
-        """Errors after which validation rules are not evaluated, since they could not be trusted."""
+        """True if this error prevents the evaluation of CEL rules, because their results would be unreliable."""
         return self.reason in {
             "FieldValueRequired",
             "FieldValueNotSupported",
@@ -66,7 +66,7 @@ class FieldError:
 
 
 def go_value(value: Any) -> str:
-    """A value as the server prints it inside a message."""
+    """Formats a value as the real API server prints it in an error message."""
     if value is None:
         return "null"
     if isinstance(value, bool):
@@ -129,7 +129,10 @@ def qualified(plural: str, group: str) -> str:
 
 
 def invalid(kind: str, group: str, name: str, errors: list[FieldError]) -> Failure:
-    """422: the object is well-formed but not valid. Repeated messages are said once, but every cause is listed."""
+    """Returns the 422 failure for an object that is well-formed but invalid.
+
+    Duplicate errors appear once in the message, but each is listed as a cause.
+    """
     said = list(dict.fromkeys(map(str, errors)))
     text = said[0] if len(said) == 1 else "[" + ", ".join(said) + "]"
     causes = [{"reason": e.reason, "message": e.text, "field": e.field} for e in errors]
@@ -161,7 +164,7 @@ def conflict(kind: str, group: str, name: str, text: str) -> Failure:
 
 
 def modified(plural: str, group: str, name: str) -> Failure:
-    """409 for a stale resourceVersion."""
+    """Returns the 409 failure for a stale resourceVersion."""
     return conflict(
         plural,
         group,
@@ -204,12 +207,12 @@ def expired(message: str) -> Failure:
 
 
 def rejected_patch() -> Failure:
-    """422 for a JSON patch that cannot be applied (a failed ``test``, a path that is not there)."""
+    """Returns the 422 failure for a JSON patch that cannot be applied (a failed ``test`` or a missing path)."""
     return Failure(422, "Invalid", "the server rejected our request due to an error in our request", {})
 
 
 def success(plural: str, group: str, name: str, uid: str) -> Object:
-    """The Status that answers a deletion that left nothing."""
+    """Returns the Status response for a deletion that removed the object immediately."""
     return {
         "kind": "Status",
         "apiVersion": "v1",

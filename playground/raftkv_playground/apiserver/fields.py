@@ -1,16 +1,20 @@
-"""Field management: who owns which field, server-side apply, and ``metadata.managedFields``.
+"""Field management: field ownership, server-side apply and ``metadata.managedFields``.
 
 Theory of operation
 -------------------
-A *path* is a tuple of elements as FieldsV1 writes them: ``f:name`` for a struct field or map key, ``k:{"name":"c"}``
-for an item of a keyed list, ``v:"x"`` for a member of a set. An owner's fields are a set of paths. A path to a map or
-list item itself (FieldsV1's ``.``) means that the owner brought it into being.
+A *path* is a tuple of elements in FieldsV1 notation: ``f:name`` for a struct field or map key, ``k:{"name":"c"}`` for
+an item of a keyed list, and ``v:"x"`` for a member of a set. Each manager owns a set of paths. Owning the path of a map
+or list item itself (``.`` in FieldsV1) means that the manager created it.
 
-*Update* (POST, PUT and the plain patches): what the request changed, added or removed, found by comparing the object
-before and after, becomes the writer's, and is taken from everybody else. *Apply*: the writer owns exactly what its
-configuration names; fields that it owned before and no longer names are removed unless another manager owns them; a
-field that somebody else owns with another value is a conflict, unless forced. Both follow the published merge rules
-of Kubernetes (list and map types; see ``schema.shapes``).
+An *update* (POST, PUT or any patch other than apply) compares the object before and after the request. The writer
+becomes the owner of the fields that it added or changed. All other managers lose those fields. Removed fields no longer
+have an owner.
+
+After an *apply*, the writer owns exactly the fields in its configuration. Fields that it owned before and now omits are
+removed, unless another manager owns them. Changing the value of a field that another manager owns is a conflict, unless
+the apply is forced.
+
+Both operations follow the published Kubernetes merge rules for list and map types (see ``schema.shapes``).
 """
 
 from __future__ import annotations
@@ -28,7 +32,7 @@ Path = tuple[str, ...]
 Paths = set[Path]
 
 UPDATE_MANAGERS_LIMIT = 10
-"""More ``Update`` entries than this are merged, oldest first, into one named ``ancient-changes``."""
+"""Maximum number of ``Update`` entries. The oldest excess entries are merged into one named ``ancient-changes``."""
 
 _NEVER_OWNED = {
     ("f:apiVersion",),
@@ -47,7 +51,7 @@ _NEVER_OWNED = {
 
 @dataclass(slots=True)
 class Manager:
-    """One entry of managedFields."""
+    """An entry of ``metadata.managedFields``."""
 
     name: str
     operation: str
@@ -58,7 +62,7 @@ class Manager:
 
     @property
     def identity(self) -> tuple[str, str, str, str]:
-        # Apply entries of one manager are one whatever version they came through.
+        # A manager has a single Apply entry, regardless of the API version that it used.
         version = "" if self.operation == "Apply" else self.api_version
         return (self.name, self.operation, version, self.subresource)
 
@@ -67,7 +71,7 @@ class Manager:
 
 
 def to_fields_v1(paths: Iterable[Path]) -> Object:
-    """The nested form of FieldsV1."""
+    """Encodes a set of paths in the nested FieldsV1 format."""
     root: Object = {}
     for path in sorted(paths):
         node = root
@@ -84,7 +88,7 @@ def _tidy(node: Object) -> Object:
 
 
 def from_fields_v1(node: Object, prefix: Path = ()) -> Paths:
-    """The paths in a FieldsV1 value; what is no object is ignored."""
+    """Decodes a FieldsV1 value into a set of paths. A child that is not an object is treated as a leaf."""
     paths: Paths = set()
     for element, child in node.items():
         if element == ".":
@@ -112,7 +116,10 @@ def decode_managers(entries: list[Object] | None) -> dict[tuple[str, str, str, s
 
 
 def encode_managers(managers: Iterable[Manager]) -> list[Object]:
-    """The entries in the server's order: applies first, then by time and name; empty ones are dropped."""
+    """Encodes managers as ``managedFields`` entries, omitting those that own no fields.
+
+    The order matches the real API server's: Apply entries first, then by time and name.
+    """
     kept = [m for m in managers if m.paths]
     kept.sort(key=lambda m: (m.operation != "Apply", m.time or "", m.name, m.api_version, m.subresource))
     out = []
@@ -135,7 +142,7 @@ def encode_managers(managers: Iterable[Manager]) -> list[Object]:
 
 
 def item_element(item: Any, shape: Shape) -> str:
-    """The path element of a list item: its keys, or for a set its value."""
+    """Returns the path element that identifies a list item: its key fields, or its value if the list is a set."""
     if shape.list_type == "set":
         return "v:" + json.dumps(item, separators=(",", ":"), ensure_ascii=False)
     keys = {}
@@ -156,7 +163,7 @@ def _is_leaf(value: Any, shape: Shape) -> bool:
 
 
 def field_set(value: Any, shape: Shape, prefix: Path = ()) -> Paths:
-    """All paths that a configuration names (the fields of an apply)."""
+    """Returns the paths of all fields that an apply configuration specifies."""
     paths: Paths = set()
     if _is_leaf(value, shape):
         return {prefix} if prefix else paths
@@ -183,7 +190,7 @@ def _deduced() -> Shape:
 
 
 def _everything(value: Any, shape: Shape, prefix: Path) -> Paths:
-    """Every path at and below ``prefix``."""
+    """Returns ``prefix`` and every path below it in ``value``."""
     paths: Paths = {prefix} if prefix else set()
     if _is_leaf(value, shape):
         return paths
@@ -204,7 +211,7 @@ class Difference:
 
 
 def compare(old: Any, new: Any, shape: Shape) -> Difference:
-    """What distinguishes ``new`` from ``old``."""
+    """Returns the paths that were added, removed or modified between ``old`` and ``new``."""
     out = Difference()
     _compare(old, new, shape, (), out)
     return out
@@ -219,7 +226,7 @@ def _compare(old: Any, new: Any, shape: Shape, prefix: Path, out: Difference) ->
             out.modified.add(prefix)
         return
     if old_leaf or new_leaf or type(old) is not type(new):
-        # One side is null or of another type: its inner paths come or go, the place itself was there.
+        # One side is null or has another type. The nested paths are added or removed, but this path exists in both.
         if not old_leaf:
             out.removed |= _everything(old, shape, prefix) - {prefix}
         if not new_leaf:
@@ -252,7 +259,7 @@ def _member(old: Any, new: Any, shape: Shape, path: Path, out: Difference) -> No
 
 
 def merge(live: Any, config: Any, shape: Shape) -> Any:
-    """``live`` with what ``config`` names laid over it (nothing is removed)."""
+    """Returns ``live`` with ``config`` merged into it. Fields that ``config`` omits are kept."""
     if config is None and live is not None:
         return None if _is_leaf(live, shape) else live
     if _is_leaf(config, shape) or live is None or type(live) is not type(config):
@@ -273,7 +280,7 @@ def merge(live: Any, config: Any, shape: Shape) -> Any:
 
 
 def _named(paths: Paths) -> Paths:
-    """The set with the struct fields on the way to its members as members themselves."""
+    """Returns ``paths`` together with every ancestor path that ends in a struct field."""
     out = set(paths)
     for path in paths:
         for end in range(1, len(path)):
@@ -283,7 +290,7 @@ def _named(paths: Paths) -> Paths:
 
 
 def remove(value: Any, shape: Shape, paths: Paths, prefix: Path = ()) -> Any:
-    """``value`` without what is at ``paths``."""
+    """Returns ``value`` without the fields and list items at ``paths``."""
     if _is_leaf(value, shape) or not paths:
         return value
     if isinstance(value, dict):
@@ -316,8 +323,10 @@ def update(
     writer: Manager,
     reset: Paths,
 ) -> None:
-    """Give ``writer`` what changed from ``old`` to ``new``. ``reset`` are subtrees that this endpoint never writes
-    (status on the main resource). Changes ``managers``."""
+    """Makes ``writer`` the owner of the fields that changed from ``old`` to ``new``. Modifies ``managers``.
+
+    ``reset`` lists the subtrees that this endpoint never writes, for example ``status`` on the main resource.
+    """
     difference = compare(old, new, shape)
     removed = _disown_below(difference.removed, reset)
     changed = _disown_below(difference.added | difference.modified, reset)
@@ -355,8 +364,11 @@ def apply(
     reset: Paths,
     force: bool,
 ) -> Object | None:
-    """Lay ``config`` over ``live`` as ``writer``. The merged object, or None if nothing but ownership changed.
-    Raises the 409 that lists the conflicts. Changes ``managers``."""
+    """Applies ``config`` to ``live`` on behalf of ``writer`` (server-side apply). Modifies ``managers``.
+
+    Returns the merged object, or None if no value changed. Ownership can change in either case. Unless ``force`` is
+    set, conflicts raise a 409 failure that lists them.
+    """
     last = managers.get(writer.identity)
     last_paths = set(last.paths) if last else set()
     wanted = _disown_below(field_set(config, shape), reset)
@@ -407,7 +419,7 @@ def _conflict(found: list[tuple[Manager, Paths]]) -> Failure:
 
 
 def path_text(path: Path) -> str:
-    """A path for people: ``.spec.containers[name="c"].image``."""
+    """Formats a path for error messages, for example ``.spec.containers[name="c"].image``."""
     out = ""
     for element in path:
         kind, _, rest = element.partition(":")

@@ -1,9 +1,11 @@
-"""What the server does by itself after a write: serve new definitions, empty and remove namespaces and definitions,
-and give each namespace its ``default`` ServiceAccount and the cluster's CA certificate.
+"""Background work that the API server performs after writes to CRDs and namespaces.
 
-On a real cluster part of this is done by controllers elsewhere. It is here because it keeps the server's own promises
-(a namespace that is gone is empty; a definition that is Established is served); it works on the store, in the event
-loop, one object per step.
+It starts serving new CRDs. It deletes the contents of terminating namespaces and CRDs, and then removes them. It
+creates the ``default`` ServiceAccount and the ConfigMap with the cluster's CA certificate in each new namespace.
+
+On a real cluster, separate controllers do part of this work. Here the server does it, because its own guarantees depend
+on it: a removed namespace has no objects, and an Established CRD is served. The work runs on the event loop and
+accesses the store directly, one object per step.
 """
 
 from __future__ import annotations
@@ -25,7 +27,7 @@ log = logging.getLogger(__name__)
 DEFINITIONS = ("apiextensions.k8s.io", "customresourcedefinitions")
 NAMESPACES = ("", "namespaces")
 RETRY_SECONDS = 0.1
-"""How often a namespace or definition that still has content is looked at again."""
+"""Interval between checks of a terminating namespace or CRD that still has objects."""
 _WRITER = "kube-apiserver"
 _METADATA = {("f:metadata",)}
 
@@ -42,7 +44,7 @@ class Housekeeping:
     def _heard(self, change: Change) -> None:
         if change.resource not in {DEFINITIONS, NAMESPACES}:
             return
-        # Later, not inside the write that is being told of.
+        # Defer the work so that it does not run inside the write that triggered this notification.
         asyncio.get_running_loop().call_soon(self._act, change)
 
     async def stop(self) -> None:
@@ -151,7 +153,7 @@ class Housekeeping:
             self._store.put(("", "configmaps"), item)
 
     async def _end_namespace(self, name: str) -> None:
-        # A moment in which the namespace can be seen as terminating, and late creations are refused.
+        # Wait briefly so that clients can observe the Terminating phase, during which new objects are rejected.
         await asyncio.sleep(RETRY_SECONDS)
         while (item := self._store.get(NAMESPACES, "", name)) is not None:
             left = 0
@@ -169,7 +171,7 @@ class Housekeeping:
             await asyncio.sleep(RETRY_SECONDS)
 
     def _delete_all(self, kind: Kind, namespace: str | None) -> int:
-        """Ask for the deletion of all objects; how many are still there."""
+        """Requests deletion of all objects of the kind, and returns the number that still exist."""
         for item in self._store.scan(kind.key, namespace):
             meta = item["metadata"]
             if not meta.get("deletionTimestamp"):

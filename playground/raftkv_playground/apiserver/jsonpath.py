@@ -1,4 +1,4 @@
-"""The part of JSONPath that printer columns and kubectl use: fields, indexes, ``[*]`` and ``[?(@.a=="b")]``."""
+"""The JSONPath subset that printer columns and kubectl use: fields, indexes, ``[*]`` and ``[?(@.a=="b")]``."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def _compile(path: str) -> tuple[dict[str, str | None], ...]:
 
 
 def find(item: Any, path: str) -> list[Any]:
-    """All values at ``path``. ``ValueError`` for a path that is not understood."""
+    """Returns all values that match ``path``. Raises ``ValueError`` if the path cannot be parsed."""
     found = [item]
     for step in _compile(path):
         following: list[Any] = []

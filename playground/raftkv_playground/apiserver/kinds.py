@@ -1,8 +1,8 @@
-"""Kinds: what the server serves, and how each differs from the rest.
+"""The registry of served kinds, and the hooks for kind-specific behaviour.
 
-A ``Kind`` is one resource in one version with its discovery data, its shape, and a ``Strategy``: the hooks at which a
-kind has rules of its own. Requests go through the same steps for every kind (``resources``); a strategy that
-overrides nothing gives plain storage with metadata.
+A ``Kind`` is one version of one resource. It holds the discovery data, the structural type (``Shape``) and a
+``Strategy``, whose hooks implement kind-specific rules. Requests for all kinds pass through the same steps in
+``resources``. A strategy that overrides nothing provides plain storage with metadata handling.
 """
 
 from __future__ import annotations
@@ -25,34 +25,34 @@ ALL_VERBS = ("create", "delete", "deletecollection", "get", "list", "patch", "up
 
 
 class Strategy:
-    """The hooks of a kind; see each one's call in ``resources``."""
+    """Hooks for kind-specific defaulting, admission and validation. ``resources`` calls them during each write."""
 
     name_form = "subdomain"
-    """Form of valid names: subdomain, label, label1035 or path."""
+    """Required format of object names: subdomain, label, label1035 or path."""
     generation = False
-    """Whether ``metadata.generation`` counts changes of what the user wants."""
+    """Whether ``metadata.generation`` is incremented when the desired state changes."""
     unconditional_update = True
     """Whether PUT without a resourceVersion is allowed."""
     create_on_update = False
     """Whether PUT of an absent object creates it."""
     returns_deleted = False
-    """Whether DELETE answers with the object instead of a Status."""
+    """Whether DELETE returns the object instead of a Status."""
 
     def default(self, item: Object) -> None:
-        """Fill in the API's defaults (part of decoding: what it sets belongs to the writer's fields)."""
+        """Applies the API defaults. This is part of decoding, so the writer owns the defaulted fields."""
 
     def admit_create(self, item: Object, resources: Resources) -> None:
-        """Change or refuse a new object after field ownership was settled (what admission plugins do)."""
+        """Mutates or rejects a new object, like an admission plugin. Runs after field ownership is computed."""
 
     def admit_update(self, item: Object, old: Object, resources: Resources) -> None:
-        """Refuse a change that is valid by itself (what admission plugins do)."""
+        """Rejects an update that passed validation but is not permitted, like an admission plugin."""
 
     def prepare_create(self, item: Object, resources: Resources) -> None:
-        """Set what only the server decides; drop what a client may not set (status)."""
+        """Sets server-controlled fields on a new object, and drops fields that clients may not set (status)."""
         item.pop("status", None)
 
     def prepare_update(self, item: Object, old: Object, subresource: str) -> None:
-        """Keep from ``old`` what this endpoint may not change."""
+        """Resets the fields that this endpoint may not change to their values in ``old``."""
         if subresource == "status":
             status = item.get("status")
             metadata = item["metadata"]
@@ -68,19 +68,20 @@ class Strategy:
                 item["status"] = old["status"]
 
     def validate(self, item: Object) -> list[FieldError]:
-        """Complaints about a new object, beyond its metadata."""
+        """Returns the validation errors of a new object. Metadata is validated separately."""
         return []
 
     def validate_update(self, item: Object, old: Object, subresource: str) -> list[FieldError]:
-        """Complaints about a change, beyond its metadata."""
+        """Returns the validation errors of an update. Metadata is validated separately."""
         return self.validate(item)
 
     def spec_changed(self, item: Object, old: Object) -> bool:
-        """Whether the change counts for ``metadata.generation``."""
+        """Returns True if the update should increment ``metadata.generation``."""
         return bool(item.get("spec") != old.get("spec"))
 
     def grace(self, item: Object, wanted: int | None) -> int:
-        """Seconds that the object stays after DELETE, for someone else to remove it."""
+        """Returns the deletion grace period in seconds, during which another component is expected to remove the
+        object."""
         return 0
 
     def warnings(self, item: Object) -> list[str]:
@@ -89,7 +90,7 @@ class Strategy:
 
 @dataclass(frozen=True, slots=True)
 class Subresource:
-    """An entry ``plural/name`` of discovery."""
+    """A subresource, which discovery lists as ``plural/name``."""
 
     name: str
     kind: str
@@ -100,7 +101,7 @@ class Subresource:
 
 @dataclass(slots=True, eq=False)
 class Kind:
-    """One served resource."""
+    """One served version of a resource."""
 
     group: str
     version: str
@@ -118,7 +119,7 @@ class Kind:
     custom: CustomKind | None = None
     columns: list[Object] = field(default_factory=list)
     storage_key: ResourceKey | None = None
-    """Where objects are stored, when another group's resource holds them (events)."""
+    """Store key of the objects if they are stored under another group's resource, as ``events.k8s.io`` Events are."""
     convert_in: Callable[[Object], Object] | None = None
     convert_out: Callable[[Object], Object] | None = None
 
@@ -136,17 +137,17 @@ class Kind:
 
     @property
     def storage_hash(self) -> str:
-        """A digest that tells clients whether the stored version changed."""
+        """The ``storageVersionHash`` in discovery, which lets clients detect a change of the storage version."""
         text = f"{self.group}/{self.version}/{self.kind}"
         return base64.b64encode(hashlib.sha256(text.encode()).digest()[:8]).decode()
 
     @property
     def stored(self) -> bool:
-        """Whether there are objects (reviews are only answered)."""
+        """True if objects of this kind are persisted. Reviews, for example, are evaluated but not stored."""
         return "get" in self.verbs
 
     def present(self, item: Object) -> Object:
-        """A stored object as this version shows it."""
+        """Converts a stored object to this kind's API version."""
         if self.convert_out is not None:
             item = self.convert_out(item)
         if item.get("apiVersion") != self.api_version or item.get("kind") != self.kind:
@@ -159,12 +160,12 @@ def _without_type(item: Object) -> Object:
 
 
 class Registry:
-    """All kinds, by group, version and plural."""
+    """All served kinds, indexed by group, version and plural name."""
 
     def __init__(self) -> None:
         self._kinds: dict[tuple[str, str, str], Kind] = {}
         self.generation = 0
-        """Changes whenever a kind comes or goes; discovery documents are cached under it."""
+        """Incremented whenever a kind is added or removed. It is the cache key for the OpenAPI documents."""
 
     def add(self, kind: Kind) -> None:
         self._kinds[kind.group, kind.version, kind.plural] = kind
@@ -181,7 +182,7 @@ class Registry:
         return list(self._kinds.values())
 
     def groups(self) -> dict[str, list[str]]:
-        """Group name -> versions, in order of registration; the core group is ``""``."""
+        """Returns the versions of each group, in registration order. The core group's name is the empty string."""
         out: dict[str, list[str]] = {}
         for group, version, _ in self._kinds:
             versions = out.setdefault(group, [])
@@ -190,7 +191,7 @@ class Registry:
         return out
 
     def by_key(self, key: ResourceKey) -> Kind | None:
-        """Any version of the resource that stores its objects under ``key``."""
+        """Returns any version of the resource that stores its objects under ``key``, or None if none is served."""
         return next((k for k in self._kinds.values() if k.key == key and k.storage_key is None), None)
 
     def by_kind(self, api_version: str, kind: str) -> Kind | None:
@@ -198,6 +199,6 @@ class Registry:
 
 
 def setdefaults(target: Object, **defaults: Any) -> None:
-    """Set the missing ones of ``defaults``."""
+    """Sets each key of ``defaults`` that is missing from ``target``."""
     for key, value in defaults.items():
         target.setdefault(key, value)

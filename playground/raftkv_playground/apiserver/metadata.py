@@ -1,4 +1,4 @@
-"""What all kinds have in common: object metadata, its generation and its validation."""
+"""Generation and validation of the object metadata that all kinds share."""
 
 from __future__ import annotations
 
@@ -58,23 +58,26 @@ _NAME_PART_TEXT = (
 
 
 def now() -> str:
-    """The current time as metadata carries it: UTC, whole seconds."""
+    """Returns the current time as a metadata timestamp (UTC, whole seconds)."""
     return datetime.datetime.now(datetime.UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
 
 
 def later(seconds: int) -> str:
-    """The time ``seconds`` from now, in the same form."""
+    """Returns the time ``seconds`` from now as a metadata timestamp (UTC, whole seconds)."""
     moment = datetime.datetime.now(datetime.UTC) + datetime.timedelta(seconds=seconds)
     return moment.strftime("%Y-%m-%dT%H:%M:%SZ")
 
 
 def parse_time(text: str) -> datetime.datetime:
-    """RFC 3339, with or without fractions."""
+    """Parses an RFC 3339 timestamp, with or without fractional seconds."""
     return datetime.datetime.fromisoformat(text)
 
 
 def generate_name(prefix: str) -> str:
-    """``prefix`` (cut so that the whole fits in 63 characters) and five random characters without vowels."""
+    """Returns ``prefix`` followed by five random characters without vowels.
+
+    The prefix is truncated so that the result has at most 63 characters.
+    """
     room = GENERATED_NAME_LIMIT_BYTES - GENERATED_SUFFIX_CHARACTERS
     return prefix[:room] + "".join(random.choices(_SUFFIX_ALPHABET, k=GENERATED_SUFFIX_CHARACTERS))
 
@@ -84,7 +87,7 @@ def new_uid() -> str:
 
 
 def name_problems(name: str, form: str) -> list[str]:
-    """What is wrong with a name of the given form: ``subdomain``, ``label``, ``label1035`` or ``path``."""
+    """Returns the reasons why a name is invalid. ``form`` is ``subdomain``, ``label``, ``label1035`` or ``path``."""
     if form == "path":
         if name in {".", ".."}:
             return [f"may not be '{name}'"]
@@ -160,7 +163,7 @@ def _common(metadata: Object) -> list[FieldError]:
 
 
 def validate(metadata: Object, form: str) -> list[FieldError]:
-    """Complaints about the metadata of one object, new or changed."""
+    """Returns the validation errors in the metadata of a new or updated object."""
     errors = []
     prefix = metadata.get("generateName") or ""
     if prefix:
@@ -177,7 +180,7 @@ def validate(metadata: Object, form: str) -> list[FieldError]:
 
 
 def validate_update(new: Object, old: Object) -> list[FieldError]:
-    """Complaints about a change of metadata."""
+    """Returns the validation errors of a metadata update."""
     errors = _new_finalizers(new, old)
     for key in ("name", "namespace", "uid", "creationTimestamp"):
         if new.get(key) != old.get(key):
@@ -204,7 +207,7 @@ def _new_finalizers(new: Object, old: Object) -> list[FieldError]:
 
 
 def finalizer_warnings(metadata: Object) -> list[str]:
-    """Finalizers without a domain are taken, with a warning."""
+    """Returns a warning for each finalizer that is not domain-qualified. Such finalizers are still accepted."""
     return [
         f"metadata.finalizers: {go_value(f)}: prefer a domain-qualified finalizer name to avoid accidental conflicts "
         "with other finalizer writers"
@@ -214,7 +217,7 @@ def finalizer_warnings(metadata: Object) -> list[str]:
 
 
 def drop_empty(metadata: Object) -> None:
-    """Empty maps and lists are not stored (they would make noise in diffs)."""
+    """Removes nulls and empty maps and lists from the metadata, because storing them would add noise to diffs."""
     for key in ("labels", "annotations", "finalizers", "ownerReferences", "managedFields"):
         if key in metadata and not metadata[key]:
             del metadata[key]

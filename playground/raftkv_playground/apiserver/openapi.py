@@ -1,4 +1,4 @@
-"""``/openapi/v3``: what kubectl needs to check fields and to explain kinds."""
+"""The ``/openapi/v3`` documents, which kubectl uses to validate fields and for ``kubectl explain``."""
 
 from __future__ import annotations
 
@@ -49,8 +49,11 @@ class OpenApi:
         return respond(document)
 
     def old_document(self, request: web.Request) -> web.Response:
-        """``/openapi/v2`` without definitions: clients of that age take kinds that it does not have unchecked, and
-        the server checks fields by itself."""
+        """Returns an ``/openapi/v2`` document without definitions.
+
+        Clients that are old enough to use it skip validation for kinds that it does not define. The server still
+        validates the fields.
+        """
         title, version = b"Kubernetes", self._version.encode()
         if "proto-openapi" in request.headers.get("Accept", ""):
             info = b"\x0a" + bytes([len(title)]) + title + b"\x12" + bytes([len(version)]) + version
@@ -81,7 +84,7 @@ def _name(kind: Kind) -> str:
 
 
 def _add_type(schemas: dict[str, Object], shape: Shape, name: str) -> None:
-    """A struct type and those below it as components."""
+    """Adds component schemas for a struct type and for all struct types nested in it."""
     if name in schemas:
         return
     schemas[name] = {"type": "object"}

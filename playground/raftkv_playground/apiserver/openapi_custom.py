@@ -1,4 +1,4 @@
-"""The OpenAPI v3 document of a group of custom resources, in the form that a real server publishes it."""
+"""Builds the OpenAPI v3 document for a group of custom resources, in the format of a real API server."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ _DELETE = (
 
 @cache
 def meta_types() -> dict[str, Object]:
-    """Schemas of the types that all documents share (object metadata, Status, Scale, ...)."""
+    """Returns the schemas of the types that all documents share, such as ObjectMeta, Status and Scale."""
     types: dict[str, Object] = json.loads((Path(__file__).parent / "schema" / "meta.json").read_text())
     return types
 
@@ -37,7 +37,7 @@ def ref(name: str) -> Object:
 
 
 def schema_name(kind: Kind) -> str:
-    """``dev.example.v1.Widget`` for ``example.dev/v1`` Widget."""
+    """Returns a kind's schema name, for example ``dev.example.v1.Widget`` for Widget in ``example.dev/v1``."""
     return ".".join([*reversed(kind.group.split(".")), kind.version, kind.kind])
 
 
@@ -46,7 +46,10 @@ def gvk(kind: Kind, name: str | None = None) -> Object:
 
 
 def document(kinds: list[Kind], groups: dict[str, list[str]]) -> Object:
-    """The document of one group and version. ``groups`` are all that the server has: they share DeleteOptions."""
+    """Returns the OpenAPI document of one group version.
+
+    ``groups`` lists all served groups and versions, because the shared DeleteOptions schema references each of them.
+    """
     schemas = copy.deepcopy(meta_types())
     options = [{"group": g, "kind": "DeleteOptions", "version": v} for g, vs in sorted(groups.items()) for v in vs]
     schemas[META + "DeleteOptions"]["x-kubernetes-group-version-kind"] = options
@@ -109,7 +112,7 @@ def _content(name: str) -> Object:
 
 
 class _Operations:
-    """Builds the operations on one kind: their ids follow the kind's names."""
+    """Builds the OpenAPI operations of one kind. Operation IDs are derived from the kind's group, version and name."""
 
     def __init__(self, kind: Kind) -> None:
         first, *rest = kind.group.split(".")

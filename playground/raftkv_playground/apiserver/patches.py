@@ -1,4 +1,4 @@
-"""The plain patches: JSON merge patch (RFC 7386), JSON patch (RFC 6902) and Kubernetes' strategic merge patch."""
+"""Patch types other than apply: JSON merge patch (RFC 7386), JSON patch (RFC 6902) and strategic merge patch."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from raftkv_playground.apiserver.errors import Failure, Object, bad_request, rej
 from raftkv_playground.apiserver.schema.shapes import ANY, Shape
 
 JSON_PATCH_OPERATIONS_LIMIT = 10_000
-"""A JSON patch with more operations is refused with 413, as by the real server."""
+"""Maximum number of operations in a JSON patch. A larger patch is rejected with 413, as on a real API server."""
 
 
 def merge_patch(target: Any, patch: Any) -> Any:
-    """RFC 7386: null removes, objects merge, all else replaces."""
+    """Applies a JSON merge patch (RFC 7386). Null removes a field, objects are merged, and other values replace."""
     if not isinstance(patch, dict):
         return copy.deepcopy(patch)
     out = dict(target) if isinstance(target, dict) else {}
@@ -28,7 +28,10 @@ def merge_patch(target: Any, patch: Any) -> Any:
 
 
 def json_patch(target: Object, operations: Any) -> Object:
-    """RFC 6902. A failed ``test`` or a path that is not there is 422; a body that is no patch is 400."""
+    """Applies a JSON patch (RFC 6902).
+
+    Raises a 422 failure for a failed ``test`` or a missing path, and a 400 failure for a malformed patch.
+    """
     if not isinstance(operations, list) or not all(isinstance(o, dict) and "op" in o for o in operations):
         raise bad_request("error decoding patch: json: cannot unmarshal into Go value of type jsonpatch.Patch")
     if len(operations) > JSON_PATCH_OPERATIONS_LIMIT:
@@ -48,8 +51,10 @@ def json_patch(target: Object, operations: Any) -> Object:
 
 
 def strategic_patch(target: Any, patch: Any, shape: Shape) -> Any:
-    """Merge by the type's merge keys; ``$patch``, ``$setElementOrder``, ``$deleteFromPrimitiveList`` and
-    ``$retainKeys`` are directives to this merge."""
+    """Applies a strategic merge patch, which merges lists by the merge keys in ``shape``.
+
+    Supports the directives ``$patch``, ``$setElementOrder``, ``$deleteFromPrimitiveList`` and ``$retainKeys``.
+    """
     if not isinstance(patch, dict):
         return copy.deepcopy(patch)
     directive = patch.get("$patch")
@@ -105,8 +110,12 @@ def _list(current: list[Any], patch: list[Any], shape: Shape, order: list[Any] |
 
 
 def _ordered(items: list[Any], order: list[Any], shape: Shape, before: list[Any] | None = None) -> list[Any]:
-    """Items that the patch names in its order, merged with those that only the server has in theirs; where the two
-    lists say nothing of each other the patch's come first."""
+    """Orders the items of a merged list.
+
+    Items that the patch names follow the patch's ``order``. Items that exist only on the server keep their stored
+    order. The two sequences are interleaved by stored position. If that does not decide the order, the patch's item
+    comes first.
+    """
     key = shape.patch_key
 
     def name(item: Any) -> Any:

@@ -1,9 +1,10 @@
-"""Decoding of the protobuf bodies that newer kubectl versions send for built-in kinds.
+"""Decoding of the protobuf request bodies that newer kubectl versions send for built-in kinds.
 
-Only requests are decoded (answers are JSON, which kubectl also accepts), and only kinds that kubectl creates by
-itself; anything else is refused with 415. The wire format: a magic prefix, then an ``Unknown`` message that holds
-the type (1: apiVersion, 2: kind) and the raw bytes of the object's message. Field numbers are those of the
-published API definitions.
+Responses are always JSON, which kubectl also accepts. Only the kinds that kubectl constructs itself are decoded. Other
+kinds are rejected with 415.
+
+The wire format is a magic prefix followed by an ``Unknown`` message. That message holds the type (1: apiVersion, 2:
+kind) and the raw bytes of the object's message. Field numbers come from the published API definitions.
 """
 
 from __future__ import annotations
@@ -17,9 +18,11 @@ from raftkv_playground.apiserver.errors import Object, bad_request
 MAGIC = b"k8s\x00"
 
 Field = tuple[str, str]
-"""(JSON name, type): s string, b bytes, i integer, ? boolean, t time, x integer or
-string, or a message's name; ``[]`` and ``{}`` before it
-for lists and string-keyed maps."""
+"""A message field as (JSON name, type).
+
+The type is a message name or one of ``s`` (string), ``b`` (bytes), ``i`` (integer), ``?`` (boolean), ``t`` (time) and
+``x`` (integer or string). The prefix ``[]`` marks a list, and ``{}`` marks a map with string keys.
+"""
 
 _MESSAGES: dict[str, dict[int, Field]] = {
     "ObjectMeta": {
@@ -171,7 +174,10 @@ _MESSAGES: dict[str, dict[int, Field]] = {
 
 
 def decode(raw: bytes) -> Object | None:
-    """The object in a request body, or None for a kind that is not decoded. 400 for a broken message."""
+    """Returns the object in a protobuf request body, or None if its kind is not supported.
+
+    Raises a 400 failure for a malformed message.
+    """
     if not raw.startswith(MAGIC):
         raise bad_request("the body is no Kubernetes protobuf message")
     try:
@@ -199,7 +205,7 @@ def _varint(raw: bytes, at: int) -> tuple[int, int]:
 
 
 def _fields(raw: bytes) -> Iterator[tuple[int, Any]]:
-    """(number, value) of each field: bytes for length-delimited ones, integers for the others."""
+    """Yields (number, value) for each field. The value is bytes if it is length-delimited, and otherwise an integer."""
     at = 0
     while at < len(raw):
         tag, at = _varint(raw, at)
@@ -237,7 +243,7 @@ def _message(raw: bytes, name: str) -> Object:
             out.setdefault(key, {})[bytes(entry.get(1, b"")).decode()] = _value(entry.get(2, b""), kind[2:])
         else:
             out[key] = _value(value, kind)
-    # Scalars that are no pointers are on the wire even when unset; only pointers' zero values mean something.
+    # Go encodes non-pointer scalars even when they are unset. A zero value is meaningful only in a pointer field.
     unset = {"nodePort": 0, "publishNotReadyAddresses": False, "generation": 0}
     return {k: v for k, v in out.items() if k == "spec" or (v not in ("", {}, None) and (k, v) not in unset.items())}
 

@@ -1,9 +1,9 @@
-"""Requests that somebody else answers: pod logs (the node's kubelet), and HTTP proxies to pods, services and nodes.
+"""Forwarded requests: pod logs, which the node's kubelet serves, and HTTP proxying to pods, Services and nodes.
 
-A kubelet publishes where it listens in its Node's status: an address of type ``InternalIP`` and
-``daemonEndpoints.kubeletEndpoint.Port``. Logs are read from ``GET /containerLogs/<namespace>/<pod>/<container>`` there,
-with the query of the client, over plain HTTP (all of the playground is on the loopback interface). An error answer's
-body is passed on as the message.
+A kubelet publishes its endpoint in its Node's status, as an ``InternalIP`` address and
+``daemonEndpoints.kubeletEndpoint.Port``. Logs are fetched from that endpoint with ``GET
+/containerLogs/<namespace>/<pod>/<container>`` and the client's query parameters. The request uses plain HTTP because
+the whole playground runs on the loopback interface. The body of an error response becomes the Status message.
 """
 
 from __future__ import annotations
@@ -85,7 +85,10 @@ class Proxy:
     # --------------------------------------------------------------------------------------------------- proxy
 
     async def forward(self, request: web.Request, kind: Kind, target: Target) -> web.StreamResponse:
-        """``.../proxy/PATH`` of a pod, a service or a node, by ``name``, ``name:port`` or ``scheme:name:port``."""
+        """Forwards a ``.../proxy/PATH`` request to a pod, Service or node.
+
+        The target is given as ``name``, ``name:port`` or ``scheme:name:port``.
+        """
         base = self._endpoint(kind, target)
         headers = {
             k: v
@@ -113,7 +116,7 @@ class Proxy:
         return self._kubelet(name)
 
     def _backend(self, namespace: str, name: str, service: Object, port: str) -> str:
-        """One ready address of a service: by its Endpoints."""
+        """Returns a ready ``host:port`` from the Service's Endpoints. Raises a 503 failure if there is none."""
         wanted = _service_port(service, port)
         endpoints = self._resources.store.get(("", "endpoints"), namespace, name)
         for subset in (endpoints or {}).get("subsets") or []:
@@ -157,7 +160,7 @@ class Proxy:
                     await response.write(chunk)
                 await response.write_eof()
             except (aiohttp.ClientError, ConnectionError):
-                pass  # Either side left; there is nobody to tell.
+                pass  # The client or the backend disconnected, so the error cannot be reported.
             return response
 
 

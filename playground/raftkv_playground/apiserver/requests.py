@@ -1,4 +1,4 @@
-"""HTTP requests: what a path and a query mean, which forms of an answer are wanted, and reading bodies."""
+"""HTTP helpers: parsing of paths and query parameters, content negotiation, and decoding of request bodies."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ from raftkv_playground.apiserver.kinds import Kind
 from raftkv_playground.apiserver.resources import Options
 
 BODY_LIMIT_BYTES = 3 << 20
-"""A larger request body is refused with 413, as by the real server."""
+"""Maximum size of a request body. A larger body is rejected with 413, as on a real API server."""
 _PROTOBUF = "application/vnd.kubernetes.protobuf"
 
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """What a resource path points at."""
+    """The components of a resource URL path."""
 
     group: str
     version: str
@@ -35,7 +35,7 @@ class Target:
 
 
 def parse_path(path: str) -> Target | None:
-    """``/api/v1/namespaces/ns/pods/name/log`` and the like; None for a path that is no resource's."""
+    """Parses a path such as ``/api/v1/namespaces/ns/pods/name/log``. Returns None for a non-resource path."""
     parts = path.strip("/").split("/")
     if parts[0] == "api" and len(parts) >= 3:
         group, version, rest = "", parts[1], parts[2:]
@@ -59,7 +59,7 @@ _VERBS = {"GET": "get", "HEAD": "get", "POST": "create", "PUT": "update", "PATCH
 
 
 def verb_of(method: str, target: Target, query: Any) -> str:
-    """The verb that RBAC knows the request by."""
+    """Returns the RBAC verb of the request."""
     verb = _VERBS.get(method, method.lower())
     if target.name:
         return verb
@@ -72,7 +72,7 @@ def attributes_of(method: str, target: Target, query: Any) -> Attributes:
     name = target.name
     verb = verb_of(method, target, query)
     if not name and (match := re.fullmatch(r"metadata\.name==?([^,=]+)", query.get("fieldSelector", ""))):
-        # A list of one named object may be allowed by resourceNames.
+        # A list request that selects a single object by name can be authorized through resourceNames.
         name = match[1]
     namespace = target.namespace if target.plural != "namespaces" or target.group else target.name
     return Attributes(verb, target.group, target.version, target.plural, target.subresource, namespace, name)
@@ -83,7 +83,7 @@ def truth(value: str | None) -> bool:
 
 
 def number(query: Any, name: str) -> int:
-    """A number in a query, 0 if it is absent; 400 for what is none."""
+    """Returns an integer query parameter, or 0 if it is absent. Raises a 400 failure if it is not an integer."""
     text = query.get(name) or "0"
     try:
         return int(text)
@@ -94,7 +94,7 @@ def number(query: Any, name: str) -> int:
 
 
 def options_of(request: web.Request) -> Options:
-    """The write options in a query."""
+    """Parses the write options from the query parameters. Raises a 422 failure for an invalid option."""
     query = request.query
     if query.get("dryRun") not in {None, "", "All"}:
         field = errors.not_supported("dryRun", [query["dryRun"]], ["All"])
@@ -114,15 +114,15 @@ def options_of(request: web.Request) -> Options:
 
 @dataclass(frozen=True, slots=True)
 class Wanted:
-    """The first acceptable form of the answer."""
+    """The response format that was negotiated from the Accept header."""
 
     form: str = "json"
-    """json, table or partial"""
+    """Representation of the object: json, table or partial (metadata only)."""
     media: str = "application/json"
 
 
 def wanted_of(request: web.Request) -> Wanted:
-    """By the Accept header; 406 if nothing on it can be produced."""
+    """Returns the first supported format in the Accept header. Raises a 406 failure if there is none."""
     accept = request.headers.get("Accept", "")
     if not accept.strip():
         return Wanted()
@@ -155,12 +155,12 @@ async def read_body(request: web.Request) -> bytes:
 
 
 async def read_object(request: web.Request, kind: Kind) -> Object:
-    """The object in a POST or PUT body: JSON, YAML, or protobuf for the kinds that kubectl sends so."""
+    """Reads the object in a POST or PUT body, which is JSON, YAML or (for some built-in kinds) protobuf."""
     return decode_object(request, await read_body(request), kind.kind, typed=kind.custom is None)
 
 
 def decode_object(request: web.Request, raw: bytes, kind: str, *, typed: bool = True) -> Object:
-    """A body in the form that the request names; ``typed``: it may be protobuf."""
+    """Decodes a request body according to its Content-Type. Protobuf is accepted only if ``typed`` is true."""
     media = request.headers.get("Content-Type", "application/json").partition(";")[0].strip().lower()
     if media == _PROTOBUF and typed:
         decoded = protobuf.decode(raw)
@@ -173,7 +173,10 @@ def decode_object(request: web.Request, raw: bytes, kind: str, *, typed: bool = 
 
 
 def parse_object(raw: bytes, kind: str, *, yaml_too: bool = False) -> Object:
-    """A JSON (or YAML) object; 400 in the real server's words."""
+    """Parses a JSON object, or a YAML object if ``yaml_too`` is set.
+
+    Raises a 400 failure with the real API server's message if the body is not a valid object.
+    """
     if not raw:
         raise errors.bad_request(f"EOF while reading {kind}")
     prefix = f"the object provided is unrecognized (must be of type {kind}): couldn't get version/kind; "
@@ -197,7 +200,7 @@ def parse_object(raw: bytes, kind: str, *, yaml_too: bool = False) -> Object:
 
 
 def json_error(error: ValueError) -> str:
-    """A JSON syntax error in the words of Go's decoder."""
+    """Returns the message that Go's decoder would report for a JSON syntax error."""
     if not isinstance(error, json.JSONDecodeError):
         return "invalid character in string"
     if error.pos >= len(error.doc):
@@ -220,7 +223,7 @@ def respond(
     media: str = "application/json",
     headers: dict[str, str] | None = None,
 ) -> web.Response:
-    """A JSON (or YAML) answer, with Warning headers."""
+    """Returns a JSON or YAML response with one Warning header for each distinct warning."""
     text = (
         yaml.safe_dump(body)
         if media == "application/yaml"

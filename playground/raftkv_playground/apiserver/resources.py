@@ -1,10 +1,10 @@
-"""Operations on objects: create, update, patch, delete. The steps that every request for a kind goes through.
+"""The create, update, patch and delete operations, which are the same for all kinds.
 
-All steps of one operation run without awaiting, so that it sees and leaves one state; there are no locks.
+An operation never awaits, so it is atomic and needs no locks.
 
-A write is: decode (known fields, right types, defaults) -> field ownership -> admission (namespace, service account,
-...) -> the kind's strategy -> validation -> store. A refused write leaves no trace. A write that changes nothing
-is answered with the stored object, whose resourceVersion stays.
+A write has these steps: decoding (known fields, types, defaults) -> field ownership -> admission (namespace,
+ServiceAccount, ...) -> the kind's strategy -> validation -> store. A rejected write has no effect. A write that changes
+nothing returns the stored object with its resourceVersion unchanged.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ Transform = Callable[[Object], Object]
 
 @dataclass(slots=True)
 class Options:
-    """What a write request says beside its body."""
+    """The options of a write request, and the warnings collected for its response."""
 
     manager: str
     field_validation: str = "Warn"
@@ -39,7 +39,7 @@ class Options:
 
 
 class Resources:
-    """The operations, on one store and registry."""
+    """Implements the object operations on top of a store and a registry of kinds."""
 
     def __init__(self, store: Store, registry: Registry, service_network: str) -> None:
         self.store = store
@@ -49,7 +49,7 @@ class Resources:
     # ------------------------------------------------------------------------------------------------- reading
 
     def get(self, kind: Kind, namespace: str, name: str) -> Object:
-        """The object as ``kind``'s version shows it; 404 if there is none."""
+        """Returns the object in ``kind``'s API version. Raises a 404 failure if it does not exist."""
         item = self.store.get(kind.key, namespace, name)
         if item is None:
             raise errors.not_found(kind.plural, kind.group, name)
@@ -61,8 +61,10 @@ class Resources:
     # ------------------------------------------------------------------------------------------------ decoding
 
     def decode(self, kind: Kind, body: Object, options: Options, *, partial: bool = False) -> Object:
-        """A request's object in the server's form, defaults included. ``partial``: an apply configuration, which is
-        only checked."""
+        """Normalizes the object in a request body and applies defaults.
+
+        ``partial`` marks an apply configuration, which is checked but not defaulted.
+        """
         unknown: list[str] = []
         item = self._shaped(kind, body, unknown)
         if unknown and options.field_validation != "Ignore":
@@ -96,7 +98,7 @@ class Resources:
     # ------------------------------------------------------------------------------------------------ creating
 
     def create(self, kind: Kind, namespace: str, body: Object, options: Options) -> Object:
-        """Store a new object and answer with it."""
+        """Creates an object and returns it as stored."""
         self.check_type(kind, body, options)
         item = self.decode(kind, body, options)
         self.place(kind, namespace, item["metadata"])
@@ -119,7 +121,7 @@ class Resources:
         if not meta.get("name") and meta.get("generateName"):
             meta["name"] = metadata.generate_name(meta["generateName"])
         if not kind.custom:
-            # Defaults may depend on the name.
+            # Apply the defaults again, because they can depend on the generated name.
             kind.strategy.default(item)
         self._check_namespace(kind, namespace, meta.get("name", ""))
         kind.strategy.admit_create(item, self)
@@ -142,7 +144,7 @@ class Resources:
         return kind.present(item)
 
     def check_type(self, kind: Kind, body: Object, options: Options) -> None:
-        """The body must say that it is what the URL says."""
+        """Rejects a body whose ``apiVersion`` or ``kind`` does not match the URL."""
         version, name = body.get("apiVersion") or "", body.get("kind") or ""
         if not version and not name and kind.custom is None:
             body["apiVersion"], body["kind"] = kind.api_version, kind.kind
@@ -211,7 +213,7 @@ class Resources:
         return Manager(options.manager, operation, kind.api_version, subresource, metadata.now())
 
     def _reset(self, kind: Kind, subresource: str) -> Paths:
-        """Subtrees that the endpoint does not write, and whose fields its writers therefore never own."""
+        """Returns the subtrees that this endpoint does not write. Its writers never own fields in those subtrees."""
         if subresource == "status":
             return {(f"f:{key}",) for key in kind.shape.fields if key not in {"status", "metadata"}} | (
                 {("f:metadata",)} if kind.custom else set()
@@ -223,7 +225,7 @@ class Resources:
     def update(
         self, kind: Kind, namespace: str, name: str, transform: Transform, subresource: str, options: Options
     ) -> Object:
-        """Replace the object by ``transform(object)`` (PUT and the plain patches)."""
+        """Replaces the object with ``transform(object)``. Implements PUT and all patch types except apply."""
         old = self.get(kind, namespace, name)
         body = transform(old)
         new = self.decode(kind, body, options)
@@ -238,8 +240,10 @@ class Resources:
     def _scale_ownership(
         self, kind: Kind, new: Object, managers: dict[tuple[str, str, str, str], Manager], writer: Manager
     ) -> None:
-        """As on a real server: scale's entry has no time, and a count of zero, which a Scale's wire form omits, is
-        nobody's."""
+        """Adjusts the managedFields entry of a write to the scale subresource to match a real API server.
+
+        The entry has no timestamp. A replica count of zero has no owner, because a serialized Scale omits it.
+        """
         if entry := managers.get(writer.identity):
             entry.time = None
             path = (kind.custom.scale or {})["specReplicasPath"] if kind.custom else ".spec.replicas"
@@ -247,7 +251,10 @@ class Resources:
                 entry.paths.clear()
 
     def _base_managers(self, old: Object, body: Object) -> dict[tuple[str, str, str, str], Manager]:
-        """The entries to start from: what the writer sent (it may have edited them), else the stored ones."""
+        """Returns the managedFields entries that an update starts from.
+
+        Entries in the request body take precedence over the stored ones, because clients are allowed to edit them.
+        """
         given = (body.get("metadata") or {}).get("managedFields")
         if given == [{}]:
             return {}
@@ -256,7 +263,7 @@ class Resources:
     def apply(
         self, kind: Kind, namespace: str, name: str, config: Object, subresource: str, options: Options
     ) -> tuple[Object, bool]:
-        """Server-side apply; the object and whether it was created."""
+        """Performs a server-side apply. Returns the resulting object, and True if the object was created."""
         self.check_type(kind, config, options)
         meta = config.setdefault("metadata", {})
         if meta.get("managedFields") is not None:
@@ -267,7 +274,8 @@ class Resources:
             )
         self.place(kind, namespace, meta)
         self.decode(kind, config, options, partial=True)
-        # Ownership follows what was written, so the configuration keeps its own form, without unknown fields.
+        # Ownership must reflect exactly the fields that the client sent. The configuration is therefore not normalized,
+        # and only its unknown fields are removed.
         config = prune(config, kind.shape, [])
         writer = self._writer(kind, subresource, options, "Apply")
         reset = self._reset(kind, subresource)
@@ -296,7 +304,7 @@ class Resources:
         return self._change(kind, old, new, managers, subresource, options), False
 
     def _carry_over(self, kind: Kind, new: Object, old: Object) -> None:
-        """What a client may leave out (or may not set) comes from the stored object."""
+        """Copies the metadata fields that a client may omit or may not set from the stored object to ``new``."""
         meta, before = new["metadata"], old["metadata"]
         for key in ("uid", "creationTimestamp", "deletionTimestamp", "deletionGracePeriodSeconds", "name", "namespace"):
             if not meta.get(key) and key in before:
@@ -359,7 +367,10 @@ class Resources:
     # ------------------------------------------------------------------------------------------------ deleting
 
     def delete(self, kind: Kind, namespace: str, name: str, wanted: Object, options: Options) -> Object:
-        """Delete or mark as being deleted, by ``DeleteOptions``; the Status or object to answer with."""
+        """Deletes an object or marks it for deletion, according to the ``DeleteOptions`` in ``wanted``.
+
+        Returns the response body, which is a Status or the object.
+        """
         item = self.store.get(kind.key, namespace, name)
         if item is None:
             raise errors.not_found(kind.plural, kind.group, name)
@@ -458,7 +469,7 @@ class Resources:
 
 
 def _same_but_times(new: Object, old: Object) -> bool:
-    """Whether two states differ in nothing but the times in managedFields."""
+    """Returns True if two objects are equal apart from the timestamps in managedFields."""
     if any(new.get(k) != old.get(k) for k in new.keys() | old.keys() if k != "metadata"):
         return False
     return _timeless(new["metadata"]) == _timeless(old["metadata"])

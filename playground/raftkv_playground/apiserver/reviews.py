@@ -1,4 +1,4 @@
-"""Reviews: questions about identity and rights that are answered and not stored."""
+"""Authentication and authorization reviews, such as TokenReview. They are evaluated but never stored."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ class Reviews:
     def answer(
         self, resources: Resources, kind: Kind, target: Target, body: Object, user: User, options: Options
     ) -> Object:
-        """The review with its status filled in."""
+        """Evaluates a review and returns it with its status set."""
         resources.check_type(kind, body, options)
         item = resources.decode(kind, body, options)
         managers: dict[tuple[str, str, str, str], Manager] = {}

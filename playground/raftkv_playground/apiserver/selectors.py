@@ -16,7 +16,10 @@ Requirement = tuple[str, str, frozenset[str]]
 
 
 def parse_labels(text: str) -> list[Requirement]:
-    """``a=b,c!=d,e in (f,g),!h`` as (key, operator, values). 400 for what cannot be parsed."""
+    """Parses a label selector such as ``a=b,c!=d,e in (f,g),!h`` into (key, operator, values) requirements.
+
+    Raises a 400 failure if the selector is invalid.
+    """
     requirements: list[Requirement] = []
     for part in re.split(r",(?![^()]*\))", text):
         part = part.strip()
@@ -59,7 +62,7 @@ def match_labels(requirements: list[Requirement], labels: Mapping[str, str] | No
 
 
 def match_selector(selector: Object | None, labels: Mapping[str, str] | None) -> bool:
-    """A ``LabelSelector`` object: absent selects nothing, empty selects everything."""
+    """Returns True if the labels match a ``LabelSelector``. None matches nothing. An empty selector matches all."""
     if selector is None:
         return False
     labels = labels or {}
@@ -79,7 +82,7 @@ def match_selector(selector: Object | None, labels: Mapping[str, str] | None) ->
 
 
 def selector_text(selector: Object | None) -> str:
-    """A ``LabelSelector`` object in the form of a query."""
+    """Formats a ``LabelSelector`` object as a selector string for a query parameter."""
     parts = [f"{k}={v}" for k, v in sorted(((selector or {}).get("matchLabels") or {}).items())]
     for expression in (selector or {}).get("matchExpressions") or []:
         key, values = expression["key"], ",".join(sorted(expression.get("values") or []))
@@ -128,8 +131,11 @@ _FIELDS: dict[str, tuple[str, ...]] = {
 
 
 def field_predicate(text: str, kind: str, selectable: tuple[str, ...] = ()) -> Predicate:
-    """A predicate over objects. 400 for a field that the kind cannot be selected by; ``selectable`` are further
-    fields (a CRD's ``selectableFields``)."""
+    """Returns a predicate that tests objects against a field selector.
+
+    Raises a 400 failure for a field that the kind does not support. ``selectable`` lists additional supported fields,
+    from a CRD's ``selectableFields``.
+    """
     allowed = {"metadata.name", "metadata.namespace", *_FIELDS.get(kind, ()), *selectable}
     terms: list[tuple[str, str, bool]] = []
     for part in filter(None, text.split(",")):

@@ -1,8 +1,8 @@
-"""Start and stop the API server.
+"""Startup and shutdown of the API server.
 
-All state is in memory: a restart of the server is a new cluster (new CA, new tokens, no objects). The state directory
-gets what others need to reach it: ``kubeconfig`` (the admin's, mode 0600), ``ca.crt``, ``endpoint`` (the URL), and
-``tokens/<name>`` (mode 0600) for each further identity.
+All state is in memory, so a restart creates a new cluster with a new CA, new tokens and no objects. The server writes
+the files that clients need to the state directory: ``kubeconfig`` (for the admin, mode 0600), ``ca.crt``, ``endpoint``
+(the URL), and ``tokens/<name>`` (mode 0600) for each identity.
 """
 
 from __future__ import annotations
@@ -46,11 +46,11 @@ _NAMESPACES = ("default", "kube-system", "kube-public", "kube-node-lease")
 
 @dataclass(slots=True)
 class ServerOptions:
-    """How to serve.
+    """Configuration of the API server.
 
-    ``identities`` are further tokens to make: file name -> user. ``{"kubelet": service_account("kube-system",
-    "kubelet")}`` writes ``tokens/kubelet``. A user in the group ``system:masters`` may do everything; others need
-    roles bound to them.
+    ``identities`` maps token file names to the additional users that get a token. For example, ``{"kubelet":
+    service_account("kube-system", "kubelet")}`` writes ``tokens/kubelet``. Users in the group ``system:masters`` have
+    all permissions. Other users require role bindings.
     """
 
     state_dir: Path
@@ -106,7 +106,7 @@ class Server:
         return self.tokens["admin"]
 
     async def start(self) -> None:
-        """Write the credentials, create what every cluster has, and listen."""
+        """Creates the default namespaces and RBAC objects, starts listening, and writes the credentials."""
         options = self.options
         options.state_dir.mkdir(parents=True, exist_ok=True, mode=0o700)
         context = tls.create(options.state_dir, options.host)
@@ -145,11 +145,11 @@ class Server:
             self.authenticator.add(token, user)
             tls.write_private(directory / "tokens" / name, token)
         (directory / "endpoint").write_text(self.url + "\n")
-        # Last, since others wait for it.
+        # Write the kubeconfig last, because other processes wait for it as the readiness signal.
         tls.write_private(self.kubeconfig, tls.kubeconfig(self.url, self.ca_file, self.tokens["admin"], "admin"))
 
     async def close(self) -> None:
-        """Stop listening and end all watches."""
+        """Stops listening and closes all watches."""
         self.store.close_watchers()
         if self._housekeeping is not None:
             await self._housekeeping.stop()
@@ -160,7 +160,7 @@ class Server:
 
 
 async def serve(options: ServerOptions) -> Server:
-    """Start a server; ``close()`` it when done. ``OSError`` when the address cannot be listened on."""
+    """Starts a server, which the caller must ``close()``. Raises ``OSError`` if it cannot listen on the address."""
     server = Server(options)
     try:
         await server.start()
@@ -171,7 +171,7 @@ async def serve(options: ServerOptions) -> Server:
 
 
 async def run(options: ServerOptions, stopped: asyncio.Event) -> None:
-    """Serve until ``stopped``; print one line when ready."""
+    """Runs a server until ``stopped`` is set. Prints one line when the server is ready."""
     server = await serve(options)
     print(f"ready {server.url} kubeconfig {server.kubeconfig}", flush=True)
     try:
@@ -181,7 +181,10 @@ async def run(options: ServerOptions, stopped: asyncio.Event) -> None:
 
 
 def parse_identity(text: str) -> tuple[str, User]:
-    """``name=serviceaccount:NAMESPACE:ACCOUNT``, ``name=user:USER`` or ``name=masters:USER`` as in ``--identity``."""
+    """Parses an ``--identity`` argument into a token file name and a user.
+
+    The accepted forms are ``name=serviceaccount:NAMESPACE:ACCOUNT``, ``name=user:USER`` and ``name=masters:USER``.
+    """
     name, _, rest = text.partition("=")
     kind, _, who = rest.partition(":")
     if not name or "/" in name or not who:

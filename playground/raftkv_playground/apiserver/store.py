@@ -1,14 +1,16 @@
-"""The object store: one revision counter, current objects, a bounded log of events, and watchers.
+"""The object store: a revision counter, the current objects, a bounded event log, and watchers.
 
 Theory of operation
 -------------------
-All objects live in memory, keyed by resource, namespace and name; a stored object is never changed in place, so that
-readers need no copies. Every write takes the next revision, is appended to the log and is offered to each watcher of
-its resource at once. A watcher has a queue of its own with a bound: one that does not keep up is closed, and its
-client lists anew (as with a real server). A watch may start at any revision that the log still covers; an older one
-is ``Gone``. Nothing survives the process: a restart is a new cluster.
+All objects are held in memory, keyed by resource, namespace and name. A stored object is never modified in place, so
+readers do not need to copy it. Every write gets the next revision, is appended to the log, and is immediately queued
+for each watcher of its resource.
 
-The store knows nothing of kinds; validation, defaults and deletion rules are the handlers' and strategies'.
+Each watcher has its own bounded queue. A watcher that falls behind is closed and its client lists again, as with a real
+API server. A watch can start at any revision that the log still covers. An older revision raises ``Gone``. Nothing is
+persisted, so a restart creates a new cluster.
+
+The store is independent of kinds. The handlers and strategies implement validation, defaulting and deletion rules.
 """
 
 from __future__ import annotations
@@ -21,20 +23,20 @@ from dataclasses import dataclass, field
 from raftkv_playground.apiserver.errors import Object
 
 ResourceKey = tuple[str, str]
-"""(group, plural)"""
+"""Identifies a resource as (group, plural)."""
 ObjectKey = tuple[str, str]
-"""(namespace or "", name)"""
+"""Identifies an object as (namespace, name). The namespace is empty for cluster-scoped objects."""
 
 LOG_LIMIT_EVENTS = 20_000
-"""Events kept for watches that start in the past; the oldest are dropped."""
+"""Maximum number of events retained for watches that start at a past revision. The oldest are dropped first."""
 WATCHER_QUEUE_LIMIT_EVENTS = 1_000
-"""Events that may wait for one watcher; one more and the watcher is closed."""
+"""Maximum number of events queued for one watcher. A watcher that exceeds it is closed."""
 FIRST_REVISION = 100
-"""The counter's start: low numbers that clients make up are older than all history, as on a real cluster."""
+"""Initial revision. Low revisions that clients invent are therefore already compacted, as on a real cluster."""
 
 
 class Gone(Exception):
-    """The wanted revision is older than the log."""
+    """Raised when the requested revision is older than the event log."""
 
     def __init__(self, wanted: int, oldest: int) -> None:
         super().__init__(f"too old resource version: {wanted} ({oldest})")
@@ -42,7 +44,7 @@ class Gone(Exception):
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """One write: ``kind`` is ADDED, MODIFIED or DELETED; ``before`` is the state that it replaced."""
+    """A write to the store. ``kind`` is ADDED, MODIFIED or DELETED. ``before`` is the previous object, if any."""
 
     revision: int
     kind: str
@@ -53,7 +55,11 @@ class Change:
 
 @dataclass(slots=True, eq=False)
 class Watcher:
-    """A subscription. ``queue`` yields changes, then None when the store closed it (``overrun`` says why)."""
+    """A subscription to the changes of one resource.
+
+    ``queue`` yields changes, followed by None when the store closes the watcher. ``overrun`` is True if it was closed
+    because its queue was full.
+    """
 
     resource: ResourceKey
     queue: asyncio.Queue[Change | None] = field(default_factory=asyncio.Queue)
@@ -69,7 +75,7 @@ class Watcher:
 
 
 class Store:
-    """All state of the API server but the registry of kinds."""
+    """Holds all state of the API server except the registry of kinds."""
 
     def __init__(self, log_limit: int = LOG_LIMIT_EVENTS) -> None:
         self.revision = FIRST_REVISION
@@ -77,24 +83,27 @@ class Store:
         self._log: deque[Change] = deque()
         self._log_limit = log_limit
         self._compacted = FIRST_REVISION
-        """Watches may start at this revision or later."""
+        """Oldest revision at which a watch can start."""
         self._born: dict[ResourceKey, int] = {}
         self._watchers: dict[ResourceKey, set[Watcher]] = {}
         self._listeners: list[Callable[[Change], None]] = []
 
     def listen(self, listener: Callable[[Change], None]) -> None:
-        """Hear every change synchronously: for indexes inside the server (kinds, RBAC), not for controllers."""
+        """Registers a listener that is called synchronously for every change.
+
+        Listeners are for state inside the server, such as the registry of kinds. Controllers use watches instead.
+        """
         self._listeners.append(listener)
 
     def born(self, resource: ResourceKey) -> None:
-        """Note that a resource begins to be served now: there is no history of it before."""
+        """Records that a resource is served from the current revision on. Watches of it cannot start earlier."""
         self._born[resource] = self.revision
 
     def get(self, resource: ResourceKey, namespace: str, name: str) -> Object | None:
         return self._objects.get(resource, {}).get((namespace, name))
 
     def scan(self, resource: ResourceKey, namespace: str | None = None) -> list[Object]:
-        """Objects in key order, of one namespace or of all."""
+        """Returns the objects of a resource in key order, from one namespace or (if None) from all namespaces."""
         items = self._objects.get(resource, {})
         keys = sorted(k for k in items if namespace is None or k[0] == namespace)
         return [items[k] for k in keys]
@@ -105,7 +114,8 @@ class Store:
                 yield resource, item
 
     def put(self, resource: ResourceKey, item: Object) -> Object:
-        """Store ``item`` (a new object, not shared) under the next revision; its resourceVersion is set."""
+        """Stores ``item`` at the next revision and sets its resourceVersion. ``item`` must be a new, unshared
+        object."""
         metadata = item["metadata"]
         key = (metadata.get("namespace") or "", metadata["name"])
         before = self._objects.setdefault(resource, {}).get(key)
@@ -116,7 +126,7 @@ class Store:
         return item
 
     def remove(self, resource: ResourceKey, item: Object) -> Object:
-        """Remove an object; ``item`` is its last state (a new object) and gets the deletion's revision."""
+        """Removes an object. ``item`` is an unshared copy of its final state and gets the deletion's revision."""
         metadata = item["metadata"]
         key = (metadata.get("namespace") or "", metadata["name"])
         before = self._objects[resource].pop(key)
@@ -137,11 +147,14 @@ class Store:
             listener(change)
 
     def oldest(self, resource: ResourceKey) -> int:
-        """The oldest revision that a watch of the resource may start from."""
+        """Returns the oldest revision at which a watch of the resource can start."""
         return max(self._compacted, self._born.get(resource, 0))
 
     def watch(self, resource: ResourceKey, since: int | None) -> Watcher:
-        """Subscribe; with ``since``, changes after that revision come first. Raises ``Gone``."""
+        """Creates a watcher. If ``since`` is given, the changes after that revision are replayed first.
+
+        Raises ``Gone`` if ``since`` is older than the retained history.
+        """
         watcher = Watcher(resource)
         if since is not None:
             if since < self.oldest(resource):
@@ -156,7 +169,7 @@ class Store:
         self._watchers.get(watcher.resource, set()).discard(watcher)
 
     def close_watchers(self, resource: ResourceKey | None = None) -> None:
-        """End watches, of one resource (it is no longer served) or all (the server stops)."""
+        """Closes the watchers of a resource that is no longer served, or (if None) all watchers at shutdown."""
         for key, watchers in self._watchers.items():
             if resource is None or key == resource:
                 for watcher in watchers:

@@ -1,4 +1,4 @@
-"""Subresources with a form of their own: scale, eviction, binding, and tokens of service accounts."""
+"""Subresources that have their own request type: scale, eviction, binding and ServiceAccount tokens."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ class Subresources:
         self._proxy = proxy
 
     def create(self, kind: Kind, target: Target, body: Object, options: Options) -> Object:
-        """POST to eviction, binding or token."""
+        """Handles a POST to the eviction, binding or token subresource."""
         match target.subresource:
             case "eviction":
                 return self._evict(target, body, options)
@@ -75,7 +75,7 @@ class Subresources:
         return {"kind": "Scale", "apiVersion": "autoscaling/v1", "metadata": shown, "spec": spec, "status": status}
 
     async def scale(self, request: web.Request, kind: Kind, target: Target, options: Options) -> Object:
-        """GET, PUT or PATCH of the scale subresource."""
+        """Handles a GET, PUT or PATCH of the scale subresource."""
         raw = await read_body(request)
         item = self._resources.get(kind, target.namespace, target.name)
         shown = self._show(kind, item)
@@ -129,7 +129,7 @@ class Subresources:
     # ------------------------------------------------------------------------------------------ pods and tokens
 
     def bind(self, namespace: str, body: Object) -> None:
-        """Put a pod on a node, as a scheduler does."""
+        """Assigns a pod to a node, as requested by a scheduler's Binding."""
         name, node = (body.get("metadata") or {}).get("name", ""), (body.get("target") or {}).get("name", "")
         kind = self._resources.registry.find("", "v1", "pods")
         assert kind is not None
@@ -153,7 +153,7 @@ class Subresources:
         self._resources.store.put(_POD_KEY, bound)
 
     def _evict(self, target: Target, body: Object, options: Options) -> Object:
-        """Delete a pod unless a disruption budget forbids it now (429)."""
+        """Deletes a pod. Raises a 429 failure if a PodDisruptionBudget does not currently allow the eviction."""
         kind = self._resources.registry.find("", "v1", "pods")
         assert kind is not None
         pod = self._resources.get(kind, target.namespace, target.name)

@@ -1,4 +1,4 @@
-"""The tabular form of objects (``as=Table``): what ``kubectl get`` prints."""
+"""Renders objects as Tables (``as=Table``), which ``kubectl get`` prints."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ from raftkv_playground.apiserver.metadata import parse_time
 from raftkv_playground.apiserver.selectors import selector_text
 
 Column = tuple[str, str, int]
-"""(name, type, priority); priority 1 is shown with ``-o wide`` only."""
+"""A table column as (name, type, priority). Columns with priority 1 are shown only with ``-o wide``."""
 Row = Callable[[Object], list[Any]]
 
 
 def duration(seconds: float) -> str:
-    """A duration in the short form of ages: 5s, 3m10s, 4h, 2d5h, ..."""
+    """Formats a duration like kubectl's AGE column, for example 5s, 3m10s, 4h or 2d5h."""
     s = int(seconds)
     if s < 0:
         return "0s" if s >= -2 else "<invalid>"
@@ -272,7 +272,10 @@ def _binding(item: Object) -> list[Any]:
 
 
 def _columns(text: str) -> list[Column]:
-    """``Name Ready Age +Node`` as columns; ``+`` marks those of priority 1, ``#`` numbers, ``_`` stands for a blank."""
+    """Parses a column list such as ``Name Ready Age +Node``.
+
+    The prefix ``+`` marks priority 1, ``#`` an integer column and ``?`` a boolean column. ``_`` represents a space.
+    """
     out = []
     for word in text.split():
         priority = int(word.startswith("+"))
@@ -401,7 +404,10 @@ def _cell(item: Object, column: Object) -> Any:
 
 
 def render(kind: Kind, items: list[Object], meta: Object, include: str, *, header: bool = True) -> Object:
-    """A Table of ``items``. ``include`` is None, Metadata or Object: what of each object is attached to its row."""
+    """Returns ``items`` as a Table.
+
+    ``include`` is the string None, Metadata or Object. It selects how much of each object is attached to its row.
+    """
     if kind.custom is not None:
         definitions, row = _custom(kind)
     else:
@@ -425,5 +431,5 @@ def render(kind: Kind, items: list[Object], meta: Object, include: str, *, heade
 
 
 def partial(item: Object) -> Object:
-    """An object's metadata alone."""
+    """Returns the object as PartialObjectMetadata, which contains only its metadata."""
     return {"kind": "PartialObjectMetadata", "apiVersion": "meta.k8s.io/v1", "metadata": item["metadata"]}

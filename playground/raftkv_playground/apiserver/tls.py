@@ -1,4 +1,4 @@
-"""The server's own certificate authority and serving certificate, and the kubeconfig that trusts it."""
+"""Creates the server's CA, its serving certificate, and a kubeconfig that trusts the CA."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ _NAMES = (
 
 
 def write_private(path: Path, content: str | bytes) -> None:
-    """Write a file that only its owner may read, replacing one that is there."""
+    """Atomically creates or replaces a file that only its owner can read."""
     data = content.encode() if isinstance(content, str) else content
     temporary = path.with_name(path.name + ".new")
     descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600)
@@ -58,9 +58,9 @@ def _pem(key: ec.EllipticCurvePrivateKey) -> bytes:
 
 
 def create(directory: Path, host: str) -> ssl.SSLContext:
-    """Write ``ca.crt``, ``apiserver.crt`` and ``apiserver.key`` into ``directory``; the serving context for ``host``.
+    """Writes ``ca.crt``, ``apiserver.crt`` and ``apiserver.key`` to ``directory``. Returns the server's TLS context.
 
-    The authority's key is used once and not kept: a new start is a new authority.
+    The certificate is valid for ``host``. The CA key is discarded after signing, so every start creates a new CA.
     """
     authority_key, key = ec.generate_private_key(ec.SECP256R1()), ec.generate_private_key(ec.SECP256R1())
     usage = x509.KeyUsage(
@@ -108,7 +108,7 @@ def create(directory: Path, host: str) -> ssl.SSLContext:
 
 
 def kubeconfig(url: str, ca: Path, token: str, user: str, namespace: str = "default") -> str:
-    """A kubeconfig with one context; the authority is inlined, so that the file can be copied."""
+    """Returns a kubeconfig with one context. The CA certificate is embedded, so the file can be copied elsewhere."""
     import base64
 
     name = "raftkv-playground"

@@ -1,4 +1,4 @@
-"""Lists and watches."""
+"""Handlers for list and watch requests."""
 
 from __future__ import annotations
 
@@ -18,15 +18,18 @@ from raftkv_playground.apiserver.requests import Target, Wanted, number, respond
 from raftkv_playground.apiserver.store import Change, Gone, Store
 
 BOOKMARK_SECONDS = 30.0
-"""A quiet watch that allows bookmarks gets one this often (kopf gives a silent stream up after 70 s)."""
+"""Interval between bookmarks on an idle watch that allows them. kopf closes a stream after 70 s of silence."""
 WATCH_SECONDS_LEAST = 1800
-"""A watch without timeoutSeconds lasts between this and twice as long."""
+"""Minimum duration of a watch without timeoutSeconds. The actual duration is random, up to twice this value."""
 SNAPSHOTS_LIMIT = 64
-"""Unfinished paged lists that are remembered; the oldest is forgotten and its continuation is 410."""
+"""Maximum number of retained snapshots of paginated lists.
+
+The oldest snapshot is evicted first. Its continue token then fails with 410.
+"""
 
 
 class Lister:
-    """Answers to GET of a collection."""
+    """Serves list and watch requests."""
 
     def __init__(self, store: Store) -> None:
         self._store = store
@@ -34,7 +37,7 @@ class Lister:
         self.open_watches = 0
 
     def select(self, kind: Kind, target: Target, query: Any) -> selectors.Predicate:
-        """The predicate of a query's selectors (and the target's name)."""
+        """Returns a predicate that matches the query's selectors and the target's namespace and name."""
         labels = [r for text in query.getall("labelSelector", []) for r in selectors.parse_labels(text)]
         selectable = kind.custom.selectable if kind.custom else ()
         by_field = [selectors.field_predicate(t, kind.kind, selectable) for t in query.getall("fieldSelector", []) if t]
@@ -74,7 +77,7 @@ class Lister:
         return respond(self.render(kind, items, meta, wanted, query), media=wanted.media)
 
     def render(self, kind: Kind, items: list[Object], meta: Object, wanted: Wanted, query: Any) -> Object:
-        """A list in the wanted form."""
+        """Returns the body of a list response in the requested format."""
         shown = [kind.present(i) for i in items]
         if wanted.form == "table":
             meta = {k: v for k, v in meta.items() if v != ""}
@@ -87,7 +90,7 @@ class Lister:
                 "items": [tables.partial(i) for i in shown],
             }
         if kind.custom is None:
-            # Typed lists do not repeat the type in their items.
+            # Items in lists of built-in kinds omit kind and apiVersion.
             shown = [{k: v for k, v in i.items() if k not in {"kind", "apiVersion"}} for i in shown]
         return {"kind": kind.list_kind, "apiVersion": kind.api_version, "metadata": meta, "items": shown}
 
@@ -137,7 +140,7 @@ class Lister:
     # -------------------------------------------------------------------------------------------------- watches
 
     async def watch(self, request: web.Request, kind: Kind, target: Target) -> web.StreamResponse:
-        """Stream the changes until the timeout, the client leaves, or the watcher falls behind."""
+        """Streams changes until the watch times out, the client disconnects, or the watcher falls behind."""
         query = request.query
         predicate = self.select(kind, target, query)
         version, initial = query.get("resourceVersion", ""), query.get("sendInitialEvents")
@@ -157,7 +160,7 @@ class Lister:
             return await stream.close()
         self.open_watches += 1
         try:
-            # Nothing is awaited between the subscription and this list, so no change falls between them.
+            # There is no await between subscribing and listing, so no change can be missed.
             start = [i for i in self._store.scan(kind.key) if predicate(i)] if from_now else []
             at = self._store.revision
             await stream.open()
@@ -211,7 +214,7 @@ class Lister:
             if after:
                 await stream.send("MODIFIED" if before else "ADDED", change.object)
             elif before:
-                # The last state that the watcher knew, under the revision at which it stopped to match.
+                # Send the last state that the client saw, at the revision where the object stopped matching.
                 gone = change.object if change.kind == "DELETED" else _at_revision(change)
                 await stream.send("DELETED", gone)
 
@@ -241,7 +244,7 @@ def too_large(wanted: int, current: int) -> Failure:
 
 
 class _Stream:
-    """The answer of one watch: a JSON line per event, in the form that the client accepts."""
+    """The response stream of a watch. It writes one JSON line per event, in the format that the client accepts."""
 
     def __init__(self, request: web.Request, kind: Kind, wanted: Wanted, query: Any) -> None:
         self._request, self._kind, self._wanted = request, kind, wanted

@@ -1,1 +1,1 @@
-"""Custom resources: structural schemas, defaults, validation rules, and the definitions themselves."""
+"""Custom resource support: structural schemas, defaulting, validation rules and CustomResourceDefinitions."""

@@ -1,10 +1,12 @@
-"""A lower bound of what a validation rule may cost, to refuse rules that a real server would surely refuse.
+"""Lower-bound cost estimates for CEL validation rules, used to reject rules that a real API server would reject.
 
 A real API server estimates each rule's cost from its syntax tree and the schema's bounds (``maxItems``,
-``maxProperties``, ``maxLength``), and refuses a definition whose estimate exceeds a budget. Here only the dominating
-terms are counted, read from the rule's tokens: how often the rule runs (lists and maps around it), iterations of
-macros, and string operations whose cost grows with the value. What this accepts may still be refused elsewhere; what
-it refuses has no bound where it needs one.
+``maxProperties``, ``maxLength``). It rejects a CRD whose estimate exceeds a budget. This module works on the rule's
+tokens and counts only the dominant terms: the number of evaluations (given by the enclosing lists and maps), macro
+iterations, and string operations whose cost grows with the string length.
+
+A real API server may still reject a rule that this module accepts. A rule that this module rejects lacks a necessary
+bound in its schema.
 """
 
 from __future__ import annotations
@@ -15,7 +17,7 @@ from raftkv_playground.apiserver.errors import FieldError, Object, forbidden_fie
 
 RULE_BUDGET = 10_000_000
 REQUEST_LIMIT_BYTES = 3 << 20
-"""No value can be longer than a request."""
+"""Maximum size of a request, which also bounds the size of any value in it."""
 _STRING_COST_PER_BYTE = 0.1
 _REGEX_COST_PER_BYTE = 0.25
 _MACROS = {"all", "exists", "exists_one", "filter", "map"}
@@ -24,7 +26,7 @@ _TOKEN = re.compile(r"""(?P<string>"(?:[^"\\]|\\.)*"|'(?:[^'\\]|\\.)*')|(?P<name
 
 
 def _least_bytes(schema: Object) -> int:
-    """The shortest JSON form of a value."""
+    """Returns the minimum size in bytes of a JSON value that matches the schema."""
     match schema.get("type"):
         case "boolean":
             return 4
@@ -38,7 +40,7 @@ def _least_bytes(schema: Object) -> int:
 
 
 def most_items(schema: Object) -> int:
-    """The most entries that a list or map can have."""
+    """Returns the maximum number of entries that a list or map with this schema can have."""
     if schema.get("type") == "array":
         bound, item = schema.get("maxItems"), schema.get("items") or {}
         return int(bound) if bound is not None else (REQUEST_LIMIT_BYTES - 2) // (_least_bytes(item) + 1)
@@ -59,7 +61,10 @@ def _most_bytes(schema: Object) -> int:
 
 
 def check(rule: str, schema: Object, runs: int, at: str) -> FieldError | None:
-    """The complaint about a rule that costs too much; ``runs`` is how often it may run in one request."""
+    """Returns an error if the rule's estimated cost exceeds the budget, and None otherwise.
+
+    ``runs`` is the maximum number of times that one request can evaluate the rule.
+    """
     cost = runs * estimate(rule, schema)
     if cost <= RULE_BUDGET:
         return None
@@ -73,7 +78,7 @@ def check(rule: str, schema: Object, runs: int, at: str) -> FieldError | None:
 
 
 def estimate(rule: str, schema: Object) -> float:
-    """The counted cost of one run."""
+    """Returns a lower bound on the cost of evaluating the rule once."""
     tokens = [(m.lastgroup or "", m[0]) for m in _TOKEN.finditer(rule)]
     scopes: dict[str, tuple[Object, float]] = {"self": (schema, 1.0), "oldSelf": (schema, 1.0)}
     total, n = 1.0, 0
@@ -90,7 +95,7 @@ def estimate(rule: str, schema: Object) -> float:
         if n + 1 < len(tokens) and tokens[n][1] == "." and tokens[n + 1][1] in _MACROS and _called(tokens, n + 1):
             times *= most_items(node) if node.get("type") in {"array", "object"} else 1
             total += times
-            # A real server takes the names of a map for short.
+            # A real API server assumes that map keys are short.
             item = node.get("items") if node.get("type") == "array" else {}
             if n + 3 < len(tokens) and tokens[n + 3][0] == "name":
                 scopes[tokens[n + 3][1]] = (item or {}, times)
@@ -106,7 +111,7 @@ def _called(tokens: list[tuple[str, str]], n: int) -> bool:
 
 
 def _string_cost(tokens: list[tuple[str, str]], n: int, size: int, scopes: set[str]) -> float:
-    """The cost of what is done next with a string of at most ``size`` bytes."""
+    """Returns the cost of the operation that starts at token ``n``, applied to a string of at most ``size`` bytes."""
     following = [value for _, value in tokens[n : n + 4]]
     if following[:1] in (["=="], ["!="]) and len(following) > 1 and following[1] in scopes:
         return size * _STRING_COST_PER_BYTE

@@ -1,4 +1,4 @@
-"""CustomResourceDefinitions: their own validation, and the kinds that they define."""
+"""Validation of CustomResourceDefinitions, and construction of the kinds that they define."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ _NOT_CHECKED = FieldError(
 
 @dataclass(slots=True, eq=False)
 class CustomKind:
-    """What the server needs of one version of a definition."""
+    """The schema, compiled rules and subresource settings of one version of a CRD."""
 
     name: str
     schema: Object
@@ -50,14 +50,14 @@ class CustomKind:
 
 
 def value_at(item: Any, path: str) -> Any:
-    """The value at a simple path such as ``.spec.replicas``; None if there is none."""
+    """Returns the value at a dotted path such as ``.spec.replicas``, or None if the path does not exist."""
     for key in path.strip(".").split("."):
         item = item.get(key) if isinstance(item, dict) else None
     return item
 
 
 class CustomStrategy(Strategy):
-    """The rules of all custom resources, by their schema."""
+    """Strategy for custom resources, which defaults and validates them according to their CRD's schema."""
 
     generation = True
     unconditional_update = False
@@ -94,7 +94,10 @@ class CustomStrategy(Strategy):
         return errors + self._scale(item) + openapi.validate_lists(item, self.custom.schema, "")
 
     def validate_rules(self, item: Object, old: Object | None, errors: list[FieldError]) -> list[FieldError]:
-        """What the CEL rules say, unless earlier ``errors`` make them meaningless."""
+        """Evaluates the CEL rules and returns their errors.
+
+        If the earlier ``errors`` would make the results unreliable, returns a single "not checked" error instead.
+        """
         if any(e.blocks_rules for e in errors):
             return [_NOT_CHECKED]
         if self.custom.rules.empty:
@@ -131,7 +134,7 @@ class CustomStrategy(Strategy):
 
 
 def custom_kinds(definition: Object) -> list[Kind]:
-    """The kinds that a valid definition serves, one per served version."""
+    """Returns one kind for each served version of a valid CRD."""
     spec, names = definition["spec"], definition["spec"]["names"]
     kinds = []
     for version in spec["versions"]:
@@ -176,7 +179,7 @@ def custom_kinds(definition: Object) -> list[Kind]:
 
 
 class DefinitionStrategy(Strategy):
-    """CustomResourceDefinition itself."""
+    """Strategy for CustomResourceDefinition objects."""
 
     generation = True
 
@@ -274,7 +277,10 @@ class DefinitionStrategy(Strategy):
 
 
 def validate_schema(schema: Object, path: str) -> list[FieldError]:
-    """Complaints about a schema: it must be structural, its rules must compile, its defaults must be valid."""
+    """Validates a CRD schema and returns the errors.
+
+    The schema must be structural, its rules must compile, and its defaults must be valid.
+    """
     errors: list[FieldError] = []
     if schema.get("type") != "object":
         kind = schema.get("type", "")
@@ -325,7 +331,7 @@ def _structural(schema: Object, path: str, errors: list[FieldError], *, root: bo
 
 
 def _subschemas(schema: Object, path: str) -> Iterator[tuple[Object, str]]:
-    """The schemas directly in this one, each with its path in the definition."""
+    """Yields each direct child of the schema, with the child's path in the CRD."""
     for key in sorted(schema.get("properties") or {}):
         yield schema["properties"][key], f"{path}.properties[{key}]"
     for key in ("items", "additionalProperties"):
@@ -369,7 +375,7 @@ def _list_type(schema: Object, path: str, errors: list[FieldError]) -> None:
 
 
 def _defaults(schema: Object, path: str, errors: list[FieldError]) -> None:
-    """Each default must fit its own schema, before nested defaults are filled in."""
+    """Appends an error for each default that violates its own schema. Nested defaults are not applied first."""
     if "default" in schema:
         at, value = f"{path}.default", schema["default"]
         unknown: list[str] = []

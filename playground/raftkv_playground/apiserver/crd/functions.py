@@ -1,4 +1,4 @@
-"""Functions that Kubernetes adds to CEL, as far as rules here use them: those on quantities."""
+"""The Kubernetes extensions to CEL that this project's rules use, which are the quantity functions."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from raftkv_playground.apiserver.schema import quantity
 
 
 def _quantity(text: str) -> float:
-    """A number: the CEL library has no type of its own for it. Whole ones are exact up to 8 PiB."""
+    """Parses a quantity as a float, because the CEL library has no quantity type. Integers are exact up to 8 PiB."""
     return float(quantity.parse(text))
 
 
@@ -30,4 +30,4 @@ FUNCTIONS: Final[dict[str, Callable[..., Any]]] = {
     "isQuantity": _is_quantity,
     "compareTo": _compare,
 }
-"""By the name that a rule calls; a method gets its object first."""
+"""Extension functions by their name in CEL. A method receives its receiver as the first argument."""

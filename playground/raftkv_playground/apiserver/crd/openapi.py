@@ -1,4 +1,4 @@
-"""Validation and defaulting of values by a structural OpenAPI v3 schema, with the server's words for each complaint."""
+"""Validation and defaulting against a structural OpenAPI v3 schema, with the real API server's error messages."""
 
 from __future__ import annotations
 
@@ -39,8 +39,10 @@ def json_type(value: Any) -> str:
 
 
 def apply_defaults(value: Any, schema: Object) -> None:
-    """Fill in missing fields from ``default``, outer before inner; changes ``value``. An explicit null of a field
-    that is not nullable counts as missing."""
+    """Sets missing fields of ``value`` to their schema ``default``, in place.
+
+    Outer defaults are applied before inner ones. An explicit null in a non-nullable field counts as missing.
+    """
     if isinstance(value, dict):
         properties = schema.get("properties") or {}
         for key, node in properties.items():
@@ -59,7 +61,7 @@ def apply_defaults(value: Any, schema: Object) -> None:
 
 
 def has_defaults(schema: Any) -> bool:
-    """Whether there is anything for ``apply_defaults`` to do below the schema."""
+    """Returns True if the schema contains a ``default`` at any depth."""
     if isinstance(schema, dict):
         return "default" in schema or any(has_defaults(v) for v in schema.values())
     return isinstance(schema, list) and any(map(has_defaults, schema))
@@ -70,13 +72,18 @@ def join(path: str, key: str) -> str:
 
 
 ABSENT: Any = object()
-"""Stands for "there was no value before" where None would be a value."""
+"""Sentinel for "no previous value". None cannot be used because it represents JSON null."""
 
 
 def validate(value: Any, schema: Object, path: str, name: str, old: Any = ABSENT) -> list[FieldError]:
-    """Complaints about ``value``. ``path`` is where complaints are placed, ``name`` what messages call the value
-    (they differ for the status subresource, whose messages start below ``status``). What an update leaves as it was
-    in ``old`` is not complained about: a schema that grew stricter does not lock existing objects."""
+    """Validates ``value`` against the schema and returns the errors.
+
+    ``path`` is the field path that the errors are attached to. ``name`` is the value's name in the message text. The
+    two differ for the status subresource, whose messages omit the leading ``status``.
+
+    Values that are unchanged from ``old`` are not validated (ratcheting), so a stricter schema does not block updates
+    of existing objects.
+    """
     if old is not ABSENT and value == old and type(value) is type(old):
         return []
     if value is None:
@@ -244,7 +251,7 @@ def _shown(value: Any) -> Any:
 
 
 def validate_lists(value: Any, schema: Object, path: str) -> list[FieldError]:
-    """Duplicates in sets and in lists keyed by fields."""
+    """Returns an error for each duplicate item in lists whose ``x-kubernetes-list-type`` is ``set`` or ``map``."""
     errors: list[FieldError] = []
     if isinstance(value, dict):
         properties, extra = schema.get("properties") or {}, schema.get("additionalProperties")

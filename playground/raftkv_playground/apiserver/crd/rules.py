@@ -1,9 +1,11 @@
-"""Validation rules (``x-kubernetes-validations``): CEL expressions over ``self`` and ``oldSelf``.
+"""CRD validation rules (``x-kubernetes-validations``), which are CEL expressions over ``self`` and ``oldSelf``.
 
-Rules are compiled when the definition is created. A rule that names ``oldSelf`` is a *transition rule*: it is checked
-only when the value existed before. Rules run after the structural schema passed, so values have the types that the
-rule expects. The CEL library is dynamically typed; references to fields that the schema does not have are therefore
-looked for here, in the text of the rule, so that they are refused at creation as by a real server.
+Rules are compiled when the CRD is created. A rule that references ``oldSelf`` is a *transition rule* and is evaluated
+only if the value existed before. Rules run after structural validation has passed, so values have the types that the
+rule expects.
+
+The CEL library is dynamically typed and cannot detect references to fields that the schema does not define. This module
+finds them by scanning the rule's text, so that such a CRD is rejected at creation, as on a real API server.
 """
 
 from __future__ import annotations
@@ -50,7 +52,7 @@ _FUNCTIONS = frozenset(
         "uint",
     )
 )
-"""Functions that can be evaluated; a rule that calls another is refused when the definition is created."""
+"""Supported CEL functions. A CRD with a rule that calls any other function is rejected at creation."""
 
 _REASONS = {
     "FieldValueInvalid": "Invalid value",
@@ -62,7 +64,7 @@ _REASONS = {
 
 @dataclass(slots=True)
 class Rule:
-    """One compiled rule."""
+    """A compiled validation rule."""
 
     spec: Object
     program: Any
@@ -76,7 +78,7 @@ class Rule:
 
 @dataclass(slots=True)
 class RuleNode:
-    """The rules of one place in the schema, and of the places below it."""
+    """The compiled rules of one schema node and of its descendants."""
 
     schema: Object
     rules: list[Rule] = field(default_factory=list)
@@ -90,8 +92,11 @@ class RuleNode:
 
 
 def compile_rules(schema: Object, path: str, errors: list[FieldError], runs: int = 1) -> RuleNode:
-    """The rules in ``schema`` and below; ``errors`` gets those that do not compile or cost too much. ``path`` is the
-    schema's place in the definition, ``runs`` how many values of it one object can have."""
+    """Compiles the rules of ``schema`` and its descendants.
+
+    Appends to ``errors`` for each rule that fails to compile or exceeds the cost budget. ``path`` is the schema's path
+    in the CRD. ``runs`` is the maximum number of values with this schema in one object.
+    """
     node = RuleNode(schema)
     for n, spec in enumerate(schema.get("x-kubernetes-validations") or []):
         at = f"{path}.x-kubernetes-validations[{n}]"
@@ -127,7 +132,7 @@ def _has_transition(node: RuleNode) -> bool:
 
 
 def _shown(spec: Object) -> str:
-    """The rule as the server's messages print it."""
+    """Formats the rule as the real API server prints it in error messages."""
     known = {
         "Rule": spec.get("rule", ""),
         "Message": spec.get("message", ""),
@@ -206,7 +211,10 @@ def _names(text: str) -> set[str]:
 
 
 def _chains(text: str) -> list[tuple[list[str], list[int]]]:
-    """Field selections that start at self or oldSelf: the names, and the offset of the dot before each."""
+    """Returns the field selection chains that start at ``self`` or ``oldSelf``.
+
+    Each chain is a list of field names and a list with the offset of the dot before each name.
+    """
     tokens = _tokens(text)
     chains = []
     n = 0
@@ -229,7 +237,7 @@ def _chains(text: str) -> list[tuple[list[str], list[int]]]:
 
 
 def _undefined_field(text: str, schema: Object) -> tuple[int, str] | None:
-    """(column, name) of the first selection of a field that the schema does not define."""
+    """Returns (column, name) of the first selected field that the schema does not define, or None if all exist."""
     for names, dots in _chains(text):
         node = schema
         for name, dot in zip(names, dots, strict=True):
@@ -254,14 +262,17 @@ def _undefined_field(text: str, schema: Object) -> tuple[int, str] | None:
 
 
 def check(value: Any, old: Any, node: RuleNode, path: str, *, exists_old: bool) -> list[FieldError]:
-    """Complaints of all rules that apply to ``value`` (and, with ``exists_old``, to its change from ``old``)."""
+    """Evaluates all rules that apply to ``value`` and returns the errors.
+
+    If ``exists_old`` is true, transition rules also check the change from ``old``.
+    """
     errors: list[FieldError] = []
     unchanged = exists_old and value == old
     for rule in node.rules:
         if rule.transition and not exists_old and not rule.spec.get("optionalOldSelf"):
             continue
         if unchanged and not rule.transition:
-            # Like the schema, rules do not hold against an object what an update leaves as it was.
+            # As in schema validation, values that an update leaves unchanged are not revalidated (ratcheting).
             continue
         if error := _evaluate(rule, value, old if exists_old else None, node.schema, path):
             errors.append(error)
@@ -288,7 +299,11 @@ def _partner(item: Any, old: Any, keys: list[str]) -> Any:
 
 
 def _typed(value: Any, schema: Object) -> Any:
-    """JSON values as CEL sees them: times and durations by their format, other values as they are."""
+    """Converts a JSON value for CEL.
+
+    ``date-time`` strings become datetimes, and integers of schema type ``number`` become floats. Other values are
+    unchanged.
+    """
     if isinstance(value, dict):
         properties, extra = schema.get("properties") or {}, schema.get("additionalProperties")
         extra = extra if isinstance(extra, dict) else {}
@@ -323,7 +338,7 @@ def _evaluate(rule: Rule, value: Any, old: Any, schema: Object, path: str) -> Fi
             if isinstance(produced, str) and produced.strip() and "\n" not in produced:
                 message = produced
         except (KeyError, TypeError, ValueError, RuntimeError):
-            pass  # The fixed message stands in, as in the real server.
+            pass  # Fall back to the static message, as the real API server does.
     reason = rule.spec.get("reason") or "FieldValueInvalid"
     if reason in {"FieldValueForbidden", "FieldValueRequired"}:
         return FieldError(reason, at, f"{_REASONS[reason]}: {message}")
@@ -334,7 +349,7 @@ def _evaluate(rule: Rule, value: Any, old: Any, schema: Object, path: str) -> Fi
 
 def _evaluation_error(text: str, error: Exception, variables: dict[str, Any]) -> str:
     if isinstance(error, KeyError):
-        # The library names the last missing key that it met; the server the first.
+        # The CEL library reports the last missing key that it encountered. The real API server reports the first.
         for names, _ in _chains(text):
             node = variables["self"]
             for name in names:

@@ -1,1 +1,1 @@
-"""What values look like: the shapes of built-in kinds and of custom resources, and walks over them."""
+"""Structural types (shapes) of built-in kinds and custom resources, and functions that traverse values by type."""

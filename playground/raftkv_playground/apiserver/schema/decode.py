@@ -1,4 +1,4 @@
-"""Bring a decoded JSON value into the form that a typed server would keep: known fields only, of the right types."""
+"""Normalizes decoded JSON as a typed API server would: drops unknown fields and checks the types of the others."""
 
 from __future__ import annotations
 
@@ -9,17 +9,20 @@ from raftkv_playground.apiserver.schema.shapes import Shape, is_struct_value, ze
 
 
 class DecodeError(ValueError):
-    """A value of the wrong JSON type; the message has the words of a Go decoder, as the real server's."""
+    """Raised for a value of the wrong JSON type. The message matches Go's decoder, as on a real API server."""
 
 
 def normalise(value: Any, shape: Shape, kind: str, unknown: list[str]) -> Any:
-    """A built-in object without unknown fields (their paths are appended to ``unknown``), nulls and empty lists and
-    maps, and with the fields that its wire form always has. Raises ``DecodeError``."""
+    """Returns a built-in object as a real API server would serialize it.
+
+    Removes nulls, empty lists and maps, and unknown fields, whose paths are appended to ``unknown``. Adds the fields
+    that are always serialized. Raises ``DecodeError`` for a value of the wrong type.
+    """
     return _typed(value, shape, kind, "", "", unknown)
 
 
 def prune(value: Any, shape: Shape, unknown: list[str]) -> Any:
-    """A custom object without the fields that its schema does not know; types are left to validation."""
+    """Returns a custom resource without the fields that its schema does not define. Types are validated later."""
     return _prune(value, shape, "", unknown)
 
 
@@ -63,7 +66,7 @@ def _typed(value: Any, shape: Shape, owner: str, path: str, where: str, unknown:
 
 
 def _omitted_when_empty(shape: Shape, value: Any) -> bool:
-    # An empty struct behind a pointer means something (emptyDir: {}), an empty list or free map does not.
+    # An empty struct behind a pointer is meaningful (emptyDir: {}). An empty list or free-form map is not.
     return shape.kind == "list" or (shape.kind == "map" and shape.extra is not None and not shape.fields)
 
 
@@ -106,7 +109,7 @@ def _go_struct(shape: Shape) -> str:
 
 
 def json_type(value: Any) -> str:
-    """The JSON type's name as Go's decoder words it."""
+    """Returns the name that Go's decoder uses for the value's JSON type."""
     if isinstance(value, bool):
         return "bool"
     if isinstance(value, int | float):

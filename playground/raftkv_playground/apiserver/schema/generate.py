@@ -1,7 +1,7 @@
-"""Write ``builtin.json``: field names and types of the built-in kinds, from the typed Kubernetes client.
+"""Generates ``builtin.json``, the field names and types of the built-in kinds, from the typed Kubernetes client.
 
-Run at development time (``python -m raftkv_playground.apiserver.schema.generate``) when kinds are added. The file
-holds protocol facts only: for each type its fields, each with a type expression (see ``shapes.parse_type``).
+Run ``python -m raftkv_playground.apiserver.schema.generate`` during development, after adding a kind. The file holds
+only protocol facts: the fields of each type, each with a type expression (see ``shapes.parse_type``).
 """
 
 from __future__ import annotations
@@ -63,11 +63,11 @@ ROOTS = [
     "V2HorizontalPodAutoscaler",
     "V1Table",
 ]
-"""Model classes of the client; those it does not have are skipped."""
+"""Model classes to export. Classes that the installed client lacks are skipped."""
 
 
 def type_expression(schema: dict[str, Any]) -> str:
-    """One JSON-schema node as a type expression."""
+    """Converts a JSON Schema node to a type expression."""
     choices = [c for c in schema.get("anyOf", [schema]) if c.get("type") != "null"]
     kinds = {c.get("type") for c in choices}
     if kinds == {"integer", "string"}:
@@ -94,12 +94,15 @@ def type_expression(schema: dict[str, Any]) -> str:
 
 
 def short_name(model: str) -> str:
-    """``V1PodSpec`` is ``PodSpec``; names without a leading version stay (``CoreV1Event``, ``RbacV1Subject``)."""
+    """Strips a leading version from a model name, so that ``V1PodSpec`` becomes ``PodSpec``.
+
+    Other names, such as ``CoreV1Event`` and ``RbacV1Subject``, are unchanged.
+    """
     return re.sub(r"^V\d+(?=[A-Z])", "", model)
 
 
 def generate() -> dict[str, dict[str, str]]:
-    """All types reachable from ``ROOTS``: type name -> field name -> type expression."""
+    """Returns all types reachable from ``ROOTS``, as type name -> field name -> type expression."""
     from kubernetes import client
 
     types: dict[str, dict[str, str]] = {}

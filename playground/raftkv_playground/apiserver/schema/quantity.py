@@ -1,4 +1,4 @@
-"""Kubernetes quantities: ``500m``, ``64Mi``, ``1e3``."""
+"""Parsing and formatting of Kubernetes quantities such as ``500m``, ``64Mi`` and ``1e3``."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ _DECIMAL = {"n": -9, "u": -6, "m": -3, "": 0, "k": 3, "M": 6, "G": 9, "T": 12, "
 
 
 def parse(text: str | float) -> Decimal:
-    """The exact value. ``ValueError`` with the server's words if the text is no quantity."""
+    """Returns the exact value of a quantity. Raises ``ValueError`` with the API server's message if it is invalid."""
     match = _FORM.match(str(text))
     if match is None:
         raise ValueError("quantities must match the regular expression '^([+-]?[0-9.]+)([eEinumkKMGTP]*[-+]?[0-9]*)$'")
@@ -24,7 +24,10 @@ def parse(text: str | float) -> Decimal:
 
 
 def canonical(text: str | float) -> str:
-    """The form that the server stores: same value and format, the largest suffix that leaves no fraction."""
+    """Returns the canonical form of a quantity, which the API server stores.
+
+    The canonical form keeps the value and the format, and uses the largest suffix that leaves no fraction.
+    """
     raw = str(text)
     value = parse(raw)
     if raw.endswith("i"):

@@ -1,10 +1,11 @@
 """Shapes: the structural types that field management, pruning, strict decoding and patches share.
 
-A ``Shape`` says of a value whether it is a scalar, a map (a struct with named fields, a map with free keys, or both)
-or a list, and how lists and maps merge: ``atomic`` as one value, ``set`` by value, ``map`` by key fields. Shapes of
-built-in kinds come from ``builtin.json`` plus the notes below; shapes of custom resources from their OpenAPI schema.
+A ``Shape`` classifies a value as a scalar, a list or a map. A map can have named fields (a struct), arbitrary keys, or
+both. The shape also defines how the value is merged: ``atomic`` as a whole, ``set`` by value, or ``map`` by key fields.
 
-The merge rules are those that Kubernetes publishes in its API types (list types, map types, merge keys).
+Shapes of built-in kinds come from ``builtin.json`` and the tables in this module. Shapes of custom resources come from
+their OpenAPI schema. The merge rules are those that Kubernetes publishes in its API types (list types, map types and
+merge keys).
 """
 
 from __future__ import annotations
@@ -20,29 +21,34 @@ Kind = Literal["scalar", "map", "list", "any"]
 
 @dataclass(slots=True, eq=False)
 class Shape:
-    """One node. ``any`` is deduced from the value: maps by field, lists and scalars as a whole."""
+    """The structural type of one value.
+
+    For the kind ``any``, the type is deduced from the value: maps are merged by field, and lists and scalars are
+    atomic.
+    """
 
     kind: Kind
     scalar: str = ""
-    """string, integer, number, boolean, quantity, int-or-string, time, bytes or any (not checked)."""
+    """Scalar type: string, integer, number, boolean, quantity, int-or-string, time, bytes or any (unchecked)."""
     type_name: str = ""
     fields: dict[str, Shape] = field(default_factory=dict)
     extra: Shape | None = None
-    """Values of keys that are no named field."""
+    """Shape of the values whose keys are not in ``fields``."""
     items: Shape | None = None
     list_type: Literal["atomic", "set", "map"] = "atomic"
     keys: tuple[str, ...] = ()
     key_defaults: dict[str, Any] = field(default_factory=dict)
     patch_key: str = ""
-    """Merge key of a strategic merge patch; empty: the list is replaced (or, for scalars of a set, merged)."""
+    """Merge key for strategic merge patches. If empty, the list is replaced, unless it is a set of scalars."""
     atomic: bool = False
     preserve: bool = False
-    """Keys without a shape are kept instead of pruned."""
+    """Whether unknown keys are preserved instead of pruned."""
     present: dict[str, Any] = field(default_factory=dict)
-    """Fields that the wire form always has, with their zero value (struct values and lists without omitempty)."""
+    """Fields that are always serialized, with their zero values. These are Go struct values and lists without
+    omitempty."""
 
     def child(self, key: str) -> Shape | None:
-        """The shape of a map's member, or None if it has none."""
+        """Returns the shape of the map entry ``key``, or None if the key is unknown."""
         if self.kind == "any":
             return ANY
         found = self.fields.get(key)
@@ -115,7 +121,7 @@ _ATOMIC_TYPES = {
 _ATOMIC_MAPS = {"PodSpec.nodeSelector", "ServiceSpec.selector"}
 _STRUCT = object()
 _VALUE_FIELDS: dict[str, dict[str, Any]] = {
-    # Struct values and lists without omitempty: on the wire even when nothing was given.
+    # Go struct values and lists without omitempty are serialized even when they are unset.
     "StatefulSet": {"spec": _STRUCT, "status": _STRUCT},
     "StatefulSetSpec": {"template": _STRUCT, "updateStrategy": _STRUCT},
     "StatefulSetStatus": {"replicas": 0, "availableReplicas": 0},
@@ -208,12 +214,12 @@ def _types() -> dict[str, dict[str, str]]:
 
 @cache
 def builtin(type_name: str) -> Shape:
-    """The shape of a built-in type such as ``StatefulSet`` or ``PodSpec``. ``KeyError`` for an unknown one."""
+    """Returns the shape of a built-in type such as ``StatefulSet``. Raises ``KeyError`` for an unknown type."""
     return _struct(type_name, {})
 
 
 def zero(shape: Shape) -> Any:
-    """The wire form of a struct value in which nothing is set."""
+    """Returns the serialized form of a struct that has no fields set."""
     return {key: zero(shape.fields[key]) if value is _STRUCT else value for key, value in shape.present.items()}
 
 
@@ -235,7 +241,7 @@ def _struct(name: str, _unused: dict[str, Shape]) -> Shape:
 
 
 def is_struct_value(value: Any) -> bool:
-    """Whether an entry of ``Shape.present`` stands for an empty struct (see ``zero``)."""
+    """Returns True if an entry of ``Shape.present`` is the marker for an empty struct, which ``zero`` expands."""
     return value is _STRUCT
 
 
@@ -262,9 +268,9 @@ def _field(owner: str, key: str, expression: str) -> Shape:
 
 
 def parse_type(expression: str) -> Shape:
-    """A shape from a type expression: ``[]X``, ``{}X``, a scalar's name, ``any``, or the name of a built-in type.
+    """Returns the shape for a type expression: ``[]X``, ``{}X``, a scalar type, ``any``, or a built-in type name.
 
-    Named types are shared; lists and maps are new objects, so that their notes can be set.
+    Shapes of named types are shared. List and map shapes are new objects, so the caller can set their merge rules.
     """
     if expression.startswith("[]"):
         return Shape("list", items=parse_type(expression[2:]))
@@ -278,7 +284,7 @@ def parse_type(expression: str) -> Shape:
 
 
 def from_openapi(schema: dict[str, Any], *, root: bool = False) -> Shape:
-    """The shape that a structural OpenAPI schema of a custom resource describes."""
+    """Converts the structural OpenAPI schema of a custom resource to a shape."""
     preserve = bool(schema.get("x-kubernetes-preserve-unknown-fields"))
     if schema.get("x-kubernetes-int-or-string"):
         return Shape("scalar", "int-or-string")

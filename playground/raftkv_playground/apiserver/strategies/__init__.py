@@ -1,1 +1,1 @@
-"""The rules of the built-in kinds, as far as they differ from plain storage."""
+"""Strategies that implement the kind-specific defaulting, admission and validation of the built-in kinds."""

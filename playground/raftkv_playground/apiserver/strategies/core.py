@@ -1,4 +1,4 @@
-"""Namespaces, services, configuration, events, leases and RBAC objects."""
+"""Strategies for Namespaces, Services, ConfigMaps, Secrets, Events, Leases and RBAC objects."""
 
 from __future__ import annotations
 
@@ -94,7 +94,7 @@ class ServiceStrategy(Strategy):
             if key not in spec and key in before:
                 spec[key] = before[key]
         if spec.get("clusterIP") != before.get("clusterIP") and spec.get("clusterIPs") == before.get("clusterIPs"):
-            # The singular field is what older clients write; the list follows it.
+            # Older clients write only clusterIP, so clusterIPs is updated to match it.
             spec["clusterIPs"] = [spec["clusterIP"]]
 
     def validate(self, item: Object) -> list[FieldError]:
@@ -235,7 +235,7 @@ class EventStrategy(Strategy):
 
 
 class NewEventStrategy(EventStrategy):
-    """``events.k8s.io/v1``: as it is written there, stricter than the core form."""
+    """Strategy for ``events.k8s.io/v1`` Events, which are validated more strictly than core Events."""
 
     def validate(self, item: Object) -> list[FieldError]:
         errors: list[FieldError] = []
@@ -263,7 +263,7 @@ _EVENT_FIELDS_BACK = {v: k for k, v in _EVENT_FIELDS.items()}
 
 
 def event_to_core(item: Object) -> Object:
-    """An ``events.k8s.io/v1`` Event as the core form that is stored."""
+    """Converts an ``events.k8s.io/v1`` Event to the core ``v1`` form, in which it is stored."""
     return {**{_EVENT_FIELDS.get(k, k): v for k, v in item.items()}, "apiVersion": "v1"}
 
 
@@ -358,7 +358,7 @@ class BindingStrategy(Strategy):
 
 class NodeStrategy(Strategy):
     def prepare_create(self, item: Object, resources: Resources) -> None:
-        # A node may be registered with its status, unlike other kinds.
+        # Unlike other kinds, a Node can be created with a status.
         item.setdefault("status", {})
 
 

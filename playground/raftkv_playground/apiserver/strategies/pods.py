@@ -1,4 +1,4 @@
-"""Pods and pod templates: defaults, admission, validation."""
+"""Defaulting, admission and validation of pods and pod templates."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ _MOUNT_PATH = "/var/run/secrets/kubernetes.io/serviceaccount"
 
 
 def default_pod_spec(spec: Object) -> None:
-    """Defaults of a pod's or a template's spec."""
+    """Applies the API defaults to the spec of a pod or pod template, in place."""
     setdefaults(
         spec,
         restartPolicy="Always",
@@ -98,7 +98,7 @@ def _default_volume(volume: Object) -> None:
 
 
 def validate_pod_spec(spec: Object, path: str) -> list[FieldError]:
-    """Complaints about a pod's or a template's spec: names, references between its parts, allowed values."""
+    """Returns the validation errors of a pod spec. Checks names, internal references and allowed values."""
     errors: list[FieldError] = []
     volumes: set[str] = set()
     for n, volume in enumerate(spec.get("volumes") or []):
@@ -193,7 +193,7 @@ def _validate_container(container: Object, at: str, names: set[str], volumes: se
 
 
 def quality_of_service(spec: Object) -> str:
-    """Guaranteed, Burstable or BestEffort, by requests and limits of cpu and memory."""
+    """Returns the pod's QoS class (Guaranteed, Burstable or BestEffort) from its CPU and memory requests and limits."""
     containers = (spec.get("initContainers") or []) + (spec.get("containers") or [])
     seen, guaranteed = False, True
     for container in containers:
@@ -303,7 +303,11 @@ def _mount_token(spec: Object) -> None:
 
 
 def _immutable_spec(new: Object, old: Object) -> list[FieldError]:
-    """A pod's spec is fixed but for images, a few numbers, more tolerations, and its placement while it is gated."""
+    """Returns errors for changes to the immutable parts of a pod spec.
+
+    An update may change images, ``activeDeadlineSeconds`` and ``terminationGracePeriodSeconds``, add tolerations, and
+    remove scheduling gates. While the pod has scheduling gates, its node selector and affinity may also change.
+    """
     errors: list[FieldError] = []
     masked, kept = copy.deepcopy(new), copy.deepcopy(old)
     for field in ("containers", "initContainers"):

@@ -1,4 +1,4 @@
-"""Persistent volumes, claims and storage classes."""
+"""Strategies for PersistentVolumes, PersistentVolumeClaims and StorageClasses."""
 
 from __future__ import annotations
 
@@ -79,7 +79,7 @@ class ClaimStrategy(Strategy):
         errors = self.validate(item)
         new, before = _without_size(item["spec"]), _without_size(old["spec"])
         if not before.get("volumeName"):
-            # Binding sets the volume's name once.
+            # volumeName can be set once, when the claim is bound.
             new.pop("volumeName", None)
         if before.get("storageClassName") is None:
             new.pop("storageClassName", None)

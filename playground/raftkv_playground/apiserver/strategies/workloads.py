@@ -1,4 +1,4 @@
-"""StatefulSets and the other workload kinds."""
+"""Strategies for StatefulSets and the other workload kinds."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ _STATEFUL_SET_MUTABLE = (
 
 
 class WorkloadStrategy(Strategy):
-    """A selector, a pod template and a status of its own."""
+    """Base strategy for workload kinds, which have a selector, a pod template and a status."""
 
     generation = True
     blank_status: Object = {}  # noqa: RUF012 - read only
@@ -163,7 +163,7 @@ class DaemonSetStrategy(WorkloadStrategy):
 
 
 def _with_claims(spec: Object) -> Object:
-    """The template's pod spec as the pods get it: each volumeClaimTemplate is a volume of its name."""
+    """Returns the template's pod spec with one volume added for each volumeClaimTemplate, as in the actual pods."""
     pod: Object = spec["template"]["spec"]
     names = [claim["metadata"]["name"] for claim in spec.get("volumeClaimTemplates") or []]
     claims = [{"name": name, "persistentVolumeClaim": {"claimName": name}} for name in names]
