@@ -9,12 +9,15 @@ import os
 from pathlib import Path
 
 import pytest
+from certificates import Authority
 from chaos_load import Record
 from chaos_members import Patience
 from chaos_witnesses import Witnesses
 from fixed_seeds import choose_seed
 from history_checker import check
-from processes import Cluster, cluster
+from processes import Cluster, cluster, wait_until
+from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
+from releases import PREVIOUS
 from upgrade_members import PRESENT, RETENTION, TESTED_RELEASES, Journey, Member, is_outgrown, program
 
 KINDS = [(3, "adr")] if "SHORT" in os.environ else [(3, "adr"), (3, "disk"), (5, "adr"), (5, "disk")]
@@ -49,3 +52,19 @@ def _agree(made: Cluster) -> None:
     """All members have the same, to the byte."""
     revision = made.members[0].status().header.revision
     Patience("same data on all members").until(lambda: len({one.hash_at(revision) for one in made.members}) == 1)
+
+
+def test_members_of_two_releases_replicate_over_tls(tmp_path: Path) -> None:
+    """The releases use different TLS libraries. Two voters need each other for every write."""
+    authority = Authority(tmp_path)
+    pair = authority.pair("member")
+    flags = ("--peer-cert-file", pair.cert, "--peer-key-file", pair.key, "--peer-trusted-ca-file", authority.file)
+    flags += ("--peer-client-cert-auth", "--peer-tls", "required")
+    versions = iter((PREVIOUS, PRESENT))
+    with cluster(tmp_path, 2, "disk", flags, lambda *place: Member(*place, version=next(versions))) as made:
+        for member in made.members:
+            with member.line() as line:
+                rpc_pb2_grpc.KVStub(line).Put(rpc_pb2.PutRequest(key=b"k", value=bytes(100_000)), timeout=30)
+            # One link suffices for a quorum, so a handshake that fails in the other direction shows only in the log.
+            wait_until(f"link from {member.name}", lambda one=member: "peer link is up" in one.log_text())
+        _agree(made)
