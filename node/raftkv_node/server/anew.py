@@ -1,27 +1,30 @@
-"""A new cluster from what one member of the operator has on its disk: its old one has lost the quorum, or the disk is a
-copy that turned up under another name (M2, M5, M6).
+"""Re-creates an operator-managed cluster from the disk of one member (`--found-anew`).
 
-The operator has issued all ids, that of the disk, too, and gives them with ``--found-anew`` to a process that does this
-alone, before the node starts; done once, it is not done again. Under the old ids the members that were believed to be
-lost would come back as members of two clusters at once, and a copy could lock the original's members out.
+This is needed when the old cluster has lost its quorum, or when the disk is a copy that is used under another name (M2,
+M5, M6).
 
-All that the log holds counts as committed: nobody is left to say otherwise. **Revisions go on** `REVISION_STEP` above
-the last one here, and all up to there are compacted. The lost members may have served newer ones, and a client that
-resumes its watch with such a one must hear that its history is gone; else it would miss what is written here under
-the same numbers, and never know.
+The operator issues all new IDs, including the disk UUID. It passes them with ``--found-anew`` to a separate process
+that runs before the node starts. A repeated run does nothing. With the old IDs, members that were believed lost could
+return as members of two clusters at once, and a copy could lock out the original's members.
 
-The order, each step durable before the next:
+Every entry in the log counts as committed, because no other member is left to contradict it. **The revision is raised**
+by `REVISION_STEP`, and all earlier revisions are marked compacted. The lost members may have served newer revisions. A
+client that resumes a watch from such a revision must get a compaction error. Otherwise it would silently miss the
+writes that reuse those revision numbers.
 
-1. The identity file: what it becomes (``forcing``, ``forcing_disk``). From here on every start finishes the work.
-2. The backend applies what the log has, and then, in one transaction, the configuration in which the new member is
-   alone, and the new revision.
-3. The log begins behind that, as it does after a snapshot: who joins gets all of it, and never the entries before,
-   which would leave it at another revision. It is closed clean.
-4. Segments and manifest take the new ids and the new place, the manifest last (`adr/adopt.py`).
-5. The identity file: it is the new member. What is left of the old one's log buffers goes, as with `force`.
+Each step is durable before the next begins:
 
-**Of a copy the log buffer is never touched**: what its disk remembers is the original's, which may be in use on this
-very host (`adr/adopt.py`, `forget_ring`).
+1. The identity file records the new IDs (``forcing``, ``forcing_disk``). From then on, every start finishes the
+   procedure.
+2. The backend applies the log. One transaction then stores the new revision and a configuration that has only the new
+   member.
+3. The log restarts after that index, as it does after a snapshot, and is closed cleanly. Joining members therefore
+   receive a full snapshot. The earlier entries would leave them at a different revision.
+4. The segments and then the manifest get the new IDs, namespace and cluster name (`adr/adopt.py`).
+5. The identity file switches to the new member. The old member's remaining log buffers are deleted, as in `force`.
+
+**If the disk is a copy, the log buffer is never touched.** The disk refers to the original's log buffer, which may be
+in use on this same host (`forget_ring` in `adr/adopt.py`).
 """
 
 from __future__ import annotations
@@ -49,19 +52,23 @@ from raftkv_node.store import install
 from raftkv_node.store.store import Store
 
 REVISION_STEP: Final = 1_000_000_000_000
-"""Far more than the lost members can have been ahead: at 60,000 revisions a second they are half a year's.
-And thousands of steps fit into the 53 bits that programs have for a number which they read from JSON."""
+"""Amount added to the revision. It far exceeds any lead that the lost members can have had: at 60,000 revisions per
+second, it corresponds to half a year. Thousands of such steps fit in the 53 bits of precision that many programs have
+for JSON numbers."""
 _WAIT_SECONDS: Final = 0.01
 
 
 class AnewError(LogError):
-    """It is not done, and nothing was changed."""
+    """Raised when `--found-anew` is rejected. Nothing was changed."""
 
     exit_code = EXIT_MISMATCH
 
 
 def found_anew(config: NodeConfig, identity: Identity, say: Callable[[str], None]) -> Identity:
-    """Does it where it is wished or was begun; the identity afterwards."""
+    """Re-creates the cluster if `--found-anew` requests it or an earlier run was interrupted.
+
+    Returns the resulting identity, which is unchanged if there was nothing to do.
+    """
     if identity.forcing is None or not identity.forcing_disk:
         wish = config.found_anew
         if wish is None or identity.forcing is not None:
@@ -98,7 +105,7 @@ def _check(config: NodeConfig, identity: Identity, given_up: int) -> None:
 
 
 def _finish(config: NodeConfig, identity: Identity) -> Identity:
-    """Steps 2 to 5, from wherever an earlier run came to."""
+    """Runs steps 2 to 5 of the module's procedure, resuming an interrupted run. Returns the new identity."""
     assert identity.forcing is not None
     cluster, member = identity.forcing
     new = Identity(
@@ -115,7 +122,9 @@ def _finish(config: NodeConfig, identity: Identity) -> Identity:
         forced_from=identity.cluster_id,
     )
     old_options, new_options = log_options(config, identity), log_options(config, new)
-    is_copy = True  # not known any more when this goes on after step 4: a log buffer that is left does less harm
+    # Whether the disk is a copy is unknown when a run resumes after step 4. Leaving a log buffer behind is the safer
+    # mistake.
+    is_copy = True
     if not adoption_begun(old_options, new_options.identity):
         old_options, is_copy = _as_it_was(old_options)
         _settle(config, identity, new, old_options)
@@ -130,7 +139,7 @@ def _finish(config: NodeConfig, identity: Identity) -> Identity:
 
 
 def _as_it_was(options: LogOptions) -> tuple[LogOptions, bool]:
-    """How the log is to be opened for the last time under its old ids, and whether the disk is a copy."""
+    """Returns the options for opening the log one last time under its old IDs, and whether the disk is a copy."""
     options = replace(options, accept_loss=True)
     owner = recorded_owner(options)
     if owner is None or owner == (options.identity.namespace, options.identity.cluster_name):
@@ -141,7 +150,7 @@ def _as_it_was(options: LogOptions) -> tuple[LogOptions, bool]:
 
 
 def _settle(config: NodeConfig, old: Identity, new: Identity, options: LogOptions) -> None:
-    """Steps 2 and 3."""
+    """Applies the log, stores the new configuration and revision, and restarts the log after them (steps 2 and 3)."""
     with contextlib.ExitStack() as stack:
         log, recovered = Log.open(options)
         stack.callback(log.close)

@@ -1,22 +1,23 @@
-"""`--force-new-cluster`: a deliberate way out when the quorum is gone (M6, D12).
+"""Implements `--force-new-cluster`, the manual recovery from a lost quorum (M6, D12).
 
-One member's data become a new cluster of one voter. What other members had, and this one has not, is lost; so the first
-run only says what that may be, and changes nothing. The second one names the cluster whose loss is accepted.
+One member's data becomes a new cluster with a single voter. Entries that only other members had are lost. The first run
+therefore only reports what may be lost, and changes nothing. The second run must name the cluster whose loss is
+accepted.
 
-The new cluster has a **new cluster id and member id**, and all old ids are in its removed set. Under the old ids the
-members that were believed to be lost would come back as members of two clusters at once: they would vote, acknowledge
-and lead in one history, while this one goes on in another. Under new ids they are strangers, and are refused.
+The new cluster has a **new cluster ID and member ID**, and all old IDs are in its removed set. With the old IDs,
+members that were believed lost could return as members of two clusters at once. They would vote, acknowledge and lead
+in one history while this member continues another. With new IDs, they are rejected.
 
-The order, each step durable before the next:
+Each step is durable before the next begins:
 
-1. The identity file: the new ids, drawn once (``forcing``). From here on every start finishes the work, with flags or
-   without, and nothing else is done with the disk.
-2. The log, still under the old ids: a hard state and a configuration entry of a later term, all of it committed. Closed
-   clean, so that no ring is needed any more.
-3. Segments and manifest take the new ids, the manifest last (`adr/adopt.py`).
-4. The identity file: it is the new member, and no longer ``forcing``.
-5. What is left of the old member's rings, of its knowledge of others and of a loss that it had noted goes. A ring that
-   was damaged, or whose contents could not be relied upon, is set aside under another name in step 2, and stays.
+1. The identity file records the new IDs, which are generated once (``forcing``). From then on, every start finishes the
+   procedure before it does anything else with the disk, with or without the flags.
+2. The log, still under the old IDs, gets a hard state and a configuration entry of a later term, and all entries count
+   as committed. It is closed cleanly, so the log buffer is no longer needed.
+3. The segments and then the manifest get the new IDs (`adr/adopt.py`).
+4. The identity file switches to the new member, and ``forcing`` is cleared.
+5. The old member's log buffers, its record of other members' log generations and any recorded loss are deleted. A log
+   buffer that was damaged or unreliable is renamed in step 2, and is kept.
 """
 
 from __future__ import annotations
@@ -56,14 +57,14 @@ from raftkv_node.store.store import Store
 
 
 class ForceError(LogError):
-    """It is not done; the text says what to do."""
+    """Raised when `--force-new-cluster` is not carried out. The message states the remedy."""
 
     exit_code = EXIT_USAGE
 
 
 @dataclass(frozen=True, slots=True)
 class Survey:
-    """What this member has, and what it cannot have."""
+    """The state of this member's data, and what is known to be missing from it."""
 
     last_index: int
     last_term: int
@@ -72,12 +73,12 @@ class Survey:
     configuration: Configuration
     durability: str
     lost_ring: str = ""
-    """Why the log buffer cannot be used; empty where it can."""
+    """Reason why the log buffer cannot be used. Empty if it is usable."""
     noted_loss: str = ""
-    """What this member has noted to have lost before (`losses`)."""
+    """Description of a loss that this member recorded earlier (see `losses`). Empty if there is none."""
 
     def report(self, identity: Identity) -> str:
-        """For the person who decides."""
+        """Returns a description of the possible data loss, for the administrator who has to accept it."""
         own = identity.member_id
         others = sorted(self.configuration.voters - {own}) or sorted(self.configuration.ids - {own})
         shown = ", ".join(f"{one:x}" for one in others)
@@ -104,14 +105,15 @@ class Survey:
 
 
 def is_due(config: NodeConfig, identity: Identity) -> bool:
-    """Whether there is something to do, to say or to refuse before the member starts."""
+    """Returns True if `force` must run before the member starts: the flag is set, or an earlier run was interrupted."""
     return config.force_new_cluster or identity.forcing is not None
 
 
 def force(config: NodeConfig, identity: Identity, say: Callable[[str], None]) -> Identity:
-    """Say what may be lost, and do it once that is accepted; the identity to start with.
+    """Reports what may be lost and, once the loss is accepted, creates the new cluster.
 
-    Raises :class:`ForceError` where nothing was changed, and the log's errors.
+    Returns the identity to start with. Raises :class:`ForceError` if nothing was changed, and propagates the log's
+    errors.
     """
     if identity.forcing is None:
         if not identity.issued:
@@ -148,12 +150,15 @@ def _accept(config: NodeConfig, identity: Identity, accepted: str, say: Callable
 
 
 def new_ids(_old: Identity) -> tuple[int, int]:
-    """A cluster id and a member id that nobody has."""
+    """Returns a new random cluster ID and member ID."""
     return secrets.randbits(63) | 1 << 63, secrets.randbits(63) | 1 << 63
 
 
 def look(config: NodeConfig, identity: Identity) -> Survey:
-    """What there is. A log that can be opened is, as by any start; one whose buffer is lost is left as it is."""
+    """Inspects the member's log and store.
+
+    A usable log is opened as in a normal start. A log whose buffer is lost is left unchanged.
+    """
     founding = Configuration.decode(identity.founding) if identity.founding else Configuration()
     with contextlib.ExitStack() as stack:
         try:
@@ -161,8 +166,9 @@ def look(config: NodeConfig, identity: Identity) -> Survey:
         except Refused as refused:
             if not refused.disk_is_left:
                 raise
-            # Whether a snapshot was being installed is not known yet: what the backend has is the least there will be.
-            # (Where it is missing it is known: then its snapshot is half in its place, and would be taken for nothing.)
+            # It is not yet known whether a snapshot was being installed, so the backend's state is a lower bound. The
+            # exception is a missing backend. A snapshot is then partly moved into place, and the move must be finished
+            # or the store would appear empty.
             install.finish_begun(Files(), config.data_dir)
             store = stack.enter_context(_opened_store(config, identity))
             known = Configuration.decode(store.configuration) if store.configuration else founding
@@ -197,7 +203,7 @@ def _opened_store(config: NodeConfig, identity: Identity) -> Iterator[Store]:
 
 
 def configurations(recovered: Recovered, log: Log, store: Store, founding: Configuration) -> list[Configuration]:
-    """All that the backend and the log behind it know of, the one in force last."""
+    """Returns the backend's configuration and those in the log after it. The last one is in effect."""
     if store.applied_index > recovered.last_index:
         return [Configuration.decode(store.configuration) if store.configuration else founding]
     initial = initial_state(recovered, log, store, founding)
@@ -206,7 +212,7 @@ def configurations(recovered: Recovered, log: Log, store: Store, founding: Confi
 
 
 def finish(config: NodeConfig, identity: Identity) -> Identity:
-    """Steps 2 to 5, from wherever an earlier run came to; the new identity."""
+    """Runs steps 2 to 5 of the module's procedure, resuming an interrupted run. Returns the new identity."""
     assert identity.forcing is not None
     cluster, member = identity.forcing
     new = replace(
@@ -233,7 +239,7 @@ def finish(config: NodeConfig, identity: Identity) -> Identity:
 
 
 def _commit_alone(config: NodeConfig, old: Identity, new: Identity, options: LogOptions) -> None:
-    """Step 2: the log's last word is a configuration in which the new member is alone."""
+    """Appends a committed configuration entry in which the new member is the only member (step 2)."""
     founding = Configuration.decode(old.founding) if old.founding else Configuration()
     with contextlib.ExitStack() as stack:
         log, recovered = Log.open(options)
@@ -246,12 +252,12 @@ def _commit_alone(config: NodeConfig, old: Identity, new: Identity, options: Log
         last_index, last_term = recovered.last_index, recovered.last_term
         batch = []
         if store.applied_index > last_index:
-            # The backend had more than what is left of the log: the log goes on behind it, as after a snapshot.
+            # The backend is ahead of the surviving log. The log continues after it, as after a snapshot.
             last_index, last_term = store.applied_index, store.applied_term
             batch.append(records.snapshot(last_term, last_index))
         term = max(recovered.hard_state.term, last_term) + 1
         index = last_index + 1
-        # Where it was looked for last: it may have moved since it was given its identity.
+        # Use the latest recorded peer URL, because the member may have moved since its identity was issued.
         moved = replace(new, peer_url=peer_url(known[-1], old.member_id) or new.peer_url)
         alone = alone_configuration(known, moved).encode()
         batch += [
@@ -263,7 +269,10 @@ def _commit_alone(config: NodeConfig, old: Identity, new: Identity, options: Log
 
 
 def alone_configuration(known: Iterable[Configuration], new: Identity) -> Configuration:
-    """The new member alone; whoever was ever named is removed. Without an operator roles are changed by hand again."""
+    """Returns a configuration with `new` as its only member, in which every ID from `known` is removed.
+
+    For a standalone member, automatic role changes are turned off.
+    """
     known = list(known)
     gone: frozenset[int] = frozenset().union(*(one.ids | one.removed | one.members.keys() for one in known))
     wanted = admin_pb2.Settings()
@@ -271,7 +280,7 @@ def alone_configuration(known: Iterable[Configuration], new: Identity) -> Config
     wanted.ClearField("leaving")
     wanted.ClearField("restart")
     if new.operated:
-        wanted.opened = True  # clients have been served, and are to be again
+        wanted.opened = True  # the cluster has served clients before, and must do so again
         wanted.ClearField("zones")
     else:
         wanted.replicas = 0

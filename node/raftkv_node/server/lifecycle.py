@@ -1,12 +1,12 @@
-"""From the command line to a running member, and to its end.
+"""Starts, runs and stops the `raftkv node` process.
 
-A start that is refused says why in one sentence on standard error and ends with a code that tells the cases apart:
-64 for flags, the log's own codes for what D10 distinguishes, 70 where a port, a folder or a file cannot be used.
+A failed start prints one sentence to standard error and exits with a code that identifies the cause: 64 for invalid
+flags, the log's own codes for the cases that D10 distinguishes, and 70 if a port, directory or file cannot be used.
 Nothing is sent before the log is open.
 
-SIGTERM and SIGINT end the node well: the lead is handed on, calls in flight are finished within a bound, the backend
-commits, the log is drained and marked clean (D9). What must never be survived (a broken invariant, a failed log or
-store) ends the process at once with code 72, as a crash would.
+SIGTERM and SIGINT start a graceful shutdown. The member transfers leadership and finishes in-flight calls within a time
+limit. Then the backend commits, and the log is drained and marked clean (D9). A fatal error, such as a broken invariant
+or a failed log or store, exits immediately with code 72, like a crash.
 """
 
 from __future__ import annotations
@@ -90,15 +90,15 @@ from raftkv_node.store.errors import StoreError, StoreUnusable
 from raftkv_node.threads import daemon
 
 EXIT_FAILED = 72
-"""Exit code of a node that stopped because it could not go on safely."""
+"""Exit code of a node that stopped because it could not continue safely."""
 GRPC_OVERHEAD_BYTES = 512 << 10
-"""What a message may have beside a request of the largest size, as with etcd."""
+"""Amount by which a gRPC message may exceed the maximum request size, as in etcd."""
 TRANSFER_SECONDS = 2.0
 DRAIN_SECONDS = 3.0
 READY_WAIT_SECONDS = 10.0
 """Maximum wait for a leader before systemd is notified. The first member of a cluster must not time out alone."""
 SWITCH_SECONDS = 0.0005
-"""How long another thread may keep the turn from running (the interpreter's default is 5 ms)."""
+"""Maximum time for which another thread may hold the GIL while the event loop waits. Python's default is 5 ms."""
 
 
 if TYPE_CHECKING:
@@ -106,7 +106,7 @@ if TYPE_CHECKING:
 
 
 class StartError(Exception):
-    """The node cannot start; one sentence and the exit code."""
+    """Raised when the node cannot start. Carries a one-sentence message and the exit code."""
 
     def __init__(self, message: str, exit_code: int = EXIT_UNUSABLE) -> None:
         super().__init__(message)
@@ -114,7 +114,7 @@ class StartError(Exception):
 
 
 def main(arguments: Sequence[str]) -> int:
-    """``raftkv node``; returns the exit code."""
+    """Runs ``raftkv node`` and returns its exit code."""
     if any(one in ("-h", "-help", "--help") for one in arguments):
         print(flags_help())
         return 0
@@ -154,7 +154,7 @@ def _main(arguments: Sequence[str]) -> int:
     except StoreError as error:
         return _refuse(str(error), EXIT_CORRUPT, config)
     except BrokenPipeError:
-        raise  # whoever was to read has gone
+        raise  # the reader of the output has exited
     except OSError as error:
         return _refuse(repairs.sentence(error), EXIT_UNUSABLE)
     except MemoryError:
@@ -165,7 +165,7 @@ def _main(arguments: Sequence[str]) -> int:
         return _refuse(f"log and backend contradict each other: {error}", EXIT_CORRUPT, config)
     if node is None:
         return 0
-    # Not before: who is refused gets one sentence.
+    # Logged only after a successful start, so that a failed start prints a single sentence.
     logger.info("started", version=__version__, compiled=compiled(), **settings.texts())
     return _run(node, logger)
 
@@ -177,7 +177,7 @@ def _newer(error: ConfigurationTooNew) -> Newer:
 def _refuse(sentence: str, code: int, config: NodeConfig | None = None) -> int:
     if code == EXIT_CORRUPT and config is not None:
         losses.keep_log_buffer(config)
-    with contextlib.suppress(OSError):  # the code counts, whoever reads the words
+    with contextlib.suppress(OSError):  # the exit code matters even if standard error is closed
         print(f"raftkv node: {sentence}", file=sys.stderr)
     return code
 
@@ -186,11 +186,14 @@ def _refuse(sentence: str, code: int, config: NodeConfig | None = None) -> int:
 
 
 def _start(config: NodeConfig, logger: Logger) -> Node | None:
-    """The node, listening; None when it was to do something else, and that is now done."""
+    """Creates the node and starts listening.
+
+    Returns None if this run only had to finish a retirement or carry out `--found-anew`, and has done so.
+    """
     if not (config.data_dir / FILE_NAME).exists():
-        check_founding(config)  # before anything is made
+        check_founding(config)  # before any file is created
     _make_folder(config.data_dir)
-    noted_level(config.data_dir)  # before anything that a newer release may have written
+    noted_level(config.data_dir)  # before reading anything that a newer release may have written
     unfinished.give_up(config.data_dir)
     identity = load_or_format(config.data_dir, config.number, config.name, wal_dir.configured_entries(config))
     if identity.retired:
@@ -212,7 +215,7 @@ def _start(config: NodeConfig, logger: Logger) -> Node | None:
     max_message_bytes = config.max_request_bytes + GRPC_OVERHEAD_BYTES
     engine = _engine.Engine(
         max_message_bytes=max_message_bytes,
-        max_http_body_bytes=2 * max_message_bytes,  # JSON has four bytes for three
+        max_http_body_bytes=2 * max_message_bytes,  # JSON uses base64: four bytes for every three
         stream_queue_high_bytes=STREAM_QUEUE_HIGH_BYTES,
         capture_metadata=CAPTURED_METADATA,
         deferrable_frames=DEFERRABLE_FRAMES,
@@ -223,8 +226,8 @@ def _start(config: NodeConfig, logger: Logger) -> Node | None:
         engine.register_gateway(gateway.routes(), gateway.descriptors())
     certificates = _load_certificates(config)
     _listen(config, engine, certificates)
-    # The member saves a derived identity once its log is open, and before anybody hears of it: a start that is
-    # refused binds to no flags.
+    # The member saves an identity derived from the flags once its log is open, and before any peer learns of it. A
+    # failed start therefore does not bind the data directory to these flags.
     try:
         node = Node(config, identity, founding, engine, logger, certificates, signed)
     except Refused as refused:
@@ -252,7 +255,7 @@ def _start(config: NodeConfig, logger: Logger) -> Node | None:
 
 
 def _clear_left_rings(node: Node, logger: Logger) -> None:
-    """Gives back the persistent memory of members that have moved away from this host and were removed since."""
+    """Frees the log buffers of members that moved away from this host and have since been removed from the cluster."""
     member, adr_path = node.member, node.config.adr_path
     if member is None or adr_path is None:
         return
@@ -264,11 +267,11 @@ def _clear_left_rings(node: Node, logger: Logger) -> None:
 
 def _say(text: str) -> None:
     print(text)
-    settle()  # before the log goes on
+    settle()  # flush the output before any further log lines
 
 
 def _note_loss(config: NodeConfig, identity: Identity, reason: str, logger: Logger) -> None:
-    """Before the process ends with the code that says so, which whoever watches it may miss."""
+    """Records a proven log loss on disk before the process exits, because a supervisor may miss the exit code."""
     try:
         losses.note(config, identity, reason)
     except OSError as error:
@@ -287,7 +290,11 @@ def _make_folder(folder: Path) -> None:
 
 
 def identity_of(config: NodeConfig, identity: Identity) -> tuple[Identity, Configuration]:
-    """Who the node is: as issued before, or derived from the flags when it is started by hand for the first time."""
+    """Returns the node's identity and its bootstrap configuration.
+
+    The identity is the stored one or, at the first start of a standalone member of a new cluster, is derived from the
+    flags.
+    """
     if config.operated and config.number and identity.number not in (0, config.number):
         raise StartError(
             f"the disk in {config.data_dir} is of number {identity.number}, not {config.number}: a wrong volume",
@@ -324,7 +331,10 @@ def _load_certificates(config: NodeConfig) -> Certificates:
 
 
 def _load_signed_tokens(config: NodeConfig, logger: Logger) -> SignedTokens | None:
-    """What makes and checks them, where users get such: others need not have its libraries in memory."""
+    """Returns the signer and verifier of auth tokens, or None if `--auth-token` does not select signed tokens.
+
+    The import is deferred so that other members do not load its libraries.
+    """
     if not config.auth_token.method:
         return None
     from raftkv_node.server.process.signed_tokens import SignedTokens
@@ -339,7 +349,7 @@ def _load_signed_tokens(config: NodeConfig, logger: Logger) -> SignedTokens | No
 
 
 def _listen(config: NodeConfig, engine: _engine.Engine, certificates: Certificates) -> None:
-    """Binds all ports; nothing is accepted before the engine is started."""
+    """Binds all ports. No connection is accepted until the engine is started."""
     try:
         open_listeners(config, engine, certificates)
     except ListenError as error:
@@ -350,7 +360,7 @@ def _listen(config: NodeConfig, engine: _engine.Engine, certificates: Certificat
 
 
 def _run(node: Node, logger: Logger) -> int:
-    """Turns until a signal or an error ends them; returns the exit code."""
+    """Runs the event loop until a signal or an error stops it. Returns the exit code."""
 
     def stop(number: int, _frame: object) -> None:
         logger.info("stopping", signal=signal.Signals(number).name)
@@ -363,7 +373,7 @@ def _run(node: Node, logger: Logger) -> int:
         faulthandler.register(signal.SIGUSR1, descriptor_that_fails(sys.stderr))
     collecting, trimming = Collecting(monotonic()), Trimming(monotonic())
     sys.setswitchinterval(SWITCH_SECONDS)
-    with contextlib.suppress(AttributeError, OSError, RuntimeError):  # no libc to load, no thread to be had
+    with contextlib.suppress(AttributeError, OSError, RuntimeError):  # libc or a new thread may be unavailable
         HugePages(logger, node.metrics).start()
     try:
         if systemd.is_notified():
@@ -382,7 +392,7 @@ def _run(node: Node, logger: Logger) -> int:
     except LogFailed as error:
         logger.error("cannot go on", reason=str(error))
         return _crash(EXIT_FAILED)
-    except LogError as error:  # the log of an identity that was issued to the running node, or a disk that is disowned
+    except LogError as error:  # opening the log for a newly issued identity failed, or peers rejected this disk
         if error.exit_code == EXIT_PROVEN_LOST:
             _note_loss(node.config, node.identity, str(error), logger)
         logger.error("this member must not take part", reason=str(error))
@@ -412,13 +422,13 @@ def _notify_ready(node: Node, logger: Logger) -> None:
 
 
 def _crash(code: int) -> int:
-    """Ends at once, as a crash does: nothing is marked clean, and only the log's last lines are waited for."""
+    """Exits immediately, like a crash. Nothing is marked clean, and only pending log lines are flushed."""
     settle()
     os._exit(code)
 
 
 def _end(node: Node, logger: Logger) -> int:
-    """The end on purpose: the lead is handed on, calls are finished, log and store are closed clean."""
+    """Shuts down gracefully: transfers leadership, finishes calls, and closes the store and the log cleanly."""
     member = node.member
     if member is not None and node.retiring is None:
         target = member.transfer_target()
@@ -449,7 +459,8 @@ def _end(node: Node, logger: Logger) -> int:
 
 
 def _retire(node: Node, identity: Identity) -> None:
-    """M10: note it durably, then wipe; an interrupted wipe is finished at the next start."""
+    """Durably records the retirement, then wipes the member's data (M10). The next start finishes an interrupted
+    wipe."""
     save(node.config.data_dir, replace(identity, retired=True))
     if node.member is not None:
         node.member.store.close(commit=False)
@@ -458,7 +469,7 @@ def _retire(node: Node, identity: Identity) -> None:
 
 
 def wipe(config: NodeConfig, identity: Identity) -> None:
-    """Removes this member's rings, its segments and everything in the data folder, the identity last."""
+    """Deletes this member's log buffers, its segments and everything in the data directory, the identity file last."""
     folder = config.data_dir
     if identity.issued:
         segments = config.adr_drain_dir if config.adr_drain_dir is not None else folder / SEGMENT_FOLDER

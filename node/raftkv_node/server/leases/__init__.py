@@ -1,1 +1,1 @@
-"""For how long leases live: the leader's lessor, and the streams on which clients keep them alive."""
+"""Lease expiry: the lessor that runs on the leader, and the clients' keep-alive streams."""

@@ -1,9 +1,9 @@
-"""The streams on which clients keep their leases alive, on any member.
+"""Serves the clients' lease keep-alive streams, on any member.
 
-What has come in a turn goes to the leader as one *round*: to the lessor here, or in one frame to the leader's. It comes
-back with the seconds that each lease was granted, and every client is told its own. A round that is lost, or meets a
-member that leads no more, is sent again: to keep a lease alive twice does no harm. Only when a round has waited for as
-long as a request may do its streams end, and clients open others, as with etcd.
+The keep-alives received in one turn form a *round*. A round is passed to the local lessor on the leader, or is
+forwarded to the leader in one frame. The response holds each lease's granted TTL, which is sent to its client. A round
+that is lost, or that reaches a former leader, is sent again, because renewing a lease twice is harmless. A round's
+streams are closed only when it exceeds the request timeout. Clients then open new streams, as with etcd.
 """
 
 from __future__ import annotations
@@ -28,18 +28,18 @@ from raftkv_node.store.permissions import permit_lease, permits_of, user_of
 from raftkv_node.store.store import Store
 
 ASKED_AGAIN_SECONDS: Final = 0.5
-"""A round without an answer is sent again."""
+"""Time after which an unanswered round is sent again."""
 MAX_WAITING: Final = 500_000
-"""Keep-alives without an answer; one more ends its stream."""
+"""Maximum number of unanswered keep-alives. A further one closes its stream."""
 MAX_QUEUED_BYTES: Final = 1 << 20
-"""A client that has so many answers and takes none loses its stream."""
+"""Size of unread responses at which a client's stream is closed."""
 
 _is_plain: Final = re.compile(rb"\x08[\x80-\xff]{0,9}[\x01-\x7f]").fullmatch
-"""A request with an id that is encoded as it will be in the answer. (That it is a request is known.)"""
+"""Matches an already validated request whose encoded lease ID can be copied into the response unchanged."""
 
 Told = Callable[[bytes | EtcdError], None]
 AskLeader = Callable[[int, bytes, float, Told], bool]
-"""Hands a method and a message to the leader until a deadline; false: there is no way to one."""
+"""Forwards a method and a message to the leader, with a deadline. Returns False if no leader is reachable."""
 
 
 class StreamTransport(Protocol):
@@ -51,23 +51,23 @@ class StreamTransport(Protocol):
 
 @final
 class _Stream:
-    """One client's."""
+    """The state of one client's keep-alive stream."""
 
     __slots__ = ("finished", "needs_leader", "token", "waiting")
 
     def __init__(self, needs_leader: bool, token: bytes) -> None:
         self.needs_leader = needs_leader
         self.token = token
-        """The hash of the token that it came with, if it did."""
+        """Hash of the auth token with which the stream was opened. Empty if there was none."""
         self.waiting = 0
-        """Keep-alives without an answer."""
+        """Number of unanswered keep-alives."""
         self.finished = False
-        """Whether the client will send nothing more."""
+        """Whether the client has half-closed the stream."""
 
 
 @final
 class _Round:
-    """The keep-alives of a turn."""
+    """The keep-alives received in one turn."""
 
     __slots__ = ("asked_at", "calls", "header", "ids", "leases", "received_at")
 
@@ -75,15 +75,16 @@ class _Round:
         self.calls: Final = calls
         self.leases: Final = leases
         self.ids: Final = ids
-        """The leases as they will stand in the answers."""
+        """The lease IDs, encoded as they appear in the responses."""
         self.header: Final = header
-        """As of before: a client must not hear of a revision in which its lease may have ended."""
+        """The response header, taken before the renewal. A client must not see a revision at which its lease may have
+        expired."""
         self.received_at: Final = now
         self.asked_at = now
 
 
 class KeepAlives:
-    """Streams by call, and rounds on their way."""
+    """The open keep-alive streams, by call ID, and the rounds that are in flight."""
 
     def __init__(
         self,
@@ -107,21 +108,21 @@ class KeepAlives:
         self._rounds: dict[_Round, None] = {}
         self._waiting = 0
         self._tails: dict[int, bytes] = {0: b""}
-        """The encoded seconds."""
+        """Cache of the response's encoded TTL field, by TTL in seconds."""
 
     @property
     def count(self) -> int:
-        """Streams that are open."""
+        """Number of open streams."""
         return len(self._streams)
 
     # -- streams ------------------------------------------------------------------------------------------------------
 
     def open(self, call_id: int, needs_leader: bool, token: bytes = b"") -> None:
-        """A client opened a stream."""
+        """Registers a stream that a client has opened."""
         self._streams[call_id] = _Stream(needs_leader, token)
 
     def receive(self, call_id: int, message: bytes) -> bool:
-        """A client's message; whether the stream is one of these."""
+        """Queues a client's keep-alive request. Returns False if `call_id` is not a keep-alive stream."""
         stream = self._streams.get(call_id)
         if stream is None:
             return False
@@ -146,7 +147,10 @@ class KeepAlives:
         return True
 
     def _refusal(self, stream: _Stream, lease: int) -> EtcdError | None:
-        """Why a client may not keep this lease alive. Other members have looked at what they send."""
+        """Returns the error if the stream's user may not renew `lease`, or None.
+
+        Forwarded rounds are not checked again, because the forwarding member has checked them.
+        """
         accounts = self._store.accounts
         try:
             permit_lease(permits_of(accounts, user_of(accounts, stream.token)), self._store.leases, lease)
@@ -155,7 +159,7 @@ class KeepAlives:
         return None
 
     def half_closed(self, call_id: int) -> None:
-        """The client will send nothing more: the stream ends when all is answered."""
+        """Handles a half-close by the client. The stream is closed once all its requests are answered."""
         stream = self._streams.get(call_id)
         if stream is not None:
             stream.finished = True
@@ -163,30 +167,30 @@ class KeepAlives:
                 self.end(call_id)
 
     def end(self, call_id: int, error: EtcdError | None = None) -> None:
-        """End a stream from this side."""
+        """Closes a stream from the server side, with `error` or with status OK."""
         if self.closed(call_id):
             code, text = (error.grpc_code, error.message) if error is not None else (0, "")
             self._metrics.handled(Method.LEASE_KEEP_ALIVE, code)
             self._transport.stream_close(call_id, code, text)
 
     def closed(self, call_id: int) -> bool:
-        """A stream is over; whether it was one of these."""
+        """Forgets a stream that has ended. Returns True if it was a keep-alive stream."""
         return self._streams.pop(call_id, None) is not None
 
     def cancel_without_leader(self, error: EtcdError) -> None:
-        """End the streams whose clients asked for a leader."""
+        """Closes the streams whose clients require a leader."""
         for call_id in [one for one, stream in self._streams.items() if stream.needs_leader]:
             self.end(call_id, error)
 
     def abandon(self, error: EtcdError) -> None:
-        """End all streams."""
+        """Closes all streams with `error`."""
         for call_id in list(self._streams):
             self.end(call_id, error)
 
     # -- rounds -------------------------------------------------------------------------------------------------------
 
     def advance(self, now: float) -> None:
-        """Send on what this turn has brought."""
+        """Sends the keep-alives received in this turn as one round."""
         if not self._calls:
             return
         self._metrics.method(Method.LEASE_KEEP_ALIVE).received += len(self._calls)
@@ -196,7 +200,7 @@ class KeepAlives:
         self._ask(round_, now)
 
     def tick(self, now: float) -> None:
-        """Send again what was lost, and give up what has waited for too long."""
+        """Resends unanswered rounds, and fails those that have exceeded the request timeout."""
         for round_ in list(self._rounds):
             if now - round_.received_at >= self._timeout_seconds:
                 self._give_up(round_, TIMEOUT if self._lessor.knows_leader else NO_LEADER)
@@ -204,7 +208,7 @@ class KeepAlives:
                 self._ask(round_, now)
 
     def _ask(self, round_: _Round, now: float) -> None:
-        """Have the leader keep these leases alive. Whichever answer comes first counts."""
+        """Asks the leader to renew the round's leases. If a round is sent more than once, the first response counts."""
         round_.asked_at = now
         if self._store.follows:
             self._give_up(round_, FOLLOWS)
@@ -216,14 +220,14 @@ class KeepAlives:
             self._ask_leader(Method.LEASE_KEEP_ALIVE, message, deadline, partial(self._told, round_))
 
     def _told(self, round_: _Round, answer: bytes | EtcdError) -> None:
-        """The leader has answered, or is none."""
+        """Handles the response to a forwarded round. An error or a malformed response leads to a retry."""
         if isinstance(answer, bytes) and len(answer) == 8 * len(round_.leases):
             self._renewed(round_, unpack_numbers(answer))
         else:
             self._renewed(round_, None)
 
     def _renewed(self, round_: _Round, seconds: list[int] | None) -> None:
-        """Tell the clients; where the leader is another one by now, ask that with the next tick."""
+        """Sends the granted TTLs to the clients. If `seconds` is None, the round is retried at the next tick."""
         if round_ not in self._rounds:
             return
         if seconds is None:
@@ -245,7 +249,7 @@ class KeepAlives:
         self._count_answered(round_)
 
     def _tail(self, seconds: int) -> bytes:
-        """How an answer with that time ends."""
+        """Encodes and caches the TTL field, which ends a response."""
         if len(self._tails) > 1000:
             self._tails = {0: b""}
         tail = self._tails[seconds] = b"\x18" + varint(seconds)
@@ -260,13 +264,13 @@ class KeepAlives:
                     self.end(call_id)
 
     def _end_stuck(self, round_: _Round, queued_bytes: Sequence[int]) -> None:
-        """End the streams of clients that take no answers."""
+        """Closes the streams of clients that do not read their responses."""
         for call_id, size in zip(round_.calls, queued_bytes, strict=True):
             if size >= MAX_QUEUED_BYTES:
                 self.end(call_id, TOO_MANY_REQUESTS)
 
     def _give_up(self, round_: _Round, error: EtcdError) -> None:
-        """Nobody has answered in time."""
+        """Drops a round and closes its streams with `error`."""
         del self._rounds[round_]
         self._waiting -= len(round_.calls)
         for call_id in round_.calls:
@@ -275,7 +279,8 @@ class KeepAlives:
     # -- for other members --------------------------------------------------------------------------------------------
 
     def renew_for(self, call: Call, message: bytes, now: float) -> None:
-        """A round of another member, which believes that this one leads."""
+        """Renews a round that another member has forwarded. Responds with `NOT_LEADER` if the lessor cannot renew
+        it."""
 
         def renewed(seconds: list[int] | None) -> None:
             if seconds is None:
@@ -290,15 +295,15 @@ class KeepAlives:
 
 
 def _id(lease: int) -> bytes:
-    """A lease in an answer."""
+    """Encodes the lease ID field of a response."""
     return b"\x10" + varint(lease) if lease else b""
 
 
 def pack_numbers(numbers: Sequence[int]) -> bytes:
-    """Leases or seconds, as members tell them to each other: i64, little-endian."""
+    """Encodes lease IDs or TTLs for transfer between members, as little-endian signed 64-bit integers."""
     return pack(f"<{len(numbers)}q", *numbers)
 
 
 def unpack_numbers(data: bytes) -> list[int]:
-    """The opposite."""
+    """Decodes the output of `pack_numbers`."""
     return list(unpack(f"<{len(data) // 8}q", data))

@@ -1,16 +1,16 @@
-"""For how long leases live. Only the leader knows; what it decides goes through the log.
+"""Tracks lease expiry. Only the leader does so, and its decisions take effect through the log.
 
-**Lease time** is monotonic time without what must not count: it stands still while the leader cannot prove that it has
-its quorum, or its process is held up, because nobody's keep-alive could be answered meanwhile. After each such gap, and
-after an election, clients get an election timeout more to come back. So a lease may live longer than its time, and
-never ends early; `docs/internals/leases.md` has the rules (E1 to E7).
+**Lease time** is monotonic time without the gaps in which no keep-alive could be answered. It is paused while the
+leader cannot confirm its quorum, and while its process is stalled. After each such gap, and after an election, all
+leases get one extra election timeout so that clients can reconnect. A lease may therefore outlive its TTL, but it never
+expires early. `docs/internals/leases.md` has the rules (E1 to E7).
 
-Leases lie in slots of lease time, each where its own ends. A keep-alive moves it to a later one. When the quorum has
-confirmed a moment, the slots before it are past, and their leases end: through the log, so many a second, those of the
-latest slot first. In a pile of a million leases that are over, a lock's does not wait for the others. Until its end is
-proposed a lease can still be kept alive.
+Leases are grouped by expiry into slots of lease time. A keep-alive moves a lease to a later slot. When the quorum has
+confirmed the leader at a point in time, the slots before that point have elapsed and their leases expire. Expiry goes
+through the log at a limited rate, starting with the latest slot. A lock's lease thus does not wait behind a backlog of
+a million overdue leases. A lease can still be renewed until its expiry is proposed.
 
-A keep-alive costs no entry of the log, but for a long lease of which was told how much is left (E6).
+A keep-alive needs no log entry, except for a long lease whose remaining TTL has been checkpointed (E6).
 """
 
 from __future__ import annotations
@@ -33,29 +33,31 @@ from raftkv_node.store.leasing import DECIDED, LEASE_NUMBER, REMAINING
 from raftkv_node.store.store import Store
 
 SLOT_SECONDS: Final = 0.5
-"""Leases that end within so much are not told apart; as often the quorum is asked."""
+"""Granularity of lease expiry. It is also the interval at which the leader confirms its quorum."""
 ENDS_PER_SECOND: Final = 1000
-"""Leases that end because their time is over; more wait."""
+"""Maximum number of leases that expire per second. The others wait."""
 MAX_ENDING: Final = 500
-"""Ends that are proposed and not applied; more wait."""
+"""Maximum number of expiries that are proposed but not applied. The others wait."""
 KEYS_PER_TICK: Final = 5000
-"""Keys that go with them in a heartbeat interval, but for those of the last lease."""
+"""Maximum number of keys that expiries delete per heartbeat interval. The last lease's keys may exceed it."""
 PLACED_PER_TURN: Final = 1000
-"""Leases that a new leader looks at in a turn."""
+"""Number of leases that a new leader assigns to slots in one turn."""
 TOLD_SECONDS: Final = 300
-"""What is left of a lease is told when it is so much less than was known, and an eighth of what was granted."""
+"""A lease's remaining TTL is checkpointed once it is below the last known value by this much, and by at least an eighth
+of the granted TTL."""
 LOOKED_AT_PER_TICK: Final = 2000
-"""Leases of which is found out in a heartbeat interval whether that is due."""
+"""Number of leases per heartbeat interval that are examined for a due checkpoint."""
 UNSETTLED_SECONDS: Final = 0.5
-"""A keep-alive that waits for the log for longer is to be asked for again."""
+"""Maximum time that a keep-alive waits for an expiry or a checkpoint to be applied. After that it must be retried."""
 
 Done = Callable[[], None]
 Renewed = Callable[[list[int] | None], None]
-"""Gets the seconds that each lease was granted, 0 for one that is gone; None: this member leads no more."""
+"""Callback that receives each lease's granted TTL in seconds, or 0 for a lease that does not exist. It receives None if
+the renewal must be retried, for example because this member is no longer the leader."""
 
 
 class Lessor:
-    """See the module's text. For the turn; it has leases only while this member leads."""
+    """Expires and renews leases while this member is the leader. Runs on the event loop thread."""
 
     def __init__(
         self,
@@ -76,48 +78,54 @@ class Lessor:
         self._ends_per_tick = max(1, round(ENDS_PER_SECOND * tick_seconds))
         self._election_seconds = election_seconds
         self._patience_seconds = election_seconds + SLOT_SECONDS
-        """A leader that has its quorum, and is not held up, hears of that more often."""
+        """Longest interval that does not count as a gap. A leader that has its quorum and is not stalled is confirmed
+        more often."""
         self._term = 0
-        """The term in which this member leads and has the leases; 0: it does not."""
+        """The term in which this member is the leader and manages the leases. 0 if it does not manage them."""
         self._since = 0.0
-        """When that began. Leases live from then on at least."""
+        """Time at which this member started to manage the leases. Their TTLs are counted from this time at the
+        earliest."""
         self._stood_seconds = 0.0
-        """For so long lease time has stood still."""
+        """Total time for which lease time has been paused, including the extra election timeouts."""
         self._counted_until = 0.0
-        """Up to this moment is known what counts: the quorum has confirmed this leader, or time stood still."""
+        """Time up to which lease time is accounted for: either the quorum confirmed this leader, or lease time was
+        paused."""
         self._asked_at = 0.0
         self._asking = False
         self._held = False
-        """Whether no lease is to end: `store/following.py`."""
+        """Whether lease expiry is suspended (see `store/following.py`)."""
         self._now = 0.0
-        """The last moment that was heard of."""
+        """The latest time that a caller has passed in."""
         self._past = 0
-        """The last slot that was past. In a term it never goes back: nothing is put where leases are to end."""
+        """The last slot that has elapsed. It never decreases within a term, so no lease is put into a slot that is
+        expiring."""
         self._over: list[int] = []
-        """Slots that were past when they had leases, the latest at the end."""
+        """Elapsed slots that held leases, with the latest at the end."""
         self._slots: dict[int, dict[int, None]] = {}
         self._slot_of: dict[int, int] = {}
         self._unplaced: list[int] = []
-        """Leases that the new leader has not looked at yet."""
+        """Leases that the new leader has not yet assigned to a slot."""
         self._ending: set[int] = set()
-        """Leases whose end is proposed: in this term nothing keeps them alive (E2)."""
+        """Leases whose expiry is proposed. They cannot be renewed in this term (E2)."""
         self._telling: set[int] = set()
-        """Leases for which is on its way to the log how much is left."""
+        """Leases with a TTL checkpoint that is proposed but not yet applied."""
         self._unsettled: list[tuple[Sequence[int], Renewed, float]] = []
-        """Keep-alives that wait for one of these two, and since when."""
+        """Keep-alives that wait for a proposed expiry or checkpoint, with the time at which each began to wait."""
         self._may_be_settled = False
         self._again: list[tuple[int, bytes, Done]] = []
-        """Commands that may be lost: they are proposed again with the next tick."""
+        """Commands that may have been lost. They are proposed again at the next tick."""
         self._sweep: Iterator[int] = iter(())
         self.ended_total = 0
-        """Leases that this member has ended because their time was over."""
+        """Number of leases that this member has expired."""
         self.renewed_total = 0
 
     # -- office -------------------------------------------------------------------------------------------------------
 
     def leads(self, now: float) -> bool:
-        """Whether this member leads, and decides about leases. In a cluster that follows another one nobody does, and
-        they begin anew when it is opened."""
+        """Returns True if this member is the leader and manages the leases. Starts or stops managing them as needed.
+
+        In a replica cluster, no member manages leases. Their TTLs restart when that cluster is opened.
+        """
         raft = self._raft
         before, self._now = self._now, max(now, self._now)
         leads = raft.is_leader and not self._store.follows
@@ -132,7 +140,7 @@ class Lessor:
         return leads
 
     def _begin(self, now: float) -> None:
-        """E4: all leases begin anew, and clients have an election timeout more to find this leader."""
+        """Starts managing the leases. All TTLs restart, with one extra election timeout to find this leader (E4)."""
         leases = self._store.leases
         self._term = self._raft.term
         self._since = self._asked_at = now
@@ -155,22 +163,22 @@ class Lessor:
 
     @property
     def knows_leader(self) -> bool:
-        """Whether there is somebody who has the leases."""
+        """Whether a leader is known."""
         return self._raft.leader_id != 0
 
     # -- lease time ---------------------------------------------------------------------------------------------------
 
     def _stand_still(self, gap_seconds: float, now: float) -> None:
-        """E4: nobody's time has passed in a gap that ends now, and all have an election timeout more."""
+        """Excludes a gap that ends at `now` from lease time, and extends all leases by one election timeout (E4)."""
         self._stood_seconds += gap_seconds + self._election_seconds
         self._counted_until = now
 
     def _slot_at(self, now: float) -> int:
-        """The last slot that is past at a moment."""
+        """Returns the last slot that has elapsed at `now`."""
         return int((now - self._stood_seconds) // SLOT_SECONDS)
 
     def _place(self, lease: int, end: float) -> None:
-        """A lease lives until this lease time, or longer if it would anyway."""
+        """Moves a lease to the slot for lease time `end`, unless it is already in that slot or a later one."""
         if lease in self._ending:
             raise RuleBroken(Rule.E2_ENDED_BY_THE_LOG, f"lease {lease:x} is kept alive, and its end is proposed")
         slot = max(int(end // SLOT_SECONDS), self._past) + 1
@@ -187,7 +195,7 @@ class Lessor:
             there[lease] = None
 
     def _take(self, lease: int, slot: int) -> None:
-        """Out of its slot, where it is no more once its end is proposed."""
+        """Removes a lease from its slot. A lease whose expiry is proposed has already left the slot."""
         there = self._slots.get(slot)
         if there is not None:
             there.pop(lease, None)
@@ -195,7 +203,7 @@ class Lessor:
                 del self._slots[slot]
 
     def left_seconds(self, lease: int, now: float) -> float:
-        """How long a lease still lives at most; within `SLOT_SECONDS` of that it ends."""
+        """Returns an upper bound on a lease's remaining time. The lease expires within `SLOT_SECONDS` of it."""
         leases = self._store.leases
         ttl = leases.ttls[lease]
         slot = self._slot_of.get(lease)
@@ -204,12 +212,12 @@ class Lessor:
         return max(0.0, min(ttl, slot * SLOT_SECONDS - (now - self._stood_seconds)))
 
     def whole_seconds_left(self, lease: int, now: float) -> int:
-        """The same as clients are told it."""
-        self._follow(now)  # it may have ended and been granted anew since the last tick
+        """Returns a lease's remaining TTL in whole seconds, as it is reported to clients."""
+        self._follow(now)  # the lease may have expired and been granted again since the last tick
         return int(max(0.0, self.left_seconds(lease, now) - SLOT_SECONDS / 2))
 
     def by_end(self, now: float) -> list[int]:
-        """All leases, those that end first before the others."""
+        """Returns all lease IDs in order of expiry, earliest first."""
         self._follow(now)
         ordered = list(self._ending)
         for slot in sorted(self._slots):
@@ -222,10 +230,10 @@ class Lessor:
     # -- the turn -----------------------------------------------------------------------------------------------------
 
     def tick(self, now: float) -> None:
-        """A heartbeat interval has passed."""
+        """Confirms the quorum, and proposes due expiries and checkpoints. Called once per heartbeat interval."""
         held, self._held = self._held, self._store.following.holds_leases
         if held and not self._held and self._term:
-            self._resign()  # from now on all leases have their whole time again
+            self._resign()  # expiry is no longer suspended, so all leases restart with their full TTL
         if not self.leads(now):
             return
         leases = self._store.leases
@@ -247,8 +255,11 @@ class Lessor:
         self._tell_some(now)
 
     def _propose(self, kind: int, payload: bytes, done: Done, now: float) -> None:
-        """A command of this leader's. It is proposed until its fate is known: nothing else may be said of these leases
-        before, since it may still come. E3 makes it harmless to say it twice."""
+        """Proposes a lease command, retries it until its outcome is known, and then calls `done`.
+
+        No other command about these leases may be proposed before that, because this one may still be applied. E3 makes
+        a duplicate harmless.
+        """
         term = self._term
 
         def answered(answer: Answer) -> None:
@@ -264,21 +275,21 @@ class Lessor:
         self._answers.errors(self._writes.accept(kind, [call], [payload], now))
 
     def _decided(self) -> bytes:
-        """How a command begins that says something of leases."""
+        """Returns the prefix of a lease command: the term and the applied index at which it was decided."""
         return DECIDED.pack(self._term, self._store.applied_index)
 
     def _follow(self, now: float) -> None:
-        """Leases were granted, from now on, or have ended."""
+        """Updates the slots for leases that were granted or deleted. A new lease's TTL is counted from `now`."""
         leases = self._store.leases
         ttls = leases.ttls
         if not (self._slot_of or self._unplaced):
-            self._counted_until = self._asked_at = now  # there was nobody whose time could have passed
+            self._counted_until = self._asked_at = now  # no lease existed, so there is no gap to account for
             self._past = max(self._past, self._slot_at(now))
         if not leases.changed:
             return
         changed, leases.changed = leases.changed, []
         for lease in changed:
-            self._ending.discard(lease)  # whose end was proposed has ended, or is another one of that id
+            self._ending.discard(lease)  # any lease whose expiry was proposed is gone, or its ID was granted again
             slot = self._slot_of.pop(lease, None)
             if slot is not None:
                 self._take(lease, slot)
@@ -287,7 +298,7 @@ class Lessor:
                 self._place(lease, now - self._stood_seconds + ttl)
 
     def advance(self) -> bool:
-        """What is left of this turn's work and of the last ones'; whether there is more."""
+        """Resumes waiting keep-alives, and assigns a new leader's leases to slots. Returns True if work remains."""
         if self._may_be_settled:
             self._may_be_settled = False
             unsettled, self._unsettled = self._unsettled, []
@@ -296,8 +307,11 @@ class Lessor:
         return bool(self._unplaced) and self._store.applied_term == self._term and self._place_some()
 
     def _place_some(self) -> bool:
-        """A new leader's leases get their slots, some in each turn; whether there are more. Before, it has applied an
-        entry of its own: an older one may say that more is left of a lease than was known (E6)."""
+        """Assigns the next batch of a new leader's leases to slots. Returns True if more remain.
+
+        The leader must first have applied an entry of its own term, because an older entry may still raise a lease's
+        remaining TTL (E6).
+        """
         leases, placed = self._store.leases, self._slot_of
         some = self._unplaced[-PLACED_PER_TURN:]
         del self._unplaced[-PLACED_PER_TURN:]
@@ -308,7 +322,7 @@ class Lessor:
         return bool(self._unplaced)
 
     def _proven(self, term: int, asked_at: float, error: EtcdError | None) -> None:
-        """A quorum has confirmed that this member led at that moment, or has not."""
+        """Handles the result of a quorum check. On success, lease time advances to `asked_at`."""
         if term != self._term:
             return
         self._asking = False
@@ -323,15 +337,15 @@ class Lessor:
         self._past = past
 
     def _still_leads(self, term: int) -> bool:
-        """Whether this member leads since it began to in that term."""
+        """Returns True if this member has been the leader, and has managed the leases, without a break in `term`."""
         return self._raft.is_leader and self._raft.term == term == self._term
 
     # -- the end ------------------------------------------------------------------------------------------------------
 
     def _end_some(self, now: float) -> None:
-        """Propose the end of leases whose time is over: those of which that is so for the shortest time."""
+        """Proposes the expiry of overdue leases within the rate limits, the most recently overdue first."""
         if self._store.alarms.stands(rpc_pb2.CORRUPT):
-            return  # nothing is to change until people have looked
+            return  # the data must not change until an administrator has investigated
         leases = self._store.leases
         room, keys = min(self._ends_per_tick, MAX_ENDING - len(self._ending)), KEYS_PER_TICK
         some = []
@@ -342,7 +356,7 @@ class Lessor:
                 self._over.pop()
                 continue
             if slot > self._slot_at(now):
-                break  # time has stood still since, and all have more of it
+                break  # lease time was paused since the slot elapsed, which extended all leases
             lease, _ = there.popitem()
             if not there:
                 del self._slots[slot]
@@ -355,14 +369,14 @@ class Lessor:
             self._propose(commands.LEASE_EXPIRE, decided + LEASE_NUMBER.pack(lease), partial(self._ended, lease), now)
 
     def _ended(self, lease: int) -> None:
-        """A lease is gone, and its keys with it."""
+        """Records that the expiry of a lease, which deletes its keys, has been applied."""
         self._ending.discard(lease)
         self.ended_total += 1
 
     # -- keep-alives --------------------------------------------------------------------------------------------------
 
     def renew(self, leases: Sequence[int], now: float, answer: Renewed) -> None:
-        """Keep leases alive: from now on, and answered when the quorum has confirmed this leader since (E5)."""
+        """Renews the leases from `now`, and calls `answer` once a quorum has confirmed this leader after that (E5)."""
         if not self.leads(now):
             answer(None)
             return
@@ -386,8 +400,11 @@ class Lessor:
             self._unsettled.append((leases, answer, self._now))
 
     def _is_settled(self, leases: Sequence[int]) -> bool:
-        """Whether keep-alives of these leases can be answered: none of them is about to end, and of none another
-        leader would believe that less is left."""
+        """Returns True if keep-alives for these leases can be answered now.
+
+        That requires that none of them has a pending expiry, or a checkpoint from which another leader would assume a
+        shorter TTL. Proposes to clear such checkpoints.
+        """
         remaining, telling = self._store.leases.remaining, self._telling
         if not (self._ending or telling or remaining):
             return True
@@ -404,12 +421,12 @@ class Lessor:
     # -- what is left of long leases (E6) -----------------------------------------------------------------------------
 
     def _all(self) -> Iterator[int]:
-        """The leases that have a slot, or had one meanwhile."""
+        """Yields the leases in the slots. A lease may have left its slot by the time it is yielded."""
         for slot in list(self._slots):
             yield from list(self._slots.get(slot, ()))
 
     def _tell_some(self, now: float) -> None:
-        """Look at some leases; of which much less is left than another leader would believe, that is told."""
+        """Examines a batch of leases, and checkpoints those with much less time left than a new leader would assume."""
         leases = self._store.leases
         told: dict[int, int] = {}
         looked = 0

@@ -1,4 +1,4 @@
-"""The rules of leases by name, for whoever asserts them; `docs/internals/leases.md` explains each."""
+"""Names of the lease rules, for use in assertions. `docs/internals/leases.md` explains each rule."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from enum import Enum
 
 
 class Rule(Enum):
-    """The value is the sentence that a person reads when it does not hold."""
+    """A lease rule. Its value is the sentence that is reported when the rule is violated."""
 
     E1_NEVER_EARLY = "no lease ends before its time since the last grant or keep-alive that was acknowledged"
     E2_ENDED_BY_THE_LOG = "a lease ends by an entry, all its keys with it, and nothing keeps alive what is to end"
@@ -18,7 +18,7 @@ class Rule(Enum):
 
 
 class RuleBroken(Exception):
-    """A rule does not hold: the node must stop before it ends a lease that somebody relies on."""
+    """Raised when a lease rule is violated. The node must stop before it expires a lease that a client relies on."""
 
     def __init__(self, rule: Rule, detail: str) -> None:
         super().__init__(f"{rule.name}: {rule.value} ({detail})")

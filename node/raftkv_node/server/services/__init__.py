@@ -1,1 +1,1 @@
-"""What clients, the operator and monitoring call: one file for each service, and its answers."""
+"""The services that clients, the operator and monitoring systems call, with one module per service."""

@@ -1,4 +1,4 @@
-"""The administration service: identity (M1, M2), configuration changes bound to an index (M7, M9, M10), Retire."""
+"""The admin service: identity (M1, M2), configuration changes conditional on an index (M7, M9, M10), and Retire."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ NO_TOKEN = EtcdError(UNAUTHENTICATED, "raftkv: the admin service asks for the be
 
 MAX_ZONED_MEMBERS = 200
 MOST_WATCHES = 20_000
-"""So many are looked at in one turn to tell what is watched."""
+"""Maximum number of watches that one `Contents` call examines. They are examined in a single turn."""
 
 
 def _refused(text: str) -> EtcdError:
@@ -62,7 +62,7 @@ def _refused(text: str) -> EtcdError:
 
 
 class TokenFile:
-    """The token, read again when its file has changed (a mounted Secret is replaced in place)."""
+    """The admin token file. It is reread when it changes, because a mounted Secret is updated in place."""
 
     def __init__(self, path: Path | None) -> None:
         self._path = path
@@ -71,11 +71,11 @@ class TokenFile:
 
     @property
     def is_set(self) -> bool:
-        """Whether there is to be a file."""
+        """Whether a token file is configured."""
         return self._path is not None
 
     def has(self, authorization: bytes | None) -> bool:
-        """Whether the header carries the token."""
+        """Returns True if the `authorization` header carries the admin token as a bearer token."""
         if self._path is None:
             return False
         try:
@@ -98,8 +98,12 @@ class AdminService(UnaryService):
         super().__init__((ADMIN,))
 
     def handle(self, call: Call, message: bytes, authorization: bytes | None, now: float) -> None:
-        """One call, with the token that came with it. Without a file nobody is asked for one, unless users have to log
-        in: then `root` may call, too, but at members that an operator runs (M7: one owner of each change)."""
+        """Authorizes and dispatches one admin call.
+
+        The admin token always grants access. If auth is enabled, a user with the `root` role may call too, except on an
+        operator-managed member, because each kind of change has one owner (M7). If auth is disabled and no token file
+        is configured, every caller is allowed.
+        """
         member = self._host.member
         if self.token.has(authorization):
             allowed = True
@@ -155,7 +159,7 @@ class AdminService(UnaryService):
             answer.revision, answer.writes_stopped = store.revision, store.alarms.fenced
             answer.db_size_bytes = store.db_size_bytes
             answer.feature_level = member.feature_level
-            # what stands in the own log may be committed at any moment
+            # use the latest configuration in the log, which may be committed at any moment
             answer.oldest_release = FIRST_RELEASE.get(settings(raft.configuration.settings).feature_level, "")
         call.ok(answer.SerializeToString())
 
@@ -174,7 +178,7 @@ class AdminService(UnaryService):
         self._issue(call, from_proto(request.identity, peers=request.peers), admin_pb2.JoinResponse())
 
     def _issue(self, call: Call, wanted: Identity, response: Message) -> None:
-        """M1: once, idempotent for the same content, refused for any other."""
+        """Issues the node's identity once (M1). A repeat with the same content succeeds, and any other is rejected."""
         host = self._host
         if not host.config.operated:
             call.error(_refused("this node was started by hand and has its identity from its flags"))
@@ -213,13 +217,14 @@ class AdminService(UnaryService):
         member.reads.add(answer, now)
 
     def _read_log(self, call: Call, request: admin_pb2.ReadLogRequest, now: float) -> None:
-        """By a linearizable read: else the age of what an archive has would be a guess."""
+        """Returns log entries for a backup after a linearizable read, without which the archive's age would be
+        unknown."""
         member, milliseconds = self._host.member, unix_milliseconds()
         if member is None:
             call.error(NO_LEADER)
             return
 
-        if member.feature_level < SINCE_0_2:  # and before the log tells no time
+        if member.feature_level < SINCE_0_2:  # below this level, the log also has no timestamps
             call.error(member.too_early("ReadLog", SINCE_0_2))
             return
 
@@ -308,7 +313,7 @@ class AdminService(UnaryService):
         member.archives.contents(call, request, member.store, watched, member.watches.hub.watchers_total)
 
     def _restart_ticket(self, call: Call, request: admin_pb2.RestartTicketRequest, now: float) -> None:
-        """M11: leave to restart a member, or why not."""
+        """Grants permission to restart a member, or responds with the reason for denying it (M11)."""
         member = self._leading(call)
         if member is None:
             return
@@ -351,7 +356,10 @@ class AdminService(UnaryService):
     # -- the end ------------------------------------------------------------------------------------------------------
 
     def _retire(self, call: Call, request: admin_pb2.RetireRequest, _now: float) -> None:
-        """M10: only what is named, and only when its removal is committed (or the whole cluster is deleted)."""
+        """Retires this member if the request names it exactly (M10).
+
+        Its removal must be committed, unless the whole cluster is being deleted.
+        """
         host = self._host
         own = host.identity
         if not host.config.operated:
@@ -373,10 +381,11 @@ class AdminService(UnaryService):
         call.ok(admin_pb2.RetireResponse().SerializeToString())
 
     def _removal_known(self, configuration_index: int) -> bool:
-        """Whether this member has seen its own removal, or a later configuration than its own is named.
+        """Returns True if this member has seen its own removal, or `configuration_index` is later than its own.
 
-        A removed member mostly never hears of its removal: nobody sends it the entry. The operator has read it
-        linearizably and names that configuration's index, which this member cannot have reached as a member.
+        A removed member usually never learns of its removal, because the entry is not sent to it. The operator reads
+        the removal linearizably and passes that configuration's index, which this member cannot have reached as a
+        member.
         """
         member = self._host.member
         if member is None:
@@ -395,21 +404,21 @@ def _is_url(text: str) -> bool:
 
 
 def own_role(member: Member) -> admin_pb2.Role:
-    """This member's role as far as its own log says."""
+    """Returns this member's role according to its own log."""
     if member.is_voter:
         return admin_pb2.ROLE_VOTER
     return admin_pb2.ROLE_STANDBY if member.is_standby else admin_pb2.ROLE_LEARNER
 
 
 def ring_bytes(log: Log, config: NodeConfig) -> tuple[int, int]:
-    """Size of the log buffer and what of it is in use; zeros in disk mode."""
+    """Returns the log buffer's total and used size in bytes. Both are 0 in disk mode."""
     if config.adr_path is None:
         return 0, 0
     return config.adr_size, round(log.pressure() * config.adr_size)
 
 
 def configuration_response(member: Member, now: float) -> admin_pb2.GetConfigurationResponse:
-    """The committed configuration and what the leader knows of each member."""
+    """Builds a response with the committed configuration and the leader's view of each member."""
     raft = member.raft
     index, committed = raft.committed_configuration
     wanted = role_settings(committed.settings)
@@ -437,7 +446,7 @@ def configuration_response(member: Member, now: float) -> admin_pb2.GetConfigura
         identity.cluster_id = member.identity.cluster_id
         identity.zone = where[one]
         shown = answer.members.add(identity=identity, role=_role(member, committed, one))
-        if runs.get(one, Runs()).level:  # else it has told nothing
+        if runs.get(one, Runs()).level:  # a level of 0 means that the member has not reported its release
             shown.release, shown.highest_feature_level = runs[one].release, runs[one].level
         state = states.get(one)
         if state is None:

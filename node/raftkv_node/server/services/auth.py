@@ -1,7 +1,7 @@
-"""The Auth service: users, their roles, what a role may do, and logging in.
+"""The Auth service: users, roles, permissions and login.
 
-Any member takes these calls: changes go through the log, questions wait for the quorum, as with etcd. So does a login,
-that its token is good at every member.
+Any member accepts these calls. As in etcd, changes go through the log and queries are linearizable reads. A login also
+goes through the log, so that its token is valid on every member.
 """
 
 from __future__ import annotations
@@ -54,11 +54,11 @@ if TYPE_CHECKING:
 TOKEN_BYTES = 16
 ONLY_CHECKED = EtcdError(UNKNOWN, "auth: token signing attempted with verify-only key")
 ALL_KEYS = auth_pb2.Permission(permType=auth_pb2.Permission.READWRITE, range_end=b"\0")
-"""What the role `root` may do, in etcd's words."""
+"""The permission that etcd reports for the `root` role: read and write access to all keys."""
 
 
 def proposed(kind: int) -> Callable[[AuthService, ClientCall, Message, float], None]:
-    """A handler that proposes the request as it came."""
+    """Returns a handler that proposes the request unchanged, as a command of type `kind`."""
 
     def handle(service: AuthService, call: ClientCall, request: Message, now: float) -> None:
         service.propose(kind, call, request, now)
@@ -67,7 +67,7 @@ def proposed(kind: int) -> Callable[[AuthService, ClientCall, Message, float], N
 
 
 class AuthService(MemberService):
-    """See the module's text."""
+    """Handles the RPCs of etcd's Auth service."""
 
     def __init__(
         self,
@@ -95,7 +95,7 @@ class AuthService(MemberService):
     _role_revoke_permission = proposed(commands.ROLE_REVOKE_PERMISSION)
 
     def propose(self, kind: int, call: ClientCall, request: Message, now: float) -> None:
-        """The request becomes a command of the log, and is answered when that is applied."""
+        """Proposes the request as a log command. The call is answered when the command is applied."""
         member, payload = self._member, request.SerializeToString()
         if len(payload) > self._config.max_request_bytes:
             call.error(REQUEST_TOO_LARGE)
@@ -117,7 +117,7 @@ class AuthService(MemberService):
     ) -> None:
         if request.password:
             self._with_password(commands.USER_CHANGE_PASSWORD, call, request, now)
-        else:  # as with etcd: from now on no password lets this user in
+        else:  # as in etcd, the user can no longer log in with any password
             self._without_password(commands.USER_CHANGE_PASSWORD, call, request, now)
 
     def _without_password(self, kind: int, call: ClientCall, request: Any, now: float) -> None:
@@ -126,8 +126,10 @@ class AuthService(MemberService):
         self.propose(kind, call, request, now)
 
     def _with_password(self, kind: int, call: ClientCall, request: Any, now: float) -> None:
-        """What is proposed has a hash in place of the password, so that all members store the same, and no log has the
-        password."""
+        """Hashes the password on a worker thread, and proposes the request with the hash in its place.
+
+        All members thus store the same hash, and no log contains the password.
+        """
         password, cost = request.password, self._config.bcrypt_cost
         if len(password.encode()) > MAX_PASSWORD_BYTES:
             call.error(PASSWORD_TOO_LONG)
@@ -147,7 +149,7 @@ class AuthService(MemberService):
     # -- logging in ---------------------------------------------------------------------------------------------------
 
     def _authenticate(self, call: ClientCall, request: rpc_pb2.AuthenticateRequest, now: float) -> None:
-        """A password is compared with what the quorum knows. Neither it nor the token is ever written down."""
+        """Checks a password after a linearizable read. Neither the password nor the token is ever stored."""
         name, password = request.name, request.password
         self._member.reads.add(lambda error: self._compare(call, name, password, now, error), now)
 
@@ -156,7 +158,7 @@ class AuthService(MemberService):
         user = accounts.users.get(name)
         if error is not None:
             call.error(error)
-        elif not accounts.enabled:  # etcd's clients take this answer for leave to go on without a token
+        elif not accounts.enabled:  # on this error, etcd's clients continue without a token
             call.error(AUTH_NOT_ENABLED)
         elif user is None:
             call.error(AUTH_FAILED)
@@ -185,14 +187,15 @@ class AuthService(MemberService):
             call.error(TOO_MANY_REQUESTS)
 
     def _sign(self, call: ClientCall, user: str, revision: int) -> None:
-        """A token that every member can check, of the revision at which the password was right."""
+        """Responds with a signed token for the auth revision at which the password was checked. Any member can verify
+        it."""
         if self._signed is None or not self._signed.signs:
             call.error(ONLY_CHECKED)
         else:
             call.ok(self.respond(rpc_pb2.AuthenticateResponse(token=self._signed.sign(user, revision))))
 
     def _log_in(self, call: ClientCall, user: auth_pb2.User, came: float) -> None:
-        """Tells all members the token's hash."""
+        """Generates a token, replicates its hash to all members through the log, and then responds with the token."""
         token = token_hex(TOKEN_BYTES).encode()
 
         def known(answer: bytes | EtcdError) -> None:
@@ -215,7 +218,10 @@ class AuthService(MemberService):
         self.answer_when_current(call, found, now)
 
     def _may_ask(self, user: str, of: Callable[[auth_pb2.User], bool]) -> EtcdError | None:
-        """What is of a user himself is told him, and everything to the role `root`."""
+        """Returns the error if `user` may not read a user or role, or None.
+
+        The `root` role may read everything. Other users may read their own data, which the predicate `of` identifies.
+        """
         accounts = self._member.store.accounts
         if not accounts.enabled:
             return None

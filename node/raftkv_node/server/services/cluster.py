@@ -1,7 +1,7 @@
-"""The Cluster service: who is a member, and where.
+"""The Cluster service, which lists and changes the members and their addresses.
 
-What changes the membership is done by the leader; another member hands such a call on to it and passes the answer back,
-as etcd does.
+The leader makes all membership changes. As in etcd, another member forwards such a call to the leader and relays the
+response.
 """
 
 from __future__ import annotations
@@ -39,12 +39,13 @@ OPERATED = EtcdError(
     FAILED_PRECONDITION,
     "raftkv: the operator adds and removes this cluster's members: change spec.replicas of its RaftKVCluster",
 )
-"""M7: one owner per kind of change. A member that the operator did not issue has no disk, no pod and no number."""
+"""Each kind of change has one owner (M7). A member that the operator did not issue would have no disk, pod or
+number."""
 ADDRESSED = EtcdError(FAILED_PRECONDITION, "raftkv: the operator gives this cluster's members their addresses")
 
 
 def _checked_urls(urls: Iterable[str]) -> list[str]:
-    """The URLs of a member in order; none where they make no sense."""
+    """Returns a member's URLs normalized and sorted, or an empty list if any is invalid or duplicated."""
     try:
         found = sorted(parse_url(url).url for url in urls)
     except ValueError:
@@ -53,7 +54,7 @@ def _checked_urls(urls: Iterable[str]) -> list[str]:
 
 
 def on_leader(handler: Callable[[ClusterService, Call, Any, float], None]) -> Callable[..., None]:
-    """The handler here if this member leads, else the same call there."""
+    """Decorates a handler so that it runs on the leader. Any other member forwards the call."""
 
     @wraps(handler)
     def handle(service: ClusterService, call: Call, request: Message, now: float) -> None:
@@ -66,7 +67,7 @@ def on_leader(handler: Callable[[ClusterService, Call, Any, float], None]) -> Ca
 
 
 class ClusterService(MemberService):
-    """See the module's text."""
+    """Handles the RPCs of etcd's Cluster service."""
 
     def __init__(self, config: NodeConfig, member: Member) -> None:
         super().__init__(config, member, (CLUSTER,))
@@ -79,7 +80,7 @@ class ClusterService(MemberService):
         return self._member.raft.is_leader
 
     def forward(self, call: Call, request: Message, now: float) -> None:
-        """The same call at the leader; its answer is the answer here."""
+        """Forwards the call to the leader and relays its response. A call is never forwarded twice."""
         deadline = now + self._config.request_timeout_seconds
         target = request.ID if isinstance(request, rpc_pb2.MemberRemoveRequest) else 0
         removes = target in self._member.configuration.members
@@ -110,7 +111,7 @@ class ClusterService(MemberService):
     def _members(self) -> list[rpc_pb2.Member]:
         found = member_list(self._member.raft.committed_configuration[1], self._member.published())
         if self._config.operated and self._config.peer_tls == "required":
-            for one in found:  # recorded before the cluster went over to TLS: nobody would get in by http
+            for one in found:  # URLs recorded before the cluster switched to TLS use http, which no longer works
                 one.peerURLs[:] = [url.replace("http://", "https://", 1) for url in one.peerURLs]
         return found
 
@@ -162,7 +163,7 @@ class ClusterService(MemberService):
         self._change(call, change, now, lambda: rpc_pb2.MemberAddResponse(member=shown, members=self._members()))
 
     def _may_add_voter(self) -> bool:
-        """etcd's strict check: with the new member, those that have started must still be a quorum."""
+        """Returns True if the started voters would still be a quorum with one more voter (etcd's strict check)."""
         voters = self._member.configuration.voters
         started = sum(1 for one in self._members() if one.ID in voters and one.name)
         return started == len(voters) == 1 or started >= (len(voters) + 1) // 2 + 1
@@ -184,7 +185,7 @@ class ClusterService(MemberService):
 
     @on_leader
     def _member_update(self, call: Call, request: rpc_pb2.MemberUpdateRequest, now: float) -> None:
-        """Where the others look for a member from now on; its role and its disk stay as they are."""
+        """Changes a member's peer URL. Its role and its disk binding do not change."""
         if self._config.operated:
             call.error(ADDRESSED)
             return

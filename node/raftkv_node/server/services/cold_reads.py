@@ -1,4 +1,4 @@
-"""What workers do for reads that the turn could not answer from memory: they read, and answer by themselves."""
+"""Worker jobs for reads that cannot be served from memory. The worker reads the backend and responds directly."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from raftkv_node.store.reads import ColdRead
 
 
 def cold_job(cold: ColdRead, method: int, call_id: int, answers: Answers) -> Callable[[], None]:
-    """For one call."""
+    """Returns a worker job that runs one cold read and sends its response."""
 
     def job() -> None:
         try:
@@ -32,7 +32,8 @@ def cold_job(cold: ColdRead, method: int, call_id: int, answers: Answers) -> Cal
 
 
 class ColdKeyReads:
-    """Calls of Range for one key each, many in a job.  As many may wait as if each were a job of its own."""
+    """Batches single-key Range calls into worker jobs. The queue limit counts each call as if it were a separate
+    job."""
 
     def __init__(self, workers: Workers, answers: Answers) -> None:
         self._workers = workers
@@ -40,7 +41,8 @@ class ColdKeyReads:
         self._waiting = 0
 
     def start(self, call_ids: list[int], cold: ColdKeys) -> bool:
-        """For the turn.  False: too many wait, and these will not be answered."""
+        """Submits a batch from the event loop thread. Returns False if the queue is full, and the caller must
+        respond."""
         if self._waiting + len(call_ids) <= MAX_QUEUED_JOBS:
             with suppress(Full):
                 self._workers.submit(partial(self._answer, call_ids, cold))

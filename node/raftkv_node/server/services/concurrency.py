@@ -1,7 +1,8 @@
-"""What locks and elections have in common, as etcd's `concurrency` package: keys that stand in a queue.
+"""The queue of keys that underlies locks and elections, modeled on etcd's `concurrency` package.
 
-Who wants a lock, or to lead, has a key `NAME/LEASE` that its lease holds. The key that was created first has it, and
-every other one waits until the one before it is deleted. So each end wakes one that waits, and nobody asks in between.
+Each contender creates a key `NAME/LEASE` that is attached to its lease. The key with the lowest create revision holds
+the lock or the leadership. Every other contender waits until its predecessor's key is deleted. Each deletion therefore
+wakes one waiter, and no waiter polls.
 """
 
 from __future__ import annotations
@@ -32,9 +33,9 @@ from raftkv_node.store.errors import (
 )
 
 OWN_LEASE_SECONDS: Final = 60
-"""The lease of those who bring none. Nobody keeps it alive."""
+"""TTL of the lease that is granted to a caller who provides none. This lease is never renewed."""
 KEPT_CODES: Final = frozenset((CANCELLED, INTERNAL, RESOURCE_EXHAUSTED, UNAVAILABLE))
-"""gRPC's own, and those that tell a client to try again, or later."""
+"""Status codes that are passed through unchanged: gRPC's own, and those on which a client should retry or back off."""
 T = TypeVar("T")
 
 _Create = rpc_pb2.WatchCreateRequest
@@ -42,12 +43,12 @@ _Range = rpc_pb2.RangeRequest
 
 
 def concurrency_error(text: str) -> EtcdError:
-    """etcd gives all errors of these services the code UNKNOWN."""
+    """Returns an error with the code UNKNOWN, which etcd uses for all errors of the Lock and Election services."""
     return EtcdError(UNKNOWN, text)
 
 
 def as_etcd(steps: Steps[T]) -> Steps[T]:
-    """The same with etcd's codes."""
+    """Runs `steps`, and converts their errors to the code UNKNOWN as etcd does, except for `KEPT_CODES`."""
     try:
         return (yield from steps)
     except EtcdError as error:
@@ -57,8 +58,10 @@ def as_etcd(steps: Steps[T]) -> Steps[T]:
 
 
 class Keys:
-    """The member's key space, leases and watches as one client's call uses them: all of it goes through `_ask` and
-    `_listen`, and is permitted to its user or not."""
+    """Access to the member's keys, leases and watches on behalf of one client call.
+
+    Every operation goes through `_ask` or `_listen`, and is subject to the permissions of the call's user.
+    """
 
     def __init__(self, key_space: KeySpace, member: Member, answers: Answers, metrics: Metrics, user: str) -> None:
         self._user = user
@@ -68,7 +71,7 @@ class Keys:
         self._metrics = metrics
 
     def _ask(self, method: Method, request: Message, changes: bool, resume: Resume) -> BreakOff | None:
-        """A step: a call of the key space, as if a client had made it; it counts as one, too."""
+        """Step that issues a key-value call as if a client had sent it. The metrics count it as a client call."""
         counters = self._metrics.method(method)
         counters.started += 1
         counters.received += 1
@@ -77,80 +80,80 @@ class Keys:
         return None if changes else _nothing
 
     def _listen(self, watches: Sequence[_Create], resume: Resume) -> BreakOff:
-        """A step: the first thing that one of these watches tells."""
+        """Step that waits for the first response from any of `watches`."""
         return self._member.watches.listen(watches, resume, monotonic(), self._user)
 
     def grant(self) -> Steps[int]:
-        """A lease for who brought none."""
+        """Grants a lease for a caller who provided none, and returns its ID."""
         request = rpc_pb2.LeaseGrantRequest(TTL=OWN_LEASE_SECONDS)
         answer = yield partial(self._ask, Method.LEASE_GRANT, request, True)
         return rpc_pb2.LeaseGrantResponse.FromString(answer).ID
 
     def change(self, request: rpc_pb2.TxnRequest) -> Steps[rpc_pb2.TxnResponse]:
-        """A transaction that writes."""
+        """Runs a transaction that writes, and returns its response."""
         answer = yield partial(self._ask, Method.TXN, request, True)
         return rpc_pb2.TxnResponse.FromString(answer)
 
     def read(self, *ranges: _Range) -> Steps[tuple[rpc_pb2.ResponseHeader, list[list[kv_pb2.KeyValue]]]]:
-        """What is there, all at one revision."""
+        """Reads all `ranges` at one revision. Returns the response header and the key-values of each range."""
         request = rpc_pb2.TxnRequest(success=[rpc_pb2.RequestOp(request_range=one) for one in ranges])
         answer = yield partial(self._ask, Method.TXN, request, False)
         found = rpc_pb2.TxnResponse.FromString(answer)
         return found.header, [list(one.response_range.kvs) for one in found.responses]
 
     def read_patiently(self, *ranges: _Range) -> Steps[tuple[rpc_pb2.ResponseHeader, list[list[kv_pb2.KeyValue]]]]:
-        """The same for who waits anyway: without a quorum, until there is one."""
+        """Reads like `read`, but retries until a quorum is available. It is meant for calls that block anyway."""
         while True:
             try:
                 return (yield from self.read(*ranges))
-            except EtcdError as error:  # after as long as a read may take
+            except EtcdError as error:  # raised only after the read has timed out
                 if error.grpc_code != UNAVAILABLE:
                     raise
 
     def events(self, *watches: _Create) -> Steps[rpc_pb2.WatchResponse]:
-        """Waits until there are some. It may come back without: then only a look tells what is."""
+        """Waits for events on any of `watches`. The response may have none, and the caller must then read the keys."""
         answer = yield partial(self._listen, watches)
         return rpc_pb2.WatchResponse.FromString(answer)
 
 
 class Place(NamedTuple):
-    """In the queue."""
+    """A contender's position in the queue."""
 
     key: bytes
     revision: int
-    """In which the key was created."""
+    """The key's create revision."""
     header: rpc_pb2.ResponseHeader
     before: kv_pb2.KeyValue | None
-    """The key as it was, if it was there already: the same lease has asked before."""
+    """The existing key, if an earlier call with the same lease had created it. Otherwise None."""
     lease: int
     value: bytes
 
 
 def prefix_of(name: bytes) -> tuple[bytes, bytes]:
-    """The queue's keys, as an interval."""
+    """Returns the start and the end of the key range that holds the queue for `name`."""
     return name + b"/", name + b"0"
 
 
 def first(name: bytes) -> _Range:
-    """Who has it."""
+    """Returns a request for the queue's oldest key, which holds the lock or the leadership."""
     key, end = prefix_of(name)
     return _Range(key=key, range_end=end, limit=1, sort_target=_Range.CREATE, sort_order=_Range.ASCEND)
 
 
 def created(key: bytes, revision: int) -> rpc_pb2.Compare:
-    """Whether a key is the one that was created then; 0: there is none."""
+    """Returns a comparison that holds if `key` was created at `revision`. Revision 0 means that it does not exist."""
     return rpc_pb2.Compare(
         key=key, target=rpc_pb2.Compare.CREATE, result=rpc_pb2.Compare.EQUAL, create_revision=revision
     )
 
 
 def put(key: bytes, value: bytes, lease: int) -> rpc_pb2.RequestOp:
-    """Part of a transaction."""
+    """Returns a put operation for a transaction."""
     return rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=key, value=value, lease=lease))
 
 
 def leave(keys: Keys, key: bytes, revision: int) -> Steps[rpc_pb2.ResponseHeader]:
-    """Delete a key, unless it is another one by now."""
+    """Deletes `key` if its create revision is still `revision`."""
     delete = rpc_pb2.RequestOp(request_delete_range=rpc_pb2.DeleteRangeRequest(key=key))
     answer = yield from keys.change(rpc_pb2.TxnRequest(compare=[created(key, revision)], success=[delete]))
     return answer.header
@@ -180,7 +183,7 @@ def withdraw(keys: Keys, name: bytes, place: Place) -> Steps[None]:
 
 
 def stand_in_line(keys: Keys, name: bytes, lease: int, value: bytes = b"") -> Steps[Place]:
-    """Create the lease's key. One that is there keeps its place."""
+    """Joins the queue by creating the lease's key. An existing key keeps its position."""
     key = prefix_of(name)[0] + b"%x" % lease
     get = rpc_pb2.RequestOp(request_range=_Range(key=key))
     request = rpc_pb2.TxnRequest(compare=[created(key, 0)], success=[put(key, value, lease)], failure=[get])
@@ -192,10 +195,11 @@ def stand_in_line(keys: Keys, name: bytes, lease: int, value: bytes = b"") -> St
 
 
 def wait_in_line(keys: Keys, name: bytes, place: Place, lost: EtcdError) -> Steps[tuple[Place, rpc_pb2.ResponseHeader]]:
-    """Until the own key is the oldest; `lost` when it is deleted before, as when its lease ends.
+    """Waits until the caller's key is the oldest in the queue.
 
-    Who has timed out and asks again may find the key of his first call, just before that one leaves the line. Then he
-    stands in it anew.
+    Raises `lost` if the key is deleted first, for example because its lease expires. A client that retries after a
+    timeout may find the key of its first call just before that call withdraws it. In that case the key is created
+    again.
     """
     while True:
         header = yield from _wait(keys, name, place, lost)
@@ -208,15 +212,16 @@ def wait_in_line(keys: Keys, name: bytes, place: Place, lost: EtcdError) -> Step
 
 
 def _wait(keys: Keys, name: bytes, place: Place, lost: EtcdError) -> Steps[rpc_pb2.ResponseHeader | None]:
-    """The same for one key; `None` when one that was there before is deleted.
+    """Waits until the key of `place` is the oldest, and returns a response header.
 
-    A call that fails while it waits withdraws its key.
+    If the key is deleted, returns None if it came from an earlier call, and raises `lost` otherwise. A call that fails
+    while it waits withdraws its key.
     """
     start, end = prefix_of(name)
     own = _Range(key=place.key, keys_only=True)
     before = _Range(key=start, range_end=end, limit=1, keys_only=True, max_create_revision=place.revision - 1)
     before.sort_target, before.sort_order = _Range.CREATE, _Range.DESCEND
-    own.serializable = before.serializable = True  # the key was just written, or seen: this member is as far
+    own.serializable = before.serializable = True  # this member has just written or read the key, so it is up to date
     try:
         while True:
             header, (mine, older) = yield from keys.read_patiently(own, before)
@@ -239,4 +244,4 @@ def _wait(keys: Keys, name: bytes, place: Place, lost: EtcdError) -> Steps[rpc_p
 
 
 def _nothing() -> None:
-    """What reads may be broken off at any time."""
+    """Does nothing. This is the cancel callback of read steps, which can be cancelled at any time."""

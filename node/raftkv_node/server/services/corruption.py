@@ -1,10 +1,10 @@
-"""Whether all members hold the same: each hashes what it has up to one revision, and the leader compares.
+"""Corruption checks: each member hashes its data up to one revision, and the leader compares the hashes.
 
-Whose hash is not the majority's gets the alarm CORRUPT, by which the cluster takes no more writes until somebody has
-looked at it, as with etcd. A member may also ask the others when it starts, before it serves clients.
+A member whose hash differs from the majority's gets a CORRUPT alarm. As in etcd, the cluster then rejects writes until
+an administrator intervenes. A member can also compare hashes with the others at startup, before it serves clients.
 
-A hash is made of all records. That takes a thread of its own, which works a slice at a time and rests most of the time;
-reads and writes go on meanwhile, and history that it needs is purged later.
+The hash covers all records. It is computed on a separate thread, which works in slices and pauses most of the time.
+Reads and writes continue in the meantime. Purging the history that the hash needs is postponed.
 """
 
 from __future__ import annotations
@@ -32,37 +32,40 @@ from raftkv_node.store import commands
 from raftkv_node.store.errors import MALFORMED_REQUEST, TOO_MANY_REQUESTS, EtcdError
 
 ANSWERED_SECONDS: Final = 1800.0
-"""A member that has not answered by then does not count."""
+"""Timeout for a member's hash. A member that does not respond in time is left out of the comparison."""
 AT_START_SECONDS: Final = 30.0
-"""The same where clients wait for it."""
+"""Timeout for a member's hash in the check at startup, for which clients wait."""
 CAUGHT_UP_SECONDS: Final = 5.0
-"""So long a member waits for the revision that it is asked for."""
+"""Maximum time that a member waits to reach the revision that it is asked to hash."""
 LINKED_SECONDS: Final = 2.0
-"""So long a member that starts waits for links to all others."""
+"""Maximum time that a starting member waits for connections to all other members."""
 MOST_WAITING: Final = 20
 REST: Final = 3.0
-"""A hash rests so many times as long as it works."""
+"""Ratio of pause to work for the hashing thread."""
 
 
 class Hash(NamedTuple):
-    """What a member has answered."""
+    """The hash that a member has reported."""
 
     value: int
     compacted: int
-    """Its compact revision: only those of the same can be compared."""
+    """The member's compact revision. Only hashes with the same compact revision can be compared."""
 
 
 class Finding(NamedTuple):
-    """What comes of a comparison."""
+    """The result of a comparison of hashes."""
 
     compared: int
-    """Members."""
+    """Number of members whose hashes were compared."""
     wrong: frozenset[int]
-    """Those whose data are not the majority's; 0 stands for somebody, where there is no majority."""
+    """IDs of the members that differ from the majority. The ID 0 means that hashes differ but there is no majority."""
 
 
 def compare(hashes: Mapping[int, Hash], members: int) -> Finding:
-    """Of so many members in all, of which some may not have answered."""
+    """Compares the hashes that have the most common compact revision.
+
+    `members` is the size of the cluster, including members that have not responded.
+    """
     compacted = [revision for revision, _ in Counter(one.compacted for one in hashes.values()).most_common(1)]
     alike = {member: one.value for member, one in hashes.items() if one.compacted in compacted}
     groups = Counter(alike.values()).most_common()
@@ -70,13 +73,13 @@ def compare(hashes: Mapping[int, Hash], members: int) -> Finding:
         return Finding(len(alike), frozenset())
     right, votes = groups[0]
     if votes <= members // 2:
-        # One that is about to compact, too, may make the majority: the next round tells who is wrong.
+        # A member that has not compacted yet may complete the majority. The next round then identifies the wrong one.
         return Finding(len(alike), frozenset({0} if len(alike) == len(hashes) else ()))
     return Finding(len(alike), frozenset(member for member, value in alike.items() if value != right))
 
 
 class _Round:
-    """One comparison on its way."""
+    """A comparison that is in progress."""
 
     def __init__(self, revision: int, members: frozenset[int], judge: Callable[[_Round], None]) -> None:
         self.revision = revision
@@ -87,7 +90,7 @@ class _Round:
 
 
 class CorruptionChecks:
-    """See the module's text. For the turn."""
+    """Runs hash comparisons and answers other members' hash requests. Runs on the event loop thread."""
 
     def __init__(self, config: NodeConfig, member: Member, workers: Workers, logger: Logger) -> None:
         self._config = config
@@ -96,19 +99,20 @@ class CorruptionChecks:
         self._logger = logger
         self._own = member.identity.member_id
         self._busy = False
-        """Whether a comparison is on its way, or about to begin."""
+        """Whether a comparison is in progress or about to begin."""
         self._round: _Round | None = None
         self._check_at = 0.0
         self._look_at = 0.0
         self._compared_at_compaction = 0
         self._waiting: list[tuple[Call, int, float]] = []
-        """What members have asked for that this one has not applied yet, and until when."""
+        """Hash requests for revisions that this member has not applied yet, as (call, revision, deadline)."""
         self.serves = not config.checks_at_start
-        """Whether clients may be served: this member's data are not known to be wrong."""
+        """Whether clients may be served. False until the check at startup, if enabled, has found no fault in this
+        member."""
         self._linked_by = 0.0
 
     def tick(self, now: float) -> None:
-        """Begin what is due, and answer what others wait for."""
+        """Starts a comparison if one is due, and retries the waiting hash requests."""
         if not self.serves and not self._linked_by:
             self._linked_by = now + LINKED_SECONDS
         if not self.serves and not self._busy:
@@ -124,7 +128,7 @@ class CorruptionChecks:
             self._member.reads.add(partial(self._begin_as_leader, now), now)
 
     def _is_due(self, now: float) -> bool:
-        """By time, or because the cluster was compacted since."""
+        """Returns True if a check is due, either periodically or because of a compaction since the last check."""
         config, compacted = self._config, self._member.store.compact_revision
         if not self._check_at:
             self._check_at = now + config.corrupt_check_time
@@ -141,7 +145,7 @@ class CorruptionChecks:
     # -- asking -------------------------------------------------------------------------------------------------------
 
     def _begin_as_leader(self, now: float, error: EtcdError | None) -> None:
-        """This member has all that was committed."""
+        """Starts the comparison after a linearizable read has confirmed that this leader is up to date."""
         if error is not None or not self._member.raft.is_leader:
             self._busy = False
         else:
@@ -159,7 +163,7 @@ class CorruptionChecks:
         self._hash(round_.revision, partial(self._told, round_, self._own), REST if self.serves else 0.0)
 
     def _told(self, round_: _Round, member: int, told: bytes | EtcdError) -> None:
-        """One member's hash, or why there is none."""
+        """Records one member's hash or error, and evaluates the round once all members have responded."""
         if member not in round_.awaited:
             return
         round_.awaited.discard(member)
@@ -177,7 +181,7 @@ class CorruptionChecks:
             return
         found = compare(round_.hashes, len(round_.members))
         self._member.metrics.corruption_checks += 1
-        # Where an alarm cannot be raised yet, the next look finds the same and tries again.
+        # If the feature level does not allow an alarm yet, the next check finds the same difference and retries.
         told = not found.wrong or self._member.feature_level >= commands.LEVELS[commands.ALARM]
         if found.compared == len(round_.members) and told:
             self._compared_at_compaction = max(one.compacted for one in round_.hashes.values())
@@ -188,7 +192,7 @@ class CorruptionChecks:
             self._raise(one, round_)
 
     def _raise(self, wrong: int, round_: _Round) -> None:
-        """Alarm, unless it stands."""
+        """Logs that the data of member `wrong` differs, and proposes a CORRUPT alarm unless it is already active."""
         member = self._member
         self._logger.error(
             "data of members differ",
@@ -208,7 +212,7 @@ class CorruptionChecks:
     # -- at the start -------------------------------------------------------------------------------------------------
 
     def _check_at_start(self, now: float) -> None:
-        """As soon as the others can be asked, or it has been waited for them."""
+        """Starts the check at startup once all other members are connected, or once the wait for them has timed out."""
         member = self._member
         others = set(member.configuration.ids) - {self._own}
         if not others and self._own in member.configuration.ids:
@@ -217,7 +221,10 @@ class CorruptionChecks:
             self._compare(now + AT_START_SECONDS, self._judge_at_start)
 
     def _judge_at_start(self, round_: _Round) -> None:
-        """Where the others have not answered, or differ among themselves, the leader's checks tell more."""
+        """Raises `Refused` if this member differs from the majority. Otherwise allows clients to be served.
+
+        If the others have not responded, or disagree among themselves, the decision is left to the leader's checks.
+        """
         found = compare(round_.hashes, len(round_.members))
         if self._own in found.wrong:
             raise Refused(
@@ -231,7 +238,7 @@ class CorruptionChecks:
     # -- answering ----------------------------------------------------------------------------------------------------
 
     def asked(self, call: Call, message: bytes, now: float) -> None:
-        """Another member wants this one's hash."""
+        """Handles another member's request for this member's hash."""
         try:
             revision = rpc_pb2.HashKVRequest.FromString(message).revision
         except DecodeError:
@@ -249,7 +256,7 @@ class CorruptionChecks:
             self._hash(revision, partial(answer, call), REST)
 
     def _hash(self, revision: int, done: Callable[[bytes | EtcdError], None], rest: float) -> None:
-        """What this member holds up to a revision, in the background."""
+        """Hashes this member's data up to `revision` on a background thread, and passes the result to `done`."""
         try:
             cold = self._member.store.start_hash(revision, lambda took: self._workers.rest(rest * took))
         except EtcdError as refusal:

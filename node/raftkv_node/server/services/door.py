@@ -1,8 +1,8 @@
-"""Where calls pass once users have to log in: whose they are, and whether he may make them at all.
+"""The auth gate: when auth is enabled, it identifies the user of each call and checks that the call is allowed.
 
-Nobody is refused for what this member does not know yet. Who has just logged in at another one, or got a role there,
-may come here before the log does: before a refusal the quorum is asked, and when this member has applied what is
-committed, the call is looked at again.
+A call is never rejected merely because this member lags. A client that has just logged in or been granted a role on
+another member may arrive before the log entry does. Before it rejects a call, the gate therefore performs a
+linearizable read and checks the call again.
 """
 
 from __future__ import annotations
@@ -40,9 +40,9 @@ _COMMON_NAME: Final = 4
 API_VERSION: Final = 5
 _BEARER: Final = b"Bearer "
 _TOLD_ON_STREAMS: Final = (INVALID_AUTH_TOKEN, AUTH_OLD_REVISION)
-"""Why not the stream is refused, but what is asked for on it."""
+"""Errors that are reported for each request on a stream, instead of rejecting the stream itself."""
 _TELLING_LATER: Final = {int(one) for one in ACCESS if ACCESS[one] == Access.BY_RIGHTS} - {int(Method.OBSERVE)}
-"""Where each thing that is asked for is looked at by itself."""
+"""Methods whose streams authorize each request separately."""
 OPERATORS_METHODS: Final = ADMIN_METHODS | {
     int(one)
     for one in (
@@ -50,12 +50,12 @@ OPERATORS_METHODS: Final = ADMIN_METHODS | {
         *(Method.STATUS, Method.SNAPSHOT, Method.HASH_KV, Method.MEMBER_LIST),
     )
 }
-"""Calls that can be made with the token of `--admin-token-file`, too: the operator's, its backups', and the way back
-for somebody who has lost root's password. Who has that token can add members, and so have all data anyway."""
+"""Methods that also accept the token from `--admin-token-file`. They serve the operator, its backups, and recovery from
+a lost root password. The token's holder can add members, and so has access to all data anyway."""
 
 
 class Calls:
-    """Some of one method."""
+    """A batch of calls to one method."""
 
     __slots__ = ("call_ids", "messages", "metadata", "method")
 
@@ -66,23 +66,23 @@ class Calls:
         self.metadata: list[_engine.Metadata] = []
 
     def add(self, call_id: int, message: bytes, metadata: _engine.Metadata) -> None:
-        """One more."""
+        """Adds a call to the batch."""
         self.call_ids.append(call_id)
         self.messages.append(message)
         self.metadata.append(metadata)
 
 
 Serve = Callable[[Calls, float, str], None]
-"""Takes calls of one user, and the time at which they came."""
+"""Callback that serves calls. It receives the calls, their arrival time and their user."""
 Again = Callable[[Calls, float], None]
-"""Takes calls as if they had just come."""
+"""Callback that dispatches calls again, as if they had just arrived."""
 Refuse = Callable[[int, list[int], EtcdError], None]
 Opened = Callable[[bytes, EtcdError | None], None]
-"""Takes the hash of a stream's token, or why the stream is not opened."""
+"""Callback that receives the hash of a stream's token, and the error if the stream is rejected."""
 
 
 class Door:
-    """See the module's text."""
+    """The auth gate, which authenticates and authorizes calls before they are served."""
 
     def __init__(
         self,
@@ -100,9 +100,9 @@ class Door:
         self._again = again
         self._refuse = refuse
         self._is_sure = False
-        """Whether all that was committed when the calls came has been applied."""
+        """Whether this member has applied everything that was committed when the current calls arrived."""
         self.waiting = 0
-        """Calls that will be taken again."""
+        """Number of calls that wait for a linearizable read before they are checked again."""
 
     def take(
         self,
@@ -112,10 +112,13 @@ class Door:
         metadata: list[_engine.Metadata] | None,
         now: float,
     ) -> None:
-        """Calls of one method."""
+        """Checks calls to one method, and serves the allowed ones grouped by user.
+
+        The other calls are checked again after a linearizable read, and are rejected only then.
+        """
         by_user: dict[str, Calls] = {}
         doubtful = Calls(method)
-        same_for_all = ACCESS.get(method) == Access.BY_RIGHTS  # here nothing depends on the message then
+        same_for_all = ACCESS.get(method) == Access.BY_RIGHTS  # the result then does not depend on the message
         seen: dict[_engine.Metadata, str | EtcdError] = {}
         for at, call_id in enumerate(call_ids):
             message, values = messages[at], metadata[at] if metadata is not None else None
@@ -135,24 +138,27 @@ class Door:
             self._member.reads.add(partial(self._take_surely, doubtful, now), now)
 
     def _token(self, metadata: _engine.Metadata) -> bytes:
-        """The hash of the token that a call came with, or what else proves whose it is; empty: nothing does."""
+        """Returns the call's credential: its token's hash, or the proof from a signed token or a client certificate.
+
+        Returns empty bytes if the call has no credential.
+        """
         if metadata is None:
             return b""
         token = (metadata[_TOKEN] or metadata[AUTHORIZATION] or b"").removeprefix(_BEARER)
         if not token:
             name = metadata[_COMMON_NAME]
-            # a gateway's certificate says who runs the gateway, not who calls through it (CVE-2018-16886)
+            # a gateway's certificate identifies the gateway, not the client behind it (CVE-2018-16886)
             return encode_proof(name.decode()) if name and metadata[_GATEWAY] is None else b""
         return hash_token(token) if self._signed is None else self._signed.proof_of(token)
 
     def _identify(self, method: int, metadata: _engine.Metadata) -> str:
         accounts, token = self._member.store.accounts, self._token(metadata)
         if revision_of(token) > accounts.revision and not self._is_sure:
-            raise INVALID_AUTH_TOKEN.fresh()  # this member does not know yet what its user may do
+            raise INVALID_AUTH_TOKEN.fresh()  # the token is newer than this member's users and roles
         return user_for_keys(accounts, token) if method in FOR_KEYS else user_of(accounts, token)
 
     def _user(self, method: int, message: bytes, metadata: _engine.Metadata) -> str | EtcdError:
-        """Whose call it is (empty: nobody's who has logged in), or why it is refused."""
+        """Returns the call's user (empty if anonymous), or the error with which the call is rejected."""
         if method in OPERATORS_METHODS and self._is_operators(method, metadata):
             return "" if method in ADMIN_METHODS else ROOT
         accounts = self._member.store.accounts
@@ -166,7 +172,10 @@ class Door:
         return user
 
     def _is_operators(self, method: int, metadata: _engine.Metadata) -> bool:
-        """Whether it is the operator's token that counts. The administration service looks at it itself."""
+        """Returns True if the admin token decides access to this call.
+
+        On an operator-managed member that holds for all admin calls, because the admin service checks the token itself.
+        """
         if method in ADMIN_METHODS and self._member.config.operated:
             return True
         return metadata is not None and self._operators.has(metadata[AUTHORIZATION])
@@ -185,7 +194,8 @@ class Door:
     def admit(
         self, method: int, message: bytes, user: str, now: float, done: Callable[[EtcdError | None], None]
     ) -> None:
-        """Whether a user may make a call that another member has sent on."""
+        """Checks whether `user` may make a call that another member has forwarded. Passes the error or None to
+        `done`."""
 
         def look(error: EtcdError | None) -> EtcdError | None:
             accounts = self._member.store.accounts
@@ -204,15 +214,18 @@ class Door:
             self._member.reads.add(lambda error: done(look(error)), now)
 
     def refusal(self, method: int, metadata: _engine.Metadata) -> EtcdError | None:
-        """Why a stream may not be opened, or be served any more, as of the present users and roles."""
+        """Returns the error if the current users and roles do not allow a stream to open or continue, or None."""
         if not self._member.store.accounts.enabled:
             return None
         user = self._user(method, b"", metadata)
         return user if isinstance(user, EtcdError) else None
 
     def user_now(self, calls: Calls, user: str) -> Callable[[int], str]:
-        """Whose call it is once it is answered. Users may have changed since it came: then its token is looked at
-        again. `EtcdError`: it is void."""
+        """Returns a function that gives a call's user at the time when the call is answered.
+
+        If users or roles have changed since the call arrived, the function checks the token again. It raises
+        `EtcdError` if the token is no longer valid.
+        """
         accounts = self._member.store.accounts
         revision = accounts.revision
 
@@ -224,7 +237,10 @@ class Door:
         return look
 
     def open(self, method: int, metadata: _engine.Metadata, now: float, done: Opened) -> None:
-        """Whether a stream may be opened, and the hash of its token: who asks for keys on it is looked at each time."""
+        """Checks whether a stream may be opened, and passes its token's hash and any error to `done`.
+
+        Each later request for keys on the stream is authorized with that hash.
+        """
         token = self._token(metadata)
 
         def look_surely(error: EtcdError | None) -> None:

@@ -1,5 +1,6 @@
-"""The Election service: the oldest key under an election's name is its leader's (`concurrency.py`), and holds what the
-leader has to say.
+"""The Election service. The oldest key under an election's name belongs to its leader (see `concurrency.py`).
+
+The key's value is the value that the leader proclaims.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ _Create = rpc_pb2.WatchCreateRequest
 
 
 class ElectionService(UnaryService):
-    """See the module's text."""
+    """Handles the RPCs of etcd's Election service."""
 
     def __init__(self, calls: SteppedCalls, keys: Callable[[str], Keys]) -> None:
         self._calls = calls
@@ -57,7 +58,7 @@ class ElectionService(UnaryService):
         self._calls.begin(call, as_etcd(_leader(self._keys(call.user), request)), may_wait=False)
 
     def observe(self, stream: ServerStream, needs_leader: bool, user: str) -> None:
-        """A user's client opened a stream; its request follows."""
+        """Starts to serve an Observe stream that `user` has opened. The request arrives later on the stream."""
         steps = as_etcd(_observe(self._keys(user), stream))
         self._calls.begin(stream, steps, may_wait=True, needs_leader=needs_leader)
 
@@ -78,7 +79,7 @@ def _campaign(keys: Keys, request: election_pb2.CampaignRequest) -> Steps[bytes]
 
 
 def _say(keys: Keys, leader: election_pb2.LeaderKey, lease: int, value: bytes) -> Steps[rpc_pb2.ResponseHeader]:
-    """Give the leader's key another value."""
+    """Updates the value of the leader's key. Raises `NOT_LEADER` if the key was deleted or re-created."""
     request = rpc_pb2.TxnRequest(compare=[created(leader.key, leader.rev)], success=[put(leader.key, value, lease)])
     answer = yield from keys.change(request)
     if not answer.succeeded:
@@ -109,8 +110,11 @@ def _leader(keys: Keys, request: election_pb2.LeaderRequest) -> Steps[bytes]:
 
 
 def _observe(keys: Keys, stream: ServerStream) -> Steps[bytes]:
-    """Each leader in its turn, with all that it proclaims. A client that takes it slowly holds up nothing: what comes
-    next is read when there is room, and when history is gone by then, it goes on with the leader of now."""
+    """Streams each successive leader, and every value that it proclaims.
+
+    A slow client blocks nothing, because the next value is read only when the stream has capacity. If the history is
+    compacted by then, the stream continues with the current leader.
+    """
     message = yield stream.request
     try:
         name = election_pb2.LeaderRequest.FromString(message).name
@@ -136,17 +140,21 @@ def _tell(stream: ServerStream, header: rpc_pb2.ResponseHeader, leader: kv_pb2.K
 def _first_candidate(
     keys: Keys, name: bytes, since: int
 ) -> Steps[tuple[rpc_pb2.ResponseHeader, list[kv_pb2.KeyValue]]]:
-    """Waits for one; none: it has to be looked for."""
+    """Waits for the first candidate's key and returns it. An empty list means that the caller must read the keys
+    again."""
     start, end = prefix_of(name)
     heard = yield from keys.events(_Create(key=start, range_end=end, start_revision=since, filters=[_Create.NODELETE]))
     found = [event.kv for event in heard.events[:1]]
     if found:
-        heard.header.revision = found[0].mod_revision  # others may have come with it
+        heard.header.revision = found[0].mod_revision  # the response may include later candidates
     return heard.header, found
 
 
 def _follow(keys: Keys, stream: ServerStream, leader: kv_pb2.KeyValue, since: int) -> Steps[tuple[int, int]]:
-    """Tells what a leader proclaims, until its key is deleted or history is gone; returns what was told last."""
+    """Streams a leader's values until its key is deleted or the history is compacted.
+
+    Returns the create revision and the mod revision of the last value that was sent.
+    """
     told = leader.create_revision, leader.mod_revision
     while True:
         heard = yield from keys.events(_Create(key=leader.key, start_revision=since))

@@ -1,6 +1,6 @@
-"""The calls of `raftkv follow`: steps on the way after another cluster, and the keys that there are meanwhile.
+"""The admin calls with which `raftkv follow` replicates another cluster into this one, and lists this one's keys.
 
-A step is a command of the log and may be sent to any member. What it does: `store/following.py`.
+Each replication step is a log command, and may be sent to any member. `store/following.py` describes its effect.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ KEYS_AT_ONCE: Final = 2000
 
 
 def take_step(member: Member, call: Call, step: admin_pb2.FollowStep, now: float) -> None:
-    """Hand a step to the log; it answers when it is applied."""
+    """Proposes a replication step. The call is answered when the step is applied."""
     if member.feature_level < commands.LEVELS[commands.FOLLOW]:
         call.error(member.too_early("Follow", commands.LEVELS[commands.FOLLOW]))
     elif isinstance(call, ClientCall):
@@ -28,7 +28,7 @@ def take_step(member: Member, call: Call, step: admin_pb2.FollowStep, now: float
 
 
 def tell_keys(member: Member, call: Call, request: admin_pb2.FollowedKeysRequest, now: float) -> None:
-    """Answer with a page of the keys that there are, once this member has applied all that was acknowledged."""
+    """Responds with one page of the existing keys, after a linearizable read."""
     member.reads.add(partial(_tell_keys, member, call, request.after), now)
 
 

@@ -1,4 +1,4 @@
-"""What a node says of itself when its metrics are scraped. Runs on a worker: it only reads."""
+"""Collects the node's metric values at scrape time. Runs on a worker thread, and only reads the node's state."""
 
 from __future__ import annotations
 
@@ -29,11 +29,11 @@ _COUNTED_BY_THE_MEMBER = (
     "etcd_server_slow_read_indexes",
     "etcd_server_read_indexes_failed",
 )
-"""0 while the node waits for its identity: rates need a beginning."""
+"""Counters that are reported as 0 while the node waits for its identity, because rates need a starting value."""
 
 
 class Durations:
-    """Histograms of durations that log and backend gather between two scrapes."""
+    """Histograms of the durations that the log and the backend record between scrapes."""
 
     def __init__(self) -> None:
         self.commits = Histogram(ETCD_BUCKETS)
@@ -41,7 +41,7 @@ class Durations:
         self.syncs = Histogram(ETCD_BUCKETS)
 
     def drain(self, member: Member) -> None:
-        """Take what was gathered."""
+        """Moves the durations recorded since the last scrape into the histograms."""
         taken = member.store.backend.commit_seconds
         for _ in range(len(taken)):
             self.commits.add(taken.pop())
@@ -55,7 +55,7 @@ _DURATIONS = Durations()
 
 
 def gauges(node: Host) -> Gauges:
-    """All values of this moment."""
+    """Returns the current values of the node's metrics."""
     result = Gauges()
     stats = node.engine.stats()
     result.values["etcd_server_quota_backend_bytes"] = 0.0
@@ -109,7 +109,7 @@ def _consensus(result: Gauges, member: Member) -> None:
 
 
 def _roles(result: Gauges, member: Member) -> None:
-    """Roles of members, and what this one changed of them while it led."""
+    """Adds the metrics for member roles, and for the role changes and leadership transfers that this member made."""
     configuration = member.configuration
     wanted = role_settings(configuration.settings)
     own = own_role(member)

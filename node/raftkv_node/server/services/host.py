@@ -1,4 +1,4 @@
-"""The node as its services see it."""
+"""The interface through which services access the node."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ from raftkv_node.server.process.workers import Workers
 
 
 class Host(Protocol):
-    """The node around a service."""
+    """The parts of the node that a service uses."""
 
     config: NodeConfig
     identity: Identity
     member: Member | None
-    """Nothing as long as the node waits for its identity."""
+    """The member, or None while the node waits for its identity."""
     started: float
     engine: _engine.Engine
     logger: Logger
@@ -30,7 +30,8 @@ class Host(Protocol):
     workers: Workers
 
     def take_identity(self, identity: Identity) -> None:
-        """Save an identity that was just issued and begin to be that member. Raises the log's and store's errors."""
+        """Saves a newly issued identity and starts running as that member. Raises the log's and the store's errors."""
 
     def retire(self, identity: Identity) -> None:
-        """Wipe ring and disk and end the process, after the answer is out."""
+        """Requests that the log buffer and the data directory be wiped and the process exit, after the response is
+        sent."""

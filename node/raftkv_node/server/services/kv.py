@@ -1,4 +1,4 @@
-"""The key space's RPCs in the turn: writes go to the queue before the log, reads wait for the quorum or are served."""
+"""The key-value RPCs. Writes are queued for proposal. Reads are served at once or after quorum confirmation."""
 
 from __future__ import annotations
 
@@ -36,18 +36,18 @@ from raftkv_node.store.permissions import encode_caller, permit_read
 from raftkv_node.store.reads import ColdRead
 
 READS_PER_SLICE: Final = 64
-"""Reads that are answered before the clock is looked at."""
+"""Number of reads that are answered between two checks of the time budget."""
 _GROWING: Final = frozenset({commands.PUT, commands.TXN, commands.LEASE_GRANT, commands.LEASE_GRANT_CHOSEN})
-"""Writes that may make the backend larger; at its quota they are refused."""
+"""Write commands that can grow the backend. They are rejected when it reaches its quota."""
 
 Read = tuple[int, rpc_pb2.RangeRequest] | tuple[int, rpc_pb2.TxnRequest]
 
 UserNow = Callable[[int], str]
-"""Whose call it is as of the present users; `EtcdError`: nobody's any more."""
+"""Returns the user of a call ID under the current auth state. Raises `EtcdError` if its token is no longer valid."""
 
 
 class KeySpace:
-    """Range, Put, DeleteRange, Txn, Compact, and what grants and revokes leases."""
+    """Handles Range, Put, DeleteRange, Txn, Compact, LeaseGrant and LeaseRevoke."""
 
     def __init__(
         self, config: NodeConfig, member: Member, answers: Answers, workers: Workers, metrics: Metrics
@@ -70,7 +70,10 @@ class KeySpace:
         user: str = "",
         user_now: UserNow | None = None,
     ) -> None:
-        """Calls of one method and user. `user_now`: whose one is that has waited for the quorum."""
+        """Handles a batch of calls to one method by one user.
+
+        `user_now` identifies a call's user again after the call has waited for the quorum.
+        """
         limit = self._config.max_request_bytes
         if method == Method.PUT:
             self._write(commands.PUT, method, admit_puts(call_ids, payloads, limit), now, user)
@@ -132,7 +135,7 @@ class KeySpace:
     def _serve(
         self, method: int, reads: Sequence[Read], user: str, user_now: UserNow | None, error: EtcdError | None
     ) -> None:
-        """Reads that may be answered from the applied state, or are all to be answered with an error."""
+        """Queues reads that may now be answered from the applied state, or fails all of them if `error` is set."""
         if error is not None:
             self._refuse(method, [(call_id, error) for call_id, _ in reads])
         else:
@@ -144,8 +147,10 @@ class KeySpace:
         return bool(self._to_serve)
 
     def serve(self, deadline: float) -> bool:
-        """Answer reads until none is left or the turn's budget is used; whether some are left. A later state serves a
-        read as well as an earlier one that was allowed to."""
+        """Answers queued reads until none is left or `deadline` passes. Returns True if reads remain.
+
+        Deferring a read is safe, because a later state satisfies it as well as the state at which it was admitted.
+        """
         while self._to_serve:
             method, reads, user, user_now = self._to_serve.popleft()
             self._answer(method, reads[:READS_PER_SLICE], user, user_now)
@@ -194,7 +199,7 @@ class KeySpace:
     def run_cold(
         self, method: int, call_id: int, cold: ColdRead, request: rpc_pb2.RangeRequest | rpc_pb2.TxnRequest, user: str
     ) -> None:
-        """Let a worker finish a read; it answers by itself."""
+        """Hands a read that needs the backend to a worker thread, which sends the response."""
         job = cold_job(cold, method, call_id, self._answers)
         if isinstance(request, rpc_pb2.RangeRequest):
             job = self._member.range_answers.unless_crowded(job, cold, call_id, request, user)

@@ -1,7 +1,7 @@
-"""The Lease service's questions: how long a lease still lives, and which there are.
+"""The Lease service's queries: LeaseTimeToLive and LeaseLeases.
 
-The leader answers them; another member asks it, and where the leader changes meanwhile, the next one. (What grants and
-revokes leases goes the way of all writes, `kv.py`, and keep-alives are streams, `leases/keep_alives.py`.)
+The leader answers them. Another member forwards them, and retries with the next leader after a leader change. Grants
+and revocations are ordinary writes (`kv.py`), and keep-alives are streams (`leases/keep_alives.py`).
 """
 
 from __future__ import annotations
@@ -27,22 +27,22 @@ from raftkv_node.store.permissions import permit_reading_lease, permits_of
 from raftkv_node.store.permits import Permits
 
 AT_ONCE = 1000
-"""More leases are listed by a worker."""
+"""Maximum number of leases and keys that the event loop lists itself. A worker thread builds larger responses."""
 
 
 @dataclass(slots=True)
 class _Question:
-    """What the leader is to answer."""
+    """A lease query that the leader must answer."""
 
     call: Call
     request: Any
     answer: Callable[[Call, Any, float], None]
-    """Answers it where the leases are."""
+    """Handler that answers the query on the member that manages the leases."""
     deadline: float
 
 
 class LeaseService(UnaryService):
-    """See the module's text."""
+    """Handles the LeaseTimeToLive and LeaseLeases RPCs."""
 
     def __init__(self, config: NodeConfig, member: Member, workers: Workers) -> None:
         self._config = config
@@ -51,14 +51,15 @@ class LeaseService(UnaryService):
         super().__init__((LEASE,))
 
     def _ask(self, question: _Question, now: float) -> None:
-        """Wait until a quorum has confirmed a leader, which then answers: this member or another one."""
+        """Waits until a quorum has confirmed the leader, then answers the query here or forwards it."""
         self._member.reads.add(partial(self._confirmed, question), now)
 
     def _confirmed(self, question: _Question, error: EtcdError | None) -> None:
         member, call, now = self._member, question.call, monotonic()
         if error is not None:
             call.error(error)
-        elif member.lessor.leads(now) or member.store.follows:  # then no time passes, and each member knows them all
+        # In a replica cluster, leases do not age and every member knows all of them.
+        elif member.lessor.leads(now) or member.store.follows:
             question.answer(call, question.request, now)
         elif call.forwarded:
             call.error(NOT_LEADER)
@@ -68,7 +69,7 @@ class LeaseService(UnaryService):
                 call.error(NO_LEADER)
 
     def _told(self, question: _Question, answer: bytes | EtcdError) -> None:
-        """The leader's answer, which has no header; or it leads no more."""
+        """Relays the leader's response, which has no header. Retries if the recipient was no longer the leader."""
         now = monotonic()
         if isinstance(answer, bytes):
             self._ok(question.call, answer)
@@ -78,7 +79,8 @@ class LeaseService(UnaryService):
             question.call.error(answer)
 
     def _ok(self, call: Call, answer: bytes) -> None:
-        """Headers name the member that the client asked."""
+        """Sends a response. Only the member that the client called adds the header, because the header identifies
+        it."""
         call.ok(answer if call.forwarded else self._member.store.header() + answer)
 
     def _lease_time_to_live(self, call: Call, request: rpc_pb2.LeaseTimeToLiveRequest, now: float) -> None:
@@ -102,7 +104,8 @@ class LeaseService(UnaryService):
         self._ok(call, answer.SerializeToString())
 
     def _permits(self, call: Call) -> Permits | None:
-        """What the caller may do; `None`: everything. Raises what is answered to somebody who has not logged in."""
+        """Returns the caller's permissions, or None if it is unrestricted. Raises `EtcdError` if it is not logged
+        in."""
         accounts = self._member.store.accounts
         if not accounts.enabled:
             return None
@@ -141,7 +144,7 @@ class LeaseService(UnaryService):
 
 
 def _may_read_all(permits: Permits | None, keys: Sequence[bytes]) -> bool:
-    """etcd's rule: leases are listed for who may read the keys of all of them."""
+    """Returns True if the caller may read all `keys`. etcd lists leases only for users who may read all their keys."""
     if permits is None:
         return True
     for at, key in enumerate(keys):
@@ -153,7 +156,7 @@ def _may_read_all(permits: Permits | None, keys: Sequence[bytes]) -> bool:
 
 
 def _listed(leases: Sequence[int]) -> bytes:
-    """A LeaseLeasesResponse without its header."""
+    """Encodes a LeaseLeasesResponse without its header."""
     parts = []
     for at, lease in enumerate(leases):
         if not at % AT_ONCE:

@@ -1,4 +1,4 @@
-"""The Lock service: the oldest key under a lock's name holds it (`concurrency.py`), until it is deleted."""
+"""The Lock service. The oldest key under a lock's name holds the lock until it is deleted (see `concurrency.py`)."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ SESSION_EXPIRED: Final = concurrency_error("mutex: session is expired")
 
 
 class LockService(UnaryService):
-    """See the module's text."""
+    """Handles the RPCs of etcd's Lock service."""
 
     def __init__(self, calls: SteppedCalls, keys: Callable[[str], Keys]) -> None:
         self._calls = calls

@@ -1,4 +1,4 @@
-"""The Maintenance service: status, hashes, alarms, and who leads."""
+"""The Maintenance service: status, hashes, alarms, defragmentation, downgrade checks and leadership transfer."""
 
 from __future__ import annotations
 
@@ -39,9 +39,9 @@ from raftkv_node.store.errors import TOO_MANY_REQUESTS, EtcdError
 from raftkv_node.store.permissions import encode_caller
 
 MAX_EARLY: Final = 100
-"""Alarms that wait for the cluster's feature level; one more is refused."""
+"""Maximum number of Alarm calls that wait for the cluster's feature level to rise. Further ones are rejected."""
 _WITHOUT_HEADER: Final = b""
-"""What etcd answers to Defragment and MoveLeader. There are clients that insist on it."""
+"""The empty response that etcd sends for Defragment and MoveLeader. Some clients depend on it having no header."""
 
 
 @dataclass(slots=True)
@@ -52,7 +52,7 @@ class _Transfer:
 
 
 class MaintenanceService(MemberService):
-    """See the module's text."""
+    """Handles the unary RPCs of etcd's Maintenance service."""
 
     def __init__(self, config: NodeConfig, member: Member, workers: Workers, logger: Logger) -> None:
         self._workers = workers
@@ -62,7 +62,7 @@ class MaintenanceService(MemberService):
         super().__init__(config, member, (MAINTENANCE,))
 
     def tick(self, now: float) -> None:
-        """Answer what waited for a new leader, and look again at what came too early."""
+        """Retries Alarm calls that wait for the feature level, and completes or times out leadership transfers."""
         early, self._early = self._early, []
         for call, request, came in early:
             self._alarm(call, request, came)
@@ -97,13 +97,13 @@ class MaintenanceService(MemberService):
         )
 
     def _errors(self) -> list[str]:
-        """What is wrong, to the letter as etcd says it."""
+        """Returns the errors for a Status response, in etcd's exact format."""
         errors = [] if self._member.leader_id else [NO_LEADER.message]
         alarms = sorted(self._member.alarms.standing)
         return errors + [f"memberID:{member} alarm:{alarm_name(alarm)} " for alarm, member in alarms]
 
     def _hash(self, call: Call, _request: rpc_pb2.HashRequest, _now: float) -> None:
-        """Of all that the member holds now; members differ while one of them lags."""
+        """Responds with a hash of the member's current data. Hashes differ between members while one of them lags."""
 
         def answer(hashed: bytes) -> bytes:
             found = rpc_pb2.HashKVResponse.FromString(hashed)
@@ -115,7 +115,7 @@ class MaintenanceService(MemberService):
         self._hashed(call, request.revision, lambda hashed: hashed)
 
     def _hashed(self, call: Call, revision: int, answer: Callable[[bytes], bytes]) -> None:
-        """Let a worker read all keys."""
+        """Hashes all keys up to `revision` on a worker thread, and responds with the result converted by `answer`."""
         try:
             cold = self._member.store.start_hash(revision)
         except EtcdError as error:
@@ -143,23 +143,26 @@ class MaintenanceService(MemberService):
         elif member.feature_level < commands.LEVELS[commands.ALARM]:
             self._change_early(call, request, now)
         elif not isinstance(call, ClientCall):
-            call.error(NOT_LEADER)  # members send on only what the leader alone can do
+            call.error(NOT_LEADER)  # members forward only the calls that require the leader
         else:
-            request.DiscardUnknownFields()  # they may be larger than what has room in the log buffer
+            request.DiscardUnknownFields()  # unknown fields could make the entry too large for the log buffer
             payload, caller = request.SerializeToString(), encode_caller(member.store.accounts, call.user)
             if member.writes.accept(commands.ALARM, [call.call_id], [payload], now, caller):
                 call.error(TOO_MANY_REQUESTS)
 
     def _alarms(self, asked: int) -> rpc_pb2.AlarmResponse:
-        """Those of one kind, or all."""
+        """Returns the active alarms of type `asked`, or all of them if `asked` is NONE."""
         standing = self._member.alarms.standing
         return alarm_response([one for one in standing if asked in (rpc_pb2.NONE, one[0])])
 
     def _change_early(self, call: Call, request: rpc_pb2.AlarmRequest, came: float) -> None:
-        """L5: where the cluster may come to the level at any moment, the call waits for it, as all such calls do."""
+        """Handles an alarm change below the required feature level (L5).
+
+        Like other such calls, an activation waits if the level may rise at any moment.
+        """
         in_time = monotonic() < came + self._config.request_timeout_seconds
         if request.action == rpc_pb2.AlarmRequest.DEACTIVATE:
-            call.ok(self.respond(rpc_pb2.AlarmResponse()))  # nothing was raised by hand
+            call.ok(self.respond(rpc_pb2.AlarmResponse()))  # no alarm can have been raised manually yet
         elif in_time and self._member.level_may_rise and len(self._early) < MAX_EARLY:
             self._early.append((call, request, came))
         else:
@@ -168,7 +171,10 @@ class MaintenanceService(MemberService):
     # -- what etcd has to do, and RaftKV has not -----------------------------------------------------------------------
 
     def _defragment(self, call: Call, _request: rpc_pb2.DefragmentRequest, _now: float) -> None:
-        """LMDB writes to free pages first: there is nothing to do, and nobody is stopped. The file keeps its size."""
+        """Responds with success and does nothing, because LMDB reuses free pages first.
+
+        No request is blocked, and the file keeps its size.
+        """
         store = self._member.store
         self._logger.info(
             "nothing to defragment: free pages are used again",
@@ -178,8 +184,11 @@ class MaintenanceService(MemberService):
         call.ok(_WITHOUT_HEADER)
 
     def _downgrade(self, call: Call, request: rpc_pb2.DowngradeRequest, now: float) -> None:
-        """Whether members can be started with an older release now. That needs no leave: to enable it says no more than
-        to validate it, and there is never anything to cancel."""
+        """Checks whether members can currently be started with the requested older release.
+
+        A downgrade does not have to be enabled. ENABLE is therefore the same as VALIDATE, and there is never anything
+        to cancel.
+        """
 
         def answer() -> Message | EtcdError:
             target = series(request.version)

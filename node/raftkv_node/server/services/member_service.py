@@ -1,4 +1,4 @@
-"""What services of a member have in common: answers with the header of its state, now or once it is current."""
+"""Base class for services that respond with the member's header, either at once or after a linearizable read."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from raftkv_node.store.errors import EtcdError
 
 
 class MemberService(UnaryService):
-    """See the module's text."""
+    """A unary service that has access to the member and adds the member's header to its responses."""
 
     def __init__(self, config: NodeConfig, member: Member, services: Collection[str]) -> None:
         self._config = config
@@ -22,11 +22,11 @@ class MemberService(UnaryService):
         super().__init__(services)
 
     def respond(self, message: Message) -> bytes:
-        """The message with a header of the present state."""
+        """Serializes `message` with a response header for the current state."""
         return self._member.store.header() + message.SerializeToString()
 
     def answer_when_current(self, call: Call, answer: Callable[[], Message | EtcdError], now: float) -> None:
-        """Answer once this member has all that was committed before now."""
+        """Responds with the result of `answer` once this member has applied everything committed before `now`."""
 
         def confirmed(error: EtcdError | None) -> None:
             found = error or answer()

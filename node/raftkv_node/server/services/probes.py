@@ -1,4 +1,4 @@
-"""The plain HTTP endpoints in the turn: what is true of health and probes, and who waits for the quorum's answer."""
+"""The plain HTTP endpoints: health checks, liveness and readiness probes, version and metrics."""
 
 from __future__ import annotations
 
@@ -29,12 +29,15 @@ BUSY = HttpReply(503, "text/plain; charset=utf-8", b"too many requests\n")
 
 
 METRICS_TRIES = 5
-"""How often the figures are read anew when the turn changed them in the middle of it."""
+"""Maximum number of attempts to collect the metrics. An attempt can fail if the event loop changes them meanwhile."""
 
 
 def render_metrics(registry: CollectorRegistry) -> HttpReply:
-    """The text of all figures. They are read beside the turn: a dictionary that grew meanwhile is read again, and no
-    scrape ever ends the node."""
+    """Renders all metrics in the Prometheus text format.
+
+    This runs concurrently with the event loop. If a dictionary changes size during collection, the collection is
+    retried. A scrape never stops the node.
+    """
     reason = ""
     for _ in range(METRICS_TRIES):
         try:
@@ -56,13 +59,13 @@ def _write_alarms(member: Member) -> set[str]:
 
 
 class Probes:
-    """Answers EV_HTTP."""
+    """Handles the engine's HTTP requests (`EV_HTTP`)."""
 
     def __init__(self, node: Host) -> None:
         self._node = node
 
     def handle(self, call_id: int, method: str, target: str, now: float) -> None:
-        """One HTTP request."""
+        """Parses and dispatches one HTTP request."""
         query = parse(method, target)
         match query:
             case HttpReply():
@@ -80,7 +83,7 @@ class Probes:
         self._node.engine.http_reply(call_id, reply.status, reply.content_type, reply.body, reply.headers)
 
     def _metrics(self, call_id: int) -> None:
-        """The text is made on a worker: it takes milliseconds."""
+        """Renders and sends the metrics on a worker thread, because rendering takes milliseconds."""
         node = self._node
 
         def job() -> None:
@@ -114,7 +117,7 @@ class Probes:
             member.reads.add(lambda error: answer("" if error is None else f"RANGE ERROR:{error.message}"), now)
 
     def _probe(self, call_id: int, query: ProbeQuery, now: float) -> None:
-        """The checks that need no quorum now, ``linearizable_read`` when the quorum has answered."""
+        """Responds to a probe. Local checks run at once, and ``linearizable_read`` waits for quorum confirmation."""
         failures = {check: reason for check in query.checks if (reason := self._local(check))}
         member = self._node.member
         if "linearizable_read" not in query.checks or "linearizable_read" in failures or member is None:
@@ -129,11 +132,13 @@ class Probes:
         member.reads.add(answer, now)
 
     def _local(self, check: str) -> str:
-        """Why a check fails as far as this node knows; empty if it does not."""
+        """Returns the reason why `check` fails according to local state, or an empty string if it passes."""
         member = self._node.member
         if check == "serializable_read":
-            return ""  # reads of its own state need nobody else
-        if check == "data_corruption":  # damage that is found ends the process; people may have found more
+            return ""  # a serializable read needs no other member
+        # Corruption that the member detects itself stops the process. An alarm can report corruption that was found in
+        # another way.
+        if check == "data_corruption":
             return "alarm activated: CORRUPT" if member is not None and member.alarms.corrupt else ""
         if member is None:
             return "the node waits for its identity"

@@ -1,9 +1,10 @@
-"""Maintenance.Snapshot: what this member holds, as etcd's snapshot file.
+"""Maintenance.Snapshot: streams this member's data in etcd's snapshot file format.
 
-A process of its own makes the file from the backend's folder (`raftkv_node.backup.making`), nicer than the member and
-away from its interpreter lock. The member only sees to it that the backend has committed what was asked for, and hands
-the finished file on, as fast as the client takes it. The file lies in the data folder, so that its room is looked at
-first, and it goes with the call; what a killed member left behind goes when the next one starts.
+A separate process builds the file from the backend directory (`raftkv_node.backup.making`). It runs at a lower priority
+than the member and does not compete for its GIL. The member only waits until the backend has committed the requested
+state, and then sends the finished file as fast as the client reads it. The file is created in the data directory, so
+free space is checked first. It is deleted when the call ends. Files that a killed member left behind are deleted at the
+next start.
 """
 
 from __future__ import annotations
@@ -33,31 +34,31 @@ from raftkv_node.store.errors import RESOURCE_EXHAUSTED, TOO_MANY_REQUESTS, UNAV
 from raftkv_node.store.install import BACKEND
 
 FOLDER: Final = "saving"
-"""In the data folder."""
+"""Subdirectory of the data directory in which snapshot files are built."""
 PROGRAM: Final = "raftkv_node.backup.making"
 MAX_SNAPSHOTS: Final = 2
-"""So many clients are served at a time."""
+"""Maximum number of concurrent Snapshot calls."""
 BLOB_BYTES: Final = 32 << 10
-"""As etcd's."""
+"""Size of the blob in each response message, as in etcd."""
 PIECE_BYTES: Final = 8 * BLOB_BYTES
-"""A worker reads so much at a time."""
+"""Amount of the file that one worker job reads and sends."""
 DIGEST_BYTES: Final = 32
 STORAGE_VERSION: Final = "3.5.0"
-"""The oldest etcd that opens the file, and with it all later ones."""
+"""The oldest etcd version that can open the file. All later versions can open it too."""
 RESERVE_BYTES: Final = 256 << 20
-"""Stays free on the disk for the member itself."""
+"""Disk space that must stay free for the member itself."""
 STILL_SECONDS: Final = 30.0
-"""A client that takes nothing for so long loses its place when another one has been refused."""
+"""A client that reads nothing for this long is disconnected if another client was rejected for lack of a slot."""
 TOO_MANY_SNAPSHOTS: Final = EtcdError(
     RESOURCE_EXHAUSTED, f"raftkv: {MAX_SNAPSHOTS} snapshots of this member are being saved already"
 )
 
 Look = Callable[[], bytes | EtcdError | None]
-"""Whether something has come; `None`: not yet."""
+"""Polls for a condition. Returns its result, or None if it is not met yet."""
 
 
 class SnapshotService:
-    """See the module's text. For the turn."""
+    """Handles Maintenance.Snapshot streams. Runs on the event loop thread."""
 
     def __init__(self, data_dir: Path, member: Member, workers: Workers, logger: Logger) -> None:
         self._folder = data_dir / FOLDER
@@ -68,12 +69,12 @@ class SnapshotService:
         self._number = 0
         self._running = 0
         self._refused_at = -STILL_SECONDS
-        """When a client was refused for want of a place."""
+        """Time at which a client was last rejected because `MAX_SNAPSHOTS` calls were running."""
         self._awaited: list[tuple[Look, Resume]] = []
         shutil.rmtree(self._folder, ignore_errors=True)
 
     def tick(self) -> None:
-        """Looks whether what calls wait for has come."""
+        """Polls the conditions that calls wait for, and resumes the calls whose condition is met."""
         awaited, self._awaited = self._awaited, []
         for look, resume in awaited:
             found = look()
@@ -83,8 +84,10 @@ class SnapshotService:
                 resume(found)
 
     def open(self, stream: ServerStream, needs_leader: bool, refusal: Callable[[], EtcdError | None]) -> None:
-        """A client opened a stream; its request, which says nothing, follows, perhaps much later: `refusal` tells
-        whether its user may still have it."""
+        """Starts to serve a Snapshot stream that a client has opened.
+
+        The empty request may arrive much later, so `refusal` is called then to check that the user is still authorized.
+        """
         self._member.stepped.begin(stream, self._save(stream, refusal), may_wait=True, needs_leader=needs_leader)
 
     def _save(self, stream: ServerStream, refusal: Callable[[], EtcdError | None]) -> Steps[bytes]:
@@ -126,8 +129,8 @@ class SnapshotService:
     def _clean(self, making: _Making) -> None:
         def work() -> None:
             making.stop()
-            with suppress(lmdb.Error):  # closed already
-                # The readers' table of a process that was killed keeps pages from being used again.
+            with suppress(lmdb.Error):  # the backend is already closed
+                # A killed process leaves a stale entry in LMDB's reader table, which prevents pages from being reused.
                 self._member.store.backend.env.reader_check()
 
         try:
@@ -138,13 +141,19 @@ class SnapshotService:
     # -- steps --------------------------------------------------------------------------------------------------------
 
     def _ask_quorum(self, resume: Resume) -> BreakOff:
-        """Has this member apply what was acknowledged anywhere before. Without a quorum it saves what it has."""
-        # By way of `done`: a read that is refused is so at once, before this step has begun.
+        """Step that waits until this member has applied all writes acknowledged so far.
+
+        Without a quorum the step still succeeds, and the member saves the data that it has.
+        """
+        # Resume through `done`, because a rejected read calls back synchronously, before this step has begun.
         self._member.reads.add(lambda _: self._workers.done.append(partial(resume, b"")), monotonic())
         return _nothing
 
     def _room(self, stream: ServerStream, resume: Resume) -> BreakOff:
-        """The client has taken most of what was sent, or stands still while its place is wanted."""
+        """Step that waits until the client has read most of the data that was sent.
+
+        The step fails if the client is stalled while another client needs its slot.
+        """
         began, has_room = monotonic(), []
 
         def drained(answer: bytes | EtcdError) -> None:
@@ -153,7 +162,7 @@ class SnapshotService:
 
         def look() -> bytes | EtcdError | None:
             if has_room:
-                return b""  # nobody waits for this any more
+                return b""  # the step has already resumed, so this only ends the polling
             now = monotonic()
             wanted = now - self._refused_at < STILL_SECONDS
             return TOO_MANY_REQUESTS if wanted and now - began >= STILL_SECONDS else None
@@ -172,7 +181,7 @@ class SnapshotService:
         return break_off
 
     def _work(self, job: Callable[[], bytes], resume: Resume) -> None:
-        """A worker does it; that is not broken off."""
+        """Step that runs `job` on a worker thread. It cannot be cancelled."""
 
         def work() -> None:
             answer: bytes | EtcdError
@@ -191,11 +200,14 @@ class SnapshotService:
             raise TOO_MANY_REQUESTS.fresh() from None
 
     def _send(self, stream: ServerStream, making: _Making, at: int) -> bytes:
-        """On a worker: hands the next blobs to the engine; what is queued then."""
+        """Sends the next blobs of the file. Runs on a worker thread.
+
+        Returns the number of bytes then queued on the stream, as an 8-byte big-endian integer.
+        """
         with making.path.open("rb") as file:
             file.seek(at)
             piece = file.read(min(PIECE_BYTES, making.size - at))
-        # The digest is a blob of its own, the last.
+        # The digest is sent last, as a separate blob.
         pages = max(making.size - DIGEST_BYTES - at, 0)
         starts = [*range(0, min(len(piece), pages), BLOB_BYTES), *([pages] if pages < len(piece) else [])]
         messages = []
@@ -207,11 +219,11 @@ class SnapshotService:
 
 
 def _nothing() -> None:
-    """Nobody has to hear that a step was broken off."""
+    """Does nothing. This is the cancel callback of a step that needs no cleanup."""
 
 
 class _Making:
-    """The process that makes a file. On workers, but for `has_ended`."""
+    """The subprocess that builds a snapshot file. All methods except `has_ended` run on worker threads."""
 
     def __init__(self, backend: Path, path: Path) -> None:
         self._backend = backend
@@ -238,7 +250,7 @@ class _Making:
         return b"" if self._process is None or self._process.poll() is not None else None
 
     def check(self) -> bytes:
-        """Raises why there is no file."""
+        """Records the size of the finished file. Raises `EtcdError` with the reason if the subprocess failed."""
         assert self._process is not None and self._process.stderr is not None
         said = self._process.stderr.read().decode(errors="replace").strip()
         if self._process.returncode:
@@ -248,7 +260,7 @@ class _Making:
         return b""
 
     def stop(self) -> None:
-        """Ends the process, if it runs, and removes the file."""
+        """Kills the subprocess if it is running, and deletes the file."""
         if self._process is not None:
             self._process.kill()
             self._process.wait()

@@ -1,4 +1,7 @@
-"""Calls that are answered one by one: a service has a method for each, and the registry says the rest."""
+"""Dispatches unary calls that are handled one at a time.
+
+A service defines one handler method per RPC. The method registry supplies the RPC names and request types.
+"""
 
 from __future__ import annotations
 
@@ -13,19 +16,19 @@ from raftkv_node.server.process.calls import Call
 from raftkv_node.store.errors import MALFORMED_REQUEST
 
 Handler: TypeAlias = Callable[[Call, Any, float], None]
-"""Takes the call, its request, and the time of the turn."""
+"""A handler, which receives the call, the decoded request and the current turn's time."""
 
 
 def handler_name(method: Method) -> str:
-    """`MemberList` is answered by `_member_list`, `HashKV` by `_hash_kv`."""
+    """Returns the name of an RPC's handler, for example `_member_list` for `MemberList` and `_hash_kv` for `HashKV`."""
     return re.sub(r"(?<=[a-z])(?=[A-Z])", "_", f"_{method.rpc}").lower()
 
 
 class UnaryService:
-    """The unary calls of some services of the protocol."""
+    """Base class that dispatches the unary RPCs of one or more gRPC services to handler methods."""
 
     def __init__(self, services: Collection[str]) -> None:
-        """AttributeError: a row of the registry has no handler here."""
+        """Looks up the handlers. Raises AttributeError if an RPC in the registry has none."""
         self.handlers: Mapping[int, Handler] = {
             int(method): getattr(self, handler_name(method))
             for method in Method
@@ -33,7 +36,7 @@ class UnaryService:
         }
 
     def take(self, call: Call, message: bytes, now: float) -> None:
-        """One call."""
+        """Decodes the request of one call and passes it to its handler."""
         try:
             request: Message = BY_NUMBER[call.method].request.FromString(message)
         except DecodeError:
