@@ -1,7 +1,9 @@
-"""``kubectl raftkv``: what a person asks of clusters on Kubernetes, and the edits by which the operator is told.
+"""``kubectl raftkv``: a kubectl plugin that inspects clusters and requests operations from the operator.
 
-It is a user of the API like any other, with the rights of who calls it. It looks, and edits the custom resource; pods,
-claims and members are the operator's. ``access`` is the only module that reaches the API. The others are pure:
-``picture`` makes one document of a cluster's objects, ``text`` shows it, ``edits`` says what to edit and what will come
-of it, ``bundle`` takes out of objects what must not leave the cluster.
+The plugin is an ordinary Kubernetes API client with the caller's permissions. It reads objects and edits the custom
+resource. Pods, PersistentVolumeClaims and members are changed only by the operator.
+
+``access`` is the only module that connects to the API. The following modules are pure. ``picture`` combines a cluster's
+objects into one status document, and ``text`` renders that document. ``edits`` computes each patch and describes its
+effect. ``bundle`` removes sensitive data from objects for a bug report.
 """

@@ -1,4 +1,4 @@
-"""The API with the rights of whoever calls, by the kubeconfig that kubectl would take."""
+"""Kubernetes API access with the caller's permissions, using the same kubeconfig as kubectl."""
 
 from __future__ import annotations
 
@@ -18,17 +18,20 @@ from raftkv_operator.observe.seams import CLUSTERS, EVENTS, KubeError
 
 MANAGER: Final = "kubectl-raftkv"
 ANSWER_SECONDS: Final = 4.0
-"""A member that says nothing for so long is left out."""
+"""Timeout for a member's metrics. A member that does not respond in time is omitted."""
 LOG_SECONDS: Final = 120.0
 
 
 class Access(kube.KubeClient):
-    """The operator's client, and what only a person reads: logs, and members by way of the API server."""
+    """The operator's API client, extended with calls that only the plugin needs, such as logs and member metrics."""
 
     agent = MANAGER
 
     async def edit(self, cluster: Object, patch: Object, *, dry_run: bool) -> Object:
-        """Merges into this very custom resource, or has the API server say whether it would."""
+        """Applies a merge patch to the custom resource. With `dry_run`, the API server only validates the patch.
+
+        The patch includes the UID, so it cannot apply to a re-created resource with the same name.
+        """
         meta = cluster["metadata"]
         query = {"fieldManager": MANAGER, **({"dryRun": "All"} if dry_run else {})}
         path = f"{_namespace(f'/apis/{constants.API_VERSION}', meta['namespace'])}/{constants.PLURAL}/{meta['name']}"
@@ -36,17 +39,18 @@ class Access(kube.KubeClient):
         return await self._request("PATCH", CLUSTERS, f"{path}?{urlencode(query)}", body, kube.MERGE)
 
     async def events(self, namespace: str, uid: str) -> list[Object]:
-        """The Events about one object."""
+        """Returns the Events about the object with the given UID."""
         query = urlencode({"fieldSelector": f"involvedObject.uid={uid}", "limit": str(kube.LIST_PAGE_OBJECTS)})
         answer = await self._request("GET", EVENTS, f"{_namespace('/api/v1', namespace)}/events?{query}")
         return list(answer.get("items") or ())
 
     async def server_version(self) -> str:
-        """The API server's version."""
+        """Returns the API server's version."""
         return str((await self._request("GET", CLUSTERS, "/version")).get("gitVersion", ""))
 
     async def figures(self, namespace: str, pod: str) -> str:
-        """A member's metrics. The API server asks it: pods are seldom reached from where a person sits."""
+        """Returns a member's metrics through the API server's pod proxy, because users can rarely reach pods
+        directly."""
         path = f"{_pod(namespace, f'{pod}:{constants.METRICS_PORT}')}/proxy/metrics"
         answer = await self._open(path, aiohttp.ClientTimeout(total=ANSWER_SECONDS))
         return (await _read(answer)).decode(errors="replace")
@@ -54,14 +58,14 @@ class Access(kube.KubeClient):
     async def log(
         self, namespace: str, pod: str, query: Mapping[str, str], *, follow: bool = False
     ) -> AsyncIterator[bytes]:
-        """The lines of a pod's log."""
+        """Yields the lines of the member container's log in a pod."""
         wanted = {"container": "node", **query, **({"follow": "true"} if follow else {})}
         timeout = aiohttp.ClientTimeout(total=None if follow else LOG_SECONDS, sock_connect=LOG_SECONDS)
         answer = await self._open(f"{_pod(namespace, pod)}/log?{urlencode(wanted)}", timeout)
         try:
             async for line in answer.content:
                 yield line
-        except (aiohttp.ClientError, TimeoutError, OSError, ValueError) as error:  # ValueError: a line without an end
+        except (aiohttp.ClientError, TimeoutError, OSError, ValueError) as error:  # ValueError: a line is too long
             raise KubeError(0, "Unreachable", f"{pod}: {error or type(error).__name__}") from error
 
     async def _open(self, path: str, timeout: aiohttp.ClientTimeout) -> aiohttp.ClientResponse:
@@ -83,7 +87,10 @@ async def _read(answer: aiohttp.ClientResponse) -> bytes:
 
 
 def _words(raw: bytes) -> str:
-    """Why something was refused: an API server says it as a ``Status``, what stands before it as it likes."""
+    """Extracts the error message from a response body.
+
+    The API server returns a ``Status`` object, but a proxy in front of it may return any text.
+    """
     try:
         return str(json.loads(raw)["message"])
     except (ValueError, LookupError, TypeError):
@@ -99,8 +106,10 @@ def _pod(namespace: str, name: str) -> str:
 
 
 async def connect(kubeconfig: str | None, context: str | None) -> tuple[Access, str]:
-    """The API, and the namespace that the kubeconfig's context names. Unlike the operator, a person in a pod who names
-    a kubeconfig means it."""
+    """Returns an API client and the namespace of the kubeconfig context.
+
+    Unlike in the operator, a kubeconfig takes precedence over the in-cluster configuration when running in a pod.
+    """
     named = kubeconfig or os.environ.get("KUBECONFIG") or None
     if named is None and (home := Path(api_connection.HOME_CONFIG).expanduser()).is_file():
         named = str(home)

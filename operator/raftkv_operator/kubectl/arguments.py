@@ -1,4 +1,4 @@
-"""What the commands take, for who wants to know it without running one: it imports nothing else."""
+"""The argument parsers of the plugin's commands. This module imports no command code, so it is cheap to load."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from pathlib import Path
 
 
 def status() -> argparse.ArgumentParser:
-    """``kubectl raftkv status``"""
+    """Builds the argument parser of ``kubectl raftkv status``."""
     parser = _parser("status", "Shows a cluster: its members, what the operator does, and what it waits for.")
     parser.add_argument("name", nargs="?", metavar="NAME", help="default: all clusters of the namespace")
     parser.add_argument("-A", "--all-namespaces", action="store_true", help="the clusters of all namespaces")
@@ -15,7 +15,7 @@ def status() -> argparse.ArgumentParser:
 
 
 def top() -> argparse.ArgumentParser:
-    """``kubectl raftkv top``"""
+    """Builds the argument parser of ``kubectl raftkv top``."""
     parser = _parser("top", "Shows what each member does now, anew every few seconds until Ctrl-C.")
     _named(parser)
     parser.add_argument("--interval", type=_count, default=2, metavar="SECONDS", help="between two looks (default: 2)")
@@ -24,7 +24,7 @@ def top() -> argparse.ArgumentParser:
 
 
 def backup() -> argparse.ArgumentParser:
-    """``kubectl raftkv backup``"""
+    """Builds the argument parser of ``kubectl raftkv backup``."""
     parser = _parser("backup", "Saves a cluster to a volume or to S3-compatible storage, and opens what was saved.")
     _named(parser)
     parser.add_argument(
@@ -42,19 +42,19 @@ def backup() -> argparse.ArgumentParser:
 
 
 def hibernate() -> argparse.ArgumentParser:
-    """``kubectl raftkv hibernate``"""
+    """Builds the argument parser of ``kubectl raftkv hibernate``."""
     return _editor("hibernate", "Stops every member of a cluster. None is removed, and no disk is deleted.")
 
 
 def wake() -> argparse.ArgumentParser:
-    """``kubectl raftkv wake``"""
+    """Builds the argument parser of ``kubectl raftkv wake``."""
     parser = _editor("wake", "Starts a cluster that hibernates.")
     parser.add_argument("--replicas", type=_count, metavar="N", help="default: as many members as it has kept")
     return parser
 
 
 def restart() -> argparse.ArgumentParser:
-    """``kubectl raftkv restart``"""
+    """Builds the argument parser of ``kubectl raftkv restart``."""
     text = (
         "Restarts all members, one after the other. Where the operator asks for a word to restart one although the "
         "cluster pauses (RestartBlocked), this gives it."
@@ -63,7 +63,7 @@ def restart() -> argparse.ArgumentParser:
 
 
 def move_leader() -> argparse.ArgumentParser:
-    """``kubectl raftkv move-leader``"""
+    """Builds the argument parser of ``kubectl raftkv move-leader``."""
     parser = _editor("move-leader", "Says where the leader is wished from now on, or hands the lead to a member once.")
     where = parser.add_mutually_exclusive_group(required=True)
     where.add_argument(
@@ -76,7 +76,7 @@ def move_leader() -> argparse.ArgumentParser:
 
 
 def leave_hosts() -> argparse.ArgumentParser:
-    """``kubectl raftkv leave-hosts``"""
+    """Builds the argument parser of ``kubectl raftkv leave-hosts``."""
     parser = _editor("leave-hosts", "Says which hosts members are to leave, now and from now on.")
     where = parser.add_mutually_exclusive_group(required=True)
     where.add_argument(
@@ -91,7 +91,7 @@ def leave_hosts() -> argparse.ArgumentParser:
 
 
 def replace() -> argparse.ArgumentParser:
-    """``kubectl raftkv replace``"""
+    """Builds the argument parser of ``kubectl raftkv replace``."""
     text = "Has the named members replaced; without any, those sooner that have lost their host, disk or log buffer."
     parser = _editor("replace", text)
     who = parser.add_mutually_exclusive_group()
@@ -104,7 +104,7 @@ def replace() -> argparse.ArgumentParser:
 
 
 def certificates() -> argparse.ArgumentParser:
-    """``kubectl raftkv certificates``"""
+    """Builds the argument parser of ``kubectl raftkv certificates``."""
     parser = _parser("certificates", "Shows a cluster's certificates, or has them made anew.")
     _named(parser)
     what = parser.add_mutually_exclusive_group()
@@ -115,7 +115,7 @@ def certificates() -> argparse.ArgumentParser:
 
 
 def logs() -> argparse.ArgumentParser:
-    """``kubectl raftkv logs``"""
+    """Builds the argument parser of ``kubectl raftkv logs``."""
     parser = _parser("logs", "Prints what members have logged.")
     _named(parser)
     parser.add_argument("members", nargs="*", metavar="MEMBER", help="demo-2, or only 2 (default: all)")
@@ -127,7 +127,7 @@ def logs() -> argparse.ArgumentParser:
 
 
 def report() -> argparse.ArgumentParser:
-    """``kubectl raftkv report``"""
+    """Builds the argument parser of ``kubectl raftkv report``."""
     parser = _parser("report", "Writes a bundle for a bug report, without Secrets and without values of variables.")
     _named(parser)
     parser.add_argument("file", nargs="?", type=Path, metavar="FILE", help="default: raftkv-report-NAME-TIME.tar.gz")

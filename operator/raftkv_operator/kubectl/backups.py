@@ -1,4 +1,4 @@
-"""``kubectl raftkv backup``: from words to a ``RaftKVBackup``. Pure."""
+"""Builds a ``RaftKVBackup`` from the arguments of ``kubectl raftkv backup``. This module does no I/O."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ _OPTIONS: Final = ("endpoint", "region", "style")
 
 
 class NoPlaceError(Exception):
-    """Nothing says where the backup is to go, or not in words that are understood."""
+    """The backup destination is missing or invalid."""
 
 
 def place(text: str, secret: str | None) -> Object:
-    """``spec.to`` for ``CLAIM:PATH`` or ``s3://BUCKET/PATH?OPTION=VALUE&...``."""
+    """Parses ``CLAIM:PATH`` or ``s3://BUCKET/PATH?OPTION=VALUE&...`` into the backup's ``spec.to``."""
     if not text.startswith("s3://"):
         claim, _, path = text.partition(":")
         if secret or not claim or "/" in claim:
@@ -35,7 +35,7 @@ def place(text: str, secret: str | None) -> Object:
 
 
 def of_schedules(cluster: str, schedules: Sequence[Object]) -> Object:
-    """The place to which the cluster's schedules save; the first by name, if there are several."""
+    """Returns the destination of the cluster's backup schedule. If there are several, the first by name is used."""
     found = sorted(
         (one for one in schedules if one["spec"]["cluster"] == cluster), key=lambda o: str(o["metadata"]["name"])
     )
@@ -46,7 +46,7 @@ def of_schedules(cluster: str, schedules: Sequence[Object]) -> Object:
 
 
 def backup(cluster: str, to: Object, now: datetime, *, allow_incomplete: bool = False) -> Object:
-    """The custom resource."""
+    """Returns a ``RaftKVBackup`` manifest for the cluster, named after the cluster and the current time."""
     return {
         "apiVersion": BACKUPS.api_version,
         "kind": BACKUPS.kind,
@@ -56,7 +56,7 @@ def backup(cluster: str, to: Object, now: datetime, *, allow_incomplete: bool = 
 
 
 def sentence(raw: Object) -> str:
-    """How far a backup is."""
+    """Returns a one-line description of a backup's progress or result."""
     status = raw.get("status") or {}
     phase, message = status.get("phase", "Pending"), status.get("message", "the operator has not seen it yet")
     if phase != "Completed":

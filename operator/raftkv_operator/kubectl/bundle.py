@@ -1,7 +1,7 @@
-"""What leaves a cluster in a bug report: no Secret, and no value of a variable, since some are secret.
+"""Redacts objects for a bug report. A report contains no Secrets and no values of environment variables.
 
-Of what the operator has not made itself (containers that others put into pods, their volumes and annotations) only
-names and states are taken, because nobody knows what else stands there.
+Variable values are removed because some are secret. For parts that the operator did not create, such as injected
+containers and their volumes and annotations, only names and states are kept, because their other content is unknown.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ _FOREIGN: Final = ("name", "image", "resources")
 
 
 def clean(thing: Object) -> Object:
-    """A custom resource, pod, claim, StatefulSet or Event as it may be shown to others."""
+    """Returns a redacted copy of a custom resource, pod, PersistentVolumeClaim, StatefulSet or Event."""
     found = {key: _without_values(value, key) for key, value in thing.items() if key not in ("metadata", "spec")}
     found["metadata"] = _metadata(thing["metadata"])
     if "spec" in thing:
@@ -81,7 +81,7 @@ def _container(container: Mapping[str, Any]) -> Object:
 
 
 def _without_values(value: Any, name: str = "") -> Any:
-    """The same without what variables hold, wherever a list of them stands."""
+    """Returns a copy of `value` in which the values of all environment variable lists, at any depth, are redacted."""
     if isinstance(value, Mapping):
         return {key: _without_values(one, key) for key, one in value.items()}
     if isinstance(value, list):

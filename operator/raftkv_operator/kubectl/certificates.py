@@ -1,4 +1,4 @@
-"""A cluster's certificates for a person: what there is, until when, and the edit that has them made anew."""
+"""``kubectl raftkv certificates``: shows a cluster's certificates and their expiry, and requests their renewal."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ _TAKES: Final = {
 
 
 def picture(cluster: Object) -> Object:
-    """What the status says, for programs."""
+    """Returns the TLS information in the cluster's status, as the document for JSON output."""
     status = cluster.get("status") or {}
     conditions: list[Object] = status.get("conditions") or []
     condition = next((one for one in conditions if one["type"] == "CertificatesReady"), {})
@@ -35,7 +35,7 @@ def picture(cluster: Object) -> Object:
 
 
 def show(found: Object, screen: Screen, now: datetime) -> str:
-    """The same for people."""
+    """Renders the document from `picture` as human-readable text."""
     tls: dict[str, Any] | None = found["tls"]
     if tls is None:
         text = found["message"] or "It has no TLS. To switch it on, without a pause:"
@@ -70,7 +70,7 @@ def _colour(expires: str, now: datetime) -> Colour:
 
 
 def renew(cluster: Object, now: datetime, *, authority: bool) -> Edit:
-    """Has the certificates made anew, and with ``authority`` the authority, too."""
+    """Returns the edit that makes the operator renew the certificates and, with ``authority``, also rotate the CA."""
     tls = cluster["spec"].get("tls")
     if tls is None:
         raise NoEditError("it has no TLS: spec.tls is not set")

@@ -1,4 +1,4 @@
-"""The commands, and how they end. Each is an entry point of its own in the group ``raftkv.commands``."""
+"""The plugin's commands and their exit codes. Each command is an entry point in the group ``raftkv.commands``."""
 
 from __future__ import annotations
 
@@ -15,67 +15,67 @@ EXIT_INTERRUPTED = 130
 
 
 def status(words: Sequence[str]) -> int:
-    """``kubectl raftkv status``"""
+    """Runs ``kubectl raftkv status`` and returns the exit code."""
     return _run(arguments.status(), words)
 
 
 def top(words: Sequence[str]) -> int:
-    """``kubectl raftkv top``"""
+    """Runs ``kubectl raftkv top`` and returns the exit code."""
     return _run(arguments.top(), words)
 
 
 def backup(words: Sequence[str]) -> int:
-    """``kubectl raftkv backup``"""
+    """Runs ``kubectl raftkv backup`` and returns the exit code."""
     return _run(arguments.backup(), words)
 
 
 def hibernate(words: Sequence[str]) -> int:
-    """``kubectl raftkv hibernate``"""
+    """Runs ``kubectl raftkv hibernate`` and returns the exit code."""
     return _run(arguments.hibernate(), words)
 
 
 def wake(words: Sequence[str]) -> int:
-    """``kubectl raftkv wake``"""
+    """Runs ``kubectl raftkv wake`` and returns the exit code."""
     return _run(arguments.wake(), words)
 
 
 def restart(words: Sequence[str]) -> int:
-    """``kubectl raftkv restart``"""
+    """Runs ``kubectl raftkv restart`` and returns the exit code."""
     return _run(arguments.restart(), words)
 
 
 def move_leader(words: Sequence[str]) -> int:
-    """``kubectl raftkv move-leader``"""
+    """Runs ``kubectl raftkv move-leader`` and returns the exit code."""
     return _run(arguments.move_leader(), words)
 
 
 def leave_hosts(words: Sequence[str]) -> int:
-    """``kubectl raftkv leave-hosts``"""
+    """Runs ``kubectl raftkv leave-hosts`` and returns the exit code."""
     return _run(arguments.leave_hosts(), words)
 
 
 def replace(words: Sequence[str]) -> int:
-    """``kubectl raftkv replace``"""
+    """Runs ``kubectl raftkv replace`` and returns the exit code."""
     return _run(arguments.replace(), words)
 
 
 def certificates(words: Sequence[str]) -> int:
-    """``kubectl raftkv certificates``"""
+    """Runs ``kubectl raftkv certificates`` and returns the exit code."""
     return _run(arguments.certificates(), words)
 
 
 def logs(words: Sequence[str]) -> int:
-    """``kubectl raftkv logs``"""
+    """Runs ``kubectl raftkv logs`` and returns the exit code."""
     return _run(arguments.logs(), words)
 
 
 def report(words: Sequence[str]) -> int:
-    """``kubectl raftkv report``"""
+    """Runs ``kubectl raftkv report`` and returns the exit code."""
     return _run(arguments.report(), words)
 
 
 def _run(parser: argparse.ArgumentParser, words: Sequence[str]) -> int:
-    """Does what the arguments say; the exit code. What it takes to reach the API is imported only now."""
+    """Parses the arguments, runs the command and returns the exit code. The API client is imported after parsing."""
     try:
         options = parser.parse_args(words)
     except SystemExit as end:

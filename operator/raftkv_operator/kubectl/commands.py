@@ -1,4 +1,4 @@
-"""What each command reads, edits and prints."""
+"""The implementations of the plugin's commands: their API reads, edits and output."""
 
 from __future__ import annotations
 
@@ -28,11 +28,11 @@ ASKED_AT_ONCE: Final = 16
 
 
 class NotThereError(Exception):
-    """What was named does not exist."""
+    """The requested cluster, member or pod does not exist or does not respond."""
 
 
 class BackupFailedError(Exception):
-    """It was waited for, and there is none."""
+    """The backup that the command waited for has failed or was deleted."""
 
 
 FAILURES: Final = (
@@ -43,7 +43,7 @@ _BACKUP_LOOK_SECONDS: Final = 1.0
 
 
 async def run(options: argparse.Namespace) -> None:
-    """The command that the options name."""
+    """Connects to the Kubernetes API and runs the command selected by `options`."""
     access, namespace = await connect(options.kubeconfig, options.context)
     options.namespace = options.namespace or namespace
     async with access:
@@ -85,7 +85,7 @@ async def _summaries(
     operators: list[staleness.Operator],
     unknown: list[str],
 ) -> list[Object]:
-    """The status of several clusters, checked against one list of all their pods."""
+    """Returns the status documents of several clusters, checked for staleness against one list of all their pods."""
     ours = f"{constants.LABEL_MANAGED_BY}={constants.MANAGED_BY}"
     listed = access.select(PODS, "" if options.all_namespaces else options.namespace, ours)
     pods = await _or_say(listed, PODS.plural, unknown)
@@ -102,7 +102,10 @@ async def _summaries(
 async def look(
     access: Access, cluster: Object, asked: asyncio.Semaphore, operators: list[staleness.Operator], unread: list[str]
 ) -> Object:
-    """All that can be known of a cluster. What cannot be read is said, and no reason to show nothing."""
+    """Returns a cluster's full status document, built from its objects, its Events and its members' metrics.
+
+    A source that cannot be read is listed under ``unknown`` and does not fail the command.
+    """
     meta, unknown = cluster["metadata"], list(unread)
     namespace, selector = meta["namespace"], selects(cluster)
 
@@ -124,7 +127,7 @@ async def look(
 
 
 async def _top(access: Access, options: argparse.Namespace) -> None:
-    """The first look only begins to count."""
+    """Runs ``kubectl raftkv top``. The first sample is not printed, because it is only the baseline for the rates."""
     endless = options.count is None and options.output == "text" and sys.stdout.isatty()
     left = None if endless else options.count or 1
     before = await _counts(access, await _cluster(access, options))
@@ -146,7 +149,7 @@ async def _top(access: Access, options: argparse.Namespace) -> None:
 
 
 async def _counts(access: Access, cluster: Object) -> dict[str, rates.Counts]:
-    """By members that answer, in the order of their numbers."""
+    """Returns the current counters of each member that responds, ordered by member number."""
     namespace = cluster["metadata"]["namespace"]
     pods = await access.select(PODS, namespace, selects(cluster))
     names = sorted((pod["metadata"]["name"] for pod in pods), key=lambda name: (len(name), name))
@@ -174,7 +177,7 @@ async def _or_say(asked: Awaitable[T], what: str, unknown: list[str]) -> T | Non
 
 
 def selects(cluster: Object) -> str:
-    """The labels of a cluster's objects."""
+    """Returns the label selector that matches a cluster's objects."""
     return (
         f"{constants.LABEL_MANAGED_BY}={constants.MANAGED_BY},{constants.LABEL_CLUSTER}={cluster['metadata']['name']}"
     )
@@ -209,7 +212,7 @@ async def _edit(access: Access, options: argparse.Namespace) -> None:
         lines += ["Nothing is changed yet. The same by hand:", edit.command(cluster)]
     else:
         lines += ["To see how it goes:", f"kubectl raftkv status {edits.address(cluster)}"]
-    for line in lines:  # a command stays in one line: it is copied
+    for line in lines:  # commands are not wrapped, so that they can be copied
         print(*([line] if line.startswith("kubectl ") else screen().wrap(line)), sep="\n", end="\n" if line else "")
 
 
@@ -227,7 +230,7 @@ async def _certificates(access: Access, options: argparse.Namespace) -> None:
 
 
 async def _zones(access: Access, cluster: Object) -> dict[str, str]:
-    """The zones of members, by the labels of their hosts; without the right to read those, none is known."""
+    """Returns each member's zone from its Kubernetes node's labels. The result is empty if nodes cannot be read."""
     members = (cluster.get("status") or {}).get("members") or ()
     hosts = {one["name"]: one["host"] for one in members if one.get("host")}
     try:
@@ -264,7 +267,11 @@ async def _logs(access: Access, options: argparse.Namespace) -> None:
 
 
 async def _print_log(access: Access, options: argparse.Namespace, pod: str, query: dict[str, str], named: bool) -> None:
-    """One pod's log; with several of them each line says whose it is, and one that cannot be read is passed over."""
+    """Prints one pod's log.
+
+    `named` is set when several logs are printed. Each line is then prefixed with the member's name, and an unreadable
+    log is reported on stderr instead of failing the command.
+    """
     member = pod.removesuffix("-0")
     before = f"{member}: " if named else ""
     try:
@@ -301,7 +308,7 @@ async def _cluster(access: Access, options: argparse.Namespace) -> Object:
 
 
 def screen() -> Screen:
-    """What standard output is. https://no-color.org says what ``NO_COLOR`` means."""
+    """Returns the width and colour support of standard output. ``NO_COLOR`` is honoured (https://no-color.org)."""
     if not sys.stdout.isatty():
         return Screen()
     plain = bool(os.environ.get("NO_COLOR")) or os.environ.get("TERM") == "dumb"
@@ -329,7 +336,7 @@ async def _backup(access: Access, options: argparse.Namespace) -> None:
 
 
 async def _ended(access: Access, options: argparse.Namespace, name: str) -> Object:
-    """A backup once it is completed or has failed; people are told how it goes."""
+    """Polls a backup until it completes or fails, and returns it. Progress is printed if the output is text."""
     said = ""
     while True:
         found = await access.get(BACKUPS, options.namespace, name)

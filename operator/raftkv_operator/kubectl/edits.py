@@ -1,7 +1,7 @@
-"""Each wish as the edit of the custom resource that the manual names, with a sentence on what will come of it.
+"""Translates each command into the documented patch of the custom resource, with a description of its effect.
 
-Nothing here acts on a pod or a member: the operator does, when it is safe. What it has no edit for is refused with the
-reason.
+This module never acts on a pod or a member. The operator does that when it is safe. A request for which no patch exists
+is rejected with the reason.
 """
 
 from __future__ import annotations
@@ -23,26 +23,26 @@ _ASKED: Final = re.compile(re.escape(constants.ANNOTATION_RESTART) + r"=(\S+)")
 
 
 class NoEditError(Exception):
-    """There is nothing to edit for this wish, and why."""
+    """The request is invalid or needs no change to the custom resource. The message gives the reason."""
 
 
 @dataclass(frozen=True, slots=True)
 class Edit:
-    """A merge patch of the custom resource, and what the operator will do about it."""
+    """A merge patch for the custom resource, and a description of how the operator will react."""
 
     patch: Object
     outlook: str
-    """Sentences, and commands in lines of their own."""
+    """The description for the user. Each shell command in it is on its own line."""
 
     def command(self, cluster: Object) -> str:
-        """The same by hand."""
+        """Returns the ``kubectl patch`` command that applies this edit manually."""
         meta = cluster["metadata"]
         patch = shlex.quote(json.dumps(self.patch))
         return f"kubectl patch -n {meta['namespace']} {constants.PLURAL}/{meta['name']} --type=merge -p {patch}"
 
 
 def hibernate(cluster: Object) -> Edit:
-    """Stops every member, and keeps all."""
+    """Returns the edit that hibernates the cluster: all members stop, and their membership and disks are kept."""
     if cluster["spec"]["replicas"] == 0:
         raise NoEditError("it hibernates already: spec.replicas is 0")
     return Edit(
@@ -53,7 +53,7 @@ def hibernate(cluster: Object) -> Edit:
 
 
 def wake(cluster: Object, replicas: int | None = None) -> Edit:
-    """Starts the members again that were put to sleep."""
+    """Returns the edit that resumes a hibernated cluster. `replicas` defaults to the number of retained members."""
     if cluster["spec"]["replicas"]:
         raise NoEditError(f"it does not hibernate: spec.replicas is {cluster['spec']['replicas']}")
     latch = Latch.parse(_status(cluster))
@@ -67,8 +67,11 @@ def wake(cluster: Object, replicas: int | None = None) -> Edit:
 
 
 def restart(cluster: Object, now: datetime) -> Edit:
-    """All members, one after the other; where the operator has asked for a word to restart one although the cluster
-    pauses, that word."""
+    """Returns the edit that triggers a rolling restart of all members.
+
+    If the operator is waiting for approval of a restart that makes the cluster briefly unavailable (RestartBlocked),
+    the edit gives that approval instead.
+    """
     stalled = _condition(cluster, "Stalled")
     asked = _ASKED.search(stalled.get("message", "")) if stalled.get("reason") == "RestartBlocked" else None
     if stalled.get("status") != "True" or asked is None:
@@ -88,7 +91,10 @@ def restart(cluster: Object, now: datetime) -> Edit:
 
 
 def move_leader(cluster: Object, places: Sequence[str], zones: Mapping[str, str]) -> Edit:
-    """Says where the leader is wished, or who is to lead. ``zones`` are the members', as far as they are known."""
+    """Returns the edit that sets the leader preference, or that transfers leadership once to a named member.
+
+    ``zones`` maps member names to their zones, where known.
+    """
     wished, status = list(places), _status(cluster)
     names = {member["name"] for member in status.get("members") or ()}
     if named := next((place for place in wished if place in names), None):
@@ -120,7 +126,7 @@ def _hand_over(cluster: Object, member: Object) -> Edit:
 
 
 def _member(cluster: Object, word: str) -> Object:
-    """What the status says of a member that is named as people do."""
+    """Returns the status entry of a member given by name, pod name or number. The member must have joined."""
     meta, members = cluster["metadata"], _status(cluster).get("members") or ()
     try:
         name = pod_of(Names(meta["namespace"], meta["name"]), word).removesuffix("-0")
@@ -152,7 +158,10 @@ def _leader_outlook(wished: Sequence[str], status: Mapping[str, Any], zones: Map
 
 
 def leave_hosts(cluster: Object, hosts: Sequence[str], back: Sequence[str] = ()) -> Edit:
-    """Adds hosts to those on which no member is to stay, or takes some ``back``; without any, all of them."""
+    """Returns the edit that adds `hosts` to ``spec.scheduling.leaveHosts`` or removes the hosts in `back` from it.
+
+    Members must leave the listed hosts. If both arguments are empty, the list is cleared.
+    """
     before = sorted((cluster["spec"].get("scheduling") or {}).get("leaveHosts") or ())
     wished = sorted({*before, *hosts} - {*back}) if hosts or back else []
     if wished == before:
@@ -174,8 +183,10 @@ def leave_hosts(cluster: Object, hosts: Sequence[str], back: Sequence[str] = ())
 
 
 def replace_members(cluster: Object, members: Sequence[str], kept: Sequence[str] = ()) -> Edit:
-    """Adds members to those that are to be replaced, or takes those back that are to be ``kept``. Ids of members that
-    are gone are dropped, or the list would only grow."""
+    """Returns the edit that adds `members` to ``spec.replaceMembers`` or removes the members in `kept` from it.
+
+    IDs of members that no longer exist are dropped, so that the list does not grow indefinitely.
+    """
     meant = {one["id"]: one["name"] for one in (_member(cluster, word) for word in members or kept)}
     there = {one.get("id") for one in _status(cluster).get("members") or ()}
     before = {one for one in cluster["spec"].get("replaceMembers") or () if one in there}
@@ -195,7 +206,10 @@ def replace_members(cluster: Object, members: Sequence[str], kept: Sequence[str]
 
 
 def replace(cluster: Object, after: str | None) -> Edit:
-    """Has members replaced sooner that have lost their host, disk or log buffer."""
+    """Returns the edit that sets the delay before a member that has lost its host, disk or log buffer is replaced.
+
+    If `after` is unset, the minimum delay is used.
+    """
     policy = {"nodeLossPolicy": cluster["spec"].get("nodeLossPolicy") or {}}
     before = ClusterSpec.parse({"replicas": 0, **policy}).replace_after
     wished = timedelta(milliseconds=_milliseconds(after)) if after else REPLACE_AFTER_LEAST
@@ -221,7 +235,7 @@ def replace(cluster: Object, after: str | None) -> Edit:
 
 
 def text(duration: timedelta) -> str:
-    """A duration as the custom resource has it."""
+    """Formats a duration in the syntax of the custom resource, for example ``1h30m``."""
     seconds = int(duration.total_seconds())
     parts = ((seconds // 3600, "h"), (seconds % 3600 // 60, "m"), (seconds % 60, "s"))
     return "".join(f"{number}{unit}" for number, unit in parts if number) or "0s"
@@ -235,7 +249,7 @@ def _milliseconds(duration: str) -> int:
 
 
 def remark(cluster: Object) -> str:
-    """Why the operator may not do it now."""
+    """Returns the reason why the operator may not act on an edit now, or an empty string if there is none."""
     if cluster["spec"].get("paused"):
         return "It does nothing while spec.paused is true."
     if "deletionTimestamp" in cluster["metadata"]:
@@ -244,7 +258,7 @@ def remark(cluster: Object) -> str:
 
 
 def address(cluster: Object) -> str:
-    """The cluster as the commands take it."""
+    """Returns the command-line arguments that identify the cluster: ``NAME -n NAMESPACE``."""
     return f"{cluster['metadata']['name']} -n {cluster['metadata']['namespace']}"
 
 

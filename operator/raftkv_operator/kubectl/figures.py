@@ -1,4 +1,4 @@
-"""What a member's metrics say of its log: a few lines of very many."""
+"""Extracts the log buffer usage, replication lag and alarms from a member's metrics."""
 
 from __future__ import annotations
 
@@ -23,20 +23,20 @@ _TERM: Final = "raftkv_term"
 
 @dataclass(frozen=True, slots=True)
 class Figures:
-    """One member's answer."""
+    """The values extracted from one member's metrics."""
 
     log: Object = field(default_factory=dict)
-    """Its log buffer, and how far the disk is behind it."""
+    """The size and usage of the member's log buffer, and its drain lag (how far the disk is behind the buffer)."""
     leads_in: int = 0
-    """The term in which it believes to lead; 0: it does not."""
+    """The term in which the member considers itself the leader, or 0 if it does not."""
     behind: Mapping[int, int] = field(default_factory=dict)
-    """Entries that other members lack, by member id: only a leader knows."""
+    """The replication lag of each other member in entries, by member ID. Only a leader reports it."""
     alarms: frozenset[tuple[str, int]] = frozenset()
-    """All that stand in the cluster, each with the id of the member that it is about."""
+    """All active alarms of the cluster, each with the ID of the affected member."""
 
 
 def read(text: str) -> Figures:
-    """The figures in a member's metrics. ``ValueError`` or ``LookupError`` if the text is none."""
+    """Parses a member's metrics. Raises ``ValueError`` or ``LookupError`` if the text is not valid metrics."""
     names = (*_VALUES, _LAG, _ALARM, _LEADS, _TERM)
     lines = "".join(f"{line}\n" for line in text.splitlines() if line.startswith(names))
     log: Object = {}

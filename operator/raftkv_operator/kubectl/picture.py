@@ -1,8 +1,8 @@
-"""One document of what a cluster is: its custom resource, and beside each member its pod, its claim and its own answer.
+"""Builds a cluster's status document from its custom resource and each member's pod, volume claim and metrics.
 
-What the custom resource says is taken over as it stands, so that ``-o json`` has the names that are known from there,
-and those of later versions too. Everything may be missing: an operator that has not begun, an older custom resource,
-rights that do not suffice, members that do not answer.
+Status fields of the custom resource are copied unchanged, so that ``-o json`` uses the same field names, including
+those of later versions. Any input may be missing. For example, the operator has not started, the custom resource is
+from an older version, the caller lacks permissions, or members do not respond.
 """
 
 from __future__ import annotations
@@ -43,7 +43,11 @@ def picture(
     answers: Mapping[str, Figures] | None = None,
     unknown: Sequence[str] = (),
 ) -> Object:
-    """The document. ``answers`` are :func:`figures.read` by member, ``unknown`` what could not be read, and why."""
+    """Returns the observed state of a cluster as one status document.
+
+    ``answers`` maps member names to results of :func:`figures.read`. ``unknown`` lists the sources that could not be
+    read, with the reasons.
+    """
     meta, status = cluster["metadata"], cluster.get("status") or {}
     spec, said = cluster.get("spec") or {}, answers or {}
     members = _members(meta["name"], status, pods, claims, said)
@@ -72,10 +76,10 @@ def _members(
     running = {pod["metadata"]["name"].removesuffix("-0"): _pod(pod) for pod in pods}
     disks = {claim["metadata"]["name"].removeprefix("data-"): _claim(claim) for claim in claims}
     told = {one["name"]: one for one in status.get("members") or ()}
-    # One that the others have left believes for a while that it still leads: the later term counts.
+    # A deposed leader may still consider itself the leader for a while, so the highest term takes precedence.
     behind = max(answers.values(), key=lambda one: one.leads_in, default=Figures()).behind
     found = []
-    # A pod that the operator has not told of yet belongs to the picture; a disk that was kept does not.
+    # A pod counts as a member even if the status does not list it yet. A retained volume claim alone does not.
     for name in sorted(told.keys() | running.keys(), key=lambda one: _number(cluster, one)):
         member = {"ready": running.get(name, {}).get("ready", False), **told.get(name, {"name": name})}
         if name in running:
@@ -97,7 +101,7 @@ def _id(member: Mapping[str, Any]) -> int:
 
 
 def _alarms(members: Sequence[Object], answers: Iterable[Figures]) -> list[Object]:
-    """Every member knows of all alarms; each is named once, with the member that it is about, if it is about one."""
+    """Returns each alarm once, with the name of the affected member, if any. Every member reports all alarms."""
     names = {_id(member): member["name"] for member in members if member.get("id")}
     found = frozenset[tuple[str, int]]().union(*(one.alarms for one in answers))
     return [{"alarm": alarm, "member": names.get(about, "")} for alarm, about in sorted(found)]
@@ -140,7 +144,7 @@ def _event(event: Object) -> Object:
 
 
 def _order(event: Object) -> tuple[str, int]:
-    """Times are whole seconds, in which much may happen: the API server's revisions tell what came first."""
+    """Returns an Event's sort key. Timestamps have one-second resolution, so the resource version breaks ties."""
     revision = str(event["metadata"].get("resourceVersion", ""))
     return _time(event), int(revision) if revision.isdecimal() else 0
 
@@ -151,8 +155,10 @@ def _time(event: Object) -> str:
 
 
 def pod_of(names: Names, member: str) -> str:
-    """The pod of a member that is named as people do: ``demo-2``, its pod ``demo-2-0``, or only ``2``.
-    ``ValueError`` if it is none."""
+    """Returns the pod name for a member given by name (``demo-2``), pod name (``demo-2-0``) or number (``2``).
+
+    Raises ``ValueError`` if `member` has none of these forms.
+    """
     number = member.removeprefix(f"{names.cluster}-")
     number = number.removesuffix("-0") if number != member else number
     if not number.isdecimal():

@@ -1,4 +1,4 @@
-"""What members do now: the difference between two answers of their metrics."""
+"""Computes and renders the rates for ``kubectl raftkv top`` from two samples of each member's metrics."""
 
 from __future__ import annotations
 
@@ -31,21 +31,21 @@ _SINGLE: Final = {
 
 @dataclass(frozen=True, slots=True)
 class Counts:
-    """One member's counters at one moment."""
+    """One sample of a member's counters and gauges."""
 
     seconds: float
-    """Of a clock that only differences are taken of."""
+    """The time of the sample on a monotonic clock."""
     single: Mapping[str, float] = field(default_factory=dict)
     writes: float = 0
     reads: float = 0
     commits: Mapping[float, float] = field(default_factory=dict)
-    """By the upper limits of their times, in seconds, each with those before it."""
+    """The cumulative histogram of log commit latency: counts by the bucket's upper bound in seconds."""
     stages: Mapping[str, Mapping[float, float]] = field(default_factory=dict)
-    """The same for each part of a write's way."""
+    """A cumulative latency histogram like `commits` for each stage of a write."""
 
 
 def read(text: str, seconds: float) -> Counts:
-    """The counters in a member's metrics. ``ValueError`` or ``LookupError`` if the text is none."""
+    """Parses a member's metrics into a sample. Raises ``ValueError`` or ``LookupError`` if the text is invalid."""
     lines = "".join(f"{line}\n" for line in text.splitlines() if line.startswith((_HANDLED, _COMMIT, _STAGE, *_SINGLE)))
     single: dict[str, float] = {}
     commits: dict[float, float] = {}
@@ -66,7 +66,7 @@ def read(text: str, seconds: float) -> Counts:
 
 
 def between(before: Counts, after: Counts) -> Object:
-    """What a member did meanwhile. One that was started anew has no rates yet."""
+    """Returns a member's current gauges and its rates between two samples. Rates are omitted if it has restarted."""
     found = {name: int(value) for name, value in after.single.items() if name != "cpu"}
     passed = after.seconds - before.seconds
     worked = after.single.get("cpu", 0) - before.single.get("cpu", 0)
@@ -97,7 +97,7 @@ def _less(after: Mapping[float, float], before: Mapping[float, float]) -> dict[f
 
 
 def quantile(buckets: Mapping[float, float], part: float) -> float | None:
-    """The time that so many commits did not take longer than, as Prometheus works it out; None: there were none."""
+    """Estimates the quantile `part` of a cumulative histogram as Prometheus does. Returns None if it is empty."""
     limits = sorted(buckets)
     if not limits or not buckets[limits[-1]]:
         return None
@@ -111,7 +111,7 @@ def quantile(buckets: Mapping[float, float], part: float) -> float | None:
 
 
 def show(members: Sequence[Object], screen: Screen) -> str:
-    """A line for each member, and one for all of them."""
+    """Renders the rates as a table with one row per member."""
 
     def numbers(name: str) -> list[Cell]:
         return [Cell(f"{one[name]:,.0f}" if name in one else "") for one in members]
@@ -145,7 +145,7 @@ def _share(member: Object) -> str:
 
 
 def _slowest(stages: Mapping[str, float] | None) -> str:
-    """Where most of a write's time goes; docs/alerts.md says what helps."""
+    """Returns the write stage with the highest latency, and that latency. docs/alerts.md lists remedies by stage."""
     if not stages:
         return ""
     stage = max(stages, key=stages.__getitem__)

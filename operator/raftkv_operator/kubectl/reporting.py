@@ -1,4 +1,4 @@
-"""The bundle for a bug report: a folder in one compressed file, which only its writer can read."""
+"""Writes the bundle for a bug report: a compressed tar archive that only its owner can read."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from raftkv_operator.observe.seams import CLAIMS, PODS, STATEFUL_SETS, KubeError
 
 LOG_LINES: Final = 20_000
 LOG_BYTES: Final = 8 << 20
-"""Of each log at most: the end is what counts."""
+"""Size limits for each log. The most recent lines matter most."""
 
 
 class FileError(Exception):
@@ -32,24 +32,24 @@ class FileError(Exception):
 
 
 class Bundle:
-    """The file while it is written."""
+    """A bundle archive that is open for writing."""
 
     def __init__(self, path: Path, moment: datetime) -> None:
         self._folder = path.name.removesuffix(".gz").removesuffix(".tar")
         self._moment = moment
-        # Not followed and not overwritten: what is there belongs to somebody.
+        # O_EXCL prevents following a symlink or overwriting an existing file.
         self._file = os.fdopen(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb")
         self._tar = tarfile.open(fileobj=self._file, mode="w:gz")  # noqa: SIM115 (closed by close())
 
     def add(self, name: str, content: str | bytes) -> None:
-        """One more file."""
+        """Adds a file to the archive."""
         raw = content.encode() if isinstance(content, str) else content
         entry = tarfile.TarInfo(f"{self._folder}/{name}")
         entry.size, entry.mtime = len(raw), int(self._moment.timestamp())
         self._tar.addfile(entry, io.BytesIO(raw))
 
     def close(self) -> None:
-        """Ends it."""
+        """Finishes the archive and closes its file."""
         self._tar.close()
         self._file.close()
 
@@ -57,7 +57,7 @@ class Bundle:
 async def write(
     access: Access, cluster: Object, picture: Object, selector: str, path: Path | None, moment: datetime
 ) -> tuple[Path, list[str]]:
-    """Writes everything that may be read; the file, and what is not in it, with the reason."""
+    """Writes a bundle with all readable data. Returns its path and a list of the omitted items, with the reasons."""
     name = cluster["metadata"]["name"]
     path = path or Path(f"raftkv-report-{name}-{moment:%Y%m%d-%H%M%S}.tar.gz")
     missing: list[str] = list(picture["unknown"])
@@ -72,7 +72,7 @@ async def write(
             missing = list(dict.fromkeys(missing))
             bundle.add("missing.txt", "".join(f"{one}\n" for one in missing))
         except BaseException:
-            path.unlink()  # half of it would be taken for the whole
+            path.unlink()  # a partial bundle could be mistaken for a complete one
             raise
         finally:
             bundle.close()
@@ -82,7 +82,7 @@ async def write(
 
 
 async def _objects(bundle: Bundle, access: Access, cluster: Object, selector: str, missing: list[str]) -> None:
-    """The cluster's objects, their Events, and the pods' logs."""
+    """Adds the cluster's objects, their Events and the pods' logs to the bundle."""
     namespace = cluster["metadata"]["namespace"]
     about = [cluster]
     for resource in (STATEFUL_SETS, PODS, CLAIMS):
@@ -106,7 +106,7 @@ async def _objects(bundle: Bundle, access: Access, cluster: Object, selector: st
 
 
 async def _logs(bundle: Bundle, access: Access, pod: Object, missing: list[str]) -> None:
-    """What the node logs now, and what it logged before it was started again."""
+    """Adds a member's current log to the bundle, and also the previous log if its container has restarted."""
     name, namespace = pod["metadata"]["name"], pod["metadata"]["namespace"]
     again = container_status(pod, MEMBER_CONTAINER).get("restartCount")
     for previous in (False, True) if again else (False,):

@@ -1,4 +1,4 @@
-"""Whether a cluster's status still describes the cluster.
+"""Detects whether a cluster's status is out of date.
 
 Only the operator writes the status. If the operator is down, for example because its hosts have failed together with
 the members', the status keeps its last values. The operator's Lease and the members' pods reveal that.
@@ -29,13 +29,13 @@ class Operator:
     """One installation of the operator."""
 
     namespaces: tuple[str, ...]
-    """The namespaces that it manages; empty for all."""
+    """The namespaces that the operator manages. Empty means all namespaces."""
     problem: str
-    """Why it is known to be down; empty if it runs."""
+    """The evidence that the operator is down, or empty if it is running."""
 
 
 async def operators(kube: Kube) -> list[Operator]:
-    """The operators that are installed as a Deployment with a Lease. Raises ``KubeError`` if they cannot be read."""
+    """Returns the operators installed as a Deployment with a Lease. Raises ``KubeError`` if they cannot be read."""
     found = []
     for deployment in await kube.select(DEPLOYMENTS, "", OPERATORS):
         containers = deployment["spec"]["template"]["spec"]["containers"]
@@ -49,9 +49,10 @@ async def operators(kube: Kube) -> list[Operator]:
 
 
 def marked(picture: Object, installed: Sequence[Operator], pods: Sequence[Object] | None) -> Object:
-    """The document with ``stale``, the reasons why its status is out of date. ``pods`` is None if they are unknown.
+    """Returns the status document with a ``stale`` field that lists the reasons why the status is out of date.
 
-    A stale status cannot vouch for the quorum, and the pods decide which members count as ready.
+    ``pods`` is None if the pods could not be read. If the status is stale, the quorum is reported as Unknown, and a
+    member counts as ready only if its pod is ready.
     """
     responsible = [one for one in installed if not one.namespaces or picture["namespace"] in one.namespaces]
     reasons = [one.problem for one in responsible] if all(one.problem for one in responsible) else []
@@ -83,7 +84,7 @@ def _flag_values(words: Sequence[str], flag: str) -> Iterator[str]:
 
 
 async def _lease_problem(kube: Kube, place: str) -> str:
-    """Why no operator holds a Lease; empty if one does.
+    """Returns a message if no running operator holds the Lease ``NAMESPACE/NAME``, or else an empty string.
 
     This machine's clock may be ahead of the operator's. An expired Lease therefore counts only if it does not change.
     """

@@ -1,4 +1,4 @@
-"""Text for a terminal: columns that fit, lines that wrap, colours where they are wanted."""
+"""Terminal output: tables that fit the terminal width, wrapped lines and optional colours."""
 
 from __future__ import annotations
 
@@ -17,17 +17,17 @@ _LEAST_COLUMNS: Final = 30
 
 @dataclass(frozen=True, slots=True)
 class Screen:
-    """Where the text goes. A width of 0: lines may be as long as they like, as for a file."""
+    """The width and colour support of the output. A width of 0 means unlimited line length, as for a file."""
 
     width: int = 0
     colours: bool = False
 
     def paint(self, text: str, colour: Colour) -> str:
-        """The text in a colour, if there are any."""
+        """Returns the text in the given colour, or unchanged if colours are disabled."""
         return f"\x1b[{_CODES[colour]}m{text}\x1b[0m" if colour and text and self.colours else text
 
     def wrap(self, text: str, indent: int = 0) -> list[str]:
-        """A text in lines that fit, with room on the left. Names and commands are not cut: they are copied."""
+        """Wraps text to the screen width, with a left indent. Words are never split, so that names can be copied."""
         room = max(self.width, _LEAST_COLUMNS) if self.width else len(text) + indent + 1
         left = " " * indent
         return textwrap.wrap(
@@ -42,7 +42,7 @@ class Screen:
 
 @dataclass(frozen=True, slots=True)
 class Cell:
-    """One value of a table."""
+    """One cell of a table."""
 
     text: str
     colour: Colour = ""
@@ -50,8 +50,11 @@ class Cell:
 
 @dataclass(frozen=True, slots=True)
 class Column:
-    """A column. In a narrow terminal those that have a ``least`` width are cut first; then the one that ``stays`` least
-    goes."""
+    """One column of a table.
+
+    In a narrow terminal, columns that have a minimum width (``least``) are truncated first. After that, columns are
+    dropped in order of ascending priority (``stays``).
+    """
 
     title: str
     stays: int
@@ -60,11 +63,11 @@ class Column:
 
     @property
     def width(self) -> int:
-        """Of its longest text."""
+        """The length of the column's longest text, including its title."""
         return max(len(self.title), *(len(cell.text) for cell in self.cells))
 
     def cut(self, excess: int) -> Column:
-        """The same, narrower by so much, or as far as it can be."""
+        """Returns the column narrowed by up to `excess` characters. A column without ``least`` is not truncated."""
         room = max(self.least, len(self.title), self.width - excess)
         if not self.least or room >= self.width:
             return self
@@ -73,12 +76,12 @@ class Column:
 
 
 def plain(text: str) -> str:
-    """A text of others without what could steer a terminal."""
+    """Replaces control characters in untrusted text with spaces, so that the text cannot control the terminal."""
     return _CONTROL.sub(" ", text).strip()
 
 
 def table(columns: Sequence[Column], screen: Screen) -> list[str]:
-    """The lines of a table. What nobody has a value for is left out, and in a narrow terminal what matters least."""
+    """Returns the lines of a table. Empty columns are omitted, as are low-priority columns that do not fit."""
     shown = [column for column in columns if any(cell.text for cell in column.cells)]
     for index, column in enumerate(shown if screen.width else ()):
         shown[index] = column.cut(max(0, _width(shown) - screen.width))

@@ -1,4 +1,4 @@
-"""A cluster's picture as a person reads it: the operator's sentence first, then members, then what is not as wished."""
+"""Renders a cluster's status document as text: the status message first, then the members, then any problems."""
 
 from __future__ import annotations
 
@@ -22,12 +22,12 @@ _WISHED: Final = {
     "MembersUpdated": "True",
     "UpgradeFinal": "True",
 }
-"""What conditions say when all is well. ``Ready`` and ``Reconciling`` say what the operator's sentence does, and
-``Degraded`` what the members' table does."""
+"""The status of each condition in a healthy cluster. ``Ready`` and ``Reconciling`` are omitted because they repeat the
+status message. ``Degraded`` is omitted because it repeats the member table."""
 
 
 def show(picture: Object, screen: Screen, now: datetime) -> str:
-    """All of it, for one cluster."""
+    """Returns the full status report of one cluster."""
     lines = [*_head(picture, screen, now), "", *_members(picture, screen)]
     for title, part in (
         ("Not as wished", [*_troubles(picture, now), *_conditions(picture, now)]),
@@ -41,12 +41,12 @@ def show(picture: Object, screen: Screen, now: datetime) -> str:
 
 
 def headline(picture: Object, screen: Screen) -> str:
-    """One cluster in a line."""
+    """Returns the one-line summary of a cluster."""
     return next(_head(picture, screen, datetime.now(UTC)))
 
 
 def overview(pictures: Sequence[Object], screen: Screen) -> str:
-    """One line for each of several clusters."""
+    """Returns a table with one row per cluster."""
     columns = [
         Column("NAMESPACE", 8, [Cell(one["namespace"]) for one in pictures]),
         Column("NAME", 9, [Cell(one["name"]) for one in pictures]),
@@ -61,7 +61,8 @@ def overview(pictures: Sequence[Object], screen: Screen) -> str:
 
 
 def age(since: str, now: datetime) -> str:
-    """How long ago something was, in its largest unit; empty if that is not known."""
+    """Returns the time elapsed since a timestamp in a single unit, such as ``5m``. Empty if the timestamp is
+    invalid."""
     moment = parse_time(since)
     if moment is None:
         return ""
@@ -73,7 +74,7 @@ def age(since: str, now: datetime) -> str:
 
 
 def size(number: int) -> str:
-    """Bytes with a binary unit."""
+    """Formats a number of bytes with a binary unit."""
     for unit, length in (("Gi", 1 << 30), ("Mi", 1 << 20), ("Ki", 1 << 10)):
         if number >= length:
             return f"{number / length:.3g}{unit}"
@@ -98,7 +99,10 @@ def _staleness(picture: Object) -> str:
 
 
 def _message(picture: Object) -> str:
-    """The status message without the recovery advice, which has its own section so that the command is not wrapped."""
+    """Returns the status message without the recovery advice.
+
+    The advice has its own section so that its command is not wrapped.
+    """
     message: str = picture.get("message") or "The operator has said nothing of it yet: does it run?"
     if picture.get("recovery"):
         message = message.partition(f". {picture['recovery']['message']}")[0]
@@ -117,7 +121,7 @@ def _head(picture: Object, screen: Screen, now: datetime) -> Iterator[str]:
 
 
 def _operation(picture: Object, now: datetime) -> Iterator[str]:
-    """What is under way, in the operator's words where its sentence does not have them."""
+    """Yields a line about the current operation, if any. Its description is omitted if the status message has it."""
     operation = picture.get("currentOperation")
     if operation:
         about = f" {operation['member']}" if operation.get("member") else ""
@@ -168,7 +172,10 @@ def _ready_cell(member: Mapping[str, Any], picture: Object) -> Cell:
 
 
 def _differing(members: Sequence[Mapping[str, Any]], name: str) -> list[Cell]:
-    """A column of what stands above the table already, unless members differ in it."""
+    """Returns each member's cell for the field `name`. The cells are empty if all members have the same value.
+
+    A common value is already shown above the table.
+    """
     values = [member.get(name, "") for member in members]
     return [Cell(value if len({*values} - {""}) > 1 else "") for value in values]
 
@@ -180,7 +187,7 @@ def _lag(member: Mapping[str, Any], leader: str | None) -> str:
 
 
 def _log_buffer(member: Mapping[str, Any]) -> Cell:
-    """How full it is, or what there is instead."""
+    """Returns the cell with a member's log buffer usage or, if the size is unknown, its storage medium."""
     log, medium = member.get("log", {}), member.get("medium", "")
     whole = log.get("logBufferBytes", 0)
     if not whole:
@@ -190,7 +197,7 @@ def _log_buffer(member: Mapping[str, Any]) -> Cell:
 
 
 def _troubles(picture: Object, now: datetime) -> Iterator[str]:
-    """What is wrong with single members; what the operator's sentence has said already is not repeated."""
+    """Yields the alarms and the problems of individual members. Reasons in the status message are not repeated."""
     for one in picture["alarms"]:
         yield f"{one['member'] or 'the cluster'}: alarm {one['alarm']}"
     for member in picture["members"]:
@@ -211,7 +218,7 @@ def _troubles(picture: Object, now: datetime) -> Iterator[str]:
 
 
 def _conditions(picture: Object, now: datetime) -> Iterator[str]:
-    """What they say more than the operator's sentence."""
+    """Yields a line for each unhealthy condition. Its message is omitted if the status message already contains it."""
     said = picture.get("message", "")
     asleep = picture.get("wishedReplicas") == 0
     for one in picture.get("conditions", ()):
@@ -225,7 +232,7 @@ def _conditions(picture: Object, now: datetime) -> Iterator[str]:
 
 
 def _way_back(picture: Object, screen: Screen) -> Iterator[str]:
-    """While there is no quorum. The command stands in one line, to be copied."""
+    """Yields the recovery advice while the quorum is lost. The command is not wrapped, so that it can be copied."""
     found = picture.get("recovery")
     if found:
         yield from ("", screen.paint("The way back", "title"), *screen.wrap(found["message"], indent=2))
