@@ -1,7 +1,8 @@
-"""What pyproject.toml cannot say: the modules that mypyc compiles (docs/internals/map.md, "Compiled modules").
+"""Build settings that pyproject.toml cannot express: the modules that mypyc compiles.
 
-A wheel has them compiled; `pip install --editable` has none, so that what is edited is what runs. Without a C compiler:
-RAFTKV_INTERPRETED=1. To build sooner what runs slower: MYPYC_OPT_LEVEL=1.
+See "Compiled modules" in docs/internals/map.md. A wheel contains these modules in compiled form. `pip install
+--editable` compiles none of them, so that edits take effect directly. Set RAFTKV_INTERPRETED=1 to build without a C
+compiler. Set MYPYC_OPT_LEVEL=1 for a faster build of slower code.
 """
 
 import os
@@ -12,9 +13,9 @@ import sys
 from setuptools import setup
 
 NODE = "node/raftkv_node"
-# What the thread that takes turns does. What other threads run is not here, on purpose: compiled code keeps the
-# interpreter from all others until it waits or comes back to interpreted code. Nor is the log: what is proven about
-# every state of a crash is proven of what Python executes.
+# The modules that run on a member's event loop thread. Code that other threads run is deliberately excluded, because
+# compiled code holds the GIL until it blocks or returns to interpreted code. The log is also excluded, because its
+# correctness in every crash state is verified only for the interpreted code.
 COMPILED = {
     "raft": "__init__ configuration core elections errors invariants log membership messages progress quorum raft "
     "reading reads ready replication snapshots types",
@@ -37,7 +38,10 @@ CARGO_AT_LEAST = (1, 85)
 
 
 def need_cargo() -> None:
-    """Says what is missing before minutes of compiling: an older cargo ends in a complaint about the lock file."""
+    """Exits with a clear message if cargo is missing or too old, before minutes are spent compiling.
+
+    An older cargo would otherwise fail with an error about the lock file.
+    """
     if not BUILDS_THE_ENGINE.intersection(sys.argv):
         return
     wanted = ".".join(map(str, CARGO_AT_LEAST))
@@ -51,7 +55,7 @@ def need_cargo() -> None:
 
 
 def extensions() -> list:
-    """The compiled modules where a wheel is built."""
+    """Returns the mypyc extension modules for a wheel build, or an empty list if nothing is to be compiled."""
     if not BUILDS.intersection(sys.argv) or os.environ.get("RAFTKV_INTERPRETED", "0") != "0":
         return []
     from mypyc.build import mypycify

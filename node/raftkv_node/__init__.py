@@ -7,11 +7,14 @@ __version__ = version("raftkv")
 
 
 def compiled(module: str = "raftkv_node.server.node") -> bool:
-    """Whether this installation has the modules of the turn compiled (`docs/internals/map.md`), by one of them."""
+    """Returns True if `module` is compiled with mypyc in this installation.
+
+    The default module represents all event loop modules (see "Compiled modules" in `docs/internals/map.md`).
+    """
     spec = find_spec(module)
     return spec is not None and spec.origin is not None and not spec.origin.endswith(".py")
 
 
 def version_line() -> str:
-    """The output of ``--version``."""
+    """Returns the output of ``--version``."""
     return f"raftkv {__version__} ({'compiled' if compiled() else 'interpreted'})"

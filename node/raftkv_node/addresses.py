@@ -1,4 +1,4 @@
-"""Host and port in one text, and names that a file gives addresses."""
+"""Formats ``HOST:PORT`` addresses and resolves host names through a hosts file."""
 
 from __future__ import annotations
 
@@ -6,17 +6,17 @@ import os
 from pathlib import Path
 
 HOSTS_FILE = "hosts-file:"
-"""Begins the value of ``--resolver`` and ``RAFTKV_RESOLVER`` that names such a file."""
+"""The prefix of a ``--resolver`` or ``RAFTKV_RESOLVER`` value that names a hosts file."""
 HOSTS_FILE_MAX_BYTES = 4 << 20
 
 
 def host_port(host: str, port: int | str) -> str:
-    """``HOST:PORT``, with brackets around an IPv6 address: its colons would otherwise run into the port."""
+    """Returns ``HOST:PORT``. An IPv6 address is put in brackets to separate its colons from the port."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def parse_hosts(text: str) -> dict[str, str]:
-    """Names (lower case) to addresses; the first line that has a name counts."""
+    """Parses a hosts file into a map from lower-case name to address. The first line for a name takes precedence."""
     addresses: dict[str, str] = {}
     for line in text.splitlines():
         words = line.partition("#")[0].split()
@@ -26,10 +26,10 @@ def parse_hosts(text: str) -> dict[str, str]:
 
 
 def grpc_target(address: str) -> tuple[str, list[tuple[str, str]]]:
-    """Where gRPC finds ``HOST:PORT``, and the channel options that keep the name for certificates.
+    """Returns the gRPC target for ``HOST:PORT``, and the channel options that keep the host name for TLS verification.
 
-    gRPC asks the system for names. Where members find each other by a hosts file (``RAFTKV_RESOLVER``), so do those who
-    call them.
+    gRPC uses the system resolver. If members resolve each other through a hosts file (``RAFTKV_RESOLVER``), their
+    clients must use the same file, so this function looks the host up there.
     """
     host, _, port = address.rpartition(":")
     chosen = os.environ.get("RAFTKV_RESOLVER", "")

@@ -1,7 +1,7 @@
-"""What ``--auth-token`` says: which tokens users get who log in, in etcd's words.
+"""Parses ``--auth-token``, which uses etcd's syntax to select the type of token that authenticated users receive.
 
-``simple``: a random one, which the cluster remembers. ``jwt,sign-method=RS256,pub-key=FILE,priv-key=FILE,ttl=10m``: one
-that says itself whose it is, and is signed (``server/process/signed_tokens.py``).
+``simple`` selects random tokens, which the cluster stores. ``jwt,sign-method=RS256,pub-key=FILE,priv-key=FILE,ttl=10m``
+selects signed tokens that contain the user's name (see ``server/process/signed_tokens.py``).
 """
 
 from __future__ import annotations
@@ -20,32 +20,33 @@ METHODS: Final = (
     *("ES256", "ES384", "ES512"),
     "EdDSA",
 )
-"""How a token can be signed. (``none``, which etcd's library knows too, signs nothing.)"""
+"""The supported JWT signing methods. etcd's JWT library also has ``none``, which is omitted because it does not
+sign."""
 OPTIONS: Final = ("sign-method", "pub-key", "priv-key", "ttl")
 DEFAULT_SECONDS: Final = 300.0
 
 
 @dataclass(frozen=True)
 class AuthToken:
-    """See the module's text."""
+    """The parsed value of ``--auth-token``: simple tokens, or the JWT signing method, keys and TTL."""
 
     method: str = ""
-    """How tokens are signed; empty: they are simple ones."""
+    """The JWT signing method, or empty for simple tokens."""
     public_key: Path | None = None
     private_key: Path | None = None
     seconds: float = DEFAULT_SECONDS
-    """For how long a signed one is good."""
+    """The lifetime of a signed token."""
     unknown: tuple[str, ...] = ()
-    """Options that mean nothing, which etcd takes, too."""
+    """The names of unrecognized options. As in etcd, they are accepted and have no effect."""
 
     def complaint(self) -> str:
-        """What is to be said of the unknown options."""
+        """Returns the warning about the unrecognized options, with a suggestion for each likely misspelling."""
         known = OPTIONS if self.method else ()
         return " ".join(f"It has no option {name}{nearest(name, known) or '.'}" for name in self.unknown)
 
 
 def parse_auth_token(text: str, duration: Callable[[str], float]) -> AuthToken:
-    """`ValueError` with a sentence where it cannot be used."""
+    """Parses the value of ``--auth-token``. Raises `ValueError` with a message for the user if it is invalid."""
     kind, *rest = text.split(",")
     options: dict[str, str] = {}
     for part in rest:

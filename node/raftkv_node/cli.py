@@ -1,9 +1,8 @@
-"""``raftkv``: one command with subcommands, and ``kubectl raftkv``, which is the same.
+"""The ``raftkv`` command, which dispatches to subcommands. ``kubectl raftkv`` runs the same code.
 
-``node``, ``adr``, ``bench``, ``snapshot`` and ``follow`` belong to this package and are known here. All others are
-found in the entry-point group ``raftkv.commands`` and loaded only when they are asked for, so that starting a node
-never imports an operator. An entry point is a function that takes the arguments after its name and returns an exit
-code.
+The subcommands in `OWN_COMMANDS` belong to this package. All others are discovered in the entry-point group
+``raftkv.commands`` and are loaded only when invoked, so that starting a member never imports the operator. An entry
+point is a function that takes the arguments after the subcommand's name and returns an exit code.
 """
 
 from __future__ import annotations
@@ -27,9 +26,9 @@ from .usage import add_json, forget, one_sentence, table, tell
 Command = Callable[[Sequence[str]], int]
 GROUP = "raftkv.commands"
 EXIT_PIPE = 128 + signal.SIGPIPE
-"""As a shell shows a program that was ended by a closed pipe."""
+"""The exit code that a shell reports for a process killed by SIGPIPE."""
 EXIT_INTERRUPTED = 128 + signal.SIGINT
-"""As it shows one that was ended by Ctrl-C."""
+"""The exit code that a shell reports for a process killed by Ctrl-C."""
 
 
 def _node(arguments: Sequence[str]) -> int:
@@ -39,7 +38,7 @@ def _node(arguments: Sequence[str]) -> int:
 
 
 def adr_parser() -> argparse.ArgumentParser:
-    """The arguments of ``raftkv adr``."""
+    """Builds the argument parser of ``raftkv adr``."""
     parser = argparse.ArgumentParser(
         prog="raftkv adr",
         description="Looks at a member's log on a host. Exit codes: docs/internals/durability-rules.md.",
@@ -130,12 +129,15 @@ OWN_COMMANDS: dict[str, Command] = {
 
 
 def _installed() -> dict[str, EntryPoint]:
-    """Commands of packages that are there: the slim images leave out some of ours, and keep their entry points."""
+    """Returns the entry points of the subcommands whose package is installed.
+
+    The slim images omit some RaftKV packages but keep their entry points.
+    """
     return {point.name: point for point in entry_points(group=GROUP) if find_spec(point.module.partition(".")[0])}
 
 
 def _program() -> str:
-    """The name by which a person has called it."""
+    """Returns the command name that the user typed: ``raftkv`` or ``kubectl raftkv``."""
     return "kubectl raftkv" if Path(sys.argv[0]).name == "kubectl-raftkv" else "raftkv"
 
 
@@ -160,14 +162,17 @@ def _usage() -> str:
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Runs the subcommand; the exit code is its, :data:`EXIT_USAGE` when there is none of that name,
-    :data:`EXIT_PIPE` when whoever read the output has gone (``| head``), or :data:`EXIT_INTERRUPTED`."""
+    """Runs the subcommand and returns its exit code.
+
+    Returns :data:`EXIT_USAGE` for an unknown subcommand, :data:`EXIT_PIPE` if the reader of the output has closed the
+    pipe (as with ``| head``), and :data:`EXIT_INTERRUPTED` after Ctrl-C.
+    """
     try:
         try:
             return _run(list(sys.argv[1:] if arguments is None else arguments))
         finally:
             if sys.stdout is not None:
-                sys.stdout.flush()  # what the interpreter finds out at its very end it reports as an error
+                sys.stdout.flush()  # a broken pipe first detected at interpreter exit would be reported as an error
     except BrokenPipeError:
         closed = [stream for stream in (sys.stdout, sys.stderr) if stream is not None and _is_closed(stream)]
         if not closed:
@@ -180,7 +185,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 def _is_closed(stream: TextIO) -> bool:
-    """Whether it is a pipe that nobody reads any more."""
+    """Returns True if the stream is a pipe whose reader has closed it."""
     try:
         poll = select.poll()
         poll.register(stream.fileno(), 0)
@@ -212,7 +217,7 @@ def _is_ours(name: str) -> bool:
 
 
 def _asks_for_version(words: Sequence[str]) -> bool:
-    """Whether it is the first flag: a later one may be the value of another."""
+    """Returns True if the first flag is ``--version``. A later occurrence could be the value of another flag."""
     return next((word for word in words if word.startswith("-")), "") == "--version"
 
 

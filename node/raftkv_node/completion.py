@@ -1,6 +1,6 @@
-"""``raftkv completion``: a script that has a shell complete commands, flags and their choices.
+"""``raftkv completion``: generates a shell script that completes commands, flags and flag values.
 
-It is made from the parsers, once, when the shell starts; a key that is pressed runs no Python.
+The script is generated from the argument parsers once, when the shell starts. Pressing Tab does not run Python.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ PARSERS: Final[Mapping[str, str]] = {
     "snapshot verify": "raftkv_node.backup.restore_cli:verify_parser",
     **{name: f"raftkv_operator.kubectl.arguments:{name.replace('-', '_')}" for name in ON_KUBERNETES},
 }
-"""Who makes the parser of a command. Those of other packages are completed by their names alone."""
+"""The function that builds each command's parser. For commands of other packages, only the name is completed."""
 
 _WORDS: Final = """\
 # Sets REPLY to what may follow the words in $1.
@@ -82,11 +82,11 @@ compdef _raftkv raftkv
 
 _NO_FILES: Final = ":4"
 _FILES: Final = ":0"
-"""What kubectl wants as the last line: whether names of files may stand there, too."""
+"""The directives that kubectl expects as the last output line. They disable or enable completion of file names."""
 
 
 def make_parser() -> argparse.ArgumentParser:
-    """The arguments of ``raftkv completion``."""
+    """Builds the argument parser of ``raftkv completion``."""
     parser = argparse.ArgumentParser(
         prog="raftkv completion",
         description="Prints a script that completes commands and flags. In ~/.bashrc write: "
@@ -97,7 +97,7 @@ def make_parser() -> argparse.ArgumentParser:
 
 
 def main(arguments: Sequence[str]) -> int:
-    """``raftkv completion SHELL``; the exit code."""
+    """Runs ``raftkv completion SHELL`` and returns the exit code."""
     try:
         chosen = make_parser().parse_args(arguments)
     except SystemExit as end:
@@ -107,20 +107,26 @@ def main(arguments: Sequence[str]) -> int:
 
 
 def script(shell: str) -> str:
-    """What the shell is to run."""
+    """Returns the completion script for bash or zsh."""
     cases = "\n".join(f"    '{path}') REPLY='{' '.join(words)}' ;;" for path, words in sorted(following().items()))
     return _WORDS.format(cases=cases) + (_BASH if shell == "bash" else _ZSH)
 
 
 def for_kubectl() -> int:
-    """``kubectl_complete-raftkv WORD ... BEGUN``: kubectl calls it when Tab is pressed behind ``kubectl raftkv``."""
+    """Prints the completions for ``kubectl_complete-raftkv WORD ... PARTIAL_WORD``.
+
+    kubectl runs this command when the user presses Tab after ``kubectl raftkv``.
+    """
     *words, begun = sys.argv[1:] or [""]
     print(*offered(words, begun), _FILES if words[-1:] == ["--kubeconfig"] else _NO_FILES, sep="\n")
     return 0
 
 
 def offered(words: Sequence[str], begun: str) -> list[str]:
-    """What may be meant behind ``kubectl raftkv`` and these words, as the scripts for shells find it."""
+    """Returns the completions of the partial word `begun` after ``kubectl raftkv`` and `words`.
+
+    The lookup is the same as in the shell scripts.
+    """
     if words:
         found, at = following(words[0]), f" {words[0]}"
         for word in words[1:]:
@@ -140,8 +146,11 @@ def _names() -> list[str]:
 
 
 def following(command: str | None = None) -> dict[str, list[str]]:
-    """What may follow some words, each with a space before it: subcommands and flags, or the choices of a flag. For one
-    command alone it is sooner known."""
+    """Returns a map from each command path to the words that may follow it.
+
+    A path is a sequence of words, each preceded by a space. A command is followed by its subcommands and flags, and a
+    flag by its allowed values. Passing `command` loads only that command's parsers, which is faster.
+    """
     names = _names()
     wanted = {*names} if command is None else {*names} & {command}
     found = {
@@ -155,7 +164,7 @@ def following(command: str | None = None) -> dict[str, list[str]]:
         above, _, name = f" {path}".rpartition(" ")
         if above:
             found.setdefault(above, []).append(name)
-        with contextlib.suppress(ImportError):  # a part that is left out here
+        with contextlib.suppress(ImportError):  # the command's package is not installed
             for inner, words in _of(f" {path}", resolve_name(maker)()):
                 found.setdefault(inner, []).extend(words)
     return found

@@ -1,7 +1,7 @@
-"""``--found-anew``: under which ids the operator wants a member's data to go on as a new cluster, and of which one.
+"""Parses ``--found-anew``, with which the operator re-creates a cluster from one member's data under new IDs.
 
-``from=CLUSTER,cluster=ID,member=ID,disk=UUID``, all hexadecimal: the cluster that is given up, and what was issued for
-the new one (M1).
+The format is ``from=CLUSTER,cluster=ID,member=ID,disk=UUID``, with all values in hexadecimal. ``from`` is the ID of the
+abandoned cluster. The other values are the identity that the operator issued for the new cluster (M1).
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ _TEXT = re.compile(r"from=([0-9a-f]{1,16}),cluster=([0-9a-f]{1,16}),member=([0-9
 
 @dataclass(frozen=True, slots=True)
 class FoundAnew:
-    """What the flag says."""
+    """The parsed value of ``--found-anew``. `given_up` is the abandoned cluster's ID. The rest is the new identity."""
 
     given_up: int
     cluster_id: int
@@ -23,7 +23,7 @@ class FoundAnew:
 
 
 def parse_found_anew(text: str) -> FoundAnew | None:
-    """``ValueError`` for what the operator would not write."""
+    """Parses the value of ``--found-anew``. Returns None if it is empty, and raises ``ValueError`` if it is invalid."""
     if not text:
         return None
     found = _TEXT.fullmatch(text)

@@ -1,6 +1,6 @@
-"""Keys as text on one line, and back: they are bytes of anybody's choice.
+"""Converts keys, which are arbitrary bytes, to single-line text and back.
 
-Printable UTF-8 stands as it is, a backslash twice, and each other byte as ``\\xNN``.
+Printable UTF-8 is unchanged, a backslash is doubled, and every other byte is written as ``\\xNN``.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ _ESCAPE = re.compile(rb"\\(\\|x[0-9a-fA-F]{2})?")
 
 
 def key_text(key: bytes) -> str:
-    """The text of a key, or of the beginning of one."""
+    """Returns the escaped text form of a key or a key prefix."""
     return "".join(map(_shown, key.decode(errors="surrogateescape")))
 
 
@@ -24,7 +24,7 @@ def _shown(character: str) -> str:
 
 
 def text_key(text: str) -> bytes:
-    """What `key_text` has made, or a person written; `ValueError` where a backslash means nothing."""
+    """Converts escaped text, from `key_text` or a user, to a key. Raises `ValueError` for an invalid escape."""
 
     def byte(found: re.Match[bytes]) -> bytes:
         match found[1]:

@@ -1,8 +1,8 @@
-"""The releases of RaftKV and the feature levels that they brought.
+"""The RaftKV releases and the feature levels that they introduced.
 
-A *feature level* is what every member of a cluster can do (docs/internals/releases.md). What a release writes into log,
-files or the answers to other members that the release before cannot read belongs to a level of its own, and stays off
-until the cluster is there.
+A cluster's *feature level* is a set of capabilities that all of its members support (docs/internals/releases.md). If a
+release writes something to the log, to files or to other members that the previous release cannot read, that feature
+gets a new level. The feature stays disabled until the cluster reaches that level.
 """
 
 from __future__ import annotations
@@ -12,30 +12,33 @@ from collections.abc import Mapping
 from typing import Final, NamedTuple
 
 FIRST_RELEASE: Final[Mapping[int, str]] = {0: "0.1.0", 1: "0.2.0"}
-"""Feature level to the release that brought it."""
+"""Maps each feature level to the release that introduced it."""
 
 FEATURE_LEVEL: Final = max(FIRST_RELEASE)
-"""The highest that this release can do."""
+"""The highest feature level that this release supports."""
 
 
 class Runs(NamedTuple):
-    """What a member's process has told of itself; of a release that tells nothing, what is true of 0.1.0."""
+    """The release information that a member reports. The defaults describe 0.1.0, which reports none."""
 
     release: str = FIRST_RELEASE[0]
     level: int = 0
-    """The highest feature level that it can do."""
+    """The highest feature level that the member supports."""
     new: bool = False
-    """Whether its log was begun by a release that can do this level: there is none to go back to."""
+    """Whether the member's log was created by a release that supports `level`, so there is no release to roll back
+    to."""
 
 
 def series(version: str) -> tuple[int, int] | None:
-    """Major and minor number of ``0.2``, ``0.2.1`` or ``0.2.1-rc.1``; `None`: it is no version. Releases that differ in
-    less understand each other."""
+    """Returns the major and minor number of a version such as ``0.2``, ``0.2.1`` or ``0.2.1-rc.1``.
+
+    Returns `None` if the text is not a version. Releases with the same major and minor number are compatible.
+    """
     found = re.fullmatch(r"(\d{1,9})\.(\d{1,9})(\.\d{1,9}([-+][0-9A-Za-z.+-]+)?)?", version, re.ASCII)
     return None if found is None else (int(found[1]), int(found[2]))
 
 
 def able_releases(level: int) -> str:
-    """Who can do a feature level, for a sentence."""
+    """Returns a phrase for messages that names the releases that support a feature level."""
     first = FIRST_RELEASE.get(level)
     return f"a release of feature level {level}" if first is None else f"release {first} or later"

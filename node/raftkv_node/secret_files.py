@@ -11,7 +11,7 @@ MAX_BYTES: Final = 1 << 20
 
 
 def read_password(path: Path) -> str:
-    """Return the file's text without a BOM and without trailing line breaks. Spaces belong to the password.
+    """Returns the file's text without a BOM and without trailing line breaks. Spaces belong to the password.
 
     Raises:
         OSError: the file cannot be read, is too large, or is not text.
@@ -23,7 +23,7 @@ def read_password(path: Path) -> str:
 
 
 def read_token(path: Path) -> str:
-    """Return the file's text without a BOM and without surrounding whitespace. Raises like :func:`read_password`."""
+    """Returns the file's text without a BOM and without surrounding whitespace. Raises like :func:`read_password`."""
     return read_password(path).strip()
 
 

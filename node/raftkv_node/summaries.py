@@ -1,4 +1,4 @@
-"""What the commands are for, in one line each."""
+"""The one-line summaries of the subcommands, for ``--help``."""
 
 from __future__ import annotations
 
@@ -43,5 +43,5 @@ SUMMARIES: Final[Mapping[str, Mapping[str, str]]] = {
         "version": "say which release this is",
     },
 }
-"""What commands are for, in the order in which a person needs them. One that is not installed is not shown; those of
-other packages stand at the end, by their names."""
+"""The command summaries by section, in the order in which a user needs them. Commands that are not installed are
+hidden. Commands of other packages are listed last, by name only."""

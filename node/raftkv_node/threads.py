@@ -1,14 +1,15 @@
-"""Threads beside the turn, by names that the kernel knows, and how those that only catch up come after the others.
+"""Background threads of a member: their kernel-visible names, and lower CPU priority for catch-up work.
 
-What drains of the log buffer and commits of the backend do is wanted soon, but nobody waits for it. They share their
-processors with the turn, and after a stall of the disks there is much of both. The kernel knows how to share: a thread
-that is nicer gets a ninth of the time of one that is not, and all of it when nobody else wants any. That holds among
-the threads of one control group: of one pod, or of all members that are started by hand. Where they fall behind for
-good, what they work off is bounded (ring, buffered bytes), and the turn, which then waits for them, leaves them its own
-time.
+Draining the log buffer and committing to the backend should happen soon, but no request waits for them. These threads
+share CPUs with the event loop, and both have a large backlog after a disk stall. They therefore run with a higher nice
+value. Under contention the kernel gives such a thread a ninth of the CPU time of a normal thread. Without contention it
+gets all the time that it needs. This weighting applies within one cgroup, which is one pod or all standalone members.
+If the threads keep falling behind, their backlog reaches its limit (the log buffer's size, or the buffered bytes). The
+event loop then waits for them, which frees its CPU time for them.
 
-A nicer thread may hold a lock, the interpreter's above all, while the kernel lets another process run, and the turn
-waits for both. Measured, that costs less than it brings (docs/internals/performance.md).
+Priority inversion is possible. A low-priority thread may hold a lock, especially the GIL, while the kernel runs another
+process, and the event loop then waits for both. Measurements show that the benefit outweighs this cost
+(docs/internals/performance.md).
 """
 
 from __future__ import annotations
@@ -25,22 +26,25 @@ from typing import TypeVar
 _T = TypeVar("_T")
 
 _NAME_BYTES = 15
-"""The kernel keeps so much of a thread's name (proc(5))."""
+"""The maximum length of a thread name in the kernel (proc(5))."""
 NICE = 10
-"""What is added to the nice value of the process."""
+"""The amount added to the process's nice value for low-priority threads."""
 
 
 def be_nice(by: int = NICE) -> None:
-    """Has the calling thread come after the others. Linux only: elsewhere a thread has no nice value of its own."""
+    """Lowers the calling thread's CPU priority. Does nothing outside Linux, where nice values are not per thread."""
     if sys.platform != "linux":
         return
-    with contextlib.suppress(OSError):  # it would be no reason not to drain
+    with contextlib.suppress(OSError):  # failing to lower the priority must not prevent the thread's work
         os.setpriority(os.PRIO_PROCESS, threading.get_native_id(), os.getpriority(os.PRIO_PROCESS, 0) + by)
 
 
 def daemon(name: str, target: Callable[[], None]) -> threading.Thread:
-    """A thread, not started yet, that the process does not wait for at its end. `top -H` and profilers see its name, as
-    with Python from 3.14 on; otherwise all threads of a node would be called alike."""
+    """Returns a daemon thread that is not yet started and that sets its name in the kernel.
+
+    `top -H` and profilers then show the name, as they do by default from Python 3.14. Otherwise all threads of a member
+    would have the same name.
+    """
 
     def run() -> None:
         with contextlib.suppress(OSError):  # not Linux, or no /proc
@@ -52,7 +56,10 @@ def daemon(name: str, target: Callable[[], None]) -> threading.Thread:
 
 
 def nicely(name: str, work: Callable[[], _T]) -> _T:
-    """Does something after the others, and waits for it. In a thread of its own: one that was nice cannot go back."""
+    """Runs `work` at low CPU priority, waits for it and returns its result.
+
+    The work runs in a new thread, because a thread cannot raise its priority again after lowering it.
+    """
     outcome: Future[_T] = Future()
 
     def run() -> None:

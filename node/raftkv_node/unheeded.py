@@ -7,6 +7,6 @@ from difflib import get_close_matches
 
 
 def nearest(name: str, known: Iterable[str]) -> str:
-    """What was probably meant, to end a sentence; nothing where no name is like it."""
+    """Returns a "; did you mean ...?" suffix with the closest known name, or an empty string if none is similar."""
     found = get_close_matches(name, known, n=1)
     return f"; did you mean {found[0]}?" if found else ""

@@ -1,7 +1,8 @@
-"""What is wrong with a command line, in one sentence, and lists of commands as wide as the terminal.
+"""One-sentence usage errors for command lines, and command lists wrapped to the terminal width.
 
-Commands make their parsers themselves, and some come from other packages. So the sentence is put where argparse tells
-every usage error, for as long as a command runs; exit codes stay the command's.
+Each command builds its own parser, and some commands come from other packages. This module therefore replaces
+`argparse.ArgumentParser.error`, through which argparse reports every usage error, while a command runs. Each command
+still chooses its own exit codes.
 """
 
 from __future__ import annotations
@@ -20,11 +21,11 @@ from .unheeded import nearest
 
 _MISSING = "the following arguments are required: "
 _LEAST_COLUMNS = 20
-"""For the text beside a name, however narrow the terminal is."""
+"""The minimum width of the description beside a name, however narrow the terminal is."""
 
 
 def tell(text: str) -> None:
-    """Says what is wrong. The exit code counts, whoever reads the words."""
+    """Prints an error message to stderr. Write errors are ignored so that they do not change the exit code."""
     try:
         print(text, file=sys.stderr)
     except OSError:
@@ -32,13 +33,13 @@ def tell(text: str) -> None:
 
 
 def forget(stream: TextIO) -> None:
-    """Nobody reads it any more: what is buffered still would be an error at the interpreter's end."""
+    """Redirects a stream that has no reader to /dev/null, so that flushing it at interpreter exit cannot fail."""
     with contextlib.suppress(OSError):
         os.dup2(os.open(os.devnull, os.O_WRONLY), stream.fileno())
 
 
 def table(rows: Iterable[tuple[str, str]], width: int) -> str:
-    """Names, and beside them what they are for."""
+    """Formats names and their descriptions in two columns, wrapped to the terminal width."""
     indent = " " * (width + 4)
     columns = max(get_terminal_size().columns - 1, len(indent) + _LEAST_COLUMNS)
     return "\n".join(
@@ -51,8 +52,11 @@ def table(rows: Iterable[tuple[str, str]], width: int) -> str:
 
 @contextlib.contextmanager
 def one_sentence(words: Sequence[str]) -> Iterator[None]:
-    """Meanwhile usage errors of a command that was given these words are one sentence; a command that only lacks its
-    subcommand shows what there is."""
+    """Makes argparse report usage errors as one sentence while the context is active.
+
+    `words` are the command's arguments. A command that requires a subcommand and has no arguments prints its help
+    instead.
+    """
 
     def error(self: argparse.ArgumentParser, message: str) -> NoReturn:
         if not words and subcommands(self):
@@ -71,13 +75,13 @@ def one_sentence(words: Sequence[str]) -> Iterator[None]:
 
 
 def add_json(parser: argparse._ActionsContainer) -> None:
-    """The two ways to ask for JSON where a person gets lines or a table: ours, and kubectl's."""
+    """Adds the two equivalent options that select JSON output: ``--json`` and kubectl's ``-o json``."""
     parser.add_argument("--json", action="store_true", help="one JSON document")
     parser.add_argument("-o", dest="json", choices=["json"], default=argparse.SUPPRESS, help="the same")
 
 
 def subcommands(parser: argparse.ArgumentParser) -> dict[str, argparse.ArgumentParser]:
-    """Their parsers, by name."""
+    """Returns the parsers of a parser's subcommands, by name."""
     for action in parser._actions:
         if isinstance(action, argparse._SubParsersAction):
             return dict(action.choices)
@@ -85,12 +89,15 @@ def subcommands(parser: argparse.ArgumentParser) -> dict[str, argparse.ArgumentP
 
 
 def flags(parser: argparse.ArgumentParser) -> list[str]:
-    """All that it takes, as they are typed."""
+    """Returns all option strings that a parser accepts, including their dashes."""
     return [one for action in parser._actions for one in action.option_strings]
 
 
 def _meant(parser: argparse.ArgumentParser, words: Sequence[str]) -> argparse.ArgumentParser:
-    """The parser of the subcommand: what that does not know is told by the one above it."""
+    """Returns the parser of the innermost subcommand named in `words`.
+
+    The lookup is needed because argparse reports a subcommand's unrecognized arguments through the parent parser.
+    """
     for word in words:
         parser = subcommands(parser).get(word, parser)
     return parser
@@ -103,7 +110,7 @@ def _sentence(parser: argparse.ArgumentParser, message: str, words: Sequence[str
         name = word.partition("=")[0]
         if name == "--":
             break
-        # A mistyped flag is told first: what seems to be missing is often what it was to give.
+        # A misspelled flag is reported first, because it often was meant to supply the argument that seems missing.
         if re.fullmatch(r"--[\w-]+", name) and not any(one.startswith(name) for one in known):
             return f"{name} is not a flag of {parser.prog}{nearest(name, known) or more}"
     if (names := subcommands(parser)) and (wrong := re.search(r"invalid choice: '([^']*)'", message)):

@@ -1,6 +1,7 @@
-"""``raftkv bench``: loads on any server of etcd's v3 API, with latencies that can be trusted.
+"""``raftkv bench``: a benchmark for any server of the etcd v3 API, with accurate latency measurement.
 
-The clients run in the native engine (``_engine.Load``), which knows templates and field numbers but no etcd. What
-etcd's messages look like is known here: :mod:`templates` turns protobuf messages into templates, :mod:`loads` says what
-each load sends, :mod:`target` finds the server, :mod:`running` runs and watches, :mod:`report` tells.
+The clients run in the native engine (``_engine.Load``), which works with request templates and protobuf field numbers
+and has no knowledge of etcd. This package supplies the etcd-specific parts. :mod:`templates` converts protobuf messages
+into templates, :mod:`loads` defines the requests of each workload, :mod:`target` connects to the server, :mod:`running`
+runs and monitors a workload, and :mod:`report` formats the results.
 """

@@ -1,4 +1,4 @@
-"""The command line of ``raftkv bench``: options as etcd's benchmark has them, and a few more."""
+"""The command line of ``raftkv bench``. It has the options of etcd's benchmark tool, plus a few more."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from .target import Target, TargetError, parse_endpoints
 from .templates import Shape
 
 EXIT_ERRORS = 1
-"""Calls failed, or the load could not run."""
+"""Exit code when calls failed or the workload could not run."""
 EXIT_INTERRUPTED = 130
 _STAMP_BYTES = 16
 _TRIAL_SECONDS = 30.0
@@ -32,7 +32,7 @@ _NOT_WITH_NODES = (
 
 
 def make_parser() -> argparse.ArgumentParser:
-    """The arguments of ``raftkv bench``."""
+    """Builds the argument parser of ``raftkv bench``."""
     parser = argparse.ArgumentParser(
         prog="raftkv bench",
         description="Loads on a server of etcd's v3 API, and what its answers took. All keys lie beneath --key-prefix.",
@@ -119,7 +119,7 @@ def _plan(chosen: argparse.Namespace) -> LoadPlan:
 
 
 def _check(parser: argparse.ArgumentParser, chosen: argparse.Namespace, shape: Shape) -> None:
-    """Refuses what does not go together."""
+    """Exits with a usage error if options are out of range or conflict with each other."""
     if getattr(chosen, "nodes", None) is not None:
         usual = parser.parse_args([chosen.load])
         for name in _NOT_WITH_NODES:
@@ -166,7 +166,7 @@ def _target(parser: argparse.ArgumentParser, chosen: argparse.Namespace) -> Targ
 
 
 def _log_in(target: Target, chosen: argparse.Namespace) -> Target:
-    """As etcdctl takes a user and his password."""
+    """Returns the target authenticated as ``--user``, if that is set. The password is read as in etcdctl."""
     if chosen.user is None:
         return target
     name, separator, password = chosen.user.partition(":")
@@ -198,7 +198,7 @@ def _size(chosen: argparse.Namespace) -> Size:
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Runs a load and prints what it measured."""
+    """Runs a workload, prints its results and returns the exit code."""
     parser = make_parser()
     try:
         chosen = parser.parse_args(arguments)

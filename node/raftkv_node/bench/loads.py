@@ -1,6 +1,6 @@
-"""What each load sends: operations, streams, and how answers are read.
+"""Workload definitions: the operations and streams of each workload, and how their responses are interpreted.
 
-Field numbers are those of etcd's ``rpc.proto``; tests check each of them against the protocol's descriptors.
+Field numbers come from etcd's ``rpc.proto``. Tests check each of them against the protocol descriptors.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ GRANT = "/etcdserverpb.Lease/LeaseGrant"
 KEEP_ALIVE = "/etcdserverpb.Lease/LeaseKeepAlive"
 REVOKE = "/etcdserverpb.Lease/LeaseRevoke"
 
-# Ways to fields of answers.
+# Paths to fields in responses, as sequences of protobuf field numbers.
 HEADER_REVISION = (1, 3)
 RANGE_COUNT = (4,)
 RANGE_MORE = (3,)
@@ -41,19 +41,19 @@ WATCH_VALUE = (11, 2, 5)
 
 @dataclass(frozen=True)
 class Beat:
-    """Calls that come again and again for each of the first ``keys`` keys, as heartbeats do."""
+    """A schedule that repeats a call every ``seconds`` for each of the first ``keys`` keys, like a heartbeat."""
 
     seconds: float
     jitter_seconds: float
-    """Each time up to so much later, at random."""
+    """Maximum random delay added to each interval."""
     keys: int
     lost_seconds: float | None = None
-    """A key without a success for so long counts as lost."""
+    """A key counts as lost after this many seconds without a successful call."""
 
 
 @dataclass(frozen=True)
 class Operation:
-    """A kind of call of a load."""
+    """One type of call in a workload."""
 
     label: str
     method: str
@@ -65,45 +65,45 @@ class Operation:
     creates: bool = False
     writes: bool = False
     missed: str = "missed"
-    """What it means that the verdict is zero."""
+    """The report's label for calls in whose response the `verdict` field is zero."""
     on_stream: bool = False
-    """Whether a client sends all of them on one stream, each answered by one message."""
+    """Whether each client sends these requests on one stream and receives one response message per request."""
     shape: Shape | None = None
-    """Of its keys and values, where a load has more than one kind of them."""
+    """The key and value layout of this operation, for workloads that use more than one layout."""
     beat: Beat | None = None
-    """When it comes, if not by weight."""
+    """The operation's periodic schedule. If unset, the operation is chosen at random by `weight`."""
     memory: int = 0
-    """Operations with the same one share the revision that they remember for a key."""
+    """Selects the table of last-seen revisions per key. Operations with the same number share a table."""
 
 
 @dataclass(frozen=True)
 class Watchers:
-    """Watches of the whole key space, spread over streams."""
+    """The watchers of a workload: `count` watchers, distributed over `streams` streams."""
 
     count: int = 0
     streams: int = 0
     ranges: tuple[tuple[bytes, bytes], ...] = ()
-    """What each of them watches, one watch for each; empty: the whole key space."""
+    """The key ranges to watch. Each watcher creates one watch per range. If empty, it watches the whole key space."""
     like_api_servers: bool = False
-    """Whether they want the former value, and notes of progress."""
+    """Whether the watches request previous values and progress notifications, as kube-apiserver does."""
 
 
 @dataclass(frozen=True)
 class LoadPlan:
-    """All of a load but its size."""
+    """The definition of a workload, apart from its size."""
 
     operations: Sequence[Operation]
     watchers: Watchers = field(default_factory=Watchers)
     needs_keys: bool = False
-    """Whether it reads keys that must be there."""
+    """Whether the workload reads keys, which must therefore exist before it starts."""
     knows_revisions: bool = False
-    """Whether its clients know the revision of each key from the start, as one who has listed them does."""
+    """Whether the clients start with the current revision of each key, as if they had listed the keys."""
     first_lease: int = 0
-    """The id of the first of its leases, one for each number of the key space; 0: it has none from the start."""
+    """The first ID of the leases granted in advance, one per key number. 0 if the workload needs no such leases."""
 
 
 def put_operation(*, stamped: bool = False, weight: int = 1) -> Operation:
-    """One put per call."""
+    """Returns an operation that sends one put per call."""
 
     def make(fill: Filling) -> Message:
         return rpc_pb2.PutRequest(key=fill.key(), value=fill.value(stamped=stamped))
@@ -112,7 +112,10 @@ def put_operation(*, stamped: bool = False, weight: int = 1) -> Operation:
 
 
 def read_operation(*, serializable: bool, limit: int = 1, weight: int = 1, stream: bool = False) -> Operation:
-    """One key, or up to ``limit`` from a key on; 0: all of them. As a stream: a call lasts until its last piece."""
+    """Returns an operation that reads up to ``limit`` keys, starting at the chosen key. A limit of 0 reads all keys.
+
+    With ``stream``, the operation uses RangeStream, and each call lasts until its last response message.
+    """
 
     def make(fill: Filling) -> Message:
         if limit == 1:
@@ -122,20 +125,20 @@ def read_operation(*, serializable: bool, limit: int = 1, weight: int = 1, strea
 
     if stream:
         return Operation("range-stream", RANGE_STREAM, make, weight)
-    # To see whether something was found, an answer must be kept as a whole: not the large ones.
+    # Checking for an empty result requires buffering the whole response, so large responses are not checked.
     verdict = RANGE_COUNT if 0 < limit <= _KEPT_KEYS else None
     return Operation("range", RANGE, make, weight, verdict=verdict, missed="found nothing")
 
 
 def put(watchers: Watchers | None = None) -> LoadPlan:
-    """Puts; with watchers, each event's way back is measured."""
+    """Returns the put workload. With watchers, it also measures the latency from each put to its watch events."""
     if watchers is None:
         return LoadPlan([put_operation()])
     return LoadPlan([put_operation(stamped=True)], watchers)
 
 
 def txn(operations: int) -> LoadPlan:
-    """Transactions of so many puts, to keys that follow each other."""
+    """Returns a workload of transactions that each put ``operations`` consecutively numbered keys."""
 
     def make(fill: Filling) -> Message:
         puts = [rpc_pb2.PutRequest(key=fill.key(n), value=fill.value()) for n in range(operations)]
@@ -145,7 +148,10 @@ def txn(operations: int) -> LoadPlan:
 
 
 def cas_operation(*, stamped: bool = False, weight: int = 1) -> Operation:
-    """A put that holds only if nobody has changed the key since; a conflict reads the key, as kube-apiserver does."""
+    """Returns an operation that puts a key only if its revision is unchanged.
+
+    On a conflict the transaction reads the key instead, as kube-apiserver does.
+    """
 
     def make(fill: Filling) -> Message:
         compare = rpc_pb2.Compare(
@@ -170,23 +176,23 @@ def cas_operation(*, stamped: bool = False, weight: int = 1) -> Operation:
 
 
 def cas() -> LoadPlan:
-    """Compare-and-swap on the revision that was last seen."""
+    """Returns a workload of compare-and-swap updates against each key's last-seen revision."""
     return LoadPlan([cas_operation()], knows_revisions=True)
 
 
 def read(*, serializable: bool, limit: int, stream: bool = False) -> LoadPlan:
-    """Reads."""
+    """Returns a read-only workload."""
     return LoadPlan([read_operation(serializable=serializable, limit=limit, stream=stream)], needs_keys=True)
 
 
 def mixed(puts: int, reads: int, *, serializable: bool) -> LoadPlan:
-    """Puts and reads of single keys in a given ratio."""
+    """Returns a workload of puts and single-key reads in the given ratio."""
     operations = [put_operation(weight=puts), read_operation(serializable=serializable, weight=reads)]
     return LoadPlan([one for one in operations if one.weight], needs_keys=reads > 0)
 
 
 def lease() -> LoadPlan:
-    """Leases: granted, kept alive once, revoked."""
+    """Returns a workload that grants a lease, renews it once and revokes it."""
 
     def grant(fill: Filling) -> Message:
         return rpc_pb2.LeaseGrantRequest(TTL=60)
@@ -211,12 +217,12 @@ LONG_LEASE_SECONDS = 600
 
 
 def grants() -> LoadPlan:
-    """Leases that are granted, and end by themselves."""
+    """Returns a workload that grants leases and leaves them to expire."""
     return LoadPlan([Operation("grant", GRANT, lambda fill: rpc_pb2.LeaseGrantRequest(TTL=LONG_LEASE_SECONDS))])
 
 
 def chosen_leases(first: int) -> LoadPlan:
-    """Leases by number, as `keep_alives` wants them."""
+    """Returns a workload that grants leases with consecutive IDs from ``first``, to prepare for `keep_alives`."""
 
     def grant(fill: Filling) -> Message:
         return rpc_pb2.LeaseGrantRequest(TTL=LONG_LEASE_SECONDS, ID=fill.key_number())
@@ -225,7 +231,7 @@ def chosen_leases(first: int) -> LoadPlan:
 
 
 def keep_alives(first: int = 0) -> LoadPlan:
-    """Leases that are there are kept alive, by each client on a stream of its own."""
+    """Returns a workload that renews existing leases. Each client uses its own keep-alive stream."""
 
     def keep_alive(fill: Filling) -> Message:
         return rpc_pb2.LeaseKeepAliveRequest(ID=fill.key_number())
@@ -235,7 +241,10 @@ def keep_alives(first: int = 0) -> LoadPlan:
 
 
 def list_operations(page: int, weight: int = 1) -> tuple[Operation, Operation]:
-    """A list of all keys in pages at one revision: the first two operations of a load."""
+    """Returns the two operations (first page, next page) of a paginated list of all keys at one revision.
+
+    They must be the first two operations of a workload, because `follow` refers to the second by its index.
+    """
 
     def first_page(fill: Filling) -> Message:
         return rpc_pb2.RangeRequest(key=fill.shape.prefix, range_end=fill.shape.end, limit=page)
@@ -254,8 +263,11 @@ def list_operations(page: int, weight: int = 1) -> tuple[Operation, Operation]:
 
 
 def kubernetes(mix: tuple[int, int, int], page: int, watchers: Watchers) -> LoadPlan:
-    """What API servers do with objects such as leases: lists in pages at one revision, updates by compare-and-swap on
-    the object's revision, gets, and watches that see each update."""
+    """Returns a workload that imitates how kube-apiserver handles objects such as Leases.
+
+    It consists of paginated lists at one revision, compare-and-swap updates on the object's revision, gets, and watches
+    that receive every update.
+    """
     lists, updates, gets = mix
     operations = [
         *list_operations(page, lists),
@@ -266,7 +278,7 @@ def kubernetes(mix: tuple[int, int, int], page: int, watchers: Watchers) -> Load
 
 
 def add_to(load: Load, plan: LoadPlan, shape: Shape) -> None:
-    """Hands the plan to the native load generator."""
+    """Adds the plan's operations and watch streams to the native load generator."""
     for one in plan.operations:
         made = template(one.shape or shape, one.make)
         beat = one.beat
@@ -303,7 +315,7 @@ def add_to(load: Load, plan: LoadPlan, shape: Shape) -> None:
 
 
 def _shares(watchers: Watchers) -> list[int]:
-    """How many watchers each stream has."""
+    """Distributes the watchers evenly over the streams and returns the number on each stream."""
     if not watchers.count:
         return []
     streams = min(watchers.streams, watchers.count)

@@ -1,4 +1,4 @@
-"""How many Kubernetes nodes a store carries: counts are tried until one is carried and a tenth more is not."""
+"""Searches for the maximum number of Kubernetes nodes that a cluster can sustain, to within 10%."""
 
 from __future__ import annotations
 
@@ -17,9 +17,9 @@ _TRIES = 2
 
 
 def most(carries: Callable[[int], bool], guess: int, limit: int) -> int:
-    """The largest number that is carried, to a tenth; 0: not even a hundred.
+    """Returns the largest count for which `carries` is true, to within 10%, or 0 if even 100 fails.
 
-    It doubles or halves the guess until one is carried and one is not, and goes on between those.
+    The search doubles or halves `guess` until one count passes and another fails, and then bisects between them.
     """
     low, high, at = 0, limit + 1, min(guess, limit)
     while True:
@@ -42,7 +42,7 @@ def most(carries: Callable[[int], bool], guess: int, limit: int) -> int:
 
 
 def _rounded(number: float) -> int:
-    """To two digits: more would not be true."""
+    """Rounds to two significant digits, because the measurement is no more precise than that."""
     step = 10 ** max(0, len(str(int(number))) - 2)
     return int(round(number / step) * step)
 
@@ -56,9 +56,9 @@ def find(
     watching: Watching | None = None,
     look_seconds: float = 1.0,
 ) -> Heard | None:
-    """The trial with the most nodes that passed; None: none did.
+    """Returns the result of the passing trial with the most nodes, or None if no trial passed.
 
-    What fails is tried once more, since a tenth of a per cent is soon spoilt by something else on the machine.
+    A failed trial is retried once, because other activity on the machine can easily distort the 99.9th percentile.
     """
     compactor = Compactor(target, heartbeats.prefix)
     carried: dict[int, Heard] = {}
@@ -71,7 +71,7 @@ def find(
             except TargetError as error:
                 if not carried:
                     raise
-                print(f"{nodes:,} nodes: {error}: too many", file=sys.stderr)  # a full database, say
+                print(f"{nodes:,} nodes: {error}: too many", file=sys.stderr)  # for example, a full database
                 return False
             if heard.outcome.interrupted:
                 raise KeyboardInterrupt

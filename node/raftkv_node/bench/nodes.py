@@ -1,8 +1,9 @@
-"""What so many Kubernetes nodes and a few API servers do to their store.
+"""Simulates the load that a given number of Kubernetes nodes and a few API servers put on the store.
 
-A node renews its Lease every ten seconds, and tells its status every five minutes; both go through an API server, which
-sends a compare-and-swap on the revision that it saw last. API servers watch both kinds of objects, list the leases once
-a minute and have history compacted every five. Nobody chooses calls at random: each node has a beat of its own.
+Each node renews its Lease every ten seconds and reports its status every five minutes. Both updates pass through an API
+server, which sends a compare-and-swap on the last revision that it saw. API servers watch both kinds of objects, list
+the Leases once a minute and compact the history every five minutes. Calls are not chosen at random. Each node follows
+its own schedule.
 """
 
 from __future__ import annotations
@@ -21,14 +22,14 @@ from .templates import Shape
 
 RENEW_SECONDS = 10.0
 RENEW_JITTER_SECONDS = 0.4
-"""A kubelet waits for ten seconds and up to 4% more."""
+"""A kubelet adds up to 4% of jitter to its ten-second renewal interval."""
 STATUS_SECONDS = 300.0
 LOST_SECONDS = 40.0
-"""After which Kubernetes takes a node that is not heard for lost."""
+"""Time without a Lease renewal after which Kubernetes considers a node lost."""
 LIST_SECONDS = 60.0
 COMPACT_SECONDS = 300.0
 CALL_SECONDS = 10.0
-"""After which a kubelet gives a call up."""
+"""The kubelet's request timeout."""
 _LEASE_BYTES = 300
 _STATUS_BYTES = 2_048
 _NAME = b"node-"
@@ -37,7 +38,7 @@ _DIGITS = 8
 
 @dataclass(frozen=True)
 class Heartbeats:
-    """So many nodes, and what their API servers do beside."""
+    """The parameters of the node heartbeat workload: the number of nodes and the behaviour of their API servers."""
 
     nodes: int
     api_servers: int = 3
@@ -50,16 +51,16 @@ class Heartbeats:
 
     @property
     def leases(self) -> Shape:
-        """The nodes' Lease objects."""
+        """The key and value layout of the nodes' Lease objects."""
         return self._shape(b"registry/leases/kube-node-lease/", _LEASE_BYTES)
 
     @property
     def statuses(self) -> Shape:
-        """The nodes' own objects."""
+        """The key and value layout of the Node objects."""
         return self._shape(b"registry/minions/", _STATUS_BYTES)
 
     def plan(self) -> LoadPlan:
-        """What is sent, and how often."""
+        """Returns the workload's operations, their schedules and its watches."""
         leases, statuses = self.leases, self.statuses
         update = cas_operation(stamped=True, weight=0)
         renewals = Beat(RENEW_SECONDS, RENEW_JITTER_SECONDS, self.nodes, LOST_SECONDS)
@@ -76,7 +77,7 @@ class Heartbeats:
 
 
 class Compactor:
-    """Compacts as API servers do: every five minutes what was there five minutes before."""
+    """Compacts as kube-apiserver does: every five minutes, up to the revision that was current five minutes earlier."""
 
     def __init__(self, target: Target, key: bytes) -> None:
         self._target = target
@@ -86,7 +87,7 @@ class Compactor:
         self._may = True
 
     def look(self) -> None:
-        """Compacts, if it is time."""
+        """Compacts the history if a compaction is due. An error disables further compactions."""
         if not self._may or time.monotonic() - self._at < COMPACT_SECONDS:
             return
         try:
@@ -99,7 +100,7 @@ class Compactor:
 
 @dataclass(frozen=True)
 class Heard:
-    """How the nodes fared."""
+    """The result of one run of the node heartbeat workload."""
 
     heartbeats: Heartbeats
     outcome: Outcome
@@ -110,29 +111,33 @@ class Heard:
 
     @property
     def renewals(self) -> Histogram:
-        """From when they were due."""
+        """The latencies of Lease renewals, measured from the time at which each renewal was due."""
         return self._of("renewal").latency  # type: ignore[no-any-return]
 
     @property
     def missed(self) -> int:
-        """Renewals that failed, or that the store refused or never got."""
+        """The number of renewals that failed, hit a revision conflict or were never sent."""
         renewal = self._of("renewal")
         return int(renewal.failed + renewal.missed + self.outcome.snapshot.unsent)
 
     @property
     def lost(self) -> int:
-        """How often a node was not heard for so long that Kubernetes takes it for lost."""
+        """The number of times that a node went without a renewal long enough for Kubernetes to consider it lost."""
         return int(self._of("renewal").lost)
 
     def within(self, p999_seconds: float) -> bool:
-        """Whether the store carries these nodes: all renewals came through, and in time; no API server fell behind."""
+        """Returns True if the store sustained this number of nodes.
+
+        That requires that all calls succeeded, that the p99.9 renewal latency is at most `p999_seconds`, and that the
+        API servers received every watch event.
+        """
         snapshot = self.outcome.snapshot
         complete = not (self.missed or self.outcome.errors or snapshot.failure)
         followed = snapshot.events.count >= snapshot.events_expected
         return complete and followed and self.renewals.percentile(99.9) <= p999_seconds * 1e9
 
     def in_short(self) -> str:
-        """What the verdict rests on."""
+        """Returns a one-line summary of the measurements that decide whether the trial passed."""
         parts = [f"p99.9 of renewals {self.renewals.percentile(99.9) / 1e6:.1f} ms"]
         if self.missed:
             parts.append(f"{self.missed:,} missed")
@@ -142,7 +147,7 @@ class Heard:
         return ", ".join(parts)
 
     def as_json(self) -> dict[str, Any]:
-        """Everything that was measured."""
+        """Returns all measurements as a JSON-serializable dictionary."""
         of_nodes = {
             "nodes": self.heartbeats.nodes,
             "api_servers": self.heartbeats.api_servers,
@@ -152,7 +157,7 @@ class Heard:
         return {**of_nodes, **report.as_json(self.outcome)}
 
     def as_text(self) -> str:
-        """A few lines for people."""
+        """Returns a short human-readable report."""
         snapshot = self.outcome.snapshot
         beats, seconds = self.heartbeats, snapshot.elapsed_seconds
         lines = [f"{beats.nodes:,} nodes and {beats.api_servers} API servers, {seconds:.0f} s:", _HEAD]
@@ -187,7 +192,7 @@ def hear(
     watching: Watching | None = None,
     look_seconds: float = 1.0,
 ) -> Heard:
-    """Makes the nodes' objects, as far as they are not there, and lets the nodes live for the size's duration."""
+    """Creates any missing Lease and Node objects, then runs the heartbeat workload for the duration in `size`."""
     size = replace(size, key_space=heartbeats.nodes, total=None, rate=None)
     for shape in (heartbeats.leases, heartbeats.statuses):
         if put := grow(target, size, shape):

@@ -1,4 +1,4 @@
-"""Options that all loads of ``raftkv bench`` have, and what their values may be."""
+"""The options shared by all workloads of ``raftkv bench``, and the parsers for option values."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _MAX_CLIENTS = 100_000
 
 
 def whole(least: int, most: int = 1 << 62) -> Callable[[str], int]:
-    """Reads a whole number within limits."""
+    """Returns a parser for an integer from `least` to `most`, inclusive."""
 
     def parse(text: str) -> int:
         try:
@@ -29,12 +29,12 @@ def whole(least: int, most: int = 1 << 62) -> Callable[[str], int]:
 
 
 def node_count(text: str) -> int:
-    """A number of nodes; 0: as many as there can be."""
+    """Parses the value of ``--nodes``. ``max`` yields 0, which requests a search for the maximum."""
     return 0 if text == "max" else whole(1, MOST_NODES)(text)
 
 
 def seconds(text: str) -> float:
-    """Reads a time such as 500ms."""
+    """Parses a duration such as 500ms and returns it in seconds."""
     units = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0}
     number, factor = text, 1.0
     for unit, length in units.items():
@@ -51,7 +51,7 @@ def seconds(text: str) -> float:
 
 
 def ratio(parts: int) -> Callable[[str], tuple[int, ...]]:
-    """Reads so many numbers with colons between them."""
+    """Returns a parser for a ratio of `parts` colon-separated numbers, such as 1:9."""
 
     def parse(text: str) -> tuple[int, ...]:
         numbers = text.split(":")
@@ -63,7 +63,7 @@ def ratio(parts: int) -> Callable[[str], tuple[int, ...]]:
 
 
 def common() -> argparse.ArgumentParser:
-    """The options of all loads."""
+    """Returns a parent parser with the options shared by all workloads."""
     parser = argparse.ArgumentParser(add_help=False)
     server = parser.add_argument_group("server")
     server.add_argument("--endpoints", default="127.0.0.1:2379", help="comma-separated HOST:PORT or URLs")

@@ -1,4 +1,4 @@
-"""What a load has measured, for people (in the form that etcd's benchmark made familiar) and for programs."""
+"""Formats benchmark results as text, in the layout of etcd's benchmark tool, and as JSON."""
 
 from __future__ import annotations
 
@@ -16,16 +16,16 @@ _BAR_WIDTH = 40
 _CODES: dict[int, str] = {code.value[0]: code.name for code in grpc.StatusCode}
 UNIMPLEMENTED = 12
 BUSY_SHARE = 0.9
-"""From this share of one processor on the generator may have been the limit."""
+"""Fraction of one CPU at or above which the load generator itself may have been the bottleneck."""
 
 
 def code_name(code: int) -> str:
-    """A gRPC status code by name."""
+    """Returns the name of a gRPC status code."""
     return _CODES.get(code, f"CODE_{code}")
 
 
 def summary(histogram: Histogram, seconds: float) -> dict[str, float]:
-    """The figures of a histogram in seconds."""
+    """Returns the summary statistics of a latency histogram, with times in seconds."""
     count = histogram.count
     mean = histogram.sum_ns / count if count else 0.0
     variance = max(0.0, histogram.sum_squares / count - mean * mean) if count else 0.0
@@ -41,7 +41,7 @@ def summary(histogram: Histogram, seconds: float) -> dict[str, float]:
 
 
 def as_json(outcome: Outcome) -> dict[str, Any]:
-    """Everything that was measured; latencies in seconds."""
+    """Returns all measurements as a JSON-serializable dictionary, with latencies in seconds."""
     snapshot = outcome.snapshot
     whole = outcome.all_latencies()
     operations = {}
@@ -100,7 +100,7 @@ def _errors_by_code(outcome: Outcome) -> dict[str, int]:
 
 
 def as_text(outcome: Outcome, *, precise: bool) -> str:
-    """The report for people."""
+    """Returns the human-readable report."""
     snapshot = outcome.snapshot
     digits = ".9f" if precise else ".4f"
     lines: list[str] = []
@@ -143,7 +143,10 @@ def _section(title: str, histogram: Histogram, seconds: float, digits: str, unit
 
 
 def _bars(histogram: Histogram, digits: str) -> list[str]:
-    """Ten bars between the fastest and the slowest; a bucket counts where its middle lies."""
+    """Returns the lines of a bar chart that divides the range from the fastest to the slowest latency into ten steps.
+
+    Each histogram bucket is counted in the bar that contains its midpoint.
+    """
     low, high = histogram.min_ns, histogram.max_ns
     step = max(1, math.ceil((high - low) / _BARS))
     counts = [0] * (_BARS + 1)
@@ -158,7 +161,7 @@ def _bars(histogram: Histogram, digits: str) -> list[str]:
 
 
 def trouble(outcome: Outcome) -> list[str]:
-    """Errors, and what else is to be known of a run."""
+    """Returns the report lines for a run's errors and for caveats about its results."""
     return [*_error_lines(outcome), *_notes(outcome)]
 
 

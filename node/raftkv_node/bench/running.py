@@ -1,4 +1,4 @@
-"""Runs a load: keys first, where it reads, then the load, with progress; Ctrl-C ends it early."""
+"""Prepares the keys that a workload reads, runs the workload and reports progress. Ctrl-C stops the run early."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _FILL_CLIENTS = 200
 
 @dataclass(frozen=True)
 class Size:
-    """How much of a load, and with how many clients."""
+    """The size of a workload: its concurrency, length, rate and key space."""
 
     clients: int = 100
     connections: int = 10
@@ -29,19 +29,19 @@ class Size:
     rate: float | None = None
     key_space: int = 100_000
     sequential: bool = False
-    """Keys in turn, not at random."""
+    """Whether keys are chosen in sequence instead of at random."""
     ordered: bool = False
-    """Keys sort as their numbers do, and are not spread out."""
+    """Whether keys sort in the order of their numbers instead of being scattered over the key range."""
     new_keys: float = 0.0
-    """Share of the puts that create a key."""
+    """The fraction of puts that create a new key."""
     call_timeout_seconds: float = 10.0
     seed: int = 0
-    """0: another one each time."""
+    """The seed for choosing keys. 0 selects a different seed for each run."""
 
 
 @dataclass(frozen=True)
 class Interval:
-    """A stretch of the time line."""
+    """The statistics of one interval of a run's timeline."""
 
     at_seconds: float
     calls: int
@@ -54,7 +54,7 @@ class Interval:
 
 @dataclass
 class Outcome:
-    """What a load has measured."""
+    """The results of a workload run."""
 
     plan: LoadPlan
     size: Size
@@ -62,12 +62,12 @@ class Outcome:
     snapshot: LoadSnapshot
     interrupted: bool
     cpu_seconds: float
-    """Processor time of this process during the load."""
+    """CPU time that this process used during the run."""
     wall_seconds: float
     intervals: list[Interval] = field(default_factory=list)
 
     def all_latencies(self) -> Histogram:
-        """The latencies of all successful calls."""
+        """Returns one histogram with the latencies of all successful calls."""
         return merged([one.latency for one in self.snapshot.operations])
 
     @property
@@ -79,7 +79,7 @@ Watching = Callable[[LoadSnapshot, Interval], None]
 
 
 def merged(parts: list[Histogram]) -> Histogram:
-    """One histogram of several."""
+    """Returns a new histogram that combines the given histograms."""
     whole = Histogram()
     for part in parts:
         whole.merge(part)
@@ -87,11 +87,11 @@ def merged(parts: list[Histogram]) -> Histogram:
 
 
 def build(target: Target, plan: LoadPlan, size: Size, shape: Shape) -> Load:
-    """The native load, not yet started.
+    """Creates the native load generator for a plan, without starting it.
 
     Raises:
-        TargetError: when an endpoint cannot be reached.
-        ValueError: when sizes do not go together.
+        TargetError: if an endpoint is unreachable.
+        ValueError: if the size parameters are inconsistent.
     """
     load = Load(
         target.addresses(),
@@ -132,7 +132,7 @@ def run(
     watching: Watching | None = None,
     look_seconds: float = _LOOK_SECONDS,
 ) -> Outcome:
-    """Runs a load to its end, or to Ctrl-C; ``watching`` is told what happened in each interval."""
+    """Runs a workload until it finishes or Ctrl-C is pressed. Calls ``watching`` with each interval's statistics."""
     load = build(target, plan, size, shape)
     intervals: list[Interval] = []
     interrupted = False
@@ -180,7 +180,7 @@ def _watch(load: Load, look_seconds: float, intervals: list[Interval], watching:
 
 
 def fill(target: Target, size: Size, shape: Shape) -> int:
-    """Puts each key of the key space that a load wants to read, unless they are there; how many were put."""
+    """Writes every key of the key space, unless enough keys already exist. Returns the number of keys written."""
     if target.count(shape.prefix, shape.end) >= size.key_space:
         return 0
     _once_for_each(target, loads.put(), size, shape)
@@ -188,8 +188,10 @@ def fill(target: Target, size: Size, shape: Shape) -> int:
 
 
 def grow(target: Target, size: Size, shape: Shape) -> int:
-    """Puts those keys of the key space that come after the ones that are there; how many were put. Of a larger one none
-    stays: lists would read all of it."""
+    """Extends the existing keys to the size of the key space. Returns the number of keys written.
+
+    If there are more keys than the key space holds, all are deleted first, because lists would also read the surplus.
+    """
     there = target.count(shape.prefix, shape.end)
     if there > size.key_space:
         target.delete(shape.prefix, shape.end)
@@ -204,12 +206,12 @@ def grow(target: Target, size: Size, shape: Shape) -> int:
 
 
 def grant(target: Target, plan: LoadPlan, size: Size, shape: Shape) -> None:
-    """Grants the leases that a load is to keep alive, one for each number of the key space."""
+    """Grants the leases that a keep-alive workload renews, one for each number in the key space."""
     _once_for_each(target, loads.chosen_leases(plan.first_lease), size, shape)
 
 
 def _once_for_each(target: Target, plan: LoadPlan, size: Size, shape: Shape) -> None:
-    """One call for each number of the key space; none may fail."""
+    """Makes one call for each number in the key space. Raises `TargetError` if any call fails."""
     _prepare(target, plan, replace(size, total=size.key_space, sequential=True, new_keys=0.0), shape)
 
 
@@ -225,14 +227,14 @@ def _prepare(target: Target, plan: LoadPlan, size: Size, shape: Shape) -> None:
 
 
 class Progress:
-    """A line about what is going on, on stderr."""
+    """Prints a progress line to stderr."""
 
     def __init__(self, size: Size, *, in_place: bool) -> None:
         self._size = size
         self._in_place = in_place
 
     def __call__(self, snapshot: LoadSnapshot, interval: Interval) -> None:
-        """Shows an interval."""
+        """Prints the progress after one interval."""
         done = sum(one.latency.count + one.failed for one in snapshot.operations)
         parts = [f"{done:,} calls"]
         if self._size.total:
@@ -256,6 +258,6 @@ class Progress:
         )
 
     def end(self) -> None:
-        """Leaves the line."""
+        """Erases the progress line if it was being updated in place."""
         if self._in_place:
             print(f"\r{'':<100}\r", end="", file=sys.stderr, flush=True)

@@ -1,4 +1,4 @@
-"""The server that a load is for: endpoints, certificates, the leader."""
+"""The server under test: its endpoints, TLS settings, authentication and leader lookup."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ _CHANNEL_OPTIONS = [("grpc.enable_http_proxy", 0), ("grpc.max_receive_message_le
 
 
 class TargetError(Exception):
-    """The server cannot be reached or used as asked; the text says why, for people."""
+    """The server is unreachable or cannot be used as requested. The message is meant for the user."""
 
 
 @dataclass(frozen=True)
@@ -40,7 +40,7 @@ class Endpoint:
 
 @dataclass(frozen=True)
 class Target:
-    """All endpoints, and how to speak to them."""
+    """The endpoints of the server under test and the settings for connecting to them."""
 
     endpoints: tuple[Endpoint, ...]
     secure: bool = False
@@ -49,17 +49,20 @@ class Target:
     key: Path | None = None
     timeout_seconds: float = 10.0
     token: str | None = None
-    """Of a user who has logged in."""
+    """The auth token of the authenticated user, if any."""
 
     @property
     def _metadata(self) -> tuple[tuple[str, str], ...]:
         return (("token", self.token),) if self.token else ()
 
     def logged_in(self, name: str, password: str) -> Target:
-        """The same for a user. Where nobody has to log in, it is used without, as by other clients.
+        """Authenticates and returns a copy of this target with the auth token.
+
+        If authentication is disabled on the server, the target is returned unchanged, as other clients also continue
+        without a token.
 
         Raises:
-            TargetError: when the server does not know him by that password.
+            TargetError: if authentication fails.
         """
         with self.channel(self.endpoints[0]) as channel:
             stub = rpc_pb2_grpc.AuthStub(channel)  # type: ignore[no-untyped-call]
@@ -73,7 +76,7 @@ class Target:
         return replace(self, token=answer.token)
 
     def tls(self) -> TlsConfig | None:
-        """For the native clients; None without TLS."""
+        """Returns the TLS configuration for the native clients, or None if TLS is not used."""
         if not self.secure:
             return None
         try:
@@ -94,7 +97,7 @@ class Target:
         return Path(known)
 
     def channel(self, endpoint: Endpoint) -> grpc.Channel:
-        """A channel for single calls."""
+        """Returns a gRPC channel for individual calls outside the measured workload."""
         address, named = grpc_target(str(endpoint))
         if not self.secure:
             return grpc.insecure_channel(address, _CHANNEL_OPTIONS)
@@ -109,14 +112,17 @@ class Target:
         return grpc.secure_channel(address, credentials, [*_CHANNEL_OPTIONS, *named])
 
     def addresses(self) -> list[tuple[str, str, str]]:
-        """For the native clients: IP and port, authority, host that the certificate must name. Each is tried."""
+        """Checks that each endpoint accepts connections and returns the addresses for the native clients.
+
+        Each address consists of IP:PORT, the HTTP/2 ``:authority``, and the host name that the certificate must match.
+        """
         return [(_reachable(one, self.timeout_seconds), str(one), one.host) for one in self.endpoints]
 
     def leader_only(self) -> Target:
-        """The same with the leader as only endpoint.
+        """Returns a copy of this target whose only endpoint is the leader's.
 
         Raises:
-            TargetError: when none of the endpoints is the leader's.
+            TargetError: if none of the endpoints belongs to the leader.
         """
         leaders = []
         for endpoint in self.endpoints:
@@ -133,11 +139,11 @@ class Target:
         return replace(self, endpoints=(leaders[-1],))
 
     def revision(self, key: bytes = b"\0") -> int:
-        """The store's revision now, by way of a key that the user may read."""
+        """Returns the store's current revision. `key` must be a key that the user is allowed to read."""
         return int(self._call("Range", rpc_pb2.RangeRequest(key=key, count_only=True)).header.revision)
 
     def compact(self, revision: int) -> None:
-        """Has the history before a revision thrown away, unless somebody else has done it."""
+        """Compacts the history before `revision`. It is not an error if that revision is already compacted."""
         try:
             self._call("Compact", rpc_pb2.CompactionRequest(revision=revision))
         except TargetError as error:
@@ -145,7 +151,7 @@ class Target:
                 raise
 
     def delete(self, key: bytes, range_end: bytes) -> None:
-        """Deletes what is in a range."""
+        """Deletes all keys in a range."""
         self._call("DeleteRange", rpc_pb2.DeleteRangeRequest(key=key, range_end=range_end))
 
     def _call(self, method: str, request: Any) -> Any:
@@ -157,7 +163,7 @@ class Target:
                 raise TargetError(f"{self.endpoints[0]}: {describe(error)}") from error
 
     def revisions(self, key: bytes, range_end: bytes) -> Iterator[tuple[bytes, int]]:
-        """The keys of a range and their revisions, in pages."""
+        """Yields each key in a range with its `mod_revision`, reading the range in pages."""
         with self.channel(self.endpoints[0]) as channel:
             stub = rpc_pb2_grpc.KVStub(channel)  # type: ignore[no-untyped-call]
             more = True
@@ -173,22 +179,22 @@ class Target:
                 more = answer.more
 
     def count(self, key: bytes, range_end: bytes) -> int:
-        """How many keys there are in a range."""
+        """Returns the number of keys in a range."""
         return int(self._call("Range", rpc_pb2.RangeRequest(key=key, range_end=range_end, count_only=True)).count)
 
 
 def describe(error: grpc.RpcError) -> str:
-    """A failed call, in one line."""
+    """Returns a one-line description of a failed gRPC call."""
     if isinstance(error, grpc.Call):
         return f"{error.code().name}: {error.details()}"
     return str(error)
 
 
 def parse_endpoints(text: str) -> tuple[tuple[Endpoint, ...], bool]:
-    """Comma-separated ``HOST:PORT`` or URLs, and whether they are https.
+    """Parses a comma-separated list of ``HOST:PORT`` or URLs. Returns the endpoints and whether they use https.
 
     Raises:
-        ValueError: with a text for people.
+        ValueError: if the list is invalid. The message is meant for the user.
     """
     found, schemes = [], set()
     for part in text.split(","):

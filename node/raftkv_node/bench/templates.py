@@ -1,7 +1,8 @@
-"""Protobuf messages with gaps: bodies that the native load generator fills in without knowing the message.
+"""Request templates: serialized protobuf messages with placeholders that the native load generator fills in.
 
-Where the gaps are is found by making each message more than once: the bytes that change when one filling changes are
-that filling's. So nothing here depends on how protobuf lays a message out, except that fillings have a fixed length.
+The generator does not know the message types. To locate a placeholder, the message is serialized again with only that
+placeholder changed, and the differing bytes give its position. This module therefore assumes nothing about the protobuf
+encoding, except that each placeholder has a fixed length.
 """
 
 from __future__ import annotations
@@ -14,10 +15,10 @@ from typing import Protocol
 _STAMP_BYTES = 16
 _FRESH_BYTES = 8
 _VARINT_BYTES = 10
-# The native side spreads keys by a multiplication, which the second one takes back.
+# The native generator scatters key numbers by multiplying them by `_SPREAD`. `_GATHER` is the modular inverse.
 _SPREAD = 0x9E37_79B9_7F4A_7C15
 _GATHER = pow(_SPREAD, -1, 1 << 64)
-# Both take ten bytes as varints; the last of them is the same, all others differ.
+# Both numbers encode as ten-byte varints. Their last bytes are equal, and all other bytes differ.
 _NUMBERS = (-1, -(1 << 63))
 
 
@@ -29,7 +30,7 @@ class Message(Protocol):
 
 @dataclass(frozen=True)
 class Shape:
-    """What keys and values look like."""
+    """The layout of a workload's keys and values: the key prefix and the sizes."""
 
     prefix: bytes
     key_bytes: int
@@ -37,20 +38,20 @@ class Shape:
 
     @property
     def digits(self) -> int:
-        """Hexadecimal digits of a key, after the prefix."""
+        """The number of hexadecimal digits at the end of a key that encode the key's number."""
         return min(16, self.key_bytes - len(self.prefix))
 
     @property
     def stem(self) -> bytes:
-        """What all keys begin with: the prefix, filled up to the length of keys."""
+        """The part that all keys share: the prefix, padded with zeros so that keys have the configured length."""
         return self.prefix + b"0" * (self.key_bytes - len(self.prefix) - self.digits)
 
     def key(self, number: int) -> bytes:
-        """The key that a number stands for, where keys are spread."""
+        """Returns the key for a key number when keys are scattered (not `ordered`)."""
         return b"%s%0*x" % (self.stem, self.digits, number * _SPREAD % 16**self.digits)
 
     def number(self, key: bytes, *, ordered: bool) -> int | None:
-        """The number that a key stands for; None when it is not one of these keys."""
+        """Returns the number that a key encodes, or None if the key does not have this layout."""
         if len(key) != self.key_bytes or not key.startswith(self.stem):
             return None
         try:
@@ -61,7 +62,7 @@ class Shape:
 
     @property
     def end(self) -> bytes:
-        """The end of the range of all keys."""
+        """The exclusive end of the range that contains all keys with the prefix."""
         return _after(self.prefix)
 
 
@@ -71,12 +72,12 @@ def _after(prefix: bytes) -> bytes:
 
 
 class Filling:
-    """Gives placeholders for what is filled in; one of them may be changed, to see where it is."""
+    """Supplies the placeholders for building a message. The placeholder `changed` gets other bytes, to locate it."""
 
     def __init__(self, shape: Shape, changed: tuple[str, int] | None = None) -> None:
         self.shape = shape
         self.used: dict[tuple[str, int], int] = {}
-        """Kind and argument of each filling, and its length."""
+        """The length in bytes of each requested placeholder, by kind and argument."""
         self._changed = changed
 
     def _bytes(self, kind: str, argument: int, length: int) -> bytes:
@@ -88,11 +89,12 @@ class Filling:
         return _NUMBERS[self._changed == (kind, 0)]
 
     def key(self, offset: int = 0) -> bytes:
-        """A key: the call's, or one so many after it."""
+        """Returns a placeholder for the key whose number is the call's key number plus `offset`."""
         return self.shape.stem + self._bytes("key", offset, self.shape.digits)
 
     def value(self, *, stamped: bool = False) -> bytes:
-        """A value that is another one each time; stamped: it tells when it was sent."""
+        """Returns a placeholder for a value that differs in each call. A `stamped` value carries the call's
+        timestamp."""
         size = self.shape.value_bytes
         filler = random.Random(7).randbytes(size)
         if stamped:
@@ -101,28 +103,28 @@ class Filling:
         return self._bytes("random", fresh, fresh) + filler[fresh:] if fresh else b""
 
     def key_number(self) -> int:
-        """The number remembered for the call's key."""
+        """Returns a placeholder for the number stored for the call's key, such as its last-seen revision."""
         return self._number("key_number")
 
     def client_number(self) -> int:
-        """The number that the client remembers."""
+        """Returns a placeholder for the number that the client captured from an earlier response."""
         return self._number("client_number")
 
     def client_key(self) -> bytes:
-        """The key that the client remembers."""
+        """Returns a placeholder for the key that the client captured from an earlier response."""
         return self._bytes("client_bytes", self.shape.key_bytes, self.shape.key_bytes)
 
 
 @dataclass(frozen=True)
 class Template:
-    """A body, and what is written over it: kind, first byte, argument."""
+    """A serialized request and the patches to write over it, each as (kind, byte offset, argument)."""
 
     body: bytes
     patches: list[tuple[str, int, int]]
 
 
 def template(shape: Shape, make: Callable[[Filling], Message]) -> Template:
-    """The template of the message that ``make`` makes with the fillings that it asks for."""
+    """Returns the template of the message that ``make`` builds, with a patch for each placeholder that it uses."""
     plain = Filling(shape)
     body = make(plain).SerializeToString()
     patches = []

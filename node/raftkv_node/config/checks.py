@@ -18,7 +18,7 @@ _TLS_FILES = (
 
 
 def check(config: NodeConfig, given: Collection[str]) -> None:
-    """Run the checks that apply to every start. `given` holds the names of the settings that were set explicitly."""
+    """Runs the checks that apply to every start. `given` holds the names of the settings that were set explicitly."""
     if not config.name:
         raise ConfigError("--name is empty")
     _check_urls(config)
@@ -33,8 +33,10 @@ def check(config: NodeConfig, given: Collection[str]) -> None:
 
 
 def check_founding(config: NodeConfig) -> None:
-    """Whether --initial-cluster makes sense, for a member that follows it: only the first start does, so that a member
-    that has moved need not change it. Raises :class:`ConfigError`."""
+    """Checks the bootstrap settings, such as --initial-cluster. Raises :class:`ConfigError` if they are unusable.
+
+    Only a member's first start uses them, so a member whose URLs have changed does not need to update them.
+    """
     if config.bootstrap_refusal:
         raise ConfigError(config.bootstrap_refusal)
     if not config.operated:
@@ -44,7 +46,7 @@ def check_founding(config: NodeConfig) -> None:
 def check_founders(
     name: str, advertised: Iterable[Address], initial_cluster: Sequence[tuple[str, tuple[str, ...]]]
 ) -> None:
-    """Whether a member of that name, at these peer URLs, is one of those that found the cluster."""
+    """Checks that --initial-cluster lists this member with exactly its advertised peer URLs, and no URL twice."""
     members = dict(initial_cluster)
     if name not in members:
         raise ConfigError(f"--initial-cluster does not name this member ({name})")
@@ -116,7 +118,7 @@ def _check_tls(config: NodeConfig) -> None:
 
 
 def _check_certificate(config: NodeConfig, side: str, urls: Sequence[Address], modes: Sequence[str]) -> None:
-    """Listeners that use TLS need a certificate."""
+    """Checks that a certificate is configured if any of the listeners uses TLS."""
     _check_pair(config, side)
     if getattr(config, f"{side}cert_file") or getattr(config, f"{side}auto_tls"):
         return
@@ -135,7 +137,10 @@ def _check_pair(config: NodeConfig, prefix: str) -> None:
 
 
 def _check_verification(config: NodeConfig, side: str, ca: str, switches: Sequence[str]) -> None:
-    """Without a CA no certificate is requested, so a restriction on certificates would silently let everybody in."""
+    """Checks that each restriction on certificates has a CA, and that the restrictions do not conflict.
+
+    Without a CA no certificate is requested, so a restriction would silently admit everybody.
+    """
     common_names, hostnames = f"{side}_cert_allowed_cn", f"{side}_cert_allowed_hostname"
     for field in (*switches, f"{side}_crl_file", common_names, hostnames):
         if getattr(config, field) and getattr(config, ca) is None:

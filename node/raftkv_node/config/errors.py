@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 EXIT_USAGE = 64
-"""Exit code of a command line, environment or configuration that cannot be used (sysexits' EX_USAGE)."""
+"""Exit code for an invalid command line, environment or configuration (EX_USAGE in sysexits.h)."""
 
 
 class ConfigError(ValueError):
-    """The configuration cannot be used; the text is one sentence for a person."""
+    """The configuration is invalid. The message is one sentence for the user."""

@@ -37,7 +37,7 @@ class Entry(NamedTuple):
 
 
 def read(path: Path) -> list[Entry]:
-    """Return the file's entries, in order of precedence.
+    """Returns the file's entries, in order of precedence.
 
     Raises:
         ValueError: the file cannot be read or parsed.
@@ -60,7 +60,11 @@ def read(path: Path) -> list[Entry]:
 
 
 def _check_common_names(key: str, names: list[Any]) -> None:
-    """The list is later split at commas and stripped. That would admit other names than etcd does, or all of them."""
+    """Raises ValueError for an allowed common name that is empty, or has a comma or surrounding spaces.
+
+    The list is later split at commas and stripped. Such an entry would then admit other names than etcd does, or all
+    names.
+    """
     for name in (_text(key, one) for one in names):
         if values.names(name) != (name,):
             raise ValueError(
@@ -77,7 +81,7 @@ def _flag_of(key: str) -> Flag | None:
 
 
 def _document(path: Path) -> Mapping[Any, Any]:
-    import yaml  # only who has such a file pays for it
+    import yaml  # imported lazily, so that a start without a configuration file does not pay for it
 
     try:
         with path.open("rb") as file:
@@ -95,7 +99,7 @@ def _document(path: Path) -> Mapping[Any, Any]:
 
 
 def _leaves(section: Mapping[Any, Any], prefix: str = "") -> Iterator[tuple[str, Any]]:
-    """Yield each key, as ``section.key``, with its value."""
+    """Yields each key, as ``section.key``, with its value."""
     for name, value in section.items():
         key = f"{prefix}{name}"
         if key.lower() not in _SECTIONS or value is None:
@@ -107,7 +111,7 @@ def _leaves(section: Mapping[Any, Any], prefix: str = "") -> Iterator[tuple[str,
 
 
 def _text(key: str, value: Any) -> str:
-    """As it would stand behind the flag."""
+    """Converts a YAML value to the text that the corresponding flag would take."""
     if isinstance(value, bool):
         return str(value).lower()
     if isinstance(value, list):

@@ -21,7 +21,10 @@ class Settings:
     """The settings given to ``raftkv node``. Each value is valid, but their combination is not yet checked."""
 
     def __init__(self, arguments: Sequence[str], environment: Mapping[str, str] | None = None) -> None:
-        """Raises `ConfigError` for an unknown flag or an invalid value. `environment` defaults to the process's."""
+        """Parses the settings. `environment` defaults to the process's environment.
+
+        Raises `ConfigError` for an unknown flag or an invalid value.
+        """
         self._given = collect(arguments, os.environ if environment is None else environment)
         self.unchecked = _build(self._given)
         self._findings = {name: self._judge(value) for name, value in self._given.values.items()}
@@ -33,7 +36,7 @@ class Settings:
         return Finding((value.source,), *(verdict or usual))
 
     def checked(self) -> NodeConfig:
-        """Return the configuration. Raises `ConfigError` for a refused setting or an invalid combination."""
+        """Returns the configuration. Raises `ConfigError` for a refused setting or an invalid combination."""
         config = self.unchecked
         for name, (names, treatment, reason) in self._findings.items():
             if treatment is Treatment.REFUSED:
@@ -45,15 +48,15 @@ class Settings:
         return config
 
     def ignore(self, name: str, reason: str) -> None:
-        """Record that a given setting has no effect, for a reason that depends on the data directory."""
+        """Records that a given setting has no effect, for a reason that depends on the data directory."""
         self._findings[name] = Finding(self._findings[name].names, Treatment.IGNORED, reason)
 
     def findings(self, *, bootstrapping: bool) -> list[Finding]:
-        """The treatment of everything that was given. `bootstrapping`: the data directory holds no member yet."""
+        """Returns the treatment of each given setting. `bootstrapping` means that the data directory is still empty."""
         return sorted([*self._effective(bootstrapping), *self._given.overridden])
 
     def warnings(self, *, bootstrapping: bool) -> list[Finding]:
-        """The findings to log at the start: settings that are unknown or lack some or all of their effect."""
+        """Returns the findings to log at startup: settings that are unknown, or are partly or fully ignored."""
         quiet = (Treatment.IMPLEMENTED, Treatment.REFUSED)
         return sorted(one for one in self._effective(bootstrapping) if one.treatment not in quiet)
 
@@ -69,7 +72,7 @@ class Settings:
         return found
 
     def texts(self) -> dict[str, str]:
-        """The given values of implemented settings. Other values are omitted because they may be passwords."""
+        """Returns the given values of implemented settings. Other values are omitted because they may be passwords."""
         return {flag.name: self._given.values[flag.name].text for flag in FLAGS if flag.name in self._given.values}
 
 
@@ -93,22 +96,22 @@ def _build(given: Given) -> NodeConfig:
 
 
 def parse_arguments(arguments: Sequence[str], environment: Mapping[str, str] | None = None) -> NodeConfig:
-    """The configuration of ``raftkv node ARGUMENTS``. Raises `ConfigError`."""
+    """Returns the checked configuration for ``raftkv node ARGUMENTS``. Raises `ConfigError` if it is invalid."""
     return Settings(arguments, environment).checked()
 
 
 def settings_given(arguments: Sequence[str], environment: Mapping[str, str] | None = None) -> dict[str, str]:
-    """The given values of implemented settings, by name. Raises `ConfigError`."""
+    """Returns the given values of implemented settings, by name. Raises `ConfigError` for an invalid setting."""
     return Settings(arguments, environment).texts()
 
 
 class Unheeded(NamedTuple):
-    """Flags, variables or keys that lack some or all of their effect, and the reason."""
+    """Flags, variables or file keys that are partly or fully ignored, and the reason."""
 
     names: tuple[str, ...]
     reason: str
 
 
 def unheeded(arguments: Sequence[str], environment: Mapping[str, str] | None = None) -> list[Unheeded]:
-    """The settings about which an existing member logs a warning. Raises `ConfigError`."""
+    """Returns the settings about which an existing member logs a warning. Raises `ConfigError` for an invalid one."""
     return [Unheeded(one.names, one.reason) for one in Settings(arguments, environment).warnings(bootstrapping=False)]

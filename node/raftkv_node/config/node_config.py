@@ -15,7 +15,10 @@ from raftkv_node.found_anew import FoundAnew
 
 @dataclass(frozen=True)
 class NodeConfig:
-    """A checked configuration; a field for each flag of the same name. Times in the units of the flag's text."""
+    """A member's configuration, with one field per flag of the same name.
+
+    Durations such as ``100ms`` are stored in seconds. Times that a flag takes as a plain number keep that flag's unit.
+    """
 
     config_file: Path | None
     name: str
@@ -113,22 +116,23 @@ class NodeConfig:
 
     @property
     def least_lease_seconds(self) -> int:
-        """A shorter lease is granted for so long: time for an election and a keep-alive, as with etcd."""
+        """The minimum lease TTL. As in etcd, shorter TTLs are raised to it to allow for an election and a
+        keep-alive."""
         return math.ceil(3 * self.election_ticks // 2 * self.heartbeat_interval / 1000)
 
     @property
     def election_ticks(self) -> int:
-        """The election timeout in heartbeats, at least two."""
+        """The election timeout in heartbeat intervals. The minimum is two."""
         return max(2, self.election_timeout // self.heartbeat_interval)
 
     @property
     def request_timeout_seconds(self) -> float:
-        """How long a request may wait for agreement: etcd's 5 s and two election timeouts."""
+        """The time that a request may wait for consensus. As in etcd, it is 5 s plus two election timeouts."""
         return 5.0 + 2 * self.election_timeout / 1000
 
     @property
     def compaction_seconds(self) -> float:
-        """History that is younger is kept, the rest compacted; 0: it is not compacted by time."""
+        """The seconds of history that periodic auto-compaction retains, or 0 if periodic compaction is off."""
         retention = self.auto_compaction_retention
         if self.auto_compaction_mode != "periodic":
             return 0.0
@@ -136,23 +140,27 @@ class NodeConfig:
 
     @property
     def compaction_revisions(self) -> int:
-        """So many revisions are kept, the rest compacted; 0: it is not compacted by their number."""
+        """The number of revisions that auto-compaction retains, or 0 if compaction by revision is off."""
         return int(self.auto_compaction_retention) if self.auto_compaction_mode == "revision" else 0
 
     @property
     def checks_at_start(self) -> bool:
-        """Whether data are compared before clients are served."""
+        """Whether the member runs the initial corruption check, which compares members' data, before serving
+        clients."""
         return self.initial_corrupt_check or self.feature_gates.get("InitialCorruptCheck", False)
 
     @property
     def checks_compactions(self) -> bool:
-        """Whether data are compared after compactions."""
+        """Whether the members' data is compared by hash after compactions."""
         return self.compact_hash_check_enabled or self.feature_gates.get("CompactHashCheck", False)
 
     @property
     def max_batch_bytes(self) -> int:
-        """Bytes of requests in one entry. With one request of the largest size beside it, an entry takes less than half
-        of the log buffer, so that it always finds room in one piece once the buffer is drained."""
+        """The maximum bytes of requests that are batched into one Raft entry.
+
+        Even with one additional request of the maximum size, an entry takes less than half of the log buffer. It
+        therefore always fits contiguously once the buffer is drained.
+        """
         return min(1 << 20, self.adr_size // 16)
 
     @property

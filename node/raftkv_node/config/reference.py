@@ -16,7 +16,7 @@ _SECTIONS = {
 
 
 def flags_help() -> str:
-    """The text of ``raftkv node --help``, as wide as the terminal."""
+    """Returns the text of ``raftkv node --help``, wrapped to the terminal width."""
     columns = max(get_terminal_size().columns - 1, 30)
 
     def entry(heading: str, text: str) -> list[str]:
@@ -32,7 +32,7 @@ def flags_help() -> str:
 
 
 def flags_markdown() -> str:
-    """The tables in ``docs/reference/flags.md``."""
+    """Returns the Markdown tables for ``docs/reference/flags.md``."""
     sections = []
     for treatment, (title, last_column) in _SECTIONS.items():
         has_defaults = treatment is Treatment.IMPLEMENTED

@@ -57,14 +57,14 @@ class Given:
     """Unknown variables and keys, and settings that a configuration file replaces."""
 
     def add(self, value: Value) -> None:
-        """Record a value. The first one for a setting takes precedence."""
+        """Records a value. The first value for a setting takes precedence."""
         first = self.values.setdefault(value.flag.name, value)
         if first.source != value.source:
             self.overridden.append(Finding((value.source,), Treatment.IGNORED, f"{first.source} takes precedence."))
 
 
 def collect(arguments: Sequence[str], environment: Mapping[str, str]) -> Given:
-    """Read all sources. Raises `ConfigError` for an unknown flag or an unreadable file."""
+    """Reads the settings from all sources. Raises `ConfigError` for an unknown flag or an unreadable file."""
     given = Given(unused=list(_unknown_variables(environment)))
     for value in reversed(_command_line(arguments)[0]):
         given.add(value)
@@ -76,12 +76,15 @@ def collect(arguments: Sequence[str], environment: Mapping[str, str]) -> Given:
 
 
 def requested_actions(arguments: Sequence[str]) -> set[str]:
-    """The `ACTIONS` on the command line. Raises `ConfigError` for an unknown flag."""
+    """Returns the `ACTIONS` that are on the command line. Raises `ConfigError` for an unknown flag."""
     return _command_line(arguments)[1]
 
 
 def _command_line(arguments: Sequence[str]) -> tuple[list[Value], set[str]]:
-    """Parse like Go's flag package: ``--name value``, ``--name=value``, one dash or two, bare switches."""
+    """Parses the command line into setting values and requested actions.
+
+    The syntax is that of Go's flag package: ``--name value``, ``--name=value``, one dash or two, and bare switches.
+    """
     found, actions = [], set()
     rest = list(arguments)
     while rest and rest != ["--"]:
@@ -106,7 +109,7 @@ def _command_line(arguments: Sequence[str]) -> tuple[list[Value], set[str]]:
 
 
 def parsed(parse: Callable[[str], Any], text: str, source: str) -> Any:
-    """Parse a value. The `ConfigError` for an invalid one names its source."""
+    """Parses a value. If it is invalid, raises a `ConfigError` that names its source."""
     try:
         return parse(text)
     except ValueError as error:

@@ -46,7 +46,7 @@ def _etcd(name: str, parse: Callable[[str], Any], default: str | None, text: str
 
 
 def _ignored(name: str, reason: str, **more: Any) -> Flag:
-    """Any value is accepted, because none is used."""
+    """Returns the row for an etcd setting that has no effect. Any value is accepted, because the value is not used."""
     return _etcd(name, str, None, reason, treatment=Treatment.IGNORED, **more)
 
 

@@ -9,14 +9,14 @@ from urllib.parse import urlsplit
 from raftkv_node.addresses import host_port
 
 HOST_MAX_CHARACTERS = 253
-"""Longest host of a URL, as of a name in DNS: URLs of members are part of every configuration."""
+"""Maximum length of a URL's host, as for a DNS name. Member URLs are stored in every cluster configuration."""
 
 _BARE_IPV6 = re.compile(r"^(https?://)([0-9A-Fa-f]*:[0-9A-Fa-f:]*:[0-9A-Fa-f.]*)(:[0-9]+/?)$")
 
 
 @dataclass(frozen=True)
 class Address:
-    """One URL to listen on or to advertise, taken apart."""
+    """A parsed listen URL or advertised URL."""
 
     scheme: str
     host: str
@@ -40,10 +40,10 @@ class Address:
 
 
 def parse_url(text: str) -> Address:
-    """An ``http://host:port`` URL (``https`` for TLS); a path is not allowed, as with etcd.
+    """Parses an ``http://host:port`` or ``https://host:port`` URL. As in etcd, a path is not allowed.
 
-    An IPv6 address may lack its brackets: a kubelet fills in ``http://$(POD_IP):2379`` as it is, and a port is always
-    there, so that the last colon is the port's.
+    An IPv6 address may omit its brackets, because the kubelet expands ``http://$(POD_IP):2379`` without adding them.
+    The port is mandatory, so the last colon always precedes the port.
     """
     try:
         parts = urlsplit(_BARE_IPV6.sub(r"\1[\2]\3", text.strip()))
@@ -74,7 +74,10 @@ def parse_client_urls(text: str) -> tuple[Address, ...]:
 
 
 def parse_initial_cluster(text: str) -> tuple[tuple[str, tuple[str, ...]], ...]:
-    """``n1=http://a:2380,n2=http://b:2380``: names and their peer URLs, in the order given; a name may repeat."""
+    """Parses ``n1=http://a:2380,n2=http://b:2380`` into member names with their peer URLs, in the order given.
+
+    A name is repeated to give a member several URLs.
+    """
     members: dict[str, list[str]] = {}
     for part in filter(None, (part.strip() for part in text.split(","))):
         name, separator, url = part.partition("=")

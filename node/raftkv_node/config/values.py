@@ -14,7 +14,7 @@ from raftkv_node.unheeded import nearest
 
 MOST_PREFIXES = 50
 PREFIX_MAX_BYTES = 256
-"""Of what --metrics-prefixes lists: each is a series, and part of every answer to a scrape."""
+"""Limits for --metrics-prefixes. Each prefix is a time series and appears in every scrape response."""
 
 _SIZE_UNITS = {"": 1, "k": 1000, "m": 1000**2, "g": 1000**3, "Ki": 1 << 10, "Mi": 1 << 20, "Gi": 1 << 30, "Ti": 1 << 40}
 _NANOSECONDS = {"ns": 1, "us": 1e3, "\u00b5s": 1e3, "ms": 1e6, "s": 1e9, "m": 60e9, "h": 3600e9}
@@ -38,7 +38,7 @@ _CIPHER_SUITES = (
 
 
 def size(text: str) -> int:
-    """Bytes of ``64Mi``, ``100m`` or a plain number."""
+    """Parses a size such as ``64Mi``, ``100m`` or a plain number, and returns it in bytes."""
     match = re.fullmatch(r"(\d+)(Ki|Mi|Gi|Ti|k|m|g|)", text.strip())
     if match is None:
         raise ValueError(f"{text!r} is not a size such as 64Mi")
@@ -67,7 +67,7 @@ def bcrypt_cost(text: str) -> int:
 
 
 def duration(text: str) -> float:
-    """Seconds of a duration in Go's syntax, for example ``100ms``, ``1.5s``, ``1h30m`` or ``0``."""
+    """Parses a duration in Go's syntax, such as ``100ms``, ``1.5s``, ``1h30m`` or ``0``, and returns it in seconds."""
     if text.strip() == "0":
         return 0.0
     parts = re.findall(r"(\d+\.?\d*|\.\d+)(ns|us|\u00b5s|ms|s|m|h)", text)
@@ -81,7 +81,11 @@ def duration_or_never(text: str) -> float | None:
 
 
 def retention(text: str) -> int | float:
-    """A whole number, whose unit is the mode's, or seconds of a duration: told apart by their types."""
+    """Parses --auto-compaction-retention.
+
+    A plain number is returned as an int, whose unit depends on the compaction mode. A duration is returned as a float,
+    in seconds. Callers distinguish the two by type.
+    """
     if not text:
         return 0
     if text.isascii() and text.isdigit():
@@ -93,7 +97,7 @@ def retention(text: str) -> int | float:
 
 
 def progress_interval(text: str) -> float:
-    """Seconds, as etcd takes them: 0 stands for the default, and less than 100 ms for that."""
+    """Parses the watch progress interval into seconds. As in etcd, 0 means 10 minutes and the minimum is 100 ms."""
     seconds = duration(text)
     return max(seconds, 0.1) if seconds else 600.0
 
@@ -107,7 +111,7 @@ def boolean(text: str) -> bool:
 
 
 def feature_gates(text: str) -> dict[str, bool]:
-    """``A=true,B=false``."""
+    """Parses a list of feature gates of the form ``A=true,B=false``."""
     gates = {}
     for part in filter(None, text.split(",")):
         name, separator, value = part.partition("=")
@@ -126,7 +130,7 @@ def names(text: str) -> tuple[str, ...]:
 
 
 def choice(*choices: str, **spellings: str) -> Callable[[str], str]:
-    """One of these words; `spellings` are others for them, as elsewhere."""
+    """Returns a parser that accepts one of `choices`. `spellings` maps alternative spellings to those choices."""
 
     def parse(text: str) -> str:
         text = spellings.get(text, text)
@@ -138,7 +142,7 @@ def choice(*choices: str, **spellings: str) -> Callable[[str], str]:
 
 
 def prefixes(text: str) -> tuple[bytes, ...]:
-    """Beginnings of keys, with commas; one in a key is written ``\\x2c``."""
+    """Parses a comma-separated list of key prefixes. A comma within a prefix is written ``\\x2c``."""
     found = tuple(dict.fromkeys(text_key(part) for part in text.split(",") if part))
     if len(found) > MOST_PREFIXES:
         raise ValueError(f"{len(found)} prefixes are more than {MOST_PREFIXES}")
@@ -149,7 +153,7 @@ def prefixes(text: str) -> tuple[bytes, ...]:
 
 
 def cluster_id(text: str) -> str:
-    """A cluster's id as it is shown: hexadecimal, without leading zeros."""
+    """Parses a cluster ID and returns it in display form: hexadecimal, without leading zeros."""
     if not text:
         return ""
     try:
@@ -165,17 +169,17 @@ def resolver(text: str) -> str:
 
 
 def optional_path(text: str) -> Path | None:
-    """A path. As in etcd, an empty value means unset."""
+    """Parses a path. As in etcd, an empty value means unset."""
     return Path(text) if text else None
 
 
 def validity_years(text: str) -> int:
-    """Years for which a generated certificate is valid. As in etcd's configuration file, 0 selects the default."""
+    """Parses a generated certificate's validity in years. As in etcd's configuration file, 0 selects the default."""
     return 1 if text == "0" else positive(text)
 
 
 def stream_limit(text: str) -> int:
-    """HTTP/2's maximum number of concurrent streams. As in etcd, 0 means unlimited."""
+    """Parses the maximum number of concurrent HTTP/2 streams. As in etcd, 0 means unlimited."""
     number = integer(text)
     if not 0 <= number <= _MAX_STREAMS:
         raise ValueError(f"{text!r} is not a number from 0 to {_MAX_STREAMS}")
@@ -183,7 +187,7 @@ def stream_limit(text: str) -> int:
 
 
 def cipher_suites(text: str) -> tuple[str, ...]:
-    """A comma-separated list of cipher suites, by Go's names."""
+    """Parses a comma-separated list of cipher suites, which use Go's names."""
     suites = names(text)
     for suite in suites:
         if suite not in _CIPHER_SUITES:
@@ -192,12 +196,15 @@ def cipher_suites(text: str) -> tuple[str, ...]:
 
 
 def log_level(text: str) -> str:
-    """One of debug, info, warn and error."""
+    """Parses a log level and returns debug, info, warn or error."""
     return choice("debug", "info", "warn", "error", **_LOG_LEVELS)(text.lower())
 
 
 def log_outputs(text: str) -> tuple[str, ...]:
-    """Distinct log destinations: ``stderr``, ``stdout`` or file names. systemd connects stderr to the journal."""
+    """Parses a list of log destinations into distinct entries: ``stderr``, ``stdout`` or file names.
+
+    ``systemd/journal`` maps to ``stderr``, because systemd connects stderr to the journal.
+    """
     streams = {"default": "stderr", "systemd/journal": "stderr", "/dev/stderr": "stderr", "/dev/stdout": "stdout"}
     return tuple(dict.fromkeys(streams.get(name, name) for name in names(text))) or ("stderr",)
 
@@ -214,7 +221,7 @@ class LogRotation:
 
 
 def log_rotation(text: str) -> LogRotation:
-    """etcd's JSON object with the keys maxsize (MiB), maxbackups, maxage (days), localtime and compress."""
+    """Parses etcd's JSON object with the keys maxsize (MiB), maxbackups, maxage (days), localtime and compress."""
     try:
         given = {key.lower(): value for key, value in json.loads(text or "{}").items()}
     except (ValueError, AttributeError, RecursionError):
