@@ -1,1 +1,1 @@
-"""The RaftKV operator: reconciles ``RaftKVCluster`` objects into StatefulSets of nodes."""
+"""The RaftKV operator: reconciles ``RaftKVCluster`` objects into StatefulSets of members."""

@@ -1,4 +1,4 @@
-"""The arguments of ``raftkv operator``, for who wants to know them without starting one: it imports nothing else."""
+"""The argument parser of ``raftkv operator``. This module imports no operator code, so it is cheap to load."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def _lease(text: str) -> tuple[str, str] | None:
 
 
 def parser() -> argparse.ArgumentParser:
-    """The command's arguments."""
+    """Builds the argument parser of ``raftkv operator``."""
     found = argparse.ArgumentParser(
         prog="raftkv operator", description="Looks after the RaftKVCluster objects of a Kubernetes cluster."
     )

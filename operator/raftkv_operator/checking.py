@@ -1,4 +1,4 @@
-"""``raftkv operator --check``: whether the operators of a namespace run and are ready, asked from beside them."""
+"""``raftkv operator --check``: checks from another pod that the operator pods in a namespace are running and ready."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _PORT_NAME = "http"
 
 
 def address(pod: Object) -> str:
-    """Where the pod serves its probes; empty if it does not run."""
+    """Returns the ``HOST:PORT`` of a pod's probe endpoint, or an empty string if it has none or is terminating."""
     ports = [
         port for one in pod["spec"]["containers"] for port in one.get("ports") or () if port.get("name") == _PORT_NAME
     ]
@@ -37,7 +37,10 @@ async def _ask(session: aiohttp.ClientSession, place: str) -> str:
 
 
 async def problem(kube: KubeClient, namespace: str, selector: str, patience_seconds: float = PATIENCE_SECONDS) -> str:
-    """What is wrong with them, in a sentence, when it does not pass; empty as soon as one runs and all are ready."""
+    """Waits until at least one operator pod exists and all are ready, and then returns an empty string.
+
+    If that does not happen within `patience_seconds`, returns a description of the problem.
+    """
     deadline = asyncio.get_running_loop().time() + patience_seconds
     timeout = aiohttp.ClientTimeout(total=_ANSWER_SECONDS)
     async with aiohttp.ClientSession(timeout=timeout) as session:

@@ -1,6 +1,7 @@
-"""Of several operators one acts: the one that holds the Lease. The others wait, ready to take over.
+"""Leader election among operator replicas. Only the holder of the Lease acts, and the others wait to take over.
 
-Whoever loses the Lease stops at once (``act.permission``), ends its watches and waits with the others.
+An operator that loses the Lease stops making changes immediately (``act.permission``), closes its watches and returns
+to waiting.
 """
 
 from __future__ import annotations
@@ -20,11 +21,11 @@ from raftkv_operator.serving import heed_signals, pass_on, unless
 log = logging.getLogger(__name__)
 
 Serve = Callable[[asyncio.Event], Awaitable[None]]
-"""The operator's work, until the event is set or a signal comes."""
+"""The operator's main function. It runs until the event is set or a signal arrives."""
 
 
 async def lead(serve: Serve, lease: Lease, permission: Permission, health: wiring.Health, stop: asyncio.Event) -> None:
-    """Works whenever it holds the Lease, until it is told to stop."""
+    """Runs `serve` whenever this operator holds the Lease, until `stop` is set or a signal arrives."""
     permission.withdraw()
     while True:
         heed_signals(stop)
@@ -44,14 +45,17 @@ async def lead(serve: Serve, lease: Lease, permission: Permission, health: wirin
             permission.withdraw()
             if kept:
                 await _give_back(lease)
-        if kept:  # it was told to stop
+        if kept:  # the Lease was still held, so `serve` returned because of a shutdown request
             return
         metrics.forget_clusters()
         log.warning("the Lease %s is lost: waiting for it", lease)
 
 
 async def _taken(lease: Lease, permission: Permission, health: wiring.Health) -> None:
-    """Until it is held. Meanwhile the process is ready, but for one that cannot even ask."""
+    """Waits until this operator acquires the Lease.
+
+    While waiting, the process reports itself as ready, unless its requests for the Lease fail.
+    """
     while True:
         began = time.monotonic()
         try:
@@ -68,7 +72,7 @@ async def _taken(lease: Lease, permission: Permission, health: wiring.Health) ->
 
 
 async def _renew(lease: Lease, permission: Permission, ended: asyncio.Event) -> None:
-    """Renews it until that has failed for too long, or another one has it; then the work ends."""
+    """Renews the Lease periodically. Sets `ended` when the renewal deadline passes or another operator holds it."""
     while permission.holds():
         await asyncio.sleep(RETRY_SECONDS)
         began = time.monotonic()

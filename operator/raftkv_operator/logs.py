@@ -1,4 +1,4 @@
-"""The operator's log lines, in the form of the node's: one event, one line, as text or as JSON with the same keys."""
+"""The operator's log format, which matches the members': one event per line, as text or as JSON with the same keys."""
 
 from __future__ import annotations
 
@@ -11,18 +11,21 @@ import kopf
 
 LEVELS: Final = {"debug": logging.DEBUG, "info": logging.INFO, "warn": logging.WARNING, "error": logging.ERROR}
 SPELLINGS: Final = {"warning": "warn", "plain": "text"}
-"""As the operator's flags were written before they were those of a node."""
+"""Older values of the operator's logging flags, mapped to the values that ``raftkv node`` uses."""
 
 
 class Lines(logging.Formatter):
-    """``time LEVEL event``, or one JSON object with ``time``, ``level`` and ``event``; ``trace`` where there is one."""
+    """Formats records as ``time LEVEL event``, or as JSON objects with the keys ``time``, ``level`` and ``event``.
+
+    In JSON, a record with a traceback also has the key ``trace``.
+    """
 
     def __init__(self, *, as_json: bool) -> None:
         super().__init__()
         self._json = as_json
 
     def format(self, record: logging.LogRecord) -> str:
-        """One record, as one line but for a trace in text."""
+        """Formats a record as one line. In text format, a traceback follows on additional lines."""
         moment = datetime.fromtimestamp(record.created, UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
         level = next((name for name, number in reversed(LEVELS.items()) if record.levelno >= number), "debug")
         event = " ".join(record.getMessage().splitlines())
@@ -33,7 +36,7 @@ class Lines(logging.Formatter):
 
 
 def configure(level: str, form: str) -> None:
-    """For kopf's lines, too."""
+    """Sets the log level and format for the whole process, including kopf's loggers."""
     level, form = SPELLINGS.get(level, level), SPELLINGS.get(form, form)
     kopf.configure(debug=level == "debug")
     root = logging.getLogger()

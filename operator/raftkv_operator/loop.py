@@ -1,18 +1,20 @@
-"""The loop of one cluster: observe, decide, tell, act.
+"""The reconcile loop of one cluster: observe, decide, report, act.
 
 Theory of operation
 -------------------
-A pass looks at the cluster as the watches' cache shows it and asks the members. If that gives ``Rest`` and the status
-already says so, the pass ends without a single request to the Kubernetes API. Anything else is decided again on a fresh
-read of everything, and only what *that* says is told (status, Events) and done: one side effect, then the next pass.
-So a stale cache can make the operator look twice, but never act.
+Each pass reads the cluster's objects from the watch cache and queries the members. If the decision is ``Rest`` and the
+status already reflects that, the pass ends without any request to the Kubernetes API. Otherwise the pass reads all
+objects from the API server and decides again. Only that second decision is reported (status, Events) and executed. A
+pass performs at most one action before the next pass starts. A stale cache can therefore cause an extra read, but never
+an action.
 
-An action that fails is set aside, and the others go on (``act.setbacks``).
+A failed action backs off while other actions proceed (``act.setbacks``).
 
-Nothing is kept only in memory: what a pass needs to know of earlier ones is in the status (the latch, since when a
-member has not been ready, or has been removed), on the objects, or in Raft's configuration. The
-loop may be killed at any await and started anew, also while another one still runs: every side effect is conditional
-on what was seen (resourceVersion, uid, configuration index) or idempotent.
+No required state is kept only in memory. Everything that a pass needs from earlier passes is stored in the status, on
+the Kubernetes objects, or in the Raft configuration. For example, the status holds the cluster identity (``latch``) and
+the times at which a member became unready or was removed. The loop may be killed at any await and restarted, even while
+another instance is still running. That is safe because every side effect is either idempotent or conditional on the
+observed state (resourceVersion, UID, configuration index).
 """
 
 from __future__ import annotations
@@ -82,26 +84,27 @@ from raftkv_operator.status.outlook import Outlook
 log = logging.getLogger(__name__)
 
 RESYNC_SECONDS: Final = 10.0
-"""A cluster at rest is looked at this often, from the cache."""
+"""Interval between passes on the cache while a cluster is in its desired state."""
 REPAIR_SECONDS: Final = 600.0
-"""And this often from the API, so that what no watch has shown (the Secret, an event that was lost) is put right."""
+"""Interval between full reads from the API server. They repair drift that no watch reported, such as a changed Secret
+or a lost event."""
 AWAITED_SECONDS: Final = 5.0
-"""And this often while something is awaited, which a watch should show."""
+"""Interval between full reads while the operator waits for a change that a watch should report."""
 FOLLOWED_SECONDS: Final = 15.0
-"""And this often while the cluster follows another one, so that the status says how far it is."""
+"""Interval between full reads for a replica cluster, so that the status shows current replication progress."""
 PROGRESS_SECONDS: Final = 0.5
-"""While something is awaited, the members are asked this often."""
+"""Interval between passes, each of which queries the members, while the operator waits for a change."""
 ERROR_FIRST_SECONDS: Final = 0.5
 ERROR_LIMIT_SECONDS: Final = 15.0
-"""Passes that cannot even look are repeated after a doubling pause between these two."""
+"""A pass that fails to observe the cluster is retried with exponential backoff between these two bounds."""
 
 MembersFactory = Callable[..., Members]
-"""Gives the client of a cluster's members for its administration token, and where it has some, for its certificates."""
+"""Creates the client for a cluster's members from its admin token and, if the cluster uses TLS, its certificates."""
 
 
 @dataclass(frozen=True, slots=True)
 class Pass:
-    """What came of one pass."""
+    """The result of one reconcile pass."""
 
     decision: Decision | None
     pause_seconds: float
@@ -111,7 +114,7 @@ class Pass:
 
 @dataclass
 class ClusterLoop:
-    """The loop of one cluster; ``step`` is one pass. Not to be run twice at the same time."""
+    """The reconcile loop of one cluster. ``step`` runs one pass and must not be called concurrently."""
 
     key: Key
     kube: Kube
@@ -119,13 +122,13 @@ class ClusterLoop:
     cache: Cache | None = None
     clock: Callable[[], datetime] = lambda: datetime.now(UTC)
     node_image: str = field(default_factory=lambda: os.environ.get("RAFTKV_NODE_IMAGE") or IMAGE)
-    """Where new clusters have their image from, if they don't say it; the chart gives it."""
+    """The default member image for new clusters whose spec names none. The Helm chart sets it."""
     _tokens: Tokens = field(default_factory=Tokens)
     _errors: int = 0
     _settled: Decision | None = None
-    """What the last fresh read has come to, if that was no action."""
+    """The decision from the last full read, or None if that decision was an action."""
     _read_due: float = 0.0
-    """When everything is to be read anew, whatever the cache shows."""
+    """The monotonic time at which the next full read is due, regardless of the cache."""
     _taken: frozenset[int] = frozenset()
     _led_at: datetime | None = None
     _last_words: str = ""
@@ -134,7 +137,7 @@ class ClusterLoop:
     _hosts: Hosts | None = None
     _complaints: Complaints | None = None
     _known_drift: frozenset[str] = frozenset()
-    """Shared objects that the cache shows as drifted and that a fresh read has found nothing to do about."""
+    """Shared objects that appear drifted in the cache but for which a full read found nothing to do."""
 
     def __post_init__(self) -> None:
         self._teller = Teller(self.kube, self.key)
@@ -148,7 +151,7 @@ class ClusterLoop:
         self._prober = Prober()
 
     async def step(self) -> Pass:
-        """One pass. Never raises for what the API or a member does; tells it instead."""
+        """Runs one reconcile pass. Errors from the API server or a member are reported, never raised."""
         started = time.monotonic()
         try:
             result = await self._step()
@@ -156,7 +159,7 @@ class ClusterLoop:
         except (KubeError, MemberError) as error:
             result = self._failed(str(error))
         except Exception as error:
-            # A mistake of ours in one cluster must neither end its loop nor stay unseen.
+            # An operator bug that affects one cluster must be logged and must not stop that cluster's loop.
             log.exception("%s/%s: pass failed", *self.key)
             result = self._failed(repr(error))
         if self._errors > PASSING_TRIES:
@@ -181,7 +184,7 @@ class ClusterLoop:
         if not isinstance(decision, Action):
             self._setbacks.settle(seen.now)
         elif self._setbacks.repeats(decision):
-            # It was told when it was tried first. To tell it again would write as often as it fails.
+            # The first attempt already reported this action. Reporting it again would write the status on every retry.
             return await self._act(spec, seen, decision)
         told = await self._teller.tell(spec, seen, objects.cluster.get("status") or {}, self._outlook(decision))
         if isinstance(decision, Action):
@@ -196,8 +199,10 @@ class ClusterLoop:
         return Pass(decision, _pause(decision))
 
     async def _nothing_new(self) -> Pass | None:
-        """The pass on the cache: its result if that shows what the last fresh read has come to and the status says, so
-        that there is nothing to read, to tell or to do."""
+        """Runs a pass on the watch cache. Returns its result if nothing has changed, or None if a full read is needed.
+
+        Nothing has changed if the decision equals that of the last full read and the status is up to date.
+        """
         cached = self._cached_objects()
         if cached is None or self._settled is None or time.monotonic() >= self._read_due:
             return None
@@ -239,7 +244,7 @@ class ClusterLoop:
             result = "conflict" if lost_race(error) else "error"
             return self._set_back(action, error, seen)
         except Exception as error:
-            # A mistake of ours in one action must not keep the others from being done, nor stay unseen.
+            # An operator bug in one action must be logged and must not block the other actions.
             log.exception("%s/%s: %s", *self.key, action.describe())
             result = "error"
             return self._set_back(action, error, seen)
@@ -255,7 +260,8 @@ class ClusterLoop:
         return Pass(action, 0.0)
 
     def _set_back(self, action: Action, error: Exception, seen: Observed) -> Pass:
-        """What follows from a failure: the same once more after a pause, or the others first."""
+        """Records a failed action. The returned pass either retries it after a pause or lets other actions run
+        first."""
         found = self._setbacks.failed(action, error, seen.now)
         if lost_race(error) and not found.aside:
             return Pass(action, PROGRESS_SECONDS)
@@ -280,7 +286,10 @@ class ClusterLoop:
         return Objects(cluster, *(self.cache.children(self.key, r) for r in (STATEFUL_SETS, PODS, CLAIMS)))
 
     def _cached_drift(self, spec: ClusterSpec | None, seen: Observed) -> frozenset[str]:
-        """Shared objects that according to their watches are missing or differ: a reason to look, never to act."""
+        """Returns the keys of the shared objects that are missing or drifted according to the watch cache.
+
+        The result only triggers a full read. It never causes an action directly.
+        """
         if self.cache is None or seen.latch is None or spec is None:
             return frozenset()
         owner = Owner(Names(*self.key), seen.uid, seen.latch.cluster_id)
@@ -291,7 +300,8 @@ class ClusterLoop:
 
     async def _fresh_objects(self) -> Objects | None:
         namespace, name = self.key
-        # The children first: whatever the custom resource latches after this was not there yet when they were listed.
+        # List the children first, so that the custom resource is at least as new as the lists. Anything that the
+        # cluster identity records after this read did not yet exist when the children were listed.
         text = selector_text(name)
         sets = await self.kube.select(STATEFUL_SETS, namespace, text)
         pods = await self.kube.select(PODS, namespace, text)
@@ -358,7 +368,8 @@ class ClusterLoop:
         return spec, remember(spec, replace(seen, led_at=self._led_at))
 
     async def _look_at_follower(self, spec: ClusterSpec, seen: Observed, cluster: Object) -> None:
-        """How far it is behind another cluster, where it is to take that one's place."""
+        """Observes how far this cluster lags behind its source, if it is a replica cluster that will replace the
+        source."""
         if spec.paused or seen.deleting_since is not None or seen.latch is None or seen.latch.phase != "Opened":
             self._follower.found = None
             return
@@ -366,11 +377,14 @@ class ClusterLoop:
         await self._follower.look(spec, self._owner(seen), status, self._members(), _leader(spec, seen))
 
     async def _look_at_accounts(self, spec: ClusterSpec, seen: Observed, cluster: Object) -> None:
-        """Users and roles, where the spec has any and there is a leader to ask."""
+        """Compares users and roles with ``spec.auth``, provided that the cluster is active and has a leader.
+
+        Without ``spec.auth``, it only checks whether authentication is enabled.
+        """
         latch, leader = seen.latch, _leader(spec, seen)
         self._accounts.due, self._accounts.problem = (), ""
         at_work = not spec.paused and not spec.hibernates and seen.deleting_since is None
-        # Until it is the cluster's own, it has its source's users.
+        # A replica cluster has its source's users until it stops following the source.
         at_work = at_work and (seen.following is None or not seen.following.under_way)
         at_work = at_work and latch is not None and latch.phase == "Opened" and bool(leader)
         if spec.auth is None and at_work:
@@ -381,7 +395,7 @@ class ClusterLoop:
             try:
                 await self._accounts.look(spec.auth, owner, self._members(), leader, by_tls=by_tls)
             except (KubeError, MemberError) as error:
-                # The members are cared for all the same.
+                # This failure must not block the reconciliation of members.
                 self._accounts.due, self._accounts.problem = (), f"waiting to see users and roles: {error}"
 
     def _owner(self, seen: Observed) -> Owner:
@@ -396,7 +410,10 @@ class ClusterLoop:
         )
 
     async def _extras(self, cluster: Object, extras: Extras) -> Extras:
-        """Looks at the shared objects; takes the token from the Secret on the way."""
+        """Reads the cluster's shared objects and returns their drift, ownership conflicts and allowed evictions.
+
+        As a side effect, it loads the admin token from the Secret.
+        """
         bare = await observe(Objects(cluster, [], [], []), None, self.clock(), extras)
         if bare.latch is None:
             return extras
@@ -466,13 +483,13 @@ _LATCH_EVENTS: Final[dict[str, tuple[str, bool]]] = {
 
 
 def _leader(spec: ClusterSpec, seen: Observed) -> str:
-    """The address of the leader; empty if none is known."""
+    """Returns the leader's address, or an empty string if no leader is known."""
     leader = Picture(spec, seen, seen.latch).leader if seen.latch is not None else None
     return leader.address if leader is not None else ""
 
 
 def _host(pod: Object) -> str:
-    """The node that a pod is bound to; empty if it is not."""
+    """Returns the name of the Kubernetes node that a pod is bound to, or an empty string if it is unscheduled."""
     return (pod.get("spec") or {}).get("nodeName") or ""
 
 
@@ -487,12 +504,12 @@ def _outlook(decision: Decision) -> Outlook:
 
 
 def _awaits(decision: Decision) -> bool:
-    """Whether something is under way that the operator looks out for."""
+    """Returns True if the decision waits for progress that the operator should poll for. A paused cluster does not."""
     return isinstance(decision, Wait) and decision.kind != "Paused"
 
 
 def _pause(decision: Decision) -> float:
-    """Seconds until the next pass after one without an action."""
+    """Returns the seconds until the next pass, after a pass that performed no action."""
     return PROGRESS_SECONDS if _awaits(decision) else RESYNC_SECONDS
 
 

@@ -1,4 +1,4 @@
-"""``raftkv operator``: the HTTP endpoint for probes and metrics, and the life of the process."""
+"""``raftkv operator``: the process's startup and shutdown, and its HTTP endpoint for probes and metrics."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ log = logging.getLogger(__name__)
 
 
 def main(argv: Sequence[str] | None = None) -> int:
-    """Runs until SIGTERM or SIGINT; 0 after those, 1 after a failure."""
+    """Runs the operator until SIGTERM or SIGINT. Returns 0 after a signal and 1 after a failure."""
     options = parser().parse_args(argv)
     if options.check and len(options.namespace) != 1:
         parser().error("--check needs one --namespace")
@@ -62,7 +62,7 @@ def main(argv: Sequence[str] | None = None) -> int:
 
 
 def _set(options: argparse.Namespace) -> Iterator[str]:
-    """What is not as it is without arguments and variables, as it was written."""
+    """Yields ``name=value`` for each option that is set and differs from its default, for the startup log line."""
     for name, value in vars(options).items():
         if value and value != parser().get_default(name):
             separator = "/" if name == "lease" else ","
@@ -70,7 +70,7 @@ def _set(options: argparse.Namespace) -> Iterator[str]:
 
 
 async def check(options: argparse.Namespace) -> int:
-    """Asks other operators; the exit code."""
+    """Runs ``--check``, which tests the readiness of the operator pods. Returns 0 if they are ready, or else 1."""
     async with await KubeClient.connect(options.kubeconfig) as kube:
         wrong = await checking.problem(kube, options.namespace[0], options.check)
     print(wrong or "the operator is ready")
@@ -78,7 +78,7 @@ async def check(options: argparse.Namespace) -> int:
 
 
 async def run(options: argparse.Namespace, stop: asyncio.Event | None = None) -> None:
-    """The operator until it is told to stop."""
+    """Runs the operator until `stop` is set or a signal arrives."""
     permission = Permission()
     channels = Channels(permission)
     health = wiring.Health()
@@ -95,7 +95,7 @@ async def run(options: argparse.Namespace, stop: asyncio.Event | None = None) ->
             metrics.LEADER.set(1)
             await serving.run(stop)
             return
-        # A client of its own: nothing that the work does may hold up the renewals.
+        # Lease renewals use a separate client, so that reconcile requests cannot delay them.
         renewing = await stack.enter_async_context(await KubeClient.connect(options.kubeconfig))
         holder = f"{socket.gethostname()}_{uuid.uuid4()}"
         await lead(serving.run, Lease(renewing, options.lease, holder), permission, health, stop)

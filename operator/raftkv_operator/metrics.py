@@ -1,6 +1,7 @@
-"""The operator's own Prometheus metrics, on one registry of its own, and the small HTTP server that shows them.
+"""The operator's Prometheus metrics, in a dedicated registry.
 
-Labels are bounded: names of actions, resources and codes are the program's; series of a cluster go with the cluster.
+Label cardinality is bounded. Action names, resource names and codes come from fixed sets in the code. A cluster's
+series are removed when the cluster is deleted.
 """
 
 from __future__ import annotations
@@ -128,25 +129,25 @@ BACKUP_FILES_LEFT = Counter(
 
 try:
     _BUILD_INFO.labels(version("raftkv")).set(1)
-except PackageNotFoundError:  # run from a source tree that was never installed
+except PackageNotFoundError:  # running from a source tree that is not installed
     _BUILD_INFO.labels("unknown").set(1)
 
 
 def kube_request(verb: str, resource: str, code: int, seconds: float) -> None:
-    """Counts a request to the Kubernetes API."""
+    """Records the result and duration of a request to the Kubernetes API."""
     _KUBE_REQUESTS.labels(verb, resource, str(code)).inc()
     _KUBE_SECONDS.labels(verb).observe(seconds)
 
 
 def member_rpc(rpc: str, code: str, seconds: float) -> None:
-    """Counts a call to a member."""
+    """Records the result and duration of an RPC to a member."""
     _MEMBER_SECONDS.labels(rpc, code).observe(seconds)
 
 
 def cluster_seen(
     namespace: str, name: str, status: Mapping[str, Any], *, spec_replicas: int, generation: int, margin: float
 ) -> None:
-    """Shows a cluster's state; ``margin`` is how many voters may still fail."""
+    """Updates a cluster's gauges from its status. ``margin`` is the number of voters that can still fail."""
     _SPEC_REPLICAS.labels(namespace, name).set(spec_replicas)
     _READY_REPLICAS.labels(namespace, name).set(status.get("readyReplicas", 0))
     _VOTERS.labels(namespace, name).set(status.get("votingMembers", 0))
@@ -166,13 +167,13 @@ def cluster_seen(
 
 
 def forget_clusters() -> None:
-    """Drops all clusters' series: another operator shows them now."""
+    """Clears the replica, quorum and condition gauges of all clusters, because another operator now exports them."""
     for gauge in (*_PER_CLUSTER, _CONDITION):
         gauge.clear()
 
 
 def cluster_gone(namespace: str, name: str) -> None:
-    """Drops a cluster's series."""
+    """Removes the series of a deleted cluster."""
     for gauge in _PER_CLUSTER:
         gauge.remove_by_labels({"namespace": namespace, "cluster": name})
     for gauge in (_CONDITION, _CERTIFICATE):
@@ -180,7 +181,7 @@ def cluster_gone(namespace: str, name: str) -> None:
 
 
 def backup_done(namespace: str, cluster: str, moment: datetime | None) -> None:
-    """Shows when a cluster's newest good backup was done; None: it has none."""
+    """Sets the time of a cluster's latest successful backup. None removes the series, because there is no backup."""
     if moment is None:
         _BACKUP_DONE.remove_by_labels({"namespace": namespace, "cluster": cluster})
     else:
@@ -188,7 +189,7 @@ def backup_done(namespace: str, cluster: str, moment: datetime | None) -> None:
 
 
 def backup_due(namespace: str, cluster: str, schedule: str, moment: datetime | None) -> None:
-    """Shows since when a schedule owes a backup, or when the next one is due; None: none is expected."""
+    """Sets the time at which a schedule's next backup is or was due. None removes the series, because none is due."""
     if moment is None:
         schedule_gone(namespace, schedule)
     else:
@@ -196,11 +197,11 @@ def backup_due(namespace: str, cluster: str, schedule: str, moment: datetime | N
 
 
 def schedule_gone(namespace: str, schedule: str) -> None:
-    """Drops a schedule's series."""
+    """Removes a backup schedule's series."""
     _BACKUP_DUE.remove_by_labels({"namespace": namespace, "schedule": schedule})
 
 
 def forget_backups() -> None:
-    """Drops all series of backups."""
+    """Removes the last-success and due-time series of all backups."""
     _BACKUP_DONE.clear()
     _BACKUP_DUE.clear()

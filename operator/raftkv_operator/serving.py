@@ -1,11 +1,11 @@
-"""When the operator watches: as long as the API server serves the custom resource, and again when it does so anew.
+"""Runs kopf's watches while the API server serves the custom resource, and restarts them when it does so again.
 
-kopf looks once, at its start, which kinds there are. One that is not listed yet, or that is listed without "patch"
-because its definition is being deleted, it would never look at. So it is started only when all is there. It ends when a
-watch ends for good; then all is waited for again.
+kopf discovers the available resources only once, at startup. It would never watch a resource that is not listed yet, or
+that is listed without the "patch" verb because its CRD is being deleted. kopf is therefore started only when all
+resources are available. kopf exits when a watch fails permanently, and this module then waits for the resources again.
 
-A definition that is being deleted goes only after its objects, and those only after the operator has taken their
-clusters away. That is done here, too, without a watch.
+A CRD that is being deleted disappears only after its custom resources, whose finalizers wait for the operator to tear
+down their clusters. This module also performs that teardown, without a watch.
 """
 
 from __future__ import annotations
@@ -31,19 +31,20 @@ from raftkv_operator.observe.seams import CLUSTERS, KubeError
 log = logging.getLogger(__name__)
 
 RETRY_SECONDS: Final = 2.0
-"""While something is waited for, it is looked for this often."""
+"""Polling interval while waiting for the API server or for a resource."""
 COMPARE_SECONDS: Final = 60.0
-"""So often what there is is compared with what the watch has shown."""
+"""Interval at which the watch cache is compared with a fresh list of the clusters."""
 MAX_SHORT_LIVES: Final = 5
-"""Watches that end within ``COMPARE_SECONDS`` so often in a row will not do better in this process."""
+"""The process exits after this many consecutive watch failures that each occur within ``COMPARE_SECONDS`` of
+starting."""
 
 
 class WatchesEndedError(Exception):
-    """The watches end again and again, although the API server serves all that they need."""
+    """The watches fail repeatedly, although the API server serves all required resources."""
 
 
 class Serving:
-    """One process' work for the clusters of some namespaces, or of all if none is named."""
+    """Runs the watches and reconcile loops for the given namespaces, or for all namespaces if none is given."""
 
     def __init__(
         self, kube: KubeClient, members_for: MembersFactory, namespaces: Sequence[str], health: wiring.Health
@@ -54,7 +55,7 @@ class Serving:
         self._health = health
 
     async def run(self, stop: asyncio.Event) -> None:
-        """Until it is told to stop, by the event or by a signal."""
+        """Runs the watches, restarting them as needed, until `stop` is set or a signal arrives."""
         short_lives = 0
         while True:
             clusters = wiring.Clusters(self._kube, self._members_for)
@@ -81,7 +82,7 @@ class Serving:
                 for helper in helpers:
                     helper.cancel()
             if stop.is_set() or not ended.is_set():
-                return  # the latter by a signal, which kopf has heeded
+                return  # if `ended` is not set, kopf has exited because of a signal
 
     async def _watch(self, clusters: wiring.Clusters, backups: Backups, ended: asyncio.Event) -> None:
         registry = kopf.OperatorRegistry()
@@ -98,7 +99,11 @@ class Serving:
             )
 
     async def _compare(self, clusters: wiring.Clusters, ended: asyncio.Event) -> None:
-        """Ends a watch that has not shown twice in a row what is there, and tells the liveness probe until one does."""
+        """Detects a stalled watch and sets `ended` to restart it.
+
+        A watch is stalled if the cache lacks the same version of a cluster in two consecutive comparisons. The liveness
+        probe then fails until a later comparison finds no stalled watch.
+        """
         before: Mapping[Key, str] = {}
         while True:
             await asyncio.sleep(COMPARE_SECONDS)
@@ -118,7 +123,7 @@ class Serving:
     # --- before the watches ---
 
     async def _until_served(self, clusters: wiring.Clusters) -> None:
-        """Until the API server answers and serves all that is watched; says once what it waits for."""
+        """Waits until the API server serves all watched resources. Logs the reason for waiting whenever it changes."""
         while True:
             words = await self._missing(clusters)
             if words and words != self._health.waiting:
@@ -129,7 +134,10 @@ class Serving:
             await asyncio.sleep(RETRY_SECONDS)
 
     async def _missing(self, clusters: wiring.Clusters) -> str:
-        """What keeps the watches from beginning, in one sentence; empty if nothing does."""
+        """Returns the reason why the watches cannot start, or an empty string if they can.
+
+        If the CRD is being deleted, it also tears down the remaining clusters.
+        """
         try:
             verbs = await self._kube.verbs(CLUSTERS)
             if not verbs:
@@ -145,7 +153,7 @@ class Serving:
         return ""
 
     async def _take_away(self, clusters: wiring.Clusters) -> None:
-        """Takes the clusters away that are deleted with their definition."""
+        """Tears down the clusters that are being deleted together with the CRD, and removes their finalizers."""
         for namespace in self._namespaces or ("",):
             for key in await self._kube.versions(CLUSTERS, namespace):
                 if not await self._goes(key) or not await clusters.delete(key):
@@ -157,26 +165,29 @@ class Serving:
                     await self._kube.merge(CLUSTERS, *key, patch)
 
     async def _goes(self, key: Key) -> bool:
-        """Whether a cluster is being deleted and waits for the operator."""
+        """Returns True if a cluster is being deleted and still has the operator's finalizer."""
         meta = ((await self._kube.get(CLUSTERS, *key)) or {"metadata": {}})["metadata"]
         return "deletionTimestamp" in meta and constants.FINALIZER in (meta.get("finalizers") or [])
 
 
 def heed_signals(stop: asyncio.Event) -> None:
-    """Until kopf does, and after it: its own handlers are of no use any more when it has ended."""
+    """Installs SIGINT and SIGTERM handlers that set `stop`.
+
+    They are needed before kopf installs its own handlers, and again after kopf exits, when its handlers have no effect.
+    """
     if threading.current_thread() is threading.main_thread():
         for number in (signal.SIGINT, signal.SIGTERM):
             asyncio.get_running_loop().add_signal_handler(number, stop.set)
 
 
 async def pass_on(stop: asyncio.Event, ended: asyncio.Event) -> None:
-    """Sets the second event when the first is set."""
+    """Sets `ended` as soon as `stop` is set."""
     await stop.wait()
     ended.set()
 
 
 async def unless(stop: asyncio.Event, work: Coroutine[Any, Any, None]) -> bool:
-    """Does some work unless it is told to stop; whether the work was done."""
+    """Runs `work` and cancels it if `stop` is set first. Returns True if the work completed."""
     doing, stopping = asyncio.create_task(work), asyncio.create_task(stop.wait())
     await asyncio.wait([doing, stopping], return_when=asyncio.FIRST_COMPLETED)
     done = doing.done()

@@ -1,8 +1,9 @@
-"""kopf's part: it watches, wakes and keeps the finalizer; all else happens in ``loop``.
+"""The kopf integration. kopf runs the watches, wakes the reconcile loops and manages the finalizer.
 
-``on.event`` handlers feed the cache and mark the cluster dirty: they put nothing on any object. One daemon per custom
-resource runs the passes and sleeps until "dirty or resync". Deletion drives the same passes from ``on.delete``, because
-kopf starts no daemon for an object that is being deleted; the handler is asked again until nothing is left.
+All reconciliation happens in ``loop``. The ``on.event`` handlers update the cache and mark the cluster dirty. They
+never write to any object. One daemon per custom resource runs the reconcile passes and sleeps until the cluster is
+dirty or a resync is due. During deletion, ``on.delete`` runs the same passes, because kopf starts no daemon for an
+object that is being deleted. kopf retries that handler until the teardown is complete.
 """
 
 from __future__ import annotations
@@ -32,11 +33,11 @@ DELETION_RETRY_SECONDS: Final = 1.0
 STILL_DELETING: Final = "the cluster is still being taken away"
 LAG_PERIOD_SECONDS: Final = 1.0
 LOOP_LAG_LIMIT_SECONDS: Final = 30.0
-"""An event loop that is later than this is told by the liveness probe."""
+"""The liveness probe fails if the event loop lags by more than this."""
 
 
 class Clusters:
-    """All clusters under care: their loops, and who is dirty."""
+    """The reconcile loops of all managed clusters, with a dirty flag for each."""
 
     def __init__(self, kube: Kube, members_for: MembersFactory) -> None:
         self.cache = Cache(self.mark_dirty)
@@ -45,7 +46,7 @@ class Clusters:
         self._loops: dict[Key, ClusterLoop] = {}
         self._dirty: dict[Key, asyncio.Event] = {}
         self._locks: dict[Key, asyncio.Lock] = {}
-        # Counted when somebody asks: at each change it would cost every cluster something for every other one.
+        # Computed at scrape time. Recounting on every change would cost time quadratic in the number of clusters.
         metrics.DIRTY.set_function(lambda: sum(event.is_set() for event in list(self._dirty.values())))
 
     def mark_dirty(self, key: Key) -> None:
@@ -55,9 +56,10 @@ class Clusters:
             event.set()
 
     async def run(self, key: Key, stopped: Any) -> None:
-        """The daemon of one cluster: passes until the object is deleted or the operator stops."""
+        """Runs one cluster's reconcile passes, as its kopf daemon, until the cluster is deleted or the operator
+        stops."""
         dirty = self._dirty.setdefault(key, asyncio.Event())
-        # Many clusters found at start are spread a little.
+        # A random initial delay spreads out the first passes when many clusters are found at startup.
         pause = random.uniform(0.0, 0.2)
         while not stopped:
             await _sleep(stopped, dirty, pause)
@@ -72,7 +74,8 @@ class Clusters:
                 pause *= random.uniform(0.9, 1.1)
 
     async def delete(self, key: Key) -> bool:
-        """Passes of a cluster that is being deleted; True when nothing is left to do."""
+        """Runs teardown passes for a deleted cluster for up to five seconds. Returns True if the teardown is
+        complete."""
         deadline = time.monotonic() + 5.0
         while time.monotonic() < deadline:
             result = await self._step(key)
@@ -86,7 +89,7 @@ class Clusters:
         return False
 
     async def _step(self, key: Key) -> Any:
-        # The daemon of an object may still be in its last pass when the deletion begins.
+        # The lock is needed because the cluster's daemon may still be in its last pass when deletion begins.
         async with self._locks.setdefault(key, asyncio.Lock()):
             loop = self._loops.get(key)
             if loop is None:
@@ -95,7 +98,7 @@ class Clusters:
 
 
 async def _sleep(stopped: Any, dirty: asyncio.Event, seconds: float) -> None:
-    """Until the cluster is dirty, the daemon is to stop, or the time is over."""
+    """Sleeps until the cluster is marked dirty, the daemon is stopped, or `seconds` have passed."""
     if seconds <= 0 or stopped:
         return
     waits = [asyncio.ensure_future(dirty.wait()), asyncio.ensure_future(stopped.wait())]
@@ -108,20 +111,22 @@ async def _sleep(stopped: Any, dirty: asyncio.Event, seconds: float) -> None:
 
 
 class Health:
-    """What the liveness probe asks: does the event loop turn, do the watches show what there is."""
+    """The state behind the health probes: whether the event loop is responsive and the watches are up to date."""
 
     def __init__(self) -> None:
         self.waiting = ""
-        """What must be there before the operator can begin, in a sentence. To wait for it is healthy."""
+        """A description of the prerequisite that the operator is waiting for, if any. Waiting does not fail
+        liveness."""
         self.standby = ""
-        """Which operator acts in the place of this one, in a sentence. It is ready all the same."""
+        """A message naming the operator that holds the Lease while this one is on standby. A standby counts as
+        ready."""
         self.silent = ""
-        """What a watch does not show, in a sentence."""
+        """A description of the change that a stalled watch has failed to deliver, if any."""
         self.lag_seconds = 0.0
         self._measured = time.monotonic()
 
     async def run(self) -> None:
-        """Measures how late a timer fires, for ever."""
+        """Measures the event loop's lag continuously, as the delay with which a timer fires."""
         while True:
             before = time.monotonic()
             await asyncio.sleep(LAG_PERIOD_SECONDS)
@@ -130,19 +135,19 @@ class Health:
             metrics.LOOP_LAG.set(self.lag_seconds)
 
     def problem(self) -> str:
-        """What is wrong, in a sentence; empty if nothing is."""
+        """Returns the reason why the liveness probe should fail, or an empty string if the operator is healthy."""
         silent = time.monotonic() - self._measured
         if max(self.lag_seconds, silent) > LOOP_LAG_LIMIT_SECONDS:
             return f"the event loop is {max(self.lag_seconds, silent):.0f} s late"
         return "" if self.waiting else self.silent
 
     def words(self) -> str:
-        """The state in a sentence."""
+        """Returns a one-line description of the operator's state, for the body of probe responses."""
         return self.problem() or (f"waiting: {self.waiting}" if self.waiting else self.standby or "ok")
 
 
 def register(registry: kopf.OperatorRegistry, clusters: Clusters, configure: Callable[[Any], None]) -> None:
-    """Adds all handlers to a registry of its own, so that several operators can live in one process (tests)."""
+    """Registers all handlers in `registry`. Separate registries let tests run several operators in one process."""
 
     @kopf.on.startup(registry=registry)
     async def startup(settings: kopf.OperatorSettings, **_: Any) -> None:
@@ -207,28 +212,28 @@ def _watch(registry: kopf.OperatorRegistry, clusters: Clusters, resource: Resour
     @kopf.on.event(resource.group, resource.version, resource.plural, registry=registry, id=f"see-{resource.plural}")
     async def seen(event: Any, **_: Any) -> None:
         metrics.WATCH_LAST_EVENT.labels(resource.plural).set_to_current_time()
-        # The cache must never fall behind for one odd object.
+        # One malformed object must not stop the cache from being updated.
         with contextlib.suppress(KeyError, TypeError, ValueError):
             clusters.cache.feed(resource, dict(event["object"]), event["type"] == "DELETED")
 
 
 def quiet(record: logging.LogRecord) -> bool:
-    """A log filter: to be asked again is how a deletion goes on, and no error."""
+    """A log filter that drops kopf's errors about a deletion in progress, because those retries are expected."""
     return STILL_DELETING not in record.getMessage()
 
 
 def from_outside(error: BaseException | None) -> bool:
-    """Whether an error is what an API server or a connection can do to a watch, and no mistake of ours."""
+    """Returns True if kopf or aiohttp raised the error, which indicates an API or network failure and not a bug."""
     return type(error).__module__.startswith(("kopf.", "aiohttp."))
 
 
 def untold(record: logging.LogRecord) -> bool:
-    """A log filter: why a watch has ended is told in one sentence (``serving``), not by kopf's tracebacks."""
+    """A log filter that drops kopf's tracebacks for failed watches, because ``serving`` logs the cause in one line."""
     return record.exc_info is None or not from_outside(record.exc_info[1])
 
 
 def configure(settings: kopf.OperatorSettings) -> None:
-    """kopf's settings: everything that it would write or post by itself is off or under our own prefix."""
+    """Configures kopf. Everything that kopf would write or post by itself is disabled or uses the operator's prefix."""
     settings.persistence.finalizer = constants.FINALIZER
     settings.persistence.progress_storage = kopf.AnnotationsProgressStorage(prefix=constants.GROUP, v1=False)
     settings.persistence.diffbase_storage = kopf.AnnotationsDiffBaseStorage(prefix=constants.GROUP, v1=False)
@@ -244,7 +249,7 @@ def configure(settings: kopf.OperatorSettings) -> None:
     settings.peering.standalone = True
     settings.background.cancellation_polling = 1
     settings.background.instant_exit_timeout = 1
-    # The process goes on when its watches have ended (``serving``); kopf would kill it ten minutes later.
+    # The process keeps running after its watches stop (``serving``). By default, kopf would kill it ten minutes later.
     settings.process.ultimate_exiting_timeout = None
     selector = f"{constants.LABEL_MANAGED_BY}={constants.MANAGED_BY}"
     for resource in CHILDREN:
