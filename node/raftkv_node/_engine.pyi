@@ -1,4 +1,7 @@
-"""The native engine (Rust, `node/native`): transport in batches, and persistent memory."""
+"""Type stubs for the native engine (Rust, `node/native`).
+
+The engine provides the batched transport, the persistent-memory log buffer, bbolt file access and a load generator.
+"""
 
 from collections.abc import Sequence
 from pathlib import Path
@@ -9,40 +12,44 @@ __version__: str
 # ---------------------------------------------------------------------------------------------------------------------
 # transport: HTTP/2 + gRPC framing, HTTP/1.1, TLS and peer links, in batches
 #
-# One native I/O thread owns every socket. Python takes a Batch of what has arrived (Engine.poll), and hands back lists
-# of replies; each call crosses once, copies, and returns without waiting for the network. All methods may be called
-# from any thread. Sizes are bytes. A call, stream or link that is gone is ignored (or reported as -1 where the method
-# returns sizes): its end was, or will be, an event of its own.
+# One native I/O thread owns every socket. Python takes a Batch of received data (Engine.poll) and passes back lists of
+# replies. Each method call crosses into Rust once, copies its arguments, and returns without waiting for the network.
+# All methods may be called from any thread. Sizes are in bytes. An operation on a call, stream or link that no longer
+# exists is ignored, or returns -1 if the method returns sizes. A separate event reports that closure, either earlier or
+# later.
 #
-# Order: the messages of one call, and the frames of one link, arrive and leave in order. Within a Batch take `unary`
-# first, then `events` (a call that arrived and was cancelled between two polls is in both), then `peer`.
+# Ordering: the messages of one call, and the frames of one link, are received and sent in order. Within a Batch,
+# process `unary` first, then `events`, then `peer`. A call that arrived and was cancelled between two polls appears in
+# both `unary` and `events`.
 
-# Kinds of Batch.events (the first item of each tuple) and what follows it. `metadata` is a tuple of values in the order
-# of Engine(capture_metadata=...) with None for what the client did not send, or None when it sent none of them.
+# The event kinds in Batch.events. The kind is the first item of each tuple, and each comment shows the whole tuple.
+# `metadata` is a tuple of header values in the order of Engine(capture_metadata=...), with None for each header that
+# the client did not send. If the client sent none of these headers, `metadata` itself is None.
 EV_STREAM_OPEN: int  # (kind, call_id, method_id, metadata)
 EV_STREAM_MESSAGE: int  # (kind, call_id, message)
 EV_STREAM_HALF_CLOSE: int  # (kind, call_id): the client will send nothing more
 EV_STREAM_DRAINED: (
-    int  # (kind, call_id): less than half is left of a queue that stream_send reported at or over
-    # stream_queue_high_bytes, or at or over what the stream may have
+    int  # (kind, call_id): the send queue has dropped below half of a threshold that it reached in stream_send.
+    # The threshold is stream_queue_high_bytes or the stream's quota, whichever is lower.
 )
 EV_CANCELLED: (
-    int  # (kind, call_id): unary, streaming or HTTP; cancelled, past its deadline, cut off, or its connection lost
+    int  # (kind, call_id): a unary, streaming or HTTP call was cancelled, timed out, aborted or lost its connection
 )
 EV_HTTP: int  # (kind, call_id, method: str, path_with_query: str, body: bytes, metadata); answer with http_reply
 EV_PEER_UP: int  # (kind, link_id, hello_reply)
-EV_PEER_REJECTED: (
-    int  # (kind, link_id, reason): the other side refused our hello; the engine tries again, with back-off
-)
-EV_PEER_DOWN: int  # (kind, link_id): after EV_PEER_UP only; the engine reconnects by itself
+EV_PEER_REJECTED: int  # (kind, link_id, reason): the peer rejected this side's hello; the engine retries with backoff
+EV_PEER_DOWN: int  # (kind, link_id): only follows EV_PEER_UP; the engine reconnects automatically
 EV_PEER_INBOUND: int  # (kind, inbound_id, hello, remote_address): answer with peer_accept or peer_reject
-EV_PEER_INBOUND_CLOSED: int  # (kind, inbound_id): also after peer_reject
+EV_PEER_INBOUND_CLOSED: int  # (kind, inbound_id): also emitted after peer_reject
 
 EventTuple = tuple[Any, ...]
 Metadata = tuple[bytes | None, ...] | None
 
 class TlsConfig:
-    """Certificates for a listener or for an outgoing link. Read and checked here: ValueError says which file is bad."""
+    """TLS settings for a listener or an outgoing peer link.
+
+    The constructor reads and validates the files. It raises a ValueError that names any invalid file.
+    """
 
     def __init__(
         self,
@@ -63,11 +70,13 @@ class TlsConfig:
         cipher_suites: Sequence[str] = (),
         trust_any_server: bool = False,
     ) -> None:
-        """`cert_file`, `key_file`: PEM; needed by a listener, optional for a link (client certificate).
-        `ca_file`: PEM; a listener checks client certificates against it when they are required (or offered), a link
-        checks the server's. `server_name`: what the server's certificate must name (default: the host connected to).
-        `servers_only`: a listener refuses certificates that are good for clients alone.
+        """Loads the certificates and keys.
 
+        cert_file, key_file: PEM files. A listener requires them. For a link they are the optional client certificate.
+        ca_file: a PEM file. A listener verifies required or offered client certificates against it. A link verifies the
+            server's certificate against it.
+        server_name: the name that the server's certificate must match. Defaults to the host that the link connects to.
+        servers_only: a listener rejects client certificates that are not also valid for server authentication.
         client_cert_file, client_key_file: the certificate that links present instead of `cert_file`.
         crl_file: revocation lists in PEM or DER format. A certificate whose serial number is listed is refused.
         allowed_common_names, allowed_hostnames: if not empty, the other side's certificate must match one entry.
@@ -75,39 +84,49 @@ class TlsConfig:
         min_version, max_version: "TLS1.2" or "TLS1.3". Both versions are allowed by default.
         cipher_suites: IANA names of the TLS 1.2 suites. Unavailable suites are skipped. If none remains, only TLS 1.3
             is used. Defaults to ECDHE with AES-GCM or ChaCha20.
-        trust_any_server: without `ca_file`, links do not verify the server."""
+        trust_any_server: without `ca_file`, links do not verify the server.
+        """
 
     def named(self, server_name: str) -> TlsConfig:
-        """The same certificates for a link to a server of this name; they are renewed together."""
+        """Returns a copy for a link that expects `server_name`. Renewing either object renews both."""
 
     def or_plain(self) -> TlsConfig:
-        """The same certificates, while others go over to TLS, or back: a listener takes plain connections
-        on its port, too, and a link that comes to nothing by TLS tries the next time without."""
+        """Returns a copy that also allows plaintext, for use while a cluster migrates to or from TLS.
+
+        A listener also accepts plaintext connections on its port. A link whose TLS attempt fails makes its next attempt
+        without TLS.
+        """
 
     def renew(self, renewed: TlsConfig) -> bool:
-        """Handshakes of all listeners and links that were given this use the other's certificates from now on;
-        connections go on. False: they are the same. ValueError: only one of the two has a certificate, or authorities.
+        """Switches all listeners and links that use this configuration to the certificates of `renewed`.
+
+        Only new handshakes are affected, and existing connections stay open. Returns False if the files are unchanged.
+        Raises ValueError if only one of the two configurations has a certificate, or only one has a CA.
         """
 
     @property
     def validity(self) -> tuple[int, int] | None:
-        """The Unix times from when until when all own certificates are valid; None without one."""
+        """The period in which all own certificates are valid, as Unix times (start, end). None if there are none."""
 
     @property
     def authorities_validity(self) -> tuple[int, int] | None:
-        """The same of the authority that holds longest."""
+        """The validity period of the CA certificate that expires last, as Unix times. None without a CA."""
 
 class Batch:
-    """What arrived since the last poll. Falsy when empty."""
+    """The requests, events and peer frames received since the last poll. An empty Batch is falsy."""
 
-    # (method_id, call_ids, messages, metadata per call; None when no call of the group carried any)
+    # Unary calls grouped by method: (method_id, call_ids, messages, metadata of each call). The last item is None if no
+    # call in the group has metadata.
     unary: list[tuple[int, list[int], list[bytes], list[Metadata] | None]]
     events: list[EventTuple]
-    peer: list[tuple[int, list[bytes]]]  # inbound_id or link_id (links carry frames both ways) -> frames in order
+    peer: list[tuple[int, list[bytes]]]  # (inbound_id or link_id, frames in order); links carry frames both ways
     def __bool__(self) -> bool: ...
 
 class Engine:
-    """The transport. Register methods and listen, then start(); poll() from one thread at a time."""
+    """The network transport.
+
+    Register methods and open listeners first, then call start(). Only one thread at a time may call poll().
+    """
 
     def __init__(
         self,
@@ -138,127 +157,166 @@ class Engine:
         keepalive_interval_seconds: float = 0.0,
         keepalive_timeout_seconds: float = 20.0,
     ) -> None:
-        """Bounds, and what happens at each:
+        """Creates the engine. The list describes each parameter and what happens when a limit is reached.
 
-        max_connections: of clients; one more is accepted and closed at once.
-        max_concurrent_streams: calls per HTTP/2 connection, announced in SETTINGS (default: no limit, as with etcd).
-            Clients hold further calls back; one that opens more although it has acknowledged that loses its
-            connection.
-        max_message_bytes: a larger gRPC message from a client ends its call with RESOURCE_EXHAUSTED.
-        max_header_bytes: a larger header list ends the call with RESOURCE_EXHAUSTED (HTTP/1.1: 431).
-        max_queued_bytes_per_connection: messages over 256 KiB that are being received, and unsent replies, each.
-            Over it, further large messages are not let in, and further calls not handed over, until there is room.
-            Four times as much in requests of which the first 256 KiB were sent: more of them end with
-            RESOURCE_EXHAUSTED. As much may wait to be sent on its streams.
-        max_queued_bytes_of_streams: unsent messages of all streaming calls. A stream may have half of what is left of
-            this, and half of what its connection's streams leave of max_queued_bytes_per_connection, and 16 KiB
-            in any case: see stream_send.
-        max_http_body_bytes: a larger plain HTTP request body is answered with 413 (for the gateway: 429).
-        max_inbox_bytes, max_inbox_events: what waits for poll(); over it the engine stops reading sockets.
+        max_connections: the maximum number of client connections. Any further one is accepted and closed immediately.
+        max_concurrent_streams: the maximum number of calls per HTTP/2 connection, announced in SETTINGS. The default is
+            unlimited, as in etcd. Clients hold back further calls. A client that exceeds the limit after acknowledging
+            it is disconnected.
+        max_message_bytes: a larger gRPC message from a client fails its call with RESOURCE_EXHAUSTED.
+        max_header_bytes: a larger header list fails the call with RESOURCE_EXHAUSTED (HTTP/1.1: 431).
+        max_queued_bytes_per_connection: applies separately to the messages over 256 KiB that a connection is receiving,
+            to its unsent replies, and to the unsent messages of its streams. Above the limit, further large messages
+            are not admitted and further calls are not passed to Python until space is available. Partially received
+            requests, whose first 256 KiB need no admission, may total four times the limit. Any beyond that fail with
+            RESOURCE_EXHAUSTED.
+        max_queued_bytes_of_streams: the limit for the unsent messages of all streaming calls. A stream's quota is half
+            of the unused part of this limit or of its connection's max_queued_bytes_per_connection, whichever is less,
+            but at least 16 KiB. See stream_send.
+        max_http_body_bytes: a larger plain HTTP request body is rejected with 413, or with 429 by the JSON gateway.
+        max_inbox_bytes, max_inbox_events: limits for data waiting for poll(). Above them, sockets are not read.
         stream_queue_high_bytes: see EV_STREAM_DRAINED.
-        max_peer_frame_bytes: a larger frame is a ValueError in peer_send, and closes the link when received.
-        max_queued_bytes_per_peer: over it peer_send drops the frame and reports -1.
-        keepalive_min_interval_seconds: clients that ping a quiet connection more often (three strikes) get GOAWAY.
+        max_peer_frame_bytes: a larger frame raises ValueError in peer_send, and closes the link when received.
+        max_queued_bytes_per_peer: above this limit, peer_send drops the frame and returns -1 for it.
+        keepalive_min_interval_seconds: clients that ping an idle connection more often (three strikes) get GOAWAY.
         keepalive_interval_seconds, keepalive_timeout_seconds: an HTTP/2 client that is silent for the interval is
             pinged, and disconnected if it stays silent for the timeout. Zero for either disables this.
-        handshake_timeout_seconds: TLS, HTTP/2 preface, an HTTP/1.1 request's head and body, a peer's hello.
-        idle_http1_timeout_seconds: a kept-alive HTTP/1.1 connection without a request is closed.
-        peer_backoff_*: bounds of the exponential, jittered pause between two attempts to connect a link.
-        capture_metadata: names (lower case) of request headers to hand to Python; the first value of each, raw bytes
-            (values of "-bin" headers as sent, in base64). ":common-name" is no header: see tell_common_names().
-        rounds: who reads and writes sockets: a thread of the engine's, or poll() itself, which saves the hand-overs
-            between two threads while little arrives at a time. "auto" changes between them by what the last polls
-            brought.
-        poll_patience_seconds: for a caller that stays away from poll() for longer, the thread takes over.
-        deferrable_frames: first bytes of the peer frames that may wait; see poll().
-        reserved_descriptors: the last ones that the process may open (or half of all, if that is less) are no
-            client's: one that would get such is closed at once. listen_http leaves three quarters of them, inbound
-            peers half.
-        max_calls: open calls of all connections, 3 KB each with a watch on it; one more is refused (REFUSED_STREAM: it
-            was not looked at, and may be tried again)."""
+        handshake_timeout_seconds: the timeout for the TLS handshake, the HTTP/2 preface, the head and body of an
+            HTTP/1.1 request, and a peer's hello.
+        idle_http1_timeout_seconds: an HTTP/1.1 keep-alive connection is closed after this time without a request.
+        peer_backoff_*: the bounds of the jittered exponential backoff between attempts to connect a link.
+        capture_metadata: the lower-case names of the request headers to pass to Python. The first value of each is
+            passed as raw bytes, so values of "-bin" headers stay in base64. ":common-name" is not a real header. See
+            tell_common_names().
+        rounds: selects where socket I/O runs. "thread" uses the engine's I/O thread. "inline" runs it inside poll(),
+            which avoids handoffs between threads under light load. "auto" switches between the two, based on how much
+            recent polls returned.
+        poll_patience_seconds: the I/O thread takes over socket I/O if poll() is not called for this long.
+        deferrable_frames: the first-byte values that mark a peer frame as deferrable. See poll().
+        reserved_descriptors: the number of file descriptors at the top of the process's limit, at most half of it, that
+            clients cannot use. A client connection that gets such a descriptor is closed immediately. Connections to
+            listen_http must leave three quarters of the reserve free, and inbound peer connections half of it.
+        max_calls: the maximum number of open calls on all connections. A call with a watch takes 3 KB. Any further call
+            is rejected with REFUSED_STREAM, which means that it was not processed and can be retried.
+        """
 
     def register_methods(self, methods: Sequence[tuple[str, int, bool]]) -> None:
-        """(":path", method_id, streaming): e.g. ("/pkg.Service/Method", 3, False). Ids are below 4096.
-        Paths not registered are answered with UNIMPLEMENTED. Before start() only (RuntimeError)."""
+        """Registers gRPC methods as (":path", method_id, streaming), for example ("/pkg.Service/Method", 3, False).
+
+        Method IDs must be below 4096. Calls to unregistered paths fail with UNIMPLEMENTED. Raises RuntimeError after
+        start().
+        """
 
     def register_gateway(self, routes: Sequence[tuple[str, str]], descriptors: bytes) -> None:
-        """RPCs for plain HTTP and JSON, where listen_grpc listens: ("/v3/kv/range", "/pkg.Service/Method").
-        `descriptors`: a FileDescriptorSet with their messages. A request becomes a call of that method, with the same
-        bytes; metadata are headers by their name, or with "grpc-metadata-" before it. Paths that begin as one of the
-        routes, up to the second slash, never come as EV_HTTP. Answers and refusals are those of grpc-gateway: 501 for a
-        method that is not registered. ValueError for descriptors that make no sense, or have maps. Before start() only
-        (RuntimeError)."""
+        """Registers the routes of the JSON gateway, which serves RPCs over plain HTTP on the listen_grpc listeners.
+
+        A route is a pair such as ("/v3/kv/range", "/pkg.Service/Method"). `descriptors` is a serialized
+        FileDescriptorSet with the methods' messages. Python receives each request as an ordinary call of the method,
+        with the same bytes as over gRPC. Metadata is taken from headers with the same name, with or without the prefix
+        "grpc-metadata-". A path that matches a route up to the second slash is never delivered as EV_HTTP. Responses
+        and errors match those of grpc-gateway, including 501 for an unregistered method.
+
+        Raises ValueError if the descriptors are invalid or contain map fields, and RuntimeError after start().
+        """
 
     def listen_grpc(
         self, host: str, port: int | None, tls: TlsConfig | None = None, *, only: Literal["grpc", "http"] | None = None
     ) -> int:
-        """gRPC, and plain HTTP over HTTP/1.1 or HTTP/2, on one port (ALPN, or the HTTP/2 preface, decides).
-        Host: a name, an IPv4 or IPv6 address, "" for all addresses. Port 0 takes a free one. Returns the port.
-        If `port` is None, `host` is the path of a Unix socket, and the result is 0.
-        `only`: "grpc" answers other requests with 404; "http" answers gRPC calls with UNIMPLEMENTED.
-        OSError (with address) when it cannot be bound."""
+        """Opens a listener for gRPC and for plain HTTP over HTTP/1.1 or HTTP/2, and returns its port.
+
+        ALPN or the HTTP/2 preface selects the protocol. `host` is a name, an IPv4 or IPv6 address, or "" for all
+        addresses. Port 0 selects a free port. If `port` is None, `host` is the path of a Unix socket, and the result is
+        0. With `only="grpc"`, other requests get 404. With `only="http"`, gRPC calls get UNIMPLEMENTED.
+
+        Raises an OSError that names the address if binding fails.
+        """
 
     def listen_http(
         self, host: str, port: int | None, tls: TlsConfig | None = None, *, public_paths: Sequence[str] | None = None
     ) -> int:
-        """HTTP/1.1 only; else as listen_grpc. If `public_paths` is given, a client without an accepted certificate
-        gets 403 for everything but these paths and the paths below them."""
+        """Opens a listener for HTTP/1.1 only, and returns its port. The address is given as for listen_grpc.
+
+        If `public_paths` is given, a client without an accepted certificate gets 403 for everything except these paths
+        and the paths below them.
+        """
 
     def listen_peer(self, host: str, port: int | None, tls: TlsConfig | None = None) -> int:
-        """Peer links; else as listen_grpc. A Unix socket is a ValueError."""
+        """Opens a listener for inbound peer links, and returns its port.
+
+        The address is given as for listen_grpc, except that a Unix socket raises ValueError.
+        """
 
     def start(self) -> None:
-        """Starts the I/O thread. RuntimeError when called twice."""
+        """Starts the I/O thread. Raises RuntimeError if it is called twice."""
 
     def poll(self, timeout_seconds: float, deferred_frames: int = 0, deferred_seconds: float = 0.0) -> Batch:
-        """Takes all that has arrived; waits (without the GIL) at most `timeout_seconds` (0: not at all) for the first
-        event or a wake(). Peer frames of a kind that may wait do not end the wait alone, unless more than
-        `deferred_frames` of them are there, or the first has waited for `deferred_seconds`, or the inbox is full.
-        Python's signal handlers run after it returns. RuntimeError when the I/O thread has died."""
+        """Returns everything received since the last poll.
+
+        If nothing is pending, it releases the GIL and waits up to `timeout_seconds` for an event or a wake(). A timeout
+        of 0 does not wait. Deferrable peer frames alone end the wait only if more than `deferred_frames` of them are
+        pending, the oldest has waited for `deferred_seconds`, or the inbox is full. Python's signal handlers run after
+        the method returns.
+
+        Raises RuntimeError if the I/O thread has died.
+        """
 
     def flush(self) -> None:
-        """What was asked for so far (replies, frames) goes out now, if it would wait for the next poll() otherwise. For
-        the thread that polls, in the middle of a turn, where somebody waits for it."""
+        """Sends queued replies and frames now, if they would otherwise wait for the next poll().
+
+        The polling thread calls it in the middle of an event loop iteration when a recipient is waiting for the data.
+        """
 
     def tell_common_names(self, told: bool) -> None:
-        """Whether calls come with the common name of the certificate that their client has shown, and that was checked:
-        as the value of ":common-name" in capture_metadata. Never those of the JSON gateway. At first they do not."""
+        """Sets whether calls carry the common name of the client's verified certificate. It is initially disabled.
+
+        The name is passed as the value of ":common-name" in capture_metadata. Calls through the JSON gateway never
+        carry it.
+        """
 
     def pause_metadata(self, names: Sequence[str]) -> None:
         """Stops capturing these names of capture_metadata from HTTP/2 requests, and resumes all others. A header
         that clients send with every call costs nothing while it is paused. Initially no name is paused."""
 
     def wake(self) -> None:
-        """Makes the poll that waits, or else the next one, return at once."""
+        """Makes the poll() that is currently waiting, or else the next one, return immediately."""
 
     def reply(self, call_ids: Sequence[int], messages: Sequence[bytes]) -> None:
-        """Answers unary calls with OK. ValueError when the lists differ in length."""
+        """Sends successful responses to unary calls. Raises ValueError if the lists differ in length."""
 
     def reply_errors(self, errors: Sequence[tuple[int, int, str]]) -> None:
-        """Ends calls (unary or streaming) with (call_id, gRPC status code, message)."""
+        """Fails unary or streaming calls. Each error is (call_id, gRPC status code, message)."""
 
     def stream_send(self, messages: Sequence[tuple[int, bytes]]) -> list[int]:
-        """Queues messages on streaming calls. Per message: bytes now queued for that call, with all its messages that
-        stand together here; -1 if it is gone. When that is as much as it may have, max_queued_bytes_per_connection or
-        more: it should get nothing more before EV_STREAM_DRAINED. Nothing is ever cut off."""
+        """Queues messages on streaming calls. Returns, for each message, the bytes now queued for its call.
+
+        Consecutive messages for the same call all get the total that includes the last of them. The value is -1 if the
+        call no longer exists. If the stream has reached its quota, the value is at least
+        max_queued_bytes_per_connection, and the caller should send nothing more on it until EV_STREAM_DRAINED. The
+        engine never drops or truncates messages to enforce the quota.
+        """
 
     def stream_send_part(self, call_id: int, message_bytes: int, part: bytes) -> int:
-        """Queues a part of a message that is too large to be held: the first with the size of the whole message, those
-        that follow with 0, and nothing else on that call until it is complete. Returns what stream_send does.
-        ValueError for a message of 4 GiB or more. A call that is ended between two parts is reset."""
+        """Queues one part of a message that is too large to buffer whole. The result is the same as for stream_send.
+
+        For the first part, `message_bytes` is the size of the whole message. For later parts it is 0. Nothing else may
+        be sent on the call until the message is complete. A call that is closed between two parts is reset. Raises
+        ValueError for a message of 4 GiB or more.
+        """
 
     def streams_queued_bytes(self) -> int:
-        """What waits to be sent on all streaming calls."""
+        """Returns the total bytes waiting to be sent on all streaming calls."""
 
     def reply_in_parts(self, call_id: int) -> None:
-        """Makes a unary call a streaming one as far as its answer goes: one message by stream_send_part, and then
-        stream_close. (It counts for no connection's share.)"""
+        """Switches a unary call to a streamed response: one message sent with stream_send_part, then stream_close.
+
+        The queued bytes do not count towards the connection's quota.
+        """
 
     def answers_queued_bytes(self) -> int:
-        """What waits to be sent as answers to unary calls, as far as the engine has taken it from Python."""
+        """Returns the bytes of unary responses that the engine has taken from Python but not yet sent."""
 
     def stream_close(self, call_id: int, code: int, message: str) -> None:
-        """Ends a streaming call with a gRPC status, after what is queued has been sent."""
+        """Closes a streaming call with a gRPC status, after its queued messages have been sent."""
 
     def http_reply(
         self,
@@ -268,47 +326,65 @@ class Engine:
         body: bytes,
         headers: Sequence[tuple[str, str]] = (),
     ) -> None:
-        """Answers an EV_HTTP."""
+        """Sends the response to a request that was delivered as EV_HTTP."""
 
     def peer_connect(self, link_id: int, host: str, port: int, hello: bytes, tls: TlsConfig | None = None) -> None:
-        """Keeps a link to a peer until peer_disconnect. `link_id`: the caller's, below 2**32; inbound ids are above.
-        `host`: a name (resolved again for each attempt, off the I/O thread) or an address. `hello` opens each
-        connection (at most 65,536 bytes, as the answers to it). ValueError when the link exists."""
+        """Connects a link to a peer and keeps reconnecting it until peer_disconnect.
+
+        The caller chooses `link_id`, which must be below 2**32. Inbound IDs are above that range. `host` is an address,
+        or a name that is resolved again for each attempt, outside the I/O thread. `hello` is sent first on each
+        connection. The hello and the reply to it are each limited to 65,536 bytes. Raises ValueError if the link
+        already exists.
+        """
 
     def peer_disconnect(self, link_id: int) -> None:
-        """Closes and forgets a link (no EV_PEER_DOWN), or closes an inbound connection (EV_PEER_INBOUND_CLOSED)."""
+        """Closes and removes an outgoing link, or closes an inbound connection.
+
+        An outgoing link emits no EV_PEER_DOWN. An inbound connection emits EV_PEER_INBOUND_CLOSED.
+        """
 
     def peer_accept(self, inbound_id: int, hello_reply: bytes) -> None:
-        """Opens an inbound link for frames both ways."""
+        """Accepts an inbound link and sends `hello_reply`. The link then carries frames in both directions."""
 
     def peer_reject(self, inbound_id: int, reason: bytes) -> None:
-        """Refuses an inbound link: the other side sees EV_PEER_REJECTED with this reason."""
+        """Rejects an inbound link. The peer receives EV_PEER_REJECTED with this reason."""
 
     def peer_send(self, frames: Sequence[tuple[int, bytes]]) -> list[int]:
-        """Queues frames. Per frame: bytes now queued on that link, or -1 when it was dropped: the link is down, not yet
-        accepted, or over max_queued_bytes_per_peer."""
+        """Queues frames on peer links. Returns, for each frame, the bytes now queued on its link, or -1 if dropped.
+
+        A frame is dropped if its link is down, not yet accepted, or over max_queued_bytes_per_peer.
+        """
 
     def shutdown(self, grace_seconds: float) -> None:
-        """Closes the listeners, sends GOAWAY, lets calls in flight finish for `grace_seconds` (keep polling and
-        replying from another thread), then closes everything and joins the I/O thread. Later calls do nothing."""
+        """Shuts the engine down gracefully. Later calls have no effect.
+
+        It closes the listeners, sends GOAWAY and gives in-flight calls `grace_seconds` to finish. Another thread must
+        keep polling and replying during that time. It then closes all connections and joins the I/O thread.
+        """
 
     def failed_handshakes(self) -> tuple[list[tuple[str, str, str, int]], int]:
-        """TLS handshakes that failed since the last call: whose ("client", "peer", "link": an own one to a peer), the
-        last address, the reason as etcd writes it, how often; and how many more there were than are told apart."""
+        """Returns the TLS handshake failures since the last call, and the number of further failures not itemized.
+
+        Each entry is (kind, last remote address, reason in etcd's wording, count). The kind is "client", "peer" for an
+        inbound peer connection, or "link" for an outgoing one.
+        """
 
     def stats(self) -> dict[str, int]:
-        """Counters since the start, and gauges (connections, calls, peer_connections, streams_queued_bytes, and
-        room_for_clients: 1 while one more would be let in). Per link:
-        "link.<id>.bytes_in", "link.<id>.bytes_out", "link.<id>.queued_bytes", "link.<id>.up"."""
+        """Returns the engine's gauges and its counters since startup.
+
+        The gauges are connections, calls, peer_connections, streams_queued_bytes and room_for_clients, which is 1 while
+        another client connection would be accepted. Each link adds "link.<id>.bytes_in", "link.<id>.bytes_out",
+        "link.<id>.queued_bytes" and "link.<id>.up".
+        """
 
 # ---------------------------------------------------------------------------------------------------------------------
 # persistent memory: node/native/src/pmem
 
 class RingFull(Exception):
-    """The ring holds too much that is not yet on disk for this batch; nothing was written."""
+    """The log buffer holds too much data that is not yet on disk to fit this batch. Nothing was written."""
 
 class LogCorrupt(Exception):
-    """Bytes of the log that must be valid are not (rule D2)."""
+    """A part of the log that must be valid is corrupt (rule D2)."""
 
 class LogIndex:
     def __init__(self) -> None: ...
@@ -385,54 +461,66 @@ def probe_dax(path: str | Path) -> bool: ...
 def probe_flush() -> str: ...
 
 # ---------------------------------------------------------------------------------------------------------------------
-# bolt: files of named buckets, as Go programs keep their data
+# bolt: reads and writes bbolt database files, the format in which etcd stores its data
 
 class BoltError(Exception):
-    """A file cannot be read. `args`: what it is ("foreign", "newer", "truncated", "damaged"), and a text that goes on
-    after the file's name."""
+    """A bbolt file cannot be read.
+
+    `args` holds the category ("foreign", "newer", "truncated" or "damaged") and a message that is worded to follow the
+    file's name.
+    """
 
 class BoltReader:
-    """A file that nobody writes meanwhile. Any method: BoltError, or OSError when the file cannot be read."""
+    """Reads a bbolt file, which must not be modified while it is open.
+
+    Every method raises BoltError for invalid content, or OSError if reading fails.
+    """
 
     def __init__(self, path: str | Path, length: int | None = None) -> None:
-        """`length`: only so many bytes from the front belong to it."""
+        """Opens the file. If `length` is given, only the first `length` bytes belong to the database."""
 
     @property
     def used_bytes(self) -> int:
-        """What its pages take from the front of the file."""
+        """The number of bytes at the start of the file that the database's pages occupy."""
 
     def buckets(self) -> list[bytes]: ...
     def read(self, bucket: bytes, start: bytes, limit_bytes: int) -> list[tuple[bytes, bytes]]:
-        """Items from the key `start` on, in order, until they have `limit_bytes` together. Empty: there is none."""
+        """Returns a bucket's key-value pairs in order, from the key `start` until they total `limit_bytes`.
+
+        An empty result means that there are no such keys.
+        """
 
 class BoltWriter:
-    """A new file, written in one go; whole once `finish` has returned, and not synced."""
+    """Writes a new bbolt file in a single pass. The file is complete once `finish` returns, but it is not synced."""
 
     def __init__(self, path: str | Path) -> None:
-        """FileExistsError when there is one."""
+        """Creates the file. Raises FileExistsError if it already exists."""
 
     def begin(self, bucket: bytes) -> None:
-        """What is added from now on goes into this new bucket."""
+        """Starts a new bucket, which receives all items added from now on."""
 
     def add(self, items: Sequence[tuple[bytes, bytes]]) -> None:
-        """In the order of their keys over all calls (ValueError)."""
+        """Adds items to the current bucket. Raises ValueError unless keys ascend, also from one call to the next."""
 
     def finish(self) -> int:
-        """The file's size."""
+        """Completes the file and returns its size in bytes."""
 
 # ---------------------------------------------------------------------------------------------------------------------
-# bench: a load generator that runs without the interpreter
+# bench: a load generator that runs outside the Python interpreter
 
 class Histogram:
-    """Nanoseconds in buckets that are at most 1/128 of their values wide; count, sums and extremes are exact."""
+    """A histogram of durations in nanoseconds.
+
+    Each bucket is at most 1/128 as wide as its values. The count, the sums, the minimum and the maximum are exact.
+    """
 
     def __init__(self) -> None: ...
     def record(self, value_ns: int) -> None: ...
     def merge(self, other: Histogram) -> None: ...
     def percentile(self, per_cent: float) -> int:
-        """The value that so many of all do not exceed, at most 0.4% off; 0 when there is none."""
+        """Returns the given percentile, with an error of at most 0.4%, or 0 if the histogram is empty."""
     def buckets(self) -> list[tuple[int, int, int]]:
-        """Those that hold something: smallest value, values wide, count."""
+        """Returns the non-empty buckets as (lowest value, width, count)."""
     @property
     def count(self) -> int: ...
     @property
@@ -447,42 +535,45 @@ class Histogram:
 class OperationSnapshot:
     @property
     def missed(self) -> int:
-        """Calls that succeeded without doing what they were for (`verdict`)."""
+        """The number of successful calls whose `verdict` field was zero, for example a failed compare-and-swap."""
     @property
     def lost(self) -> int:
-        """How often a key was lost: no call with a beat did what it was for within `lost_after`."""
+        """The number of times that a key went `lost_after` seconds without an effective periodic (`beat`) call."""
     @property
     def failed(self) -> int: ...
     @property
     def answer_bytes(self) -> int: ...
     @property
     def latency(self) -> Histogram:
-        """Of the calls that succeeded."""
+        """The latencies of the successful calls."""
     @property
     def lately(self) -> Histogram:
-        """The same since the last snapshot with `take_lately`."""
+        """The latencies of the successful calls since the last snapshot taken with `take_lately`."""
 
 class LoadSnapshot:
     @property
     def phase(self) -> str:
-        """connecting, running, draining (waits for the last answers and events), ended."""
+        """The phase: "connecting", "running", "draining" (waiting for the last responses and events) or "ended"."""
     @property
     def operations(self) -> list[OperationSnapshot]: ...
     @property
     def events(self) -> Histogram:
-        """From the intended time of the call that a stamp stands for to its return on a stream."""
+        """The latencies from the scheduled start of a timestamped write to the arrival of its event on a stream."""
     @property
     def events_lately(self) -> Histogram: ...
     @property
     def events_expected(self) -> int: ...
     @property
     def errors(self) -> list[tuple[int | None, int, str, int]]:
-        """Operation (None: a stream or a connection), gRPC status code, message, how often."""
+        """The errors, as (operation index, gRPC status code, message, count).
+
+        The index is None for errors of a stream or a connection.
+        """
     @property
     def started(self) -> int: ...
     @property
     def unsent(self) -> int:
-        """Calls of an open loop that were due, and for which there was no time any more."""
+        """The number of open-loop calls that were due but could not be sent before the run ended."""
     @property
     def in_flight(self) -> int: ...
     @property
@@ -491,15 +582,18 @@ class LoadSnapshot:
     def ready_streams(self) -> int: ...
     @property
     def elapsed_seconds(self) -> float:
-        """From the first call to the last answer, or to now."""
+        """The time from the first call to the last response, or to now while the load is running."""
     @property
     def events_elapsed_seconds(self) -> float: ...
     @property
     def failure(self) -> str | None:
-        """Why the load could not go on."""
+        """The reason why the load was aborted, or None if it was not."""
 
 class Load:
-    """gRPC calls made from templates, in one native thread. Add operations and streams, start, take snapshots."""
+    """A load generator that sends gRPC calls built from templates, in one native thread.
+
+    Add operations and streams, call `start`, and then take snapshots of the results.
+    """
 
     def __init__(
         self,
@@ -522,11 +616,16 @@ class Load:
         seed: int = 1,
         token: str | None = None,
     ) -> None:
-        """`endpoints`: "IP:PORT", the authority to name, and the host that the certificate must name. `rate`: an open
-        loop; without, each client sends its next call when the last has ended. `key_digits`: hexadecimal digits that
-        stand for a key's number. `sequential`: keys in turn, not at random; `ordered`: they sort as their numbers do.
-        `fresh_per_mille`: share of the calls of operations that create which go to a new key. `token`: sent with each
-        call as the header of that name."""
+        """Creates the load generator without starting it.
+
+        endpoints: tuples of "IP:PORT", the HTTP/2 ":authority", and the host that the certificate must match.
+        rate: calls per second in an open loop. If unset, each client sends its next call when the previous one ends.
+        key_digits: the number of hexadecimal digits that encode a key's number.
+        sequential: keys are chosen in sequence instead of at random.
+        ordered: keys sort in the order of their numbers.
+        fresh_per_mille: how many of 1000 calls of an operation with `creates` use a new key.
+        token: a value to send with each call in the "token" header.
+        """
 
     def add_operation(
         self,
@@ -546,15 +645,23 @@ class Load:
         lost_after: float | None = None,
         memory: int = 0,
     ) -> None:
-        """`patches`: written over the body, (kind, first byte, argument): "key" (argument: added to its number),
-        "random" (bytes), "stamp" (16 bytes), "key_number" and "client_number" (varints of 10 bytes), "client_bytes"
-        (bytes). Paths are field numbers into the answer. `verdict`: a field that is 0 when the call missed its aim.
-        `captures`: (always, hit or miss; to: key_number, client_number or client_bytes; path). `follow`: while the
-        field is not 0, this operation comes next. `on_stream`: each client sends these as messages on one stream that
-        stays open, and one message answers each. `beat`: seconds, up to so many more at random, and how many keys: such
-        a call comes again and again for each of them, and none is chosen by weight; `lost_after`: seconds after which a
-        key without a success counts as lost. `memory`: operations with the same one share what they remember for a
-        key."""
+        """Adds an operation: a type of call with its request template and the rules for reading its responses.
+
+        A path is a sequence of protobuf field numbers that locates a field in the response.
+
+        patches: the placeholders to overwrite in `body`, as (kind, byte offset, argument). The kinds are "key" (the
+            argument is added to the key's number), "random" (the argument is the length), "stamp" (16 bytes),
+            "key_number" and "client_number" (10-byte varints), and "client_bytes" (the argument is the length).
+        verdict: the path of a field that is 0 if the call succeeded without the intended effect (a miss).
+        captures: response fields to store, as (condition, destination, path). The condition is "always", "hit" or
+            "miss". The destination is "key_number", "client_number" or "client_bytes".
+        follow: (path, operation index). If the field is not 0, the client runs that operation next.
+        on_stream: each client sends these requests on one long-lived stream and gets one response message for each.
+        beat: (interval in seconds, maximum random jitter in seconds, number of keys). The call is repeated periodically
+            for each of the keys, and no call is chosen by weight.
+        lost_after: the seconds without a successful call after which a key counts as lost.
+        memory: selects the table of numbers stored per key. Operations with the same value share a table.
+        """
 
     def add_stream(
         self,
@@ -566,13 +673,16 @@ class Load:
         failed: Sequence[int],
         stamp: Sequence[int],
     ) -> None:
-        """A call that stays open; the load begins once each had `ready_count` messages with field `ready` set."""
+        """Adds a long-lived streaming call, such as a watch.
+
+        The load starts once each stream has received `ready_count` messages in which the field `ready` is set.
+        """
 
     def remember(self, numbers: Sequence[tuple[int, int]], memory: int = 0) -> None:
-        """Key numbers, and what is remembered for those keys from the start."""
+        """Sets the initial stored values in the table `memory`, from (key number, value) pairs."""
     def start(self) -> None: ...
     def stop(self) -> None:
-        """Ends the load at once, whatever is under way."""
+        """Stops the load immediately, without waiting for calls in flight."""
     def wait(self, timeout: float) -> bool:
-        """Whether the load has ended within so many seconds."""
+        """Waits up to `timeout` seconds for the load to finish. Returns True if it has finished."""
     def snapshot(self, *, take_lately: bool = False) -> LoadSnapshot: ...
