@@ -1,10 +1,15 @@
-"""The ADR log buffer: a member's log, durable in persistent memory at once, drained to disk in the background.
+"""A member's write-ahead log, built on a log buffer in persistent memory (ADR).
 
-`Log.open` gives a log that was recovered, or refuses with one sentence and an exit code when ring and disk do not prove
-that they belong together. Without a folder for the ring the same log lives in its segments alone (disk mode). The log
-knows records, terms and indexes, and nothing of what they are about. `DurableLog` is the same log for any program
-(docs/reference/log-library.md). Rules D1 to D15, levels, decision table, exit codes:
-docs/internals/durability-rules.md; the bytes: docs/formats/.
+An append is durable as soon as it is in the log buffer, whose on-media data structure is a ring. A background thread
+drains the buffer to segment files on disk. If no directory is configured for the buffer, the log consists of the
+segments alone (disk mode).
+
+`Log.open` returns a recovered log. If the log buffer and the disk cannot be shown to belong together, it raises an
+error with a one-sentence message and an exit code. The log handles records, terms and indexes, and does not interpret
+payloads. `DurableLog` offers the same log as a general-purpose library (docs/reference/log-library.md).
+
+docs/internals/durability-rules.md defines rules D1 to D15, the durability levels, the decision table and the exit
+codes. docs/formats/ specifies the file formats.
 """
 
 from raftkv_node._engine import RingFull

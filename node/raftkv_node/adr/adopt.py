@@ -1,9 +1,9 @@
-"""Handing a log that was closed clean to another member id: what `--force-new-cluster` and `--found-anew` do to it.
+"""Transfers a cleanly closed log to another member ID, for `--force-new-cluster` and `--found-anew`.
 
-Ids stand in the header of every segment, in the manifest, and in the ring's header. A clean log needs no ring, so
-segments and manifest are what is to be restamped: segments first, each replaced whole, the manifest last. Cut off
-anywhere, it is run again, and then finds some of them restamped; nobody else opens the log meanwhile, since it is half
-one member's and half another's.
+The IDs are stored in every segment header, in the manifest and in the log buffer's header. A clean log does not need
+its log buffer, so only the segments and the manifest are rewritten. The segments come first, each replaced atomically,
+and the manifest comes last. An interrupted transfer is run again and skips the segments that are already rewritten. The
+log must not be opened in between, because its files then belong to two different members.
 """
 
 from __future__ import annotations
@@ -21,7 +21,11 @@ from raftkv_node.adr.segments import SEGMENT_HEADER_BYTES, SEGMENT_SUFFIX, decod
 
 
 def adopt_log(options: LogOptions, new: Identity) -> None:
-    """Make the clean log of `options.identity` that of `new`; idempotent. Refused: it is not clean, or of neither."""
+    """Transfers the clean log of `options.identity` to the identity `new`. Idempotent.
+
+    Raises `Refused` if the log was not closed cleanly or belongs to neither identity, and `Owned` if another process
+    uses the data directory.
+    """
     fd = os.open(options.data_dir, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         try:
@@ -34,7 +38,10 @@ def adopt_log(options: LogOptions, new: Identity) -> None:
 
 
 def adoption_begun(options: LogOptions, new: Identity) -> bool:
-    """Whether an earlier run has restamped anything: then the log is not to be opened before the rest is."""
+    """Returns whether an earlier `adopt_log` has rewritten any file for `new`.
+
+    If so, the log must not be opened until the remaining files are rewritten too.
+    """
     manifest = read_manifest(options.data_dir)
     if manifest is not None and manifest.member_id == f"{new.member_id:016x}":
         return True
@@ -47,17 +54,20 @@ def adoption_begun(options: LogOptions, new: Identity) -> bool:
 
 
 def recorded_owner(options: LogOptions) -> tuple[str, str] | None:
-    """Namespace and name of the cluster whose disk this was when it was last used; None if nothing says so."""
+    """Returns the namespace and name of the cluster that last used this disk, or None without a valid manifest."""
     try:
         manifest = read_manifest(options.data_dir)
     except ManifestInvalid:
-        return None  # the opening says what is wrong
+        return None  # `Log.open` reports the damage
     return None if manifest is None else (manifest.namespace, manifest.cluster_name)
 
 
 def forget_ring(options: LogOptions) -> None:
-    """For a copy of a disk, before it is opened without a ring: the one that it remembers is the original's. What that
-    had not drained when the copy was made is not here; whatever else there was is on this disk."""
+    """Removes the manifest's references to log buffers, so that a copy of a disk can be opened without one.
+
+    The referenced log buffer belongs to the original disk. The copy lacks the records that were not yet drained when it
+    was made, and contains all others.
+    """
     manifest = read_manifest(options.data_dir)
     if manifest is None or (not manifest.adr_path and not manifest.old_places):
         return
@@ -74,7 +84,7 @@ def _adopt(options: LogOptions, new: Identity) -> None:
     if manifest is None or (manifest.cluster_id, manifest.member_id) not in ours:
         raise Refused(Refusal.MISMATCH, f"the log in {options.data_dir} belongs to neither of the two members")
     if (manifest.cluster_id, manifest.member_id) == ours[1]:
-        return  # the manifest comes last
+        return  # the manifest is rewritten last, so the transfer is complete
     if manifest.state != State.CLEAN:
         raise Refused(Refusal.MISMATCH, f"the log in {options.data_dir} was not closed clean")
     make_folder(options.files, options.segment_folder)

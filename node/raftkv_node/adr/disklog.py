@@ -1,11 +1,12 @@
-"""Disk mode: the segments are the log, without a ring.
+"""Disk mode: a log that consists of segment files only, without a log buffer.
 
-A batch is encoded at once and queued; the flush thread takes all that is queued, writes it and makes it durable by one
-fdatasync, one flush in flight, while turns go on. What a batch promises may leave only when `durable_lsn` has reached
-it (D4). Same records, same segments, same recovery.
+`append` encodes a batch immediately and queues it. The flush thread writes all queued batches and makes them durable
+with one fdatasync. One flush is in flight at a time, and the member's event loop keeps running meanwhile. A message
+that depends on a batch may be sent only after `durable_lsn` has reached the end of that batch (D4). Records, segments
+and recovery are the same as in ring mode.
 
-Without room on the disk what is queued waits, and goes on by itself. After a failed write or sync the log ends: there
-is no ring from which to make the segment anew (D15).
+If the disk is full, batches stay queued, and flushing resumes automatically once there is space. Any other failed write
+or sync is fatal, because there is no log buffer from which to rebuild the segment (D15).
 """
 
 from __future__ import annotations
@@ -25,13 +26,13 @@ from raftkv_node.adr.records import Record, StoredEntry
 class _Queued(NamedTuple):
     start_lsn: int
     data: bytes
-    #: Whether a new segment begins here.
+    #: Whether this batch starts a new segment.
     boundary: bool
     highest_index: int
 
 
 class DiskLog(Log):
-    """See the module."""
+    """A `Log` without a log buffer. A background thread writes queued batches to segments and syncs them."""
 
     def __init__(self, opened: Opened, start_lsn: int) -> None:
         super().__init__(opened)
@@ -42,13 +43,13 @@ class DiskLog(Log):
         self._lock = threading.Lock()
 
     def begin(self) -> None:
-        """The generation's first records, durable before anything else happens."""
+        """Writes and syncs the generation's first records. Must be called before the first append."""
         self._segment_start = self._lsn
         self._enqueue(self._preamble(), boundary=True)
         self.flush()
 
     def run(self) -> None:
-        """Starts flushing."""
+        """Starts the flush thread."""
         self._start_thread("adr-flush", self._flush_loop)
 
     # --- appending ---
@@ -92,7 +93,8 @@ class DiskLog(Log):
     # --- reading ---
 
     def _read_undrained(self, run: list[tuple[int, int, int]]) -> list[StoredEntry] | None:
-        # `durable_lsn` moves after the segment's end, so that what is below it is in a segment by now.
+        # `durable_lsn` advances only after the segment's `end_lsn`, so a durable record is always in a segment by now,
+        # unless that segment was released.
         return None if self._segments.segment_at(run[0][1]) is not None else []
 
     # --- flushing ---
@@ -107,13 +109,15 @@ class DiskLog(Log):
             if self.failed is not None:
                 return
             if error is not None:
-                # Promised is nothing yet, and the bytes are still queued.
+                # The batches are still queued and none was acknowledged, so the flush can be retried.
                 self._pause()
                 self._wake.set()
 
     def background_pass(self) -> Exception | None:
-        """One pass of the flush thread: flush, release; returns what went wrong. What cannot be tried again is latched
-        in `failed`."""
+        """Runs one iteration of the flush thread: flushes the queue, then deletes released segments.
+
+        Returns the error that occurred, or None. An error that cannot be retried is also stored in `failed`.
+        """
         try:
             self.flush()
             self._release_segments()
@@ -128,7 +132,7 @@ class DiskLog(Log):
         return None
 
     def flush(self) -> None:
-        """Writes all that is queued and makes it durable: one fdatasync for each segment that it reaches."""
+        """Writes all queued batches and makes them durable, with one fdatasync for each segment written to."""
         while True:
             with self._lock:
                 taken, self._queue = self._queue, []
@@ -157,10 +161,11 @@ class DiskLog(Log):
         self._flush_run(taken[first:])
 
     def _begin_segment(self, lsn: int) -> None:
-        if self._segments.newest_lsn != lsn:  # else: begun before an error, and tried again
+        if self._segments.newest_lsn != lsn:  # on a retry after an error, the segment may already exist
             self._segments.start(self._generation, lsn)
         if self._manifest.drained_lsn < lsn:
-            # Below the newest segment all is durable and must be whole: the next start scans only this one.
+            # All earlier segments are durable and must be intact from now on. The next start searches only the newest
+            # segment for the end of the log.
             self._write_manifest(self._manifest.replace(drained_lsn=lsn))
 
     def _flush_run(self, run: list[_Queued]) -> None:
@@ -175,7 +180,7 @@ class DiskLog(Log):
         if self.on_durable is not None:
             self.on_durable(end)
 
-    # --- ending ---
+    # --- closing ---
 
     def _mark_clean(self) -> None:
         self.flush()

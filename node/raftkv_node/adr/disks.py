@@ -1,8 +1,9 @@
-"""What a disk's fdatasync is worth, by what the machine tells of what lies beneath a folder (D12).
+"""Determines the durability level that fdatasync provides in a directory, from the storage beneath it (D12).
 
-Mount options say whether a file system syncs at all (overlay's `volatile`), and whether it has the device write its
-cache back (`nobarrier`). An overlay lies on its upper layer, a loop device on its backing file: these are followed down
-to a device. What cannot be seen from here (a container sees no layers of its own root) is said, and not guessed at.
+Mount options show whether a file system syncs at all (overlay's `volatile`), and whether it flushes the device's write
+cache (`nobarrier`). An overlay is followed to its upper layer, and a loop device to its backing file, until a device is
+reached. A layer that is not visible from this process is reported as not visible, and nothing is guessed about it. For
+example, a container cannot see the layers of its own root file system.
 """
 
 from __future__ import annotations
@@ -16,19 +17,20 @@ from pathlib import Path
 from raftkv_node.adr.level import Level
 
 VOLATILE_FILE_SYSTEMS = frozenset({"tmpfs", "ramfs", "devtmpfs"})
-#: Another machine's. Files that are mapped into memory are not safe there: LMDB, which maps its own, forbids them.
+#: File systems served by another machine. Memory-mapped files are unsafe on them, so LMDB, which maps its database,
+#: forbids them.
 NETWORK_FILE_SYSTEMS = frozenset(
     {"nfs", "nfs4", "cifs", "smb3", "smbfs", "ceph", "9p", "afs", "lustre", "beegfs", "gpfs", "orangefs"}
 )
-#: The same by way of a program (`fuse.NAME`).
+#: Network file systems that are mounted through FUSE (type `fuse.NAME`).
 NETWORK_FUSE = frozenset({"sshfs", "glusterfs", "ceph-fuse", "ceph", "s3fs", "rclone", "juicefs", "gcsfuse", "davfs2"})
-#: Another machine, or a program, does the sync.
+#: File systems on which another machine or a user-space process performs the sync.
 REMOTE_FILE_SYSTEMS = NETWORK_FILE_SYSTEMS | {"virtiofs", "fuse", "fuseblk"}
-#: Mount options of ext3, ext4, xfs, btrfs and others, by which a sync leaves data in the device's own cache.
+#: Mount options of ext3, ext4, xfs, btrfs and others with which a sync leaves data in the device's write cache.
 NO_BARRIER_OPTIONS = frozenset({"nobarrier", "barrier=0", "barrier=none"})
-#: Options of overlay by which it syncs nothing.
+#: Mount options that disable all syncs on an overlay.
 VOLATILE_OPTIONS = frozenset({"volatile", "fsync=volatile"})
-#: Layers on layers are followed so far.
+#: Maximum number of nested layers (overlays and loop devices) that are followed.
 LAYERS_MAXIMUM = 8
 MOUNTINFO = Path("/proc/self/mountinfo")
 NO_PLACE_TO_BEGIN = "no new cluster begins there, since a member's database is mapped into memory"
@@ -40,7 +42,10 @@ _DELETED = " (deleted)"
 
 @dataclass(frozen=True, slots=True)
 class Mount:
-    """A file system as mountinfo shows it. `device`: major:minor. `options`: of the mount and of the file system."""
+    """A mounted file system, as listed in mountinfo.
+
+    `device` is the device number as major:minor. `options` holds both the per-mount and the superblock options.
+    """
 
     kind: str
     source: str
@@ -48,39 +53,45 @@ class Mount:
     options: tuple[str, ...] = ()
 
     def option(self, name: str) -> str | None:
-        """The value of `name=value`."""
+        """Returns the value of the mount option `name=value`, or None if the option is not set."""
         return next((word[len(name) + 1 :] for word in self.options if word.startswith(name + "=")), None)
 
 
 def is_network(kind: str) -> bool:
-    """Whether a file system of this type is on another machine, as far as its type tells."""
+    """Returns whether `kind` is a known network file system type."""
     return kind in NETWORK_FILE_SYSTEMS or kind.removeprefix("fuse.") in NETWORK_FUSE
 
 
 @dataclass(frozen=True, slots=True)
 class Worth:
-    """`because`: why it has its level, in words for a person."""
+    """A disk's durability level, with a human-readable reason in `because`."""
 
     level: Level
     because: str
 
 
 class Disks:
-    """Reads mountinfo and sysfs; tests put another machine in their place. What is not told is not an error."""
+    """Inspects disks through mountinfo and sysfs. Missing information is not an error.
+
+    Tests pass other paths to simulate a different machine.
+    """
 
     def __init__(self, sysfs: Path = Path("/sys"), mountinfo: Path = MOUNTINFO) -> None:
         self._sysfs, self._mountinfo = sysfs, mountinfo
 
     def device_of(self, path: Path) -> str:
-        """The device number (major:minor) of the file system that holds `path`. OSError: there is none such."""
+        """Returns the device number (major:minor) of the file system that holds `path`.
+
+        Raises OSError if `path` does not exist.
+        """
         device = path.stat().st_dev
         return f"{os.major(device)}:{os.minor(device)}"
 
     def mount_of(self, path: Path) -> Mount:
-        """The file system that holds `path`; of kind "unknown" where mountinfo does not show it."""
+        """Returns the mount that holds `path`. Its `kind` is "unknown" if mountinfo does not list it."""
         wanted = self.device_of(path)
         found = Mount("unknown", "", wanted)
-        # A name that is no UTF-8 is another mount's business.
+        # An unrelated mount with a name that is not UTF-8 must not cause an error.
         for line in self._mountinfo.read_text(errors="surrogateescape").splitlines():
             before, _, after = line.partition(" - ")
             fields, rest = before.split(" "), after.split(" ")
@@ -90,7 +101,10 @@ class Disks:
         return found
 
     def worth(self, folder: Path) -> Worth:
-        """What fdatasync in `folder` is worth, and why. OSError: there is no such folder."""
+        """Returns the durability level that fdatasync provides in `folder`, and the reason.
+
+        Raises OSError if the directory does not exist.
+        """
         return self._worth(folder, self.mount_of(folder), LAYERS_MAXIMUM)
 
     def _worth(self, path: Path, mount: Mount, layers: int) -> Worth:
@@ -133,7 +147,7 @@ class Disks:
         return Worth(found.level, f"overlay with its upper layer in {upper}: {found.because}")
 
     def _beneath(self, mount: Mount, layers: int) -> Worth | None:
-        """Of what loop devices and disks in memory beneath a file system make of it: the weakest; None without any."""
+        """Returns the weakest level among the loop devices and RAM disks beneath `mount`, or None if it has none."""
         found: list[Worth] = []
         for device in self._devices(mount):
             if _RAM_DEVICE.fullmatch(device.name):
@@ -154,9 +168,10 @@ class Disks:
         return Worth(worth.level, f"the loop device {name} lies in {backing}: {worth.because}")
 
     def _layer(self, path: Path, above: Mount, layers: int) -> Worth | None:
-        """What a layer at `path` is worth; None where it cannot be seen.
+        """Returns the durability level of the layer at `path`, or None if that layer is not visible.
 
-        The path is that of who mounted it: here it may name nothing, or a file of this very file system.
+        `path` comes from the mount namespace of the process that mounted the layer. In this namespace it may not exist,
+        or it may name a file on the `above` file system itself.
         """
         if not path.is_absolute():
             return None
@@ -167,9 +182,9 @@ class Disks:
         return None if mount.device == above.device else self._worth(path, mount, layers - 1)
 
     def _devices(self, mount: Mount) -> list[Path]:
-        """The block devices beneath a file system in sysfs: its own, and those that it is made of."""
+        """Returns the sysfs paths of the file system's block device and of all devices that it is built from."""
         waiting = [self._sysfs / "dev" / "block" / mount.device]
-        if mount.source.startswith("/dev/"):  # btrfs has a device number of its own
+        if mount.source.startswith("/dev/"):  # btrfs reports a device number that is not the block device's
             name = mount.source
             with contextlib.suppress(OSError):
                 name = str(Path(name).resolve(strict=True))
@@ -186,12 +201,12 @@ class Disks:
 
 
 def _plain(word: str) -> str:
-    """mountinfo writes space, tab, newline and backslash as three octal digits."""
+    """Unescapes a mountinfo field, in which space, tab, newline and backslash appear as three octal digits."""
     return _ESCAPED.sub(lambda found: chr(int(found[1], 8)), word)
 
 
 def _words(options: str) -> list[str]:
-    """The options of a list; a comma within one is written as octal digits, too."""
+    """Splits a comma-separated option list and unescapes each option. A comma within an option is escaped too."""
     return [_plain(word) for word in options.split(",")]
 
 

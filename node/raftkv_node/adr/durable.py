@@ -1,8 +1,8 @@
-"""The ring as a library: a durable log for any Python program, without members, terms and snapshots.
+"""A durable log library for any Python program, without Raft's members, terms and snapshots.
 
-`DurableLog` is a thin face of `Log`, which does all the work: same ring, same drain, same recovery, same refusals. An
-item's position is its entry's index; the term is always one. What was released is a mark in the log itself, so that it
-holds at once and after any crash, although segments go later and as a whole. The guide:
+`DurableLog` is a thin wrapper around `Log`, with the same log buffer, drain, recovery and errors. An item's position is
+the index of its entry, and the term is always 1. `release` appends a mark to the log itself, so a release takes effect
+immediately and survives a crash, although segments are deleted later and only as whole files. The guide is
 docs/reference/log-library.md.
 """
 
@@ -28,29 +28,30 @@ from raftkv_node.adr.options import MIB, Identity, LogOptions
 from raftkv_node.adr.places import lock
 from raftkv_node.adr.records import MARK_USER, Record, entry, mark, record_bytes
 
-#: Whose log this is: a checksummed document beside the manifest.
+#: File that holds the log's identity, as a checksummed document next to the manifest.
 LOG_FILE = "log.json"
 LOG_FORMAT = 1
-#: How much a replay holds in memory at a time, at least one item.
+#: Maximum amount that a replay reads into memory at a time. At least one item is always read.
 REPLAY_CHUNK_BYTES = 1 * MIB
-#: How often a full buffer is looked at again.
+#: Interval at which an append is retried while the buffer is full.
 ROOM_CHECK_SECONDS = 0.001
 
 _TERM = 1
 _KIND = 0
 _RELEASED = MARK_USER
-#: Beside the items: a preamble where a segment begins (hard state, configuration, position, the release's mark).
+#: Space needed in addition to the items if a batch starts a segment: the preamble, which consists of the hard state,
+#: the configuration, the position mark and the release mark.
 _PREAMBLE_BYTES = 4 * record_bytes(0)
 
 
 class Released(LookupError):
-    """The position asked for was given up by `release`."""
+    """The requested position was discarded by `release`."""
 
 
 class DurableLog:
     """A durable, append-only sequence of byte strings at positions 1, 2, 3, ...
 
-    Any thread may call any method; appends are taken one after the other. One process has a log at a time.
+    All methods are thread-safe, and appends are serialized. Only one process can have a log open at a time.
     """
 
     def __init__(self, log: Log, released_below: int) -> None:
@@ -61,7 +62,8 @@ class DurableLog:
         self._durable = self._last = log.last_index
         self._released_below = released_below
         self._capacity_bytes = log.stats().get("ring_size_bytes")
-        #: Set before `close` waits for its turn: an append that waits for room gives its own up.
+        #: Set before `close` waits for the append lock, so that an append that is waiting for space fails and releases
+        #: the lock.
         self._closing = False
         self._closed = False
         log.on_durable = self._on_durable
@@ -80,16 +82,23 @@ class DurableLog:
         segment_size_bytes: int = 64 * MIB,
         environment: Environment | None = None,
     ) -> DurableLog:
-        """Opens the log in the folder `path`, or makes one there; recovers what the last process has left.
+        """Opens and recovers the log in the directory `path`, or creates a new log there.
 
-        `path`: made if missing, inside an existing folder. `ring`: an existing folder on persistent memory, which is
-        never made; None: disk mode, where each append waits for a flush of the disk. `size_bytes`: of the ring, 4 MiB
-        to 100 MiB; in disk mode, what may wait for its flush. `drain_to`: where the ring is drained to, by default
-        `wal` in `path`. `minimum_durability`: `power`, `kernel` or `process`, what an item must survive at least.
-        `environment`: tests put another machine in its place.
+        - `path` is created if it is missing. Its parent must exist.
+        - `ring` is an existing directory on persistent memory for the log buffer. It is never created. None selects
+          disk mode, in which an item is durable only after a disk flush.
+        - `size_bytes` is the size of the log buffer, from 4 MiB to 100 MiB. In disk mode it limits the data that is
+          waiting to be flushed.
+        - `drain_to` is the directory for segments. Defaults to `wal` in `path`.
+        - `minimum_durability` is the lowest acceptable durability level: `power`, `kernel` or `process`.
+        - `environment` lets tests simulate a different machine.
 
-        Errors, nothing changed: Refused (ring and disk do not belong together, or one is lost or damaged),
-        DurabilityTooLow, Owned (another process has it), Unusable (a folder or a size cannot be used).
+        The following errors leave the log unchanged:
+
+        - `Refused`: the log buffer and the disk do not belong together, or one of them is lost or damaged.
+        - `DurabilityTooLow`: the storage does not provide `minimum_durability`.
+        - `Owned`: another process has the log open.
+        - `Unusable`: a directory or a size cannot be used.
         """
         folder, files = Path(path), Files()
         document = _document(files, folder)
@@ -105,7 +114,7 @@ class DurableLog:
             drain_size_bytes=drain_size_bytes,
             minimum_durability=_level(minimum_durability),
             segment_size_bytes=segment_size_bytes,
-            # Items are read when they are replayed.
+            # Items are read on demand by `replay`, so none are loaded here.
             recovered_entries_bytes=0,
             identity_files=frozenset({LOG_FILE}),
             begun=document["begun"],
@@ -113,7 +122,8 @@ class DurableLog:
         )
         log, recovered = Log.open(options)
         if not document["begun"]:
-            # From now on an empty folder is a lost log, not a new one. Before the first item.
+            # From now on, missing log files mean a lost log rather than a new one. This must be recorded before the
+            # first item is appended.
             write_document(files, folder / LOG_FILE, {**document, "begun": True})
         released = recovered.marks.get(_RELEASED)
         return DurableLog(log, released.index if released is not None else 1)
@@ -121,15 +131,16 @@ class DurableLog:
     # --- appending ---
 
     def append(self, data: bytes | Sequence[bytes], timeout_seconds: float | None = None) -> int:
-        """Appends one item, or several in one batch, and returns the position of the last.
+        """Appends one item, or several as one batch, and returns the position of the last item.
 
-        With a ring they are durable on return; in disk mode when `wait` has returned for that position. A batch costs
-        one fence, or shares one flush, and is acknowledged as a whole; a crash in its middle may keep a first part of
-        it. While the buffer is full this waits for the drain.
+        With a log buffer, the items are durable on return. In disk mode they are durable once `wait` has returned for
+        that position. A batch costs one fence, or shares one flush, and is acknowledged as a whole. A crash during the
+        append may preserve a prefix of the batch. While the buffer is full, the call blocks until the drain frees
+        space.
 
-        Nothing appended: TypeError, an item is not bytes; ValueError, the batch is too large for the buffer;
-        TimeoutError, there was no room in time. LogFailed: the log failed or is closed, also while this waited;
-        open it again.
+        Raises TypeError if an item is not bytes, ValueError if the batch is too large for the buffer, and TimeoutError
+        if no space became free in time. Nothing is appended in these cases. Raises `LogFailed` if the log has failed or
+        is closed, including during the wait. The log must then be reopened.
         """
         items = [data] if isinstance(data, bytes) else list(data)
         if not all(isinstance(item, bytes) for item in items):
@@ -164,20 +175,22 @@ class DurableLog:
         return lsn
 
     def _check_size(self, batch: list[Record]) -> None:
-        """A batch that fits into an empty ring nowhere would wait for ever."""
+        """Raises ValueError if the batch might not fit even into an empty log buffer, and so could wait forever."""
         capacity = self._capacity_bytes
         if capacity is None:
             return
         sizes = [record_bytes(len(record[-1])) for record in batch]
-        # No record wraps: the largest may leave a hole of its size at the ring's end.
+        # Records never wrap around, so the largest record may leave a gap of its own size at the end of the ring.
         needed = sum(sizes) + max(sizes, default=0) + _PREAMBLE_BYTES
         if needed > capacity:
             raise ValueError(f"the batch takes {needed} bytes of a log buffer of {capacity}: append it in parts")
 
     def wait(self, position: int, timeout_seconds: float | None = None) -> None:
-        """Returns when the item at `position`, and with it all before, is durable. At once with a ring.
+        """Blocks until the item at `position` and all earlier items are durable.
 
-        ValueError: nothing was appended there. TimeoutError: it is not durable yet. LogFailed: it will not be known.
+        With a log buffer, it returns immediately. Raises ValueError if nothing was appended at `position`, and
+        TimeoutError if the item is not durable in time. Raises `LogFailed` if the log fails or is closed first, in
+        which case the item may or may not be durable.
         """
         if not 0 <= position <= self._last:
             raise ValueError(f"position {position} is not one of a log that ends at {self._last}")
@@ -209,10 +222,11 @@ class DurableLog:
     # --- reading ---
 
     def replay(self, from_: int | None = None) -> Iterator[tuple[int, bytes]]:
-        """The durable items from `from_` on (None: from the first), each with its position, up to the last one now.
+        """Returns an iterator of (position, item), from `from_` to the last item that is durable at the call.
 
-        Holds about a MiB, or one item, at a time; appends may go on meanwhile. Released: `from_`, or what was to come
-        next, was given up. LogFailed: what is on disk is damaged, or the log was closed.
+        If `from_` is None, the replay starts at the first item. The iterator holds about 1 MiB, or one item, in memory
+        at a time. Appends may continue concurrently. Raises `Released` if `from_`, or the next position to be read, has
+        been released. Raises `LogFailed` if the data on disk is damaged or the log was closed.
         """
         with self._progress:
             self._check_open()
@@ -238,12 +252,12 @@ class DurableLog:
 
     @property
     def first(self) -> int:
-        """The first position that can be replayed; one more than `last` when there is none."""
+        """The first position that can be replayed, or `last` + 1 if there is none."""
         return max(self._log.first_index, self._released_below)
 
     @property
     def last(self) -> int:
-        """The last position that was appended, 0 when there was none."""
+        """The position of the last appended item, or 0 if nothing was ever appended."""
         return self._last
 
     @property
@@ -251,12 +265,12 @@ class DurableLog:
         """The last position that is durable."""
         return self._durable
 
-    # --- giving up ---
+    # --- releasing ---
 
     def release(self, below: int) -> None:
-        """Gives all items below `below` up: they are not replayed any more, and their space is freed, by and by.
+        """Discards all items before the position `below`. They are no longer replayed, and their space is freed later.
 
-        ValueError: that is beyond the end. LogFailed: as with `append`.
+        Raises ValueError if `below` is greater than `last` + 1, and `LogFailed` if the log has failed or is closed.
         """
         with self._appending:
             if below > self._last + 1:
@@ -268,11 +282,12 @@ class DurableLog:
         self._released_below = max(self._released_below, below)
         self._log.release(below)
 
-    # --- the rest ---
+    # --- status and closing ---
 
     @property
     def level(self) -> Level:
-        """What a durable item survives: `power`, `kernel` or `process`."""
+        """The durability level, which names the failures that a durable item survives: `power`, `kernel` or
+        `process`."""
         return self._log.level
 
     @property
@@ -281,17 +296,21 @@ class DurableLog:
 
     @property
     def alarms(self) -> dict[str, str]:
-        """What is wrong but may pass (a full or stalled disk), by name; nothing durable is in danger."""
+        """Messages of the active alarms by name, for example for a full or stalled disk.
+
+        An alarm may clear by itself, and does not put durable items at risk.
+        """
         return self._log.alarms()
 
     def stats(self) -> dict[str, int]:
-        """Counters and gauges of the log, in the unit of their names."""
+        """Returns the log's counters and gauges. Each name includes its unit."""
         return self._log.stats()
 
     def close(self) -> None:
-        """Drains, marks the log clean, and ends it. Again: nothing. LogFailed: it was left as by a crash.
+        """Drains the log, marks it clean and closes it. A second call does nothing.
 
-        What waits for room in `append` or `release` ends with LogFailed; nothing of it was appended.
+        Raises `LogFailed` if the log could not be marked clean. Its files are then in the same state as after a crash.
+        A call to `append` or `release` that is waiting for space raises `LogFailed` and appends nothing.
         """
         self._closing = True
         with self._appending:
@@ -323,7 +342,7 @@ def _level(level: Level | str) -> Level:
 
 
 def _document(files: Files, folder: Path) -> dict[str, Any]:
-    """Whose log is in `folder`; a new one if the folder is empty."""
+    """Returns the identity document of the log in `folder`, and creates it if the directory is empty."""
     try:
         make_folder(files, folder)
         document = read_document(folder / LOG_FILE)
@@ -338,7 +357,11 @@ def _document(files: Files, folder: Path) -> dict[str, Any]:
 
 
 def _new_document(files: Files, folder: Path) -> dict[str, Any]:
-    """Under the folder's lock: of two that find it empty the second must not write its ids over the first's."""
+    """Creates the identity document in an empty directory, or returns the one that another process just created.
+
+    The directory is locked, so that of two processes that find it empty, the second cannot overwrite the IDs of the
+    first.
+    """
     held = lock(folder, "log")
     try:
         document = read_document(folder / LOG_FILE)

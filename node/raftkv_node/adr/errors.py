@@ -1,8 +1,11 @@
-"""What can go wrong with the log, and the exit code that a node ends with for each
-(docs/internals/durability-rules.md).
+"""The log's errors, and the member's exit code for each (docs/internals/durability-rules.md).
 
-The four refusals of rule D10 are told apart by operators and by programs: an absent ring is waited for, a lost one is
-replaced, a corrupt one is replaced and kept, a mismatch needs a person.
+Rule D10 distinguishes four reasons to refuse to start, because administrators and automation react differently to each:
+
+- Absent: wait for the log buffer to return.
+- Proven lost: replace the member.
+- Corrupt: replace the member and keep its files.
+- Mismatch: a person has to investigate.
 """
 
 from __future__ import annotations
@@ -14,7 +17,7 @@ from raftkv_node import __version__
 
 
 class Refusal(StrEnum):
-    """Why a member may not take part (D10)."""
+    """The reason why a member refuses to start with its log (D10)."""
 
     ABSENT = "absent"
     PROVEN_LOST = "proven lost"
@@ -40,21 +43,22 @@ EXIT_CODES = {
 
 
 class LogError(Exception):
-    """The log cannot be opened or used. The text is one sentence for the person who runs the node."""
+    """The log cannot be opened or used. The message is one sentence addressed to the member's administrator."""
 
     exit_code = EXIT_UNUSABLE
 
 
-#: Rows of the decision table in which the log buffer is lost or elsewhere; what was drained is on the disk.
+#: Rows of the decision table in which the log buffer is lost or elsewhere, but the drained records are still on disk.
 LOST_RING_ROWS = frozenset({9, 10, 11})
 REPLACE = "replace this member"
 
 
 class Refused(LogError):
-    """Ring and disk do not prove that this member may vote. Nothing was changed.
+    """The log buffer and the disk do not prove that this member can safely vote. No file was changed.
 
-    `row` is the row of the decision table (0: found outside of it, while the log was read). The text is the `finding`,
-    and the `remedy` where there is one for every member. `disk_is_left`: only what was not on disk yet is missing.
+    `row` is the matching row of the decision table, or 0 if the problem was found outside the table, for example while
+    reading the log. The message consists of `finding`, followed by `remedy` if there is one that applies to every
+    member. `disk_is_left` is true if only the records that were not yet drained to disk are missing.
     """
 
     def __init__(
@@ -70,7 +74,7 @@ class Refused(LogError):
 
 
 class RingDamaged(Refused):
-    """The log buffer at `path` is the right one, and cannot be read as a log (D2)."""
+    """The log buffer at `path` matches the manifest, but its contents are corrupt (D2)."""
 
     def __init__(self, path: Path, why: str) -> None:
         remedy = f"{REPLACE} (its files were left as they are)"
@@ -79,22 +83,25 @@ class RingDamaged(Refused):
 
 
 class DurabilityTooLow(LogError):
-    """What was found is weaker than the minimum durability asked for."""
+    """The detected durability level is lower than the configured minimum."""
 
     exit_code = EXIT_DURABILITY
 
 
 class Unusable(LogError):
-    """A folder cannot be read or written, a size is out of bounds, the disk is full: fix it and start again."""
+    """A problem that the administrator can fix before restarting the member.
+
+    Examples are a directory that cannot be read or written, a size that is out of range, and a full disk.
+    """
 
     exit_code = EXIT_UNUSABLE
 
 
 class Newer(Unusable):
-    """Something is whole and of a later format: a newer release wrote it, and can read it. Nothing is damaged.
+    """Data is intact, but a newer release wrote it in a format that this release cannot read.
 
-    `what`: a file, or what is said of one; `found`: which format it has; `release`: which one wrote it, where it tells,
-    and `oldest`: the oldest that can read it, if that is another.
+    `what` is the file, or a description of it, and `found` is its format. `release` is the release that wrote it, if
+    recorded. `oldest` is the oldest release that can read it, if that differs from `release`.
     """
 
     exit_code = EXIT_NEWER
@@ -108,22 +115,26 @@ class Newer(Unusable):
         )
 
 
-#: With these words the engine ends what it says of a record that is whole, and of a later version or type.
+#: Suffix of the engine's error message for an intact record of a newer version or an unknown type.
 _UNKNOWN_RECORD = ", which this program does not know"
 
 
 def check_known(path: Path, why: object) -> None:
-    """`why` is the engine's reason to stop in the file at `path`. Newer: a later release wrote the record there."""
+    """Raises `Newer` if the engine stopped reading `path` at a record written by a newer release.
+
+    `why` is the reason that the engine gave for stopping.
+    """
     found, marked, _ = str(why).partition(_UNKNOWN_RECORD)
     if marked:
         raise Newer(path, found)
 
 
 class Owned(LogError):
-    """Another process has the ring or the data folder (D11)."""
+    """Another process holds the lock on the log buffer's directory or on the data directory (D11)."""
 
     exit_code = EXIT_OWNED
 
 
 class LogFailed(LogError):
-    """A flush or drain failed for good, or the log is closed: nothing more can be made durable. The node must stop."""
+    """A flush or drain failed permanently, or the log is closed. Nothing more can be made durable, so the member must
+    stop."""

@@ -1,8 +1,8 @@
-"""The cluster's feature level, noted beside the log (L6): what a release must be able to do to be started here.
+"""Stores the cluster's feature level next to the log (L6). A release must support that level to start here.
 
-It is noted before anything is written in a format of that level, and read before anything else: a release that cannot
-do it learns from the one file that it can read what to start instead. It is a file of its own, only ever beside a
-manifest: there release 0.1.0 ignores it.
+The level is recorded before any data is written in a format of that level, and is read before any other file. A release
+that does not support the level can still read this file, and reports which release to start instead. The level has a
+separate file, which is only ever written next to a manifest, because release 0.1.0 ignores it there.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ LEVEL_FORMAT = 1
 
 
 def note_level(files: Files, data_dir: Path, level: int) -> None:
-    """Notes it, durably. OSError: it could not."""
+    """Durably records the feature level in `data_dir`. Raises OSError if the file cannot be written."""
     assert 0 < level <= FEATURE_LEVEL, "a release takes part in no level that it cannot do (L2)"
     assert (data_dir / MANIFEST_FILE).exists(), "release 0.1.0 takes this file without a manifest for a lost log"
     write_document(
@@ -31,7 +31,10 @@ def note_level(files: Files, data_dir: Path, level: int) -> None:
 
 
 def noted_level(data_dir: Path) -> int:
-    """The level that is noted, 0 if none is. Newer: this release cannot do it. Refused (*corrupt*): it is damaged."""
+    """Returns the feature level recorded in `data_dir`, or 0 if none is recorded.
+
+    Raises `Newer` if this release does not support the level, and `Refused` (corrupt) if the file is damaged.
+    """
     path = data_dir / LEVEL_FILE
     try:
         document = read_document(path)

@@ -1,8 +1,8 @@
-"""Every change that the log makes to a disk, as a few small operations, and checksummed documents made of them.
+"""The file operations through which the log changes the disk, and checksummed documents built on them.
 
-Nothing else in this package writes, syncs, renames or unlinks. That makes the order of the operations, which the rules
-D3, D6, D8 and D9 are about, visible in one place, and lets tests put a model of a disk that loses unsynced changes
-beneath the very code that runs in production.
+No other module in this package writes, syncs, renames or unlinks files directly. This makes the order of operations,
+which rules D3, D6, D8 and D9 prescribe, observable in one place. It also lets tests run the production code on a disk
+model that loses unsynced changes.
 """
 
 from __future__ import annotations
@@ -22,32 +22,35 @@ FILE_MODE = 0o600
 FOLDER_MODE = 0o700
 ZERO_CHUNK_BYTES = 1 << 20
 
-#: A write that fails so may be tried again: nothing was promised, and the bytes are still in memory.
+#: Errors after which a write can be retried, because nothing was acknowledged and the data is still in memory.
 RETRIED_ERRORS = frozenset({errno.ENOSPC, errno.EDQUOT})
 
 
 class SyncFailed(OSError):
-    """A sync failed: the kernel may have dropped the pages. It is never tried again on that file (D15)."""
+    """A sync failed, and the kernel may have dropped the dirty pages. The sync is never retried on that file (D15)."""
 
 
 class FolderSyncFailed(SyncFailed):
-    """Which names a folder has on disk is unknown. There is no other folder to go to: the log ends."""
+    """A directory sync failed, so it is unknown which directory entries are durable.
+
+    The error is fatal for the log, because there is no other directory to switch to.
+    """
 
 
 def may_retry(error: OSError) -> bool:
-    """Whether an operation that failed so left nothing unknown behind: no space, and not found out by a sync."""
+    """Returns whether the failed operation is safe to retry: it ran out of space, and it was not a sync."""
     return error.errno in RETRIED_ERRORS and not isinstance(error, SyncFailed)
 
 
 class Files:
-    """The operations, as the operating system does them. File handles are descriptors."""
+    """File operations, implemented with system calls. File handles are file descriptors."""
 
     def create(self, path: Path) -> int:
-        """A new, empty file, open for reading and writing. FileExistsError if there is one."""
+        """Creates an empty file and opens it for reading and writing. Raises FileExistsError if it exists."""
         return os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC | os.O_NOFOLLOW, FILE_MODE)
 
     def open(self, path: Path) -> int:
-        """An existing file, open for reading and writing."""
+        """Opens an existing file for reading and writing."""
         return os.open(path, os.O_RDWR | os.O_CLOEXEC | os.O_NOFOLLOW)
 
     def pwrite(self, fd: int, data: bytes | memoryview, offset: int) -> None:
@@ -61,22 +64,22 @@ class Files:
         os.ftruncate(fd, size_bytes)
 
     def fsync(self, fd: int) -> None:
-        """SyncFailed: what of the file is on disk is unknown from now on."""
+        """Calls fsync. Raises `SyncFailed` on error, after which the file's contents on disk are unknown."""
         try:
             os.fsync(fd)
         except OSError as error:
             raise SyncFailed(error.errno, error.strerror) from error
 
     def fdatasync(self, fd: int) -> None:
-        """SyncFailed: as for fsync."""
+        """Calls fdatasync. Raises `SyncFailed` on error, after which the file's contents on disk are unknown."""
         try:
             os.fdatasync(fd)
         except OSError as error:
             raise SyncFailed(error.errno, error.strerror) from error
 
     def uncache(self, fd: int, size_bytes: int) -> None:
-        """The kernel need not keep the first bytes of a file in memory. Advice only: it changes nothing."""
-        with contextlib.suppress(OSError, AttributeError):  # not every system takes it
+        """Advises the kernel to drop the file's first `size_bytes` from the page cache. The file is not changed."""
+        with contextlib.suppress(OSError, AttributeError):  # not every platform supports the call
             os.posix_fadvise(fd, 0, size_bytes, os.POSIX_FADV_DONTNEED)
 
     def close(self, fd: int) -> None:
@@ -92,12 +95,12 @@ class Files:
         path.mkdir(mode=FOLDER_MODE)
 
     def free_bytes(self, path: Path) -> int:
-        """Room on the disk of a folder, as far as the file system tells."""
+        """Returns the available space that the file system holding `path` reports."""
         found = os.statvfs(path)
         return found.f_bavail * found.f_frsize
 
     def sync_folder(self, path: Path) -> None:
-        """Makes the names in a folder durable."""
+        """Makes a directory's entries durable. Raises `FolderSyncFailed` if the sync fails."""
         fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
             os.fsync(fd)
@@ -117,7 +120,10 @@ def sync_file(files: Files, path: Path) -> None:
 
 
 def create_zeroed(files: Files, path: Path, size_bytes: int) -> None:
-    """A new file of zeros, every block written (no later write can lack space), synced; its folder, too."""
+    """Creates a file filled with zeros, then syncs the file and its directory.
+
+    Every block is written, so that no later write to the file can run out of space.
+    """
     fd = files.create(path)
     try:
         zeros = bytes(min(size_bytes, ZERO_CHUNK_BYTES))
@@ -134,8 +140,10 @@ def create_zeroed(files: Files, path: Path, size_bytes: int) -> None:
 
 
 def is_folder(path: Path) -> bool:
-    """Whether there is such a folder. OSError where that cannot be seen: it is not taken for none (as by newer Pythons'
-    `Path.is_dir`)."""
+    """Returns whether `path` is an existing directory.
+
+    Raises OSError if that cannot be determined. `Path.is_dir` in newer Python versions would return False instead.
+    """
     try:
         return stat.S_ISDIR(path.stat().st_mode)
     except (FileNotFoundError, NotADirectoryError):
@@ -143,16 +151,19 @@ def is_folder(path: Path) -> bool:
 
 
 def make_folder(files: Files, path: Path) -> None:
-    """Makes a folder inside an existing one, durably; fine if it is there (a killed process may not have synced it)."""
+    """Durably creates a directory, unless it exists. Its parent must exist.
+
+    The parent is synced in either case, because a killed process may have created the directory without syncing.
+    """
     if not path.is_dir():
-        # Another member may make the folder of the cluster that both belong to.
+        # Another member of the same cluster may create the cluster's directory concurrently.
         with contextlib.suppress(FileExistsError):
             files.mkdir(path)
     files.sync_folder(path.parent)
 
 
 def replace_file(files: Files, path: Path, data: bytes) -> None:
-    """Replaces a whole file atomically and durably: write beside, fsync, rename, fsync of the folder."""
+    """Replaces a file atomically and durably: writes and syncs a temporary file, renames it, syncs the directory."""
     beside = path.with_name(path.name + ".tmp")
     with contextlib.suppress(FileNotFoundError):
         files.unlink(beside)
@@ -167,13 +178,13 @@ def replace_file(files: Files, path: Path, data: bytes) -> None:
 
 
 def encode_document(document: dict[str, Any]) -> bytes:
-    """A JSON document in one line, and its CRC32C in a second one."""
+    """Encodes a document as one line of JSON, followed by a line with its CRC32C."""
     body = json.dumps(document, sort_keys=True, ensure_ascii=True).encode() + b"\n"
     return body + f"crc32c {crc32c(body):08x}\n".encode()
 
 
 def decode_document(data: bytes) -> dict[str, Any]:
-    """The document in `data`. ValueError if it is not whole."""
+    """Decodes a checksummed JSON document. Raises ValueError if it is damaged or incomplete."""
     body, newline, check = data.partition(b"\n")
     body += newline
     if check != f"crc32c {crc32c(body):08x}\n".encode():
@@ -185,9 +196,10 @@ def decode_document(data: bytes) -> dict[str, Any]:
 
 
 def check_format(path: Path, document: dict[str, Any], newest: int) -> None:
-    """Newer: a later release wrote the document at `path`. ValueError: its format is none that there ever was.
+    """Checks that the document read from `path` has a format version from 1 to `newest`.
 
-    Fields that a reader does not know it ignores; what it must not ignore comes with a later format.
+    Raises `Newer` if a newer release wrote it, and ValueError if the version is invalid. Readers ignore unknown fields,
+    so a field that must not be ignored requires a new format version.
     """
     found = document.get("format")
     if not isinstance(found, int) or found < 1:
@@ -202,7 +214,8 @@ def write_document(files: Files, path: Path, document: dict[str, Any]) -> None:
 
 
 def read_document(path: Path) -> dict[str, Any] | None:
-    """The checksummed document at `path`, None if there is no file. ValueError if it is not whole."""
+    """Returns the checksummed document at `path`, or None if the file is missing. Raises ValueError if it is
+    damaged."""
     try:
         data = path.read_bytes()
     except FileNotFoundError:

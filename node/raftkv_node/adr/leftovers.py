@@ -1,13 +1,13 @@
-"""Rings that members have left on a host when they moved on with their disks, and will not come back for.
+"""Cleans up log buffers that removed members left behind on this host.
 
-A ring stays where it is when its member moves: the member may return, and takes it away then (``places``). One whose
-removal from the cluster is committed never does (M10), and persistent memory is scarce. So whoever of the same cluster
-starts on the host next clears its ring away, but only if it is marked clean: then the disk has had all that it held
-(D9).
+When a member moves to another host with its disk, its log buffer stays behind. If the member returns, it deletes the
+old buffer itself (see `places`). A member whose removal from the cluster is committed never returns (M10), and
+persistent memory is scarce. The next member of the same cluster that starts on the host therefore deletes the buffer.
+It does so only if the buffer is marked clean, which means that all its records had reached the disk (D9).
 
-If the disk was damaged after that, the ring is evidence (D10). A member that finds the damage on this host leaves a
-file that keeps its rings indefinitely. A member that finds it on another host cannot, so every ring is kept for
-`RETENTION_SECONDS` after its member's removal was first noticed here.
+If the disk was damaged after that, the log buffer is evidence (D10). A member that detects the damage on this host
+creates a marker file that keeps its buffers indefinitely. A member that detects it on another host cannot do that, so
+every buffer is kept for `RETENTION_SECONDS` after its member's removal was first noticed here.
 """
 
 from __future__ import annotations
@@ -27,20 +27,22 @@ RETENTION_SECONDS = 30 * 24 * 3600
 
 
 def keep_rings(files: Files, adr_path: Path, member: tuple[int, int]) -> None:
-    """Keeps what a member has here, whoever starts next; until it starts itself, and so has read its disk.
+    """Creates a marker file that prevents other members from deleting this member's log buffers.
 
-    `member`: cluster id and number. OSError: it could not.
+    The marker stays until the member itself starts, which shows that its disk is readable. `member` is the cluster ID
+    and the member number. Raises OSError if the marker cannot be created.
     """
     folder = ring_folder(adr_path, *member)
-    with contextlib.suppress(FileExistsError, FileNotFoundError):  # known already; nothing here
+    with contextlib.suppress(FileExistsError, FileNotFoundError):  # already marked, or the member has no directory here
         files.close(files.create(folder / KEEP_FILE))
         files.sync_folder(folder)
 
 
 def clear_left_rings(files: Files, adr_path: Path, member: tuple[int, int], removed: Collection[int]) -> list[Path]:
-    """Deletes the rings of removed members, and returns their folders. What cannot be read or deleted stays.
+    """Deletes the log buffers of removed members, and returns the directories that were deleted.
 
-    `member`: cluster id and number of the one that starts. `removed`: ids of members whose removal is committed.
+    Files that cannot be read or deleted are left in place. `member` is the cluster ID and the number of the member that
+    is starting. `removed` holds the IDs of the members whose removal is committed.
     """
     cluster_id, number = member
     own = ring_folder(adr_path, cluster_id, number)

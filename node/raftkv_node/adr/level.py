@@ -1,4 +1,4 @@
-"""The durability levels, from the weakest to the strongest (D12). `levels` says what each means, and finds them out."""
+"""The durability levels, ordered from weakest to strongest (D12). The `levels` module defines and detects them."""
 
 from __future__ import annotations
 

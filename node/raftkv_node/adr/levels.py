@@ -1,11 +1,12 @@
-"""What an acknowledged write survives, found out from the machine and never overstated (D12).
+"""Detects the durability level: the failures that an acknowledged write survives. It is never overstated (D12).
 
-`power`: power loss. A mapping that the file system granted with MAP_SYNC, on memory whose region names a persistence
-domain; or a disk's fdatasync, where nothing beneath it is known to be less (`disks`). `kernel`: a kernel crash or warm
-reboot. Emulated persistent memory: MAP_SYNC is granted, but the region names no persistence domain; or a disk that is
-mounted without barriers. `process`: the end of the process only. tmpfs, and every ordinary file.
+- `power` survives power loss. It applies to a MAP_SYNC mapping of memory whose region reports a persistence domain. It
+  also applies to fdatasync on a disk, unless a layer beneath is known to be weaker (see `disks`).
+- `kernel` survives a kernel crash or a warm reboot. It applies to emulated persistent memory, where MAP_SYNC is granted
+  but the region reports no persistence domain. It also applies to a disk mounted without barriers.
+- `process` survives only the exit of the process. It applies to tmpfs, and to a log buffer in any ordinary file.
 
-A log is as durable as the weaker of its ring and its disk, since what was drained is given up by the ring.
+A log has the weaker of the levels of its log buffer and its disk, because drained records are dropped from the buffer.
 """
 
 from __future__ import annotations
@@ -36,19 +37,20 @@ _EXT4_IOC_GETFSUUID = 0x8008662C
 
 
 class Medium(StrEnum):
-    #: A ring in DAX-mapped memory.
+    #: The log buffer is in DAX-mapped memory.
     PMEM = "pmem"
-    #: A ring in an ordinary mapped file.
+    #: The log buffer is an ordinary memory-mapped file.
     FILE = "file"
-    #: No ring: the segments are the log.
+    #: There is no log buffer. The log consists of segments only.
     DISK = "disk"
 
 
 @dataclass(frozen=True, slots=True)
 class Probe:
-    """What a folder's file system gives. `flush` is "auto" or "none" (caches are in the persistence domain).
+    """The durability properties of a directory's file system.
 
-    `bad_sectors`: known bad sectors (512 bytes) of its device. `because`: why a disk has its level.
+    `flush` is "auto", or "none" if CPU caches are in the persistence domain and need no flush. `bad_sectors` is the
+    number of known bad 512-byte sectors on the device. `because` is the reason for a disk's level.
     """
 
     level: Level
@@ -66,7 +68,7 @@ class Probe:
 
 @dataclass(frozen=True, slots=True)
 class Whereabouts:
-    """Which file system a folder is on, how often its memory was not shut down safely, and the file system's type."""
+    """The identity of a directory's file system, the unsafe shutdown count of its memory, and its type (`kind`)."""
 
     file_system: str
     unsafe_shutdowns: int | None = None
@@ -74,11 +76,11 @@ class Whereabouts:
 
 
 class Environment:
-    """The machine as the log sees it; tests put another one in its place."""
+    """The log's source of information about the host. Tests replace it to simulate a different machine."""
 
-    #: Where the kernel tells of devices.
+    #: Mount point of sysfs, which describes the devices.
     sysfs: Path = Path("/sys")
-    #: And of what is mounted.
+    #: File that lists the mounted file systems.
     mountinfo: Path = MOUNTINFO
 
     @property
@@ -90,16 +92,16 @@ class Environment:
         return Media(self.sysfs)
 
     def host(self) -> str:
-        """The Kubernetes node's name where the pod was told it, else the host's."""
+        """Returns the Kubernetes node name if it is set in the environment, and the host name otherwise."""
         return os.environ.get("RAFTKV_NODE_NAME") or os.environ.get("NODE_NAME") or socket.gethostname()
 
     def boot_id(self) -> str:
         return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
 
     def probe_ring(self, folder: Path) -> Probe:
-        """What a ring in `folder` would be worth. Makes a small file there, without a name."""
+        """Returns the durability properties of a log buffer in `folder`. Creates a small unnamed file there."""
         identity, kind = file_system_identity(folder, self.boot_id(), self.disks)
-        # Without a name, so that nothing is left behind whenever the process ends.
+        # An unnamed file leaves nothing behind, regardless of when the process exits.
         with tempfile.TemporaryFile(dir=folder) as file:
             try:
                 os.write(file.fileno(), bytes(PROBE_BYTES))
@@ -107,7 +109,7 @@ class Environment:
             except OSError as error:
                 if error.errno not in (errno.ENOSPC, errno.EDQUOT):
                     raise at(folder, error) from error
-            # On a full disk a hole will do: it is mapped, and never touched.
+            # On a full disk a sparse file is sufficient, because it is mapped but never accessed.
             os.ftruncate(file.fileno(), PROBE_BYTES)
             path = f"/proc/self/fd/{file.fileno()}"
             map_sync = probe_map_sync(path)
@@ -117,7 +119,8 @@ class Environment:
         if not (map_sync and dax):
             return Probe(Level.PROCESS, Medium.FILE, kind, identity, map_sync, dax, bad_sectors=bad)
         domain = media.persistence_domain(folder)
-        # Only processors whose cache lines this program can write back may claim more than the process.
+        # A level above `process` requires that the engine can flush this CPU's cache lines, or that the caches are in
+        # the persistence domain.
         flushable = probe_flush() != "none" or domain == "cpu_cache"
         level = Level.POWER if domain in POWER_DOMAINS else Level.KERNEL
         return Probe(
@@ -134,38 +137,44 @@ class Environment:
         )
 
     def whereabouts(self, folder: Path) -> Whereabouts:
-        """As `probe_ring` finds them, without making a file."""
+        """Returns the file system's identity, type and unsafe shutdown count. Unlike `probe_ring`, it creates no
+        file."""
         identity, kind = file_system_identity(folder, self.boot_id(), self.disks)
         return Whereabouts(identity, self.media.unsafe_shutdowns(folder), kind)
 
     def extents(self, path: Path) -> list[Extent] | None:
-        """Where a file lies on its device; None if its file system does not tell."""
+        """Returns the file's extents on its device, or None if the file system does not report them."""
         return file_extents(path)
 
     def bad_blocks(self, folder: Path) -> BadBlocks:
-        """Known bad blocks of the device beneath a folder."""
+        """Returns the known bad blocks of the device that holds `folder`."""
         return self.media.bad_blocks(folder)
 
     def deep_flush(self, folder: Path) -> bool | None:
-        """See `Media.deep_flush`."""
+        """Asks the platform to flush its write buffers to the persistent memory that holds `folder`.
+
+        Returns True on success, False if the request is not permitted, and None if no region offers a deep flush.
+        """
         return self.media.deep_flush(folder)
 
     def probe_disk(self, folder: Path) -> Probe:
-        """What fdatasync in `folder` is worth, by what lies beneath it."""
+        """Returns the durability that fdatasync provides in `folder`, based on the storage beneath it."""
         identity, kind = file_system_identity(folder, self.boot_id(), self.disks)
         worth = self.disks.worth(folder)
         return Probe(worth.level, Medium.DISK, kind, identity, because=worth.because)
 
 
 def file_system_identity(folder: Path, boot_id: str, disks: Disks) -> tuple[str, str]:
-    """The identity of the file system that holds `folder`, and its type (D7).
+    """Returns the identity and the type of the file system that holds `folder` (D7).
 
-    A superblock's uuid where there is one. For tmpfs, which lives as long as the boot, the boot id and the device
-    number that the kernel gave its superblock (a mount id is another for each container that sees the same tmpfs).
-    Never st_dev or f_fsid of a disk: they may change at reboot. A file system without a uuid (overlay) is known by its
-    type alone: the ring's own uuid, which is in the manifest, too, tells the rest.
+    The identity is the superblock's UUID if there is one. A tmpfs does not outlive a boot, so it is identified by the
+    boot ID and the device number of its superblock. Its mount ID would differ in each container that sees it. A disk's
+    st_dev and f_fsid are never used, because they can change at reboot. A file system without a UUID, such as overlay,
+    is identified by its type alone. The log buffer's own UUID, which the manifest also records, then completes the
+    check.
 
-    How it is written must stay as it is: earlier versions compare it letter by letter, not by `same_file_system`.
+    The format of the identity must not change, because earlier releases compare it as a plain string rather than with
+    `same_file_system`.
     """
     mount = disks.mount_of(folder)
     kind, source, device = mount.kind, mount.source, mount.device
@@ -176,10 +185,11 @@ def file_system_identity(folder: Path, boot_id: str, disks: Disks) -> tuple[str,
 
 
 def same_file_system(recorded: str, found: str, kind: str) -> bool:
-    """Whether what is found here, of type `kind`, may be the file system that was recorded.
+    """Returns whether the identity `found`, of a file system of type `kind`, is compatible with `recorded`.
 
-    One and the same is known by its uuid or by its type alone, as the kernel that runs tells it: newer ones tell uuids
-    that older ones keep to themselves, and a reboot may bring either. Two uuids are two file systems.
+    Depending on the kernel, the same file system is identified either by its UUID or by its type alone. Newer kernels
+    report UUIDs that older kernels do not, and a reboot can switch to either. Two different UUIDs always mean two
+    different file systems.
     """
     if found.startswith("uuid:") and recorded.startswith("type:"):
         return recorded == f"type:{kind}"

@@ -1,8 +1,9 @@
-"""The log's interface, and what its two forms share.
+"""The log's interface, and the code that ring mode and disk mode share.
 
-A `Log` is opened once per process (`Log.open`), appended to by one thread, and read by any. In ring mode a batch is
-durable when `append` returns; in disk mode when `durable_lsn` has reached what `append` returned, which the flush
-thread says through `on_durable`. Everything else is the same: records, segments, recovery, refusals.
+A `Log` is opened once per process with `Log.open`. One thread appends to it, and any thread may read it. In ring mode
+(with a log buffer), a batch is durable when `append` returns. In disk mode, a batch is durable once `durable_lsn` has
+reached the LSN (log sequence number, a byte position) that `append` returned. The flush thread reports that through
+`on_durable`. Records, segments, recovery and errors are the same in both modes.
 """
 
 from __future__ import annotations
@@ -30,21 +31,24 @@ from raftkv_node.adr.records import Record, StoredEntry
 from raftkv_node.adr.segments import DURATIONS_KEPT, Generation, Segments
 from raftkv_node.threads import daemon
 
-#: D6: with the log buffer this full, entries are made smaller.
+#: Fill ratio of the log buffer at which the member starts to propose smaller entries (D6).
 PRESSURE_SHRINK: Final = 0.75
-#: D6: with the log buffer this full, proposals wait.
+#: Fill ratio of the log buffer at which proposals have to wait (D6).
 PRESSURE_FULL: Final = 0.9
 #: Names of alarms (`Log.alarms`).
 ALARM_STALLED: Final = "ADR_DRAIN_STALLED"
 ALARM_NO_SPACE: Final = "ADR_DRAIN_NO_SPACE"
 ALARM_FAILING: Final = "ADR_DRAIN_FAILING"
 ALARM_FULL: Final = "ADR_RING_FULL"
-#: How long the background thread waits at most until it tries again what has failed.
+#: Maximum delay before the background thread retries a failed operation.
 RETRY_SECONDS: Final = 0.1
 
 
 def preamble(index: LogIndex) -> list[Record]:
-    """What every segment and every generation begins with (D5): hard state, configuration, position; then marks."""
+    """Returns the records that start every segment and every generation (D5).
+
+    They are the hard state, the configuration, the position mark and the caller's own marks, in that order.
+    """
     term, vote, commit = index.hard_state
     membership = index.configuration or (0, 0, b"")
     last_index, last_term = index.last
@@ -57,10 +61,13 @@ def preamble(index: LogIndex) -> list[Record]:
 
 
 class Log(ABC):
-    """A member's log. See the module."""
+    """A member's write-ahead log, and the base class of `RingLog` and `DiskLog`.
+
+    One thread appends, and any thread may read.
+    """
 
     opener: ClassVar[Callable[[LogOptions], tuple[Log, Recovered]]]
-    """`open_log`, given by the package: it knows both forms, and they know this one."""
+    """The function `open_log`. The package assigns it to avoid an import cycle through the two subclasses."""
 
     def __init__(self, opened: Opened) -> None:
         options = opened.options
@@ -81,17 +88,19 @@ class Log(ABC):
         self.level: Level = opened.level
         self.medium: Medium = opened.medium
         self.failed: Exception | None = None
-        #: Called from the flush thread with the new durable LSN (disk mode only; ring mode is durable on return).
+        #: Called from the flush thread with the new durable LSN. Disk mode only: in ring mode, a batch is durable when
+        #: `append` returns.
         self.on_durable: Callable[[int], None] | None = None
-        #: Called once, from the thread that failed.
+        #: Called once when the log fails permanently, from the thread that encountered the error.
         self.on_failed: Callable[[Exception], None] | None = None
         self._durations: deque[float] = deque(maxlen=DURATIONS_KEPT)
-        #: When the oldest record that is not on disk was appended, None if all is.
+        #: Time at which the oldest record that is not yet on disk was appended, or None if all records are on disk.
         self._lag_since: float | None = None
-        #: Since when the buffer is so full that proposals wait, and for how long they did before.
+        #: Start of the current period in which proposals wait for buffer space, or None. `_backpressure_seconds` is the
+        #: total of the earlier periods.
         self._full_since: float | None = None
         self._backpressure_seconds = 0.0
-        #: What keeps the drain from going on: an error that is tried again.
+        #: The error that currently blocks the drain and is being retried, or None.
         self._trouble: OSError | None = None
         self._last_success_seconds = time.time()
         self._counts = {
@@ -111,9 +120,10 @@ class Log(ABC):
 
     @staticmethod
     def open(options: LogOptions) -> tuple[Log, Recovered]:
-        """Opens, or makes, a member's log: recovered, durable, and in a new generation (D3, D8).
+        """Opens or creates a member's log: recovers it, makes it durable and starts a new generation (D3, D8).
 
-        Errors, nothing changed: Refused, DurabilityTooLow, Owned, Unusable, each with one sentence and an `exit_code`.
+        Raises `Refused`, `DurabilityTooLow`, `Owned` or `Unusable`, without changing the log. Each has a one-sentence
+        message and an `exit_code`.
         """
         return Log.opener(options)
 
@@ -121,24 +131,26 @@ class Log(ABC):
 
     @abstractmethod
     def append(self, batch: Sequence[Record]) -> int:
-        """Appends the records of a turn and returns the LSN behind them; they count once `durable_lsn` has reached it.
+        """Appends the records of one event loop iteration, and returns the LSN at which they end.
 
-        RingFull (of the engine): there is no room until more is drained; nothing was appended. ValueError: an entry
-        leaves a gap, or a term or vote goes back; nothing was appended. LogFailed: the node must stop.
+        The records are durable once `durable_lsn` has reached that LSN. Raises the engine's `RingFull` if there is no
+        space until more is drained. Raises ValueError if an entry would leave a gap, or if the term or vote would
+        regress. Nothing is appended in either case. Raises `LogFailed` if the log has failed or is closed, and the
+        member must then stop.
         """
 
     @property
     @abstractmethod
     def durable_lsn(self) -> int:
-        """All below it survives what `level` names."""
+        """The LSN below which all records are durable at the log's durability `level`."""
 
     @abstractmethod
     def pressure(self) -> float:
-        """How full the buffer is, 0 to 1. From 0.75 on batches are made smaller, from 0.9 on proposals wait (D6)."""
+        """Returns the buffer's fill ratio, from 0 to 1. Batches shrink from 0.75, and proposals wait from 0.9 (D6)."""
 
     @abstractmethod
     def headroom(self) -> int:
-        """Bytes that fit into the buffer now."""
+        """Returns the number of free bytes in the buffer."""
 
     def _check_usable(self) -> None:
         if self.failed is not None:
@@ -150,7 +162,11 @@ class Log(ABC):
         return preamble(self._index)
 
     def _appended(self, count: int, size_bytes: int, held_bytes: int, room_bytes: int) -> None:
-        """`held_bytes` of `room_bytes` are in use now, or fewer by what was drained meanwhile."""
+        """Updates the statistics and the backpressure state after an append.
+
+        `held_bytes` is the used part of the buffer's capacity `room_bytes`. A concurrent drain may already have reduced
+        it.
+        """
         counts = self._counts
         counts["appended_batches"] += 1
         counts["appended_records"] += count
@@ -165,7 +181,7 @@ class Log(ABC):
 
     @property
     def first_index(self) -> int:
-        """Index of the first entry held (one more than the last where there is none)."""
+        """The index of the first retained entry, or `last_index` + 1 if the log is empty."""
         return self._index.first_index
 
     @property
@@ -173,18 +189,21 @@ class Log(ABC):
         return self._index.last[0]
 
     def term(self, index: int) -> int | None:
-        """Term of the entry at `index`, also of the one before the first where it is known (0: it is not)."""
+        """Returns the term of the entry at `index`, or None if the index is outside the log.
+
+        For the entry just before the first retained one, it returns the term if that is known, and 0 otherwise.
+        """
         return self._index.term(index)
 
     def tail_index(self, max_bytes: int) -> int:
-        """The first index from which all entries to the last take at most `max_bytes` in the log."""
+        """Returns the lowest index such that the entries from there to the end take at most `max_bytes` in the log."""
         return self._index.tail(max_bytes)
 
     def read_entries(self, lo: int, hi: int, max_bytes: int) -> list[StoredEntry]:
-        """Durable entries of [lo, hi), from the first on, about `max_bytes` of them but at least one; validated.
+        """Reads and validates the durable entries in [lo, hi), up to about `max_bytes` but at least one entry.
 
-        Fewer when the rest is not durable yet; empty when `lo` is released or not there. LogFailed: what is there is
-        damaged.
+        The result stops before the first entry that is not yet durable. It is empty if `lo` is released or does not
+        exist. Raises `LogFailed` if the stored data is damaged.
         """
         found: list[StoredEntry] = []
         places = self._index.locate(lo, hi, max_bytes)
@@ -200,28 +219,33 @@ class Log(ABC):
             if segment is None:
                 read = self._read_undrained(run)
                 if read is None:
-                    continue  # drained and given up meanwhile: now a segment has it
+                    continue  # drained concurrently, so the entries are now in a segment
             else:
                 try:
                     read = self._segments.read(segment, run)
                 except FileNotFoundError:
                     read = []
             if not read:
-                break  # released meanwhile, or not there yet
+                break  # released concurrently, or not yet written
             found += read
             position = end
         return found
 
     @abstractmethod
     def _read_undrained(self, run: list[tuple[int, int, int]]) -> list[StoredEntry] | None:
-        """The entries at `run` (index, LSN, bytes), not yet in a synced segment. None: they are there by now; empty:
-        they
-        are released, or nowhere yet."""
+        """Reads entries that were not yet in a synced segment. `run` lists each as (index, LSN, size in bytes).
+
+        Returns None if the entries have reached a segment in the meantime. Returns an empty list if they were released
+        or are not yet stored anywhere.
+        """
 
     # --- background ---
 
     def release(self, below_index: int) -> None:
-        """Segments that hold only entries below `below_index` may go: the caller has them in a synced commit (D14)."""
+        """Allows the background thread to delete segments that hold only entries below `below_index`.
+
+        The caller must already have stored those entries in a synced commit (D14).
+        """
         if below_index > self._release_below:
             self._release_below = below_index
             self._wake.set()
@@ -231,12 +255,12 @@ class Log(ABC):
             self._counts["released_segments"] += self._segments.release(self._release_below, self._index)
 
     def _drained_to_disk(self) -> None:
-        """A drain, or a flush, has succeeded."""
+        """Records a successful drain or flush."""
         self._trouble = None
         self._last_success_seconds = time.time()
 
     def _drain_error(self, error: OSError) -> None:
-        """Counts an error of the drain's disk by its kind."""
+        """Counts a disk error of the drain by its kind, and keeps it for `alarms`."""
         counts = self._counts
         counts["drain_errors"] += 1
         sync = isinstance(error, SyncFailed)
@@ -244,11 +268,14 @@ class Log(ABC):
         self._trouble = error
 
     def _pause(self) -> None:
-        """Before something is tried again, whatever waits; the end of the log ends it."""
+        """Sleeps before a retry, even if work is pending. Returns early if the log is closed."""
         self._ended.wait(min(self._options.drain_interval_seconds, RETRY_SECONDS))
 
     def _note_pressure(self) -> None:
-        """Keeps the time in which proposals wait. The appender and the drain call it, each after what it changed."""
+        """Tracks the time during which proposals wait for buffer space.
+
+        Both the appending thread and the drain thread call it after they change the fill ratio.
+        """
         full, since = self.pressure() >= PRESSURE_FULL, self._full_since
         if full and since is None:
             self._full_since = now()
@@ -257,7 +284,8 @@ class Log(ABC):
             self._backpressure_seconds += now() - since
 
     def _fail(self, error: Exception) -> None:
-        """Latches a failure: from now on nothing is durable any more, and the node must stop (D15)."""
+        """Records the first fatal error and calls `on_failed`. Nothing becomes durable afterwards, so the member must
+        stop (D15)."""
         if self.failed is None:
             self.failed = error
             if self.on_failed is not None:
@@ -276,7 +304,7 @@ class Log(ABC):
         self._thread = None
 
     def left_places(self, places: tuple[Place, ...]) -> None:
-        """What of older places could not be cleared; the next manifest that is written says so."""
+        """Records the former log buffer directories that could not be cleaned up, for the next manifest write."""
         self._manifest = self._manifest.replace(old_places=places)
 
     def _write_manifest(self, manifest: Manifest) -> None:
@@ -284,9 +312,11 @@ class Log(ABC):
         self._manifest = manifest
 
     def close(self, clean: bool = True) -> None:
-        """Ends the log. `clean`: drained and marked clean, manifest last (D9); else as a crash would leave it.
+        """Closes the log.
 
-        LogFailed: it could not be marked clean; it is closed as after a crash.
+        If `clean` is true, the log is drained and marked clean, with the manifest written last (D9). Otherwise its
+        files are left in the same state as after a crash. Raises `LogFailed` if the log could not be marked clean. It
+        is then still closed, and left as after a crash.
         """
         if not self._locks:
             return
@@ -309,13 +339,16 @@ class Log(ABC):
 
     @abstractmethod
     def _mark_clean(self) -> None:
-        """Brings everything to disk and says so, the manifest last. OSError or LogCorrupt: it could not."""
+        """Writes all records to disk and marks the log clean, the manifest last. Raises OSError or `LogCorrupt`."""
 
     def _close_files(self) -> None:
         self._segments.close()
 
     def retire(self) -> None:
-        """Closes and wipes rings, segments and manifest, the manifest last (M10 is the caller's to have checked)."""
+        """Closes the log and deletes its log buffers, its segments and finally its manifest.
+
+        The caller must have checked that rule M10 permits this.
+        """
         self._stop_thread()
         self._close_files()
         self._segments.forget()
@@ -335,14 +368,14 @@ class Log(ABC):
         for fd in locks:
             os.close(fd)
 
-    # --- figures ---
+    # --- statistics ---
 
     def lag_seconds(self) -> float:
-        """Age of the oldest record that is not on disk yet, 0 if all is."""
+        """Returns the age of the oldest record that is not yet on disk, or 0 if all records are on disk."""
         if not self._behind:
             return 0.0
         since = self._lag_since
-        if since is None:  # forgotten when an append met the end of a drain: known from now on
+        if since is None:  # lost in a race between an append and the end of a drain, so measure from now
             since = self._lag_since = now()
         return max(0.0, now() - since)
 
@@ -352,13 +385,15 @@ class Log(ABC):
         """Whether there are records that are not on disk yet."""
 
     def backpressure_seconds(self) -> float:
-        """For how long, in all, proposals had to wait for room (D6)."""
+        """Returns the total time during which proposals had to wait for buffer space (D6)."""
         since = self._full_since
         return self._backpressure_seconds + (0.0 if since is None else max(0.0, now() - since))
 
     def alarms(self) -> dict[str, str]:
-        """What is wrong but may pass, by name (docs/internals/durability-rules.md); nothing acknowledged is in danger.
-        Any thread."""
+        """Returns the messages of the active alarms by name (docs/internals/durability-rules.md). Thread-safe.
+
+        An alarm may clear by itself, and does not put acknowledged writes at risk.
+        """
         found: dict[str, str] = {}
         lag, trouble, limit = self.lag_seconds(), self._trouble, self._options.stalled_after_seconds
         where = self._options.segment_folder
@@ -376,7 +411,7 @@ class Log(ABC):
         return found
 
     def stats(self) -> dict[str, int]:
-        """Plain counters and gauges, in the unit of their names."""
+        """Returns the log's counters and gauges. Each name includes its unit."""
         return {
             **self._counts,
             "durable_lsn": self.durable_lsn,
@@ -395,16 +430,16 @@ class Log(ABC):
         }
 
     def take_durations_seconds(self) -> list[float]:
-        """Durations of drains (ring mode) or flushes (disk mode) since the last call."""
+        """Returns the durations of the drains (ring mode) or flushes (disk mode) since the last call."""
         return _take(self._durations)
 
     def take_sync_durations_seconds(self) -> list[float]:
-        """Durations of the syncs of segments since the last call."""
+        """Returns the durations of the segment syncs since the last call."""
         return _take(self._segments.sync_seconds)
 
     @property
     def nonce(self) -> bytes:
-        """This opening's random nonce (M5)."""
+        """The random nonce that was generated when the log was opened (M5)."""
         return bytes.fromhex(self._manifest.nonce)
 
     @property

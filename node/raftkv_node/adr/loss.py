@@ -1,10 +1,11 @@
-"""A proven loss, noted beside the log: once a member has lost what it promised, it stays out for good (M15).
+"""Records a proven data loss next to the log. A member that lost acknowledged data must never rejoin (M15).
 
-What proves the loss may be gone at the next start: the leader whose match told it, the host that was rebooted, the
-platform's count. The member would vote again. So whoever finds a loss notes it durably before anything else, and every
-later start refuses. The note names the member: a disk that goes on under new ids (`--force-new-cluster`) is free of it.
+The evidence of the loss may be gone at the next start, and the member would then vote again. Examples are a leader's
+match index, a host's reboot and the platform's unsafe shutdown count. A loss is therefore recorded durably as soon as
+it is detected, and every later start is refused. The record contains the member ID, so it does not apply to a disk that
+continues under new IDs (`--force-new-cluster`).
 
-It is a file of its own: release 0.1.0 takes a manifest with one more field for damaged.
+The record is a separate file, because release 0.1.0 treats a manifest with an extra field as damaged.
 """
 
 from __future__ import annotations
@@ -18,15 +19,18 @@ LOSS_FORMAT = 1
 
 
 def note_loss(files: Files, data_dir: Path, member_id: int, reason: str) -> None:
-    """Notes it, durably. OSError: it could not."""
+    """Durably records that the member has lost data, and why. Raises OSError if the file cannot be written."""
     write_document(
         files, data_dir / LOSS_FILE, {"format": LOSS_FORMAT, "member_id": f"{member_id:016x}", "reason": reason}
     )
 
 
 def noted_loss(data_dir: Path, member_id: int) -> str | None:
-    """What this member has lost, as noted; None if nothing is. A note that cannot be read counts. OSError: it may not
-    be opened. Newer: a later release wrote it."""
+    """Returns the recorded reason for this member's data loss, or None if no loss is recorded for it.
+
+    A damaged record counts as a loss. Raises OSError if the file cannot be opened, and `Newer` if a newer release wrote
+    it.
+    """
     path = data_dir / LOSS_FILE
     try:
         document = read_document(path)

@@ -1,4 +1,4 @@
-"""The manifest: the small file on disk that ties ring, segments and backend together (docs/formats/manifest.md)."""
+"""The manifest: a small file on disk that links the log buffer, segments and backend (docs/formats/manifest.md)."""
 
 from __future__ import annotations
 
@@ -19,11 +19,11 @@ _WORD_LIMIT = 1 << 64
 
 
 class State(StrEnum):
-    #: A new generation is being made; no record of it exists.
+    #: A new generation is being created and has no records yet.
     PREPARED = "prepared"
-    #: The generation is, or was, in use: ring and disk belong together.
+    #: The generation is or was in use. The log buffer and the disk are both required.
     DIRTY = "dirty"
-    #: All of the log is on disk; the ring is not needed.
+    #: The entire log is on disk. The log buffer is not required.
     CLEAN = "clean"
 
 
@@ -33,12 +33,15 @@ class Mode(StrEnum):
 
 
 class ManifestInvalid(Exception):
-    """There is a manifest, but it is damaged."""
+    """The manifest exists but is damaged."""
 
 
 @dataclass(frozen=True, slots=True)
 class Manifest:
-    """Ids, uuids and secrets are hexadecimal text. `drained_lsn`: below it, all is in synced segments."""
+    """The contents of the manifest file.
+
+    IDs, UUIDs and secrets are hexadecimal strings. All records below `drained_lsn` are in synced segments.
+    """
 
     state: State
     mode: Mode
@@ -52,7 +55,7 @@ class Manifest:
     host: str
     boot_id: str
     file_system: str
-    #: None where the platform counts no unsafe shutdowns.
+    #: None if the platform does not count unsafe shutdowns.
     unsafe_shutdowns: int | None
     cluster_id: str
     member_id: str
@@ -61,9 +64,9 @@ class Manifest:
     nonce: str
     namespace: str
     cluster_name: str
-    #: The folder of persistent memory in which the ring lies ("" in disk mode).
+    #: Directory on persistent memory that holds the log buffer. Empty in disk mode.
     adr_path: str
-    #: Folders and file-system identities where rings of older generations may still lie.
+    #: Directories that may still hold log buffers of older generations, each with the identity of its file system.
     old_places: tuple[tuple[str, str], ...] = ()
 
     @property
@@ -75,7 +78,7 @@ class Manifest:
 
 
 def seed_of(secret: bytes) -> int:
-    """Start value of the checksums of a generation's records."""
+    """Returns the initial checksum value for the records of the generation that has this secret."""
     return crc32c(secret)
 
 
@@ -85,8 +88,10 @@ def write_manifest(files: Files, folder: Path, manifest: Manifest) -> None:
 
 
 def read_manifest(folder: Path) -> Manifest | None:
-    """The manifest of a data folder, None if there is none. ManifestInvalid if it cannot be relied upon. Newer: a later
-    release wrote it."""
+    """Returns the manifest of the data directory `folder`, or None if it has none.
+
+    Raises `ManifestInvalid` if the manifest is damaged, and `Newer` if a newer release wrote it.
+    """
     path = folder / MANIFEST_FILE
     try:
         document = read_document(path)
@@ -103,7 +108,7 @@ def read_manifest(folder: Path) -> Manifest | None:
 
 
 def _check(manifest: Manifest) -> None:
-    """ValueError or TypeError: a value is one that no log has, whatever the checksum says."""
+    """Raises ValueError or TypeError if a field has an impossible value, which a valid checksum does not rule out."""
     for name in ("ring_uuid", "secret", "disk_uuid", "nonce"):
         bytes.fromhex(getattr(manifest, name))
     for name in ("cluster_id", "member_id"):

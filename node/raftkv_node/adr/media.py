@@ -1,8 +1,9 @@
-"""What sysfs tells of the persistent memory beneath a folder: regions, bad blocks, unsafe shutdowns, deep flush.
+"""Queries sysfs about the persistent memory beneath a directory: regions, bad blocks, unsafe shutdowns, deep flush.
 
-A folder's file system lies on a block device, perhaps on several through device mapper; each persistent-memory device
-has a region above it in sysfs, and the region names the modules that it is spread over. All paths start at `sysfs`, so
-that tests can put another machine there. Nothing here raises for what a machine does not tell.
+A directory's file system is on one block device, or on several through device mapper. In sysfs, each persistent memory
+device has a parent region, which lists the memory modules that it spans. All paths are relative to the `sysfs`
+argument, so that tests can simulate a different machine. Information that the machine does not provide never causes an
+exception.
 """
 
 from __future__ import annotations
@@ -26,22 +27,25 @@ _EXTENT = struct.Struct("<QQQ16xI12x")
 _FIEMAP_SYNC = 1
 _EXTENTS_AT_ONCE = 128
 _LAST = 0x1
-#: Extents whose place on the device is not known: unknown, delayed, encoded, not aligned, inline, tail.
+#: FIEMAP flags of extents without a usable device offset: unknown, delayed, encoded, not aligned, inline, tail.
 _NO_PLACE = 0x2 | 0x4 | 0x8 | 0x100 | 0x200 | 0x400
 
 Extent = tuple[int, int]
-"""First byte on the device, and bytes."""
+"""A range on a device: its offset and its length, in bytes."""
 
 
 @dataclass(frozen=True, slots=True)
 class BadBlocks:
-    """Bad sectors of 512 bytes. `extents`: where they are on the file system's device; None: that cannot be told."""
+    """The known bad 512-byte sectors of a device.
+
+    `extents` holds their locations on the file system's device, or None if the locations are unknown.
+    """
 
     sectors: int = 0
     extents: tuple[Extent, ...] | None = ()
 
     def overlap_sectors(self, extents: list[Extent] | None) -> int | None:
-        """How many of them lie in a file with these extents. None: that cannot be told."""
+        """Returns the number of bad sectors within a file's `extents`, or None if that cannot be determined."""
         if self.sectors == 0:
             return 0
         if extents is None or self.extents is None:
@@ -54,13 +58,13 @@ class BadBlocks:
 
 
 class Media:
-    """See the module."""
+    """Reads the properties of persistent memory devices from sysfs."""
 
     def __init__(self, sysfs: Path = Path("/sys")) -> None:
         self._sysfs = sysfs
 
     def _devices(self, folder: Path) -> list[Path]:
-        """The block devices beneath the file system of `folder`, its own one first, then those that it is made of."""
+        """Returns the sysfs paths of the block device that holds `folder`, then of the devices it is built from."""
         device = folder.stat().st_dev
         waiting = [self._sysfs / "dev" / "block" / f"{os.major(device)}:{os.minor(device)}"]
         found: list[Path] = []
@@ -75,21 +79,24 @@ class Media:
         return found
 
     def regions(self, folder: Path) -> list[Path]:
-        """The regions of persistent memory beneath the file system of `folder`."""
+        """Returns the sysfs paths of the persistent memory regions beneath the file system of `folder`."""
         found: list[Path] = []
         for device in self._devices(folder):
             found += [parent for parent in device.parents if parent.name.startswith("region") and parent not in found]
         return found
 
     def persistence_domain(self, folder: Path) -> str | None:
-        """What all regions promise at power loss; the weakest counts, None if one promises nothing."""
+        """Returns the weakest persistence domain among the regions beneath `folder`.
+
+        Returns None if there is no region, or if any region reports no domain that survives power loss.
+        """
         domains = {_text(region / "persistence_domain") or "" for region in self.regions(folder)}
         if not domains or not domains <= POWER_DOMAINS:
             return None
         return "memory_controller" if "memory_controller" in domains else "cpu_cache"
 
     def unsafe_shutdowns(self, folder: Path) -> int | None:
-        """The sum of the modules' counts of shutdowns that the platform could not finish; None if none is counted."""
+        """Returns the sum of the memory modules' unsafe shutdown counts, or None if no module reports a count."""
         counts: dict[Path, int] = {}
         for region in self.regions(folder):
             for module in self._modules(region):
@@ -101,7 +108,7 @@ class Media:
         return sum(counts.values()) if counts else None
 
     def _modules(self, region: Path) -> list[Path]:
-        """The modules that a region is spread over: those that it names, else all of its bus."""
+        """Returns the memory modules that a region spans, or all modules on its bus if the region lists none."""
         named = []
         for mapping in sorted(region.glob("mapping[0-9]*")):
             text = _text(mapping)
@@ -110,7 +117,7 @@ class Media:
         return [path for path in named if path.is_dir()] or sorted(region.parent.glob("nmem*"))
 
     def bad_blocks(self, folder: Path) -> BadBlocks:
-        """Known bad blocks of the device of `folder`'s file system."""
+        """Returns the known bad blocks of the device that holds `folder`."""
         devices = self._devices(folder)
         if not devices:
             return BadBlocks()
@@ -125,15 +132,18 @@ class Media:
                 size = int(_text(first / "size") or "0")
                 extents = _cut(extents, start * SECTOR_BYTES, size * SECTOR_BYTES)
             return BadBlocks(sum(size for _, size in extents) // SECTOR_BYTES, tuple(extents))
-        # Device mapper, or a driver that tells only of the region: how many, but not where.
+        # With device mapper, or a driver that reports per region only, the count is known but the locations are not.
         places = [*(device / "badblocks" for device in devices), *(r / "badblocks" for r in self.regions(folder))]
         counts = [sum(size for _, size in _parse(_text(place) or "")) // SECTOR_BYTES for place in places]
         sectors = max(counts, default=0)
         return BadBlocks(sectors, None if sectors else ())
 
     def deep_flush(self, folder: Path) -> bool | None:
-        """Asks the platform to write its own buffers to the memory itself. None: there is nothing to ask; False: it may
-        not be asked (a container's sysfs is read-only)."""
+        """Asks the platform to flush its write buffers to the persistent memory that holds `folder`.
+
+        Returns True on success, and None if no region offers a deep flush. Returns False if the request is not
+        permitted, for example because sysfs is read-only in a container.
+        """
         asked: list[bool] = []
         for region in self.regions(folder):
             file = region / "deep_flush"
@@ -148,7 +158,7 @@ class Media:
 
 
 def file_extents(path: Path) -> list[Extent] | None:
-    """Where a file lies on its file system's device, by FIEMAP. None: the file system does not tell."""
+    """Returns the file's extents on its device, using FIEMAP, or None if the file system does not report them."""
     found: list[Extent] = []
     fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
     try:
@@ -174,9 +184,10 @@ def file_extents(path: Path) -> list[Extent] | None:
 
 
 def readable(path: Path, chunk_bytes: int = 1 << 20) -> bool:
-    """Whether all of a file can be read by `read()`: poisoned memory is an error there, and a signal elsewhere.
+    """Returns whether the whole file can be read with `read()`.
 
-    OSError: it could not be tried.
+    Poisoned memory causes an error in `read()`, whereas access through a mapping would raise a signal. Raises OSError
+    for errors that are unrelated to the file's contents, such as missing permissions.
     """
     try:
         with path.open("rb", buffering=0) as file:
@@ -197,7 +208,7 @@ def _text(path: Path) -> str | None:
 
 
 def _parse(text: str) -> list[Extent]:
-    """Lines of "first-sector sectors", as bytes."""
+    """Parses a `badblocks` file, whose lines hold a first sector and a sector count, into extents in bytes."""
     found = []
     for line in text.splitlines():
         words = line.split()
@@ -207,6 +218,6 @@ def _parse(text: str) -> list[Extent]:
 
 
 def _cut(extents: list[Extent], start: int, size: int) -> list[Extent]:
-    """What of the extents lies in [start, start + size), counted from `start`."""
+    """Clips the extents to [start, start + size), and returns them with offsets relative to `start`."""
     cut = [(max(first, start), min(first + length, start + size)) for first, length in extents]
     return [(first - start, end - first) for first, end in cut if end > first]

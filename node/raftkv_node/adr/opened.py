@@ -1,4 +1,4 @@
-"""What an opening has found and made: the log is built of it, and the caller is told of it."""
+"""The state that is collected while a log is opened, and the result that is returned to the caller."""
 
 from __future__ import annotations
 
@@ -17,19 +17,19 @@ from raftkv_node.adr.table import Verdict
 
 @dataclass(slots=True)
 class Opened:
-    """What the steps of an opening hand on, and what the log is made of in the end."""
+    """The state that is passed between the steps of opening a log. The `Log` is finally constructed from it."""
 
     options: LogOptions
     index: LogIndex
     segments: Segments
     locks: list[int]
-    #: Whether one of the locks is that of the folder in which this member's rings lie.
+    #: Whether `locks` includes the lock on this member's log buffer directory.
     has_ring_folder: bool = False
     level: Level = Level.PROCESS
     medium: Medium = Medium.DISK
-    #: Known bad sectors of the ring's device.
+    #: Number of known bad sectors on the log buffer's device.
     bad_sectors: int = 0
-    #: Rings whose loss is accepted although they are there.
+    #: Log buffer files that exist, but are abandoned because the caller accepts their loss.
     given_up: list[Path] = field(default_factory=list)
     manifest: Manifest = field(init=False)
     generation: Generation = field(init=False)
@@ -37,13 +37,13 @@ class Opened:
 
 @dataclass(slots=True)
 class Findings:
-    """What looking has brought; nothing is changed yet."""
+    """The results of the read-only phase of opening a log."""
 
     previous: Manifest | None
     verdict: Verdict
     probe: Probe
     later: list[tuple[Path, int, int]]
-    #: The ring's tail, to be copied to segments, and where it lies.
+    #: The undrained records in the log buffer, which must be copied to segments. They start at `tail_lsn`.
     tail: bytes = b""
     tail_lsn: int = 0
     replayed: int = 0
@@ -53,13 +53,17 @@ class Findings:
 
 @dataclass(frozen=True, slots=True)
 class Recovered:
-    """What the log held when it was opened.
+    """The contents of the log at the time it was opened.
 
-    `entries`: the tail, at most `recovered_entries_bytes` of it; older ones by `Log.read_entries`. `base_term`: term of
-    the entry before `first_index`, 0 if it is not known. `torn_tail_bytes`: valid records that followed a torn one and
-    were dropped with it (the normal picture of a power cut). `replayed`: records that were found behind what the
-    manifest knew to be drained. `fresh`: the log was made just now. `row`: the decision table's. `ring_proof`: the log
-    was recovered from a ring in use, in memory outside of the disk, which proves that the disk is not an older copy.
+    - `entries`: the newest entries, at most `recovered_entries_bytes` of them. `Log.read_entries` reads older ones.
+    - `base_term`: the term of the entry before `first_index`, or 0 if it is unknown.
+    - `torn_tail_bytes`: the size of the valid records that followed a torn record and were dropped with it. This is
+      normal after a power loss.
+    - `replayed`: the number of records found in the log buffer beyond the manifest's drained LSN.
+    - `fresh`: whether the log was newly created.
+    - `row`: the matching row of the decision table.
+    - `ring_proof`: whether the log was recovered from an in-use log buffer in memory that is separate from the disk.
+      That proves that the disk is not an older copy.
     """
 
     hard_state: HardState

@@ -1,9 +1,13 @@
-"""Opening a log: look, decide, recover, switch (D3, D8).
+"""Opens a log: inspects it, applies the decision table, recovers it, and starts a new generation (D3, D8).
 
-The order is the rule. First everything is only looked at: locks are taken, the manifest, the ring headers and the
-machine are read, the decision table speaks, the durability found is held against the one asked for, segments and ring
-are scanned. Up to here nothing has been changed, whatever is refused. Then what was found is made durable, dropped
-tails are cut off, the ring's tail is copied to segments; then the next generation is made, and the old files go.
+Correctness depends on the order of the steps:
+
+1. The read-only phase takes the locks and reads the manifest, the log buffer's headers and the host's properties. It
+   applies the decision table, compares the detected durability level with the required one, and scans the segments and
+   the log buffer. A refusal in this phase leaves all files unchanged.
+2. Recovery syncs the data that was found, truncates dropped tails, and copies the log buffer's undrained records to
+   segments.
+3. The next generation is created, and the files of older generations are deleted.
 """
 
 from __future__ import annotations
@@ -70,17 +74,17 @@ from raftkv_node.adr.table import Action, Seen, Verdict, decide
 SECRET_BYTES = 16
 UUID_BYTES = 16
 NONCE_BYTES = 16
-#: So many files are made at most until one has no bad blocks.
+#: Maximum number of attempts to create a log buffer file without bad blocks.
 MEDIA_TRIES = 3
 SHARED = "give each member of a host an --adr-path of its own"
-#: Names that do not make a data folder a used one, beside the identity's: what file systems put there themselves, and
-#: what says nothing of a log that is there.
+#: Files that, like the identity files, do not mark a data directory as used: entries that file systems create
+#: themselves, and documents that do not imply that log data exists.
 _DOCUMENTS = (MANIFEST_FILE, LOSS_FILE, LEVEL_FILE)
 _HARMLESS = frozenset({"lost+found", *(name + end for name in _DOCUMENTS for end in ("", ".tmp"))})
 
 
 def open_log(options: LogOptions) -> tuple[Log, Recovered]:
-    """See `Log.open`."""
+    """Opens or creates a member's log, and returns it with its recovered contents. Implements `Log.open`."""
     options.check()
     began = time.monotonic()
     opened = _to_open(options)
@@ -112,7 +116,10 @@ def _give_back(opened: Opened) -> None:
 
 @dataclass(frozen=True, slots=True)
 class Examined:
-    """What a start would find. `replayed`: records that were only in the ring, which take `ring_bytes`."""
+    """The state that a member would find in its log at startup.
+
+    `replayed` is the number of records that were only in the log buffer, and `ring_bytes` is their size.
+    """
 
     manifest: Manifest | None
     verdict: Verdict
@@ -125,10 +132,10 @@ class Examined:
 
 
 def examine(options: LogOptions, *, bring_to_disk: bool = False) -> Examined:
-    """Reads a stopped member's whole log as an opening would, or refuses as one would (see `Log.open`).
+    """Reads a stopped member's entire log, with the same checks and errors as `Log.open`.
 
-    `bring_to_disk`: besides, everything is copied to segments and marked clean (D9), without a new generation: the
-    member needs its ring no more. Otherwise nothing is changed.
+    If `bring_to_disk` is true, all records are also copied to segments and the log is marked clean (D9), without
+    starting a new generation. The member then no longer needs its log buffer. Otherwise nothing is changed.
     """
     opened = _to_open(options)
     try:
@@ -152,7 +159,7 @@ def examine(options: LogOptions, *, bring_to_disk: bool = False) -> Examined:
     )
 
 
-# --- looking ---
+# --- read-only phase ---
 
 
 def _look(opened: Opened) -> Findings:
@@ -210,8 +217,11 @@ def _look(opened: Opened) -> Findings:
 
 
 def _lock_ring_folder(opened: Opened, folder: Path) -> None:
-    """Without this lock nothing is written there: of two members that begin at once both would, and neither would take
-    the folder again."""
+    """Locks the member's log buffer directory, which is required before any write to it.
+
+    Without the lock, two members that start at the same time would both write there, and neither would accept the
+    directory at its next start.
+    """
     try:
         opened.locks.append(lock(folder, "log buffer"))
     except Owned as error:
@@ -220,10 +230,14 @@ def _lock_ring_folder(opened: Opened, folder: Path) -> None:
 
 
 def _judged(opened: Opened, seen: Seen) -> Verdict:
-    """The table's verdict, unless it refuses. Where the loss of the ring is accepted, the log goes on without it."""
+    """Returns the decision table's verdict, or raises `Refused`.
+
+    If the caller accepts the loss of the log buffer (`accept_loss`), a lost or damaged buffer is abandoned instead, and
+    the log continues from the data on disk.
+    """
     try:
         verdict = decide(seen)
-    except RingDamaged as damaged:  # it was to be read to tell row 7
+    except RingDamaged as damaged:  # raised while the log buffer was read to check row 7
         if not opened.options.accept_loss:
             raise
         opened.given_up.append(damaged.path)
@@ -244,7 +258,7 @@ def _own_ring_folder(options: LogOptions) -> Path | None:
 
 
 def _others(options: LogOptions) -> bool:
-    """Whether the data folder holds more than the identity: a log, or anything that may be a backend."""
+    """Returns whether there is data besides the identity files: segments, or any file that could be a backend."""
     ignored = options.identity_files | _HARMLESS | {name + ".tmp" for name in options.identity_files}
     if has_segments(options.segment_folder):
         return True
@@ -269,7 +283,10 @@ def _load(ring: RingSeen, manifest: Manifest) -> RingImage:
 
 
 def _check_place(options: LogOptions, previous: Manifest | None) -> None:
-    """M5: a volume that turns up elsewhere is not used until it was adopted under a new cluster id."""
+    """Raises `Refused` if the manifest records a different namespace or cluster name.
+
+    A volume that appears in another cluster must not be used until it is adopted under a new cluster ID (M5).
+    """
     if previous is None:
         return
     place = (options.identity.namespace, options.identity.cluster_name)
@@ -282,7 +299,11 @@ def _check_place(options: LogOptions, previous: Manifest | None) -> None:
 
 
 def _check_durability(opened: Opened, ring_probe: Probe | None) -> Probe:
-    """A log is as durable as the weaker of ring and disk; what is weaker than asked for is refused (D12)."""
+    """Sets the log's durability level to the weaker of the log buffer's and the disk's level (D12).
+
+    Returns the log buffer's probe, or the disk's in disk mode. Raises `DurabilityTooLow` if the level is below the
+    minimum, or if a new cluster would be bootstrapped on a network file system.
+    """
     options = opened.options
     disk = options.environment.probe_disk(options.data_dir)
     if options.begins_cluster and is_network(disk.file_system):
@@ -307,7 +328,10 @@ def _check_durability(opened: Opened, ring_probe: Probe | None) -> Probe:
 
 
 def _read_log(opened: Opened, found: Findings) -> None:
-    """Scans segments and ring: the whole log, or Refused as corrupt. Changes nothing."""
+    """Reads the entire log from the segments and the log buffer, without changing any file.
+
+    Raises `Refused` if the log is corrupt.
+    """
     previous, verdict = found.previous, found.verdict
     if previous is None:
         opened.index.reset(0, 0)
@@ -332,7 +356,11 @@ def _read_log(opened: Opened, found: Findings) -> None:
 
 
 def _check_segments(options: LogOptions, previous: Manifest) -> None:
-    """Refused: there is no segment at all where there must be. In a folder of their own they may be mounted late."""
+    """Raises `Refused` if segments are expected but there are none.
+
+    With a separate segment directory, the reason is "absent" rather than "corrupt", because that directory may not be
+    mounted yet.
+    """
     is_expected = previous.drained_lsn > 0 or (previous.mode == Mode.DISK and options.begun)
     if not is_expected or has_segments(options.segment_folder):
         return
@@ -347,7 +375,7 @@ def _check_segments(options: LogOptions, previous: Manifest) -> None:
 
 
 def _read_without_ring(opened: Opened, found: Findings) -> None:
-    """Once more, from the beginning: what was taken of the ring is forgotten."""
+    """Reads the log again from the segments alone, and discards all state that was read from the log buffer."""
     anew = _to_open(opened.options)
     opened.index, opened.segments = anew.index, anew.segments
     found.verdict = Verdict(found.verdict.row, Action.SWITCH)
@@ -370,7 +398,7 @@ def _read_ring(opened: Opened, found: Findings, ring: RingSeen, generation: Gene
         raise RingDamaged(ring.path, why)
     try:
         found.tail = image.linear(start, end, number, seed)
-        # What becomes a segment must begin as one, or the next start could not read it.
+        # Records that will start a new segment must begin with a preamble, or the next start could not read them.
         begins = not _goes_on(opened, start, generation)
         opened.index.absorb(found.tail, start, number, seed, begins)
     except LogCorrupt as error:
@@ -380,16 +408,16 @@ def _read_ring(opened: Opened, found: Findings, ring: RingSeen, generation: Gene
 
 
 def _goes_on(opened: Opened, lsn: int, generation: Generation) -> bool:
-    """Whether the ring's tail at `lsn` goes on with the last segment; else it begins one."""
+    """Returns whether the records at `lsn` continue the last segment. If not, they must start a new segment."""
     last = opened.segments.segment_at(lsn - 1) if lsn else None
     return last is not None and last.generation == generation
 
 
-# --- changing ---
+# --- recovery and the next generation ---
 
 
 def _begin(opened: Opened, found: Findings) -> RingLog | DiskLog:
-    """From here on the disk is changed: D3, then D8."""
+    """Completes recovery (D3), then starts the next generation (D8). This is the first step that changes the log."""
     _set_aside(opened)
     _settle(opened, found)
     disk_log = opened.options.adr_path is None
@@ -397,14 +425,14 @@ def _begin(opened: Opened, found: Findings) -> RingLog | DiskLog:
 
 
 def _set_aside(opened: Opened) -> None:
-    """D10: rings that were given up are kept, under a name by which no opening takes or clears them."""
+    """Renames abandoned log buffers, so that they are kept for inspection but never opened or cleaned up (D10)."""
     for path in opened.given_up:
         opened.options.files.rename(path, path.with_name(path.name + DAMAGED_SUFFIX))
         opened.options.files.sync_folder(path.parent)
 
 
 def _settle(opened: Opened, found: Findings) -> None:
-    """D3: what was found becomes durable, dropped tails are cut off, the ring's tail is copied to segments."""
+    """Syncs the recovered data, truncates dropped tails, and copies the log buffer's tail to segments (D3)."""
     options = opened.options
     if found.previous is not None:
         sync_file(options.files, options.data_dir / MANIFEST_FILE)
@@ -418,9 +446,10 @@ def _settle(opened: Opened, found: Findings) -> None:
 
 
 def _make_room(opened: Opened, found: Findings, proven_lsn: int, committed_index: Callable[[], int]) -> None:
-    """D14 on a disk that is full: what the log keeps for members that lag goes first, and no more of it than is needed.
+    """Deletes old segments if the disk has too little free space for recovery (D14).
 
-    The manifest was synced, so that no power cut brings back an older one, which relies upon these segments.
+    Only segments that are kept for lagging members are deleted, and no more than necessary. The manifest must already
+    be synced, so that a power loss cannot bring back an older manifest that depends on these segments.
     """
     options, segments = opened.options, opened.segments
     needed = len(found.tail) + max(0, segments.end_lsn - proven_lsn) + options.spare_bytes
@@ -433,7 +462,10 @@ def _make_room(opened: Opened, found: Findings, proven_lsn: int, committed_index
 
 
 def _mark_clean(opened: Opened, found: Findings, previous: Manifest) -> None:
-    """D9 for a log that is not open: everything is in synced segments. Order as in a drain (D6), the manifest last."""
+    """Marks a log that is not open as clean (D9). All its records must already be in synced segments.
+
+    The writes follow the same order as in a drain (D6), and the manifest is marked clean last.
+    """
     files, data_dir = opened.options.files, opened.options.data_dir
     drained = previous.replace(drained_lsn=found.end_lsn)
     seen = found.verdict.ring
@@ -452,7 +484,10 @@ def _mark_clean(opened: Opened, found: Findings, previous: Manifest) -> None:
 
 
 def _replay(opened: Opened, found: Findings) -> None:
-    """Copies the ring's tail to segments. Needs no fence: what was read is copied whatever wrote it."""
+    """Copies the log buffer's undrained records to segments and syncs them.
+
+    No fence is needed, because the bytes that were read are copied whether or not their writer fenced them.
+    """
     assert found.previous is not None
     generation = _generation_of(found.previous)
     segments = opened.segments
@@ -501,7 +536,7 @@ def _take(opened: Opened, manifest: Manifest) -> None:
 
 def _begin_disk(opened: Opened, found: Findings) -> DiskLog:
     options = opened.options
-    # Without a ring there is nothing to prepare: the generation's first bytes follow its manifest.
+    # Disk mode has no log buffer to prepare, so the manifest is written as `dirty` before the first records.
     manifest = _next_manifest(opened, found, Mode.DISK).replace(state=State.DIRTY)
     write_manifest(options.files, options.data_dir, manifest)
     _take(opened, manifest)
@@ -520,7 +555,7 @@ def _begin_ring(opened: Opened, found: Findings) -> RingLog:
     make_folder(files, folder)
     if not opened.has_ring_folder:
         _lock_ring_folder(opened, folder)
-        if ring_files(folder):  # there was no such folder when this opening looked
+        if ring_files(folder):  # the directory did not exist during the read-only phase
             raise Owned(f"another member has just begun its log buffer in {folder}: {SHARED}")
     path = _prepare(opened, found, folder)
     ring = _map(opened, found, path, opened.manifest.ring_size_bytes)
@@ -528,7 +563,7 @@ def _begin_ring(opened: Opened, found: Findings) -> RingLog:
     ring.store_header(0, header.encode())
     header = _header(opened, sequence=1)
     ring.store_header(1, header.encode())
-    # The count of unsafe shutdowns and the header that says "in use" reach the memory itself before the first record.
+    # The unsafe shutdown count and the in-use header must reach the persistent media before the first record.
     options.environment.deep_flush(folder)
     opened.manifest = opened.manifest.replace(state=State.DIRTY)
     write_manifest(files, options.data_dir, opened.manifest)
@@ -539,17 +574,21 @@ def _begin_ring(opened: Opened, found: Findings) -> RingLog:
 
 
 def _leave_older(opened: Opened, log: RingLog | DiskLog, current: Path | None) -> None:
-    """D8: now that the generation is in use, the files of older ones go. What cannot be reached stays remembered."""
+    """Deletes the log buffers of older generations, once the new generation is in use (D8).
+
+    Directories that cannot be reached stay listed in the manifest.
+    """
     left = remove_older(opened.options.files, opened.manifest, current, opened.options.environment)
     log.left_places(left)
 
 
 def _prepare(opened: Opened, found: Findings, folder: Path) -> Path:
-    """The new ring file, whole; and `prepared`. Returns its path.
+    """Creates the new log buffer file, writes the manifest as `prepared`, and returns the file's path.
 
-    The file comes first. Where there is no room for two rings, `prepared` does: all of the log is on disk, so that the
-    old ring is not needed from then on, and goes to make room. A stop in between finds `prepared` without its ring,
-    which is row 8. Where the old ring lies in another place, that makes no room, and nothing is changed.
+    Normally the file is created first. If there is no space for two log buffers, the manifest is written first, and the
+    old buffer is deleted to free space. That is safe because the entire log is already on disk. A crash in between
+    leaves a `prepared` manifest without its log buffer, which row 8 of the decision table handles. If the old buffer is
+    in another directory, deleting it would not help, so nothing is changed.
     """
     files, data_dir = opened.options.files, opened.options.data_dir
     _take(opened, _next_manifest(opened, found, Mode.RING))
@@ -572,9 +611,10 @@ def _prepare(opened: Opened, found: Findings, folder: Path) -> Path:
 
 
 def _make_ring(opened: Opened, found: Findings, folder: Path) -> Path:
-    """A file of zeros on good memory. The manifest that is being made names it.
+    """Creates a zero-filled log buffer file without bad blocks, and sets its name in the pending manifest.
 
-    A file that has bad blocks is kept until a better one is made, so that the next does not get them again.
+    A file with bad blocks is kept until the last attempt is over, so that the next file is not allocated the same
+    blocks.
     """
     files, bad = opened.options.files, []
     try:
@@ -602,12 +642,15 @@ def _make_ring(opened: Opened, found: Findings, folder: Path) -> Path:
 
 
 def _is_good(opened: Opened, found: Findings, path: Path) -> bool:
-    """Whether no known bad block lies in the new file, and it can be read. A load of bad memory would be a signal."""
+    """Returns whether the new file has no known bad blocks and can be read.
+
+    Reading bad memory through a mapping would raise a signal.
+    """
     environment = opened.options.environment
     bad = environment.bad_blocks(path.parent)
     if bad.sectors and bad.overlap_sectors(environment.extents(path)):
         return False
-    # Where the file's place is not told, what can be read is good.
+    # If the file's extents are unknown, the read test alone decides.
     return found.probe.medium != Medium.PMEM or readable(path)
 
 

@@ -1,4 +1,4 @@
-"""What a log is opened with."""
+"""Options for opening a log."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ from raftkv_node.adr.table import Owner
 MIB: Final = 1 << 20
 RING_SIZE_MINIMUM_BYTES: Final = 4 * MIB
 RING_SIZE_MAXIMUM_BYTES: Final = 100 * MIB
-#: Where segments lie in the data folder, unless a drain folder is given.
+#: Subdirectory of the data directory that holds the segments, unless `drain_dir` is set.
 SEGMENT_FOLDER: Final = "wal"
 
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """Whose log this is. `disk_uuid`: 16 random bytes that the disk was given when it was formatted."""
+    """The member that owns a log. `disk_uuid` is 16 random bytes, generated when the disk was initialized."""
 
     cluster_id: int
     member_id: int
@@ -39,22 +39,28 @@ class Identity:
 
 @dataclass(frozen=True, slots=True)
 class LogOptions:
-    """Where the stable memory is, where it is drained to, and what the caller relies upon.
+    """The locations, limits and callbacks of a log.
 
-    `adr_path`: a folder on persistent memory that exists (never made); None: disk mode. `drain_dir`: the segments'
-    folder, by default `wal` in the data folder. `identity_files`: names in the data folder that do not make it a
-    used one. `begun`: the caller knows that this log was opened before; an empty folder is then a lost log.
-    `begins_cluster`: with a database that is mapped into memory beside the log, which a network file system is not for:
-    refused there; whoever has data there already goes on. `committed_index` tells up to which entry the caller has
-    everything in a synced commit; it is asked where less than `spare_bytes` would be free on the disk after an opening,
-    and segments that hold no later entry then go first (D14).
-    `check_configuration` is given the last configuration that the log holds, before anything is changed; what it raises
-    refuses the opening.
-    `accept_loss`: go on with what is on disk where rows 9 to 11 refuse; only for a member that gives up its id. In disk
-    mode `adr_size_bytes` bounds what waits for its flush, and zeros are kept `zero_ahead_bytes` ahead of the last
-    record on disk, so that a flush seldom makes the file larger (0: not). Draining begins `drain_interval_seconds`
-    after the last time, or when `drain_size_bytes` wait. `stalled_after_seconds`: from this age of the oldest record
-    that is not on disk on the log says so (`alarms`).
+    - `adr_path`: an existing directory on persistent memory for the log buffer. It is never created. None selects disk
+      mode.
+    - `adr_size_bytes`: the size of the log buffer. In disk mode it limits the data that is waiting to be flushed.
+    - `drain_dir`: the directory for segments. Defaults to `wal` in the data directory.
+    - `drain_interval_seconds`, `drain_size_bytes`: a drain starts this long after the previous drain, or as soon as
+      this much data is waiting.
+    - `stalled_after_seconds`: `Log.alarms` reports a stall once the oldest record that is not on disk reaches this age.
+    - `zero_ahead_bytes`: in disk mode, the amount of zeros written ahead of the last record, so that a flush rarely has
+      to extend the file. 0 disables this.
+    - `identity_files`: names of files that do not mark the data directory as used.
+    - `begun`: whether the caller knows that this log was opened before. An empty directory then means a lost log.
+    - `accept_loss`: continue with the data on disk where rows 9 to 11 of the decision table would refuse. Only for a
+      member that abandons its ID.
+    - `begins_cluster`: whether a new cluster is being bootstrapped. That is refused on a network file system, which is
+      unsafe for the memory-mapped database next to the log. A member that already has data there still starts.
+    - `committed_index`: returns the index up to which the caller has stored all entries in a synced commit. It is
+      called if opening the log would leave less than `spare_bytes` free on the disk. Segments that hold no later entry
+      are then deleted first (D14).
+    - `check_configuration`: called with the log's last configuration before anything is changed. An exception from it
+      aborts opening the log.
     """
 
     data_dir: Path
@@ -85,7 +91,7 @@ class LogOptions:
         return self.drain_dir if self.drain_dir is not None else self.data_dir / SEGMENT_FOLDER
 
     def check(self) -> None:
-        """Unusable: a value is out of its bounds."""
+        """Raises `Unusable` if an option is out of range."""
         low, high = self.adr_size_limits_bytes
         if not low <= self.adr_size_bytes <= high:
             raise Unusable(f"the log buffer's size is {self.adr_size_bytes} bytes, but must be from {low} to {high}")

@@ -1,12 +1,15 @@
-"""Where a member's rings lie, were, and may still lie: rings that move (D8).
+"""Tracks a member's current and former log buffer directories, so that the buffer can be relocated (D8).
 
-The manifest names the folder of persistent memory of its generation's ring, and older ones from which old files could
-not be removed yet. A member that is started with another folder looks into the recorded one, too: after a crash its
-ring is there, and is recovered from there before the next generation begins in the new place. A folder counts as the
-recorded one only on the recorded host and file system: the same path on another host is another place, even where two
-hosts share what lies behind it (D10: a member that was moved with its ring left behind is *absent*).
+The manifest records the directory of the current generation's log buffer, and former directories that could not be
+cleaned up yet. A member that is started with a different directory also checks the recorded one. After a crash, the log
+is recovered from there before the next generation starts in the new directory.
 
-Old files go only after the new generation is in use (`dirty`), and only what is surely this member's.
+A directory counts as the recorded one only on the recorded host and file system. The same path on another host is a
+different location, even if both hosts share the storage behind it. A member that moved without its log buffer therefore
+refuses to start with the reason "absent" (D10).
+
+Old files are deleted only after the new generation is in use (`dirty`), and only if they certainly belong to this
+member.
 """
 
 from __future__ import annotations
@@ -25,15 +28,19 @@ from raftkv_node.adr.ringfile import KEEP_FILE, REMOVED_FILE, RingSeen, find_rin
 from raftkv_node.adr.segments import wipe_segments
 from raftkv_node.adr.table import Elsewhere
 
-#: So many older folders are remembered; the oldest are forgotten first, with whatever lies there.
+#: Maximum number of former directories in the manifest. The oldest is dropped first, and its files are never cleaned
+#: up.
 OLD_PLACES_KEPT = 4
 
 Place = tuple[str, str]
-"""A folder of persistent memory, and the identity of its file system."""
+"""A directory on persistent memory, and the identity of its file system."""
 
 
 def lock(folder: Path, what: str) -> int:
-    """D11: one owner. The lock ends with the process, or with the descriptor that is returned. Raises Owned."""
+    """Takes an exclusive lock on a directory (D11), and returns the file descriptor that holds it.
+
+    Closing the descriptor or exiting releases the lock. Raises `Owned` if the directory is already locked.
+    """
     fd = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -46,9 +53,11 @@ def lock(folder: Path, what: str) -> int:
 def recorded_place(
     manifest: Manifest, given: Path | None, environment: Environment, locks: list[int]
 ) -> Elsewhere | None:
-    """Looks into the manifest's folder where it is not the given one, on the recorded host; locks it.
+    """Locks and inspects the log buffer directory recorded in the manifest, if it differs from `given`.
 
-    Where the log's tail may be there: Owned, another process uses it; OSError, it may not be looked into.
+    The lock is appended to `locks`. Returns None if the directory is the given one, is missing, or is not on the
+    recorded host and file system. If the directory may hold undrained records, raises `Owned` when another process uses
+    it, and OSError when it cannot be accessed.
     """
     path = Path(manifest.adr_path)
     if not manifest.adr_path or _same(path, given) or manifest.host != environment.host():
@@ -73,7 +82,7 @@ def recorded_place(
 
 
 def _is_there(place: Place, environment: Environment) -> bool:
-    """Whether the folder is on the file system that was recorded with it. OSError: there is no such folder."""
+    """Returns whether the directory is on its recorded file system. Raises OSError if it does not exist."""
     path, file_system = place
     found = environment.whereabouts(Path(path))
     return same_file_system(file_system, found.file_system, found.kind)
@@ -89,7 +98,7 @@ def _same(one: Path, other: Path | None) -> bool:
 
 
 def places_left(manifest: Manifest | None, given: Path | None) -> tuple[Place, ...]:
-    """Where rings of generations up to the manifest's may lie, besides the given folder."""
+    """Returns the directories, other than `given`, that may hold log buffers up to the manifest's generation."""
     if manifest is None:
         return ()
     places = [*manifest.old_places, (manifest.adr_path, manifest.file_system)]
@@ -98,8 +107,11 @@ def places_left(manifest: Manifest | None, given: Path | None) -> tuple[Place, .
 
 
 def remove_older(files: Files, manifest: Manifest, current: Path | None, environment: Environment) -> tuple[Place, ...]:
-    """Removes files of this member's older generations, beside the current ring and in older places; and files that
-    were never finished. Others are left alone. Returns the older places that could not be looked at."""
+    """Deletes this member's log buffers of older generations, and buffer files that were never initialized.
+
+    Both the directory of `current` and the former directories are cleaned up. Other files are left in place. Returns
+    the former directories that could not be checked.
+    """
     if current is not None:
         _remove_in(files, manifest, current.parent, current)
     left = []
@@ -116,9 +128,9 @@ def remove_older(files: Files, manifest: Manifest, current: Path | None, environ
 
 
 def _empty(files: Files, manifest: Manifest, folder: Path) -> None:
-    """Removes this member's rings from a place that it has left, and the folders if nothing else is there."""
+    """Deletes this member's log buffers from a former directory, and then the directories that became empty."""
     held: list[int] = []
-    with contextlib.suppress(Owned):  # held by this very opening
+    with contextlib.suppress(Owned):  # this process already took the lock while opening the log
         held.append(lock(folder, "former log buffer"))
     try:
         _remove_in(files, manifest, folder, None)
@@ -129,7 +141,7 @@ def _empty(files: Files, manifest: Manifest, folder: Path) -> None:
 
 
 def _remove_folder(files: Files, folder: Path) -> None:
-    """Removes a member's folder, and its cluster's, if they are empty."""
+    """Removes a member's directory if it holds at most marker files, and then its cluster's directory if empty."""
     with contextlib.suppress(OSError):
         left = list(folder.iterdir())
         for marker in left if all(one.name in (KEEP_FILE, REMOVED_FILE) for one in left) else ():
@@ -159,9 +171,9 @@ def _is_older(ring: RingSeen, manifest: Manifest) -> bool:
 
 
 def leave_rings(files: Files, adr_path: Path, member: tuple[int, int]) -> None:
-    """Removes a member's rings from a folder of persistent memory; what was set aside there is kept.
+    """Deletes a member's log buffers under `adr_path`. Buffers that were renamed as damaged are kept.
 
-    `member`: cluster id and number.
+    `member` is the cluster ID and the member number.
     """
     folder = ring_folder(adr_path, *member)
     for path in ring_files(folder):
@@ -177,10 +189,11 @@ def wipe(
     member: tuple[int, int],
     environment: Environment,
 ) -> None:
-    """Deletes a member's log: rings wherever they may lie, segments, the manifest last. Again after an interruption.
+    """Deletes a member's log: the log buffers in all known directories, the segments, and finally the manifest.
 
-    `member`: cluster id and number. Refused (*mismatch*): a ring at `adr_path` is another cluster's. Newer: a
-    later release wrote manifest or ring, and knows what else there is to delete.
+    It can be run again after an interruption. `member` is the cluster ID and the member number. Raises `Refused`
+    (mismatch) if a log buffer belongs to another cluster. Raises `Newer` if a newer release wrote the manifest or a log
+    buffer, because only that release knows what else must be deleted.
     """
     cluster_id, number = member
     try:

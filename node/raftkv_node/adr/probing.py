@@ -1,7 +1,7 @@
-"""`raftkv adr probe`: which durability a folder gives, and why. Changes nothing.
+"""`raftkv adr probe`: reports the durability level that a directory provides, and why. It changes nothing.
 
-Each check has a finding of its own; the level follows from them as in `levels`, and the first check that rules a higher
-level out is the reason that is given.
+Each check is reported separately. The level is derived from the checks as described in `levels`. The reported reason is
+the first check that rules out a higher level.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ Print = Callable[[str], object]
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """One check: its value, and what that means."""
+    """The result of one check: its name, the observed value, and an explanation."""
 
     check: str
     value: str
@@ -30,8 +30,10 @@ class Finding:
 
 
 def probe(folder: Path, say: Print = print, environment: Environment | None = None, *, as_json: bool = False) -> int:
-    """Says which durability a log buffer, and which a disk, in `folder` would have, check by check. Exit code 0, or 70
-    where the folder cannot be probed."""
+    """Prints each check, and the durability level that `folder` provides for a log buffer and as a disk.
+
+    Returns the exit code: 0, or 70 if the directory cannot be probed.
+    """
     environment = environment if environment is not None else Environment()
     try:
         ring, disk = environment.probe_ring(folder), environment.probe_disk(folder)
@@ -123,7 +125,7 @@ def _yes(value: bool) -> str:
 
 
 def ring_reason(ring: Probe) -> str:
-    """Why a log buffer there has its level, by the first check that rules out more."""
+    """Returns the reason for a log buffer's durability level: the first check that rules out a higher level."""
     if ring.file_system in VOLATILE_FILE_SYSTEMS:
         return f"{ring.file_system} is gone at a reboot"
     if not ring.dax:

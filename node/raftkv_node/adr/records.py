@@ -1,8 +1,9 @@
-"""Records, as the log's users make them: `(type, kind, term, index, payload)`.
+"""Log records in the form that callers append: `(type, kind, term, index, payload)`.
 
-The log knows four types. An ENTRY at index i supersedes every earlier record with an index not below i; of the others
-the last one counts. `kind` is the user's for an entry (its entry type) and names what a mark is about. Who rolls an
-entry back that carried a configuration appends the restored CONFIGURATION in the same batch.
+There are four record types. An ENTRY at index i supersedes every earlier record with an index of i or higher. For the
+other types, the last record wins. For an entry, `kind` is the caller's entry type. For a mark, it identifies the mark's
+purpose. A caller that overwrites an entry that carried a configuration must append the restored CONFIGURATION in the
+same batch.
 """
 
 from __future__ import annotations
@@ -16,11 +17,11 @@ HARD_STATE = 2
 CONFIGURATION = 3
 MARK = 4
 
-#: The log as of here ends at (index, term): written by the log itself at the start of each segment.
+#: Marks that the log ends at (index, term) at this point. The log itself writes it at the start of each segment.
 MARK_POSITION = 1
-#: The log was replaced by a snapshot and goes on behind (index, term).
+#: Marks that a snapshot replaced the log, which continues after (index, term).
 MARK_SNAPSHOT = 2
-#: Kinds from here on are the user's; the last mark of each kind is kept.
+#: First mark kind that is available to callers. The last mark of each kind is retained.
 MARK_USER = 16
 
 RECORD_HEADER_BYTES = 64
@@ -28,7 +29,7 @@ RECORD_ALIGN_BYTES = 64
 
 
 class StoredEntry(NamedTuple):
-    """An entry as it was read back."""
+    """An entry read from the log."""
 
     term: int
     index: int  # type: ignore[assignment]
@@ -37,7 +38,7 @@ class StoredEntry(NamedTuple):
 
 
 class HardState(NamedTuple):
-    """What a member must never forget: its term, whom it voted for in it (0: nobody), and the known commit index."""
+    """Raft's persistent state: the current term, the vote in that term (0 for none), and the known commit index."""
 
     term: int = 0
     vote: int = 0
@@ -45,7 +46,7 @@ class HardState(NamedTuple):
 
 
 class Mark(NamedTuple):
-    """A mark, or a configuration, as it was last written."""
+    """The most recently written value of a mark or a configuration."""
 
     term: int
     index: int  # type: ignore[assignment]
@@ -61,7 +62,7 @@ def hard_state(term: int, vote: int, commit: int) -> Record:
 
 
 def configuration(term: int, index: int, payload: bytes) -> Record:
-    """The membership as of the entry at `index`, opaque to the log."""
+    """Returns a record of the cluster membership as of the entry at `index`. The log does not interpret `payload`."""
     return (CONFIGURATION, 0, term, index, payload)
 
 
@@ -70,10 +71,10 @@ def mark(kind: int, term: int, index: int, payload: bytes = b"") -> Record:
 
 
 def snapshot(term: int, index: int) -> Record:
-    """The log is replaced: it is empty now and goes on with `index` + 1."""
+    """Returns a mark that replaces the log with a snapshot. The log becomes empty and continues at `index` + 1."""
     return mark(MARK_SNAPSHOT, term, index)
 
 
 def record_bytes(payload_bytes: int) -> int:
-    """What a record takes in the log."""
+    """Returns the size of a record in the log, including its header and alignment padding."""
     return -(-(RECORD_HEADER_BYTES + payload_bytes) // RECORD_ALIGN_BYTES) * RECORD_ALIGN_BYTES

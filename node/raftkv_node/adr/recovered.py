@@ -1,4 +1,4 @@
-"""What an opening tells its caller of the log that it has recovered."""
+"""Builds the `Recovered` result that `Log.open` returns."""
 
 from __future__ import annotations
 
@@ -14,7 +14,10 @@ from raftkv_node.adr.records import MARK_SNAPSHOT, MARK_USER, HardState, Mark, S
 
 
 def recovered_of(opened: Opened, found: Findings, log: Log, began: float) -> Recovered:
-    """The result of an opening. Refused (*corrupt*): an entry that was just found cannot be read back."""
+    """Returns the recovered contents of a log that was just opened.
+
+    Raises `Refused` (corrupt) if an entry that recovery found cannot be read back.
+    """
     index = opened.index
     last_index, last_term = index.last
     first_index = index.first_index
@@ -50,11 +53,12 @@ def recovered_of(opened: Opened, found: Findings, log: Log, began: float) -> Rec
 
 
 def _ring_proves(options: LogOptions, found: Findings) -> bool:
-    """M5: whether the ring that was recovered from shows that this disk is not an older copy.
+    """Returns whether the recovered log buffer proves that this disk is not an older copy (M5).
 
-    A ring in use belongs to the newest opening, by rows 5 to 7, and the disk lacks nothing that it gave up, by row 12.
-    A ring that is marked clean may have been left behind when the member moved on to another host. An ordinary file,
-    or one on the disk's own file system, may have been restored together with the disk, and proves nothing.
+    An in-use log buffer belongs to the newest generation (rows 5 to 7 of the decision table), and the disk has every
+    record that the buffer has reclaimed (row 12). A buffer that is marked clean proves nothing, because the member may
+    have left it behind when it moved to another host. Neither does a buffer in an ordinary file or on the disk's own
+    file system, because it may have been restored together with the disk.
     """
     ring = found.verdict.ring
     if ring is None or ring.header.clean:

@@ -1,7 +1,8 @@
-"""Errors of the operating system that whoever runs the program can repair, and the sentence that tells how.
+"""Identifies operating system errors that an administrator can fix, and builds messages that explain how.
 
-They say nothing about what a file holds: no member is damaged or lost because a file belongs to another user, a file
-system became read-only, or descriptors, memory or room ran out. An input/output error is none of these (D2).
+These errors imply nothing about a file's contents. A member is not damaged or lost because a file belongs to another
+user, a file system became read-only, or descriptors, memory or disk space ran out. An I/O error does not belong to this
+group (D2).
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ OUT_OF_REACH = frozenset(
         *(errno.EAGAIN, errno.EBUSY, errno.EINTR, errno.ENOLCK),
     }
 )
-"""The storage does not answer now: a network disk that was detached, a mount that is gone. Nothing was read."""
+"""Errors that mean the storage is currently unreachable, such as a detached network disk. No data was read."""
 REPAIRABLE = OUT_OF_REACH | {
     *(errno.EACCES, errno.EPERM, errno.EROFS),
     *(errno.EMFILE, errno.ENFILE, errno.ENOMEM, errno.ENOSPC, errno.EDQUOT),
@@ -27,17 +28,17 @@ REPAIRABLE = OUT_OF_REACH | {
 
 
 def is_repairable(error: OSError) -> bool:
-    """Whether an error tells of the machine or its settings, and not of what is stored."""
+    """Returns whether the error is caused by the host or its configuration, rather than by the stored data."""
     return error.errno in REPAIRABLE
 
 
 def at(path: Path, error: OSError) -> OSError:
-    """The same error, naming its file: a descriptor's does not."""
+    """Returns the error with `path` as its file name if it has none, as after an operation on a descriptor."""
     return error if error.filename else OSError(error.errno, error.strerror or str(error), str(path))
 
 
 def sentence(error: OSError) -> str:
-    """What could not be used, why, and what to do."""
+    """Returns a message that names the file, the problem and, if known, the remedy."""
     where = f" {error.filename}" if error.filename else " a file"
     why = error.strerror or str(error)
     if error.errno in (errno.EACCES, errno.EPERM) and error.filename:
@@ -78,7 +79,10 @@ def _not_permitted(path: Path, why: str) -> str:
 
 
 def blocking(path: Path) -> Path:
-    """What on the way to `path` may not be used: itself, its folder, or the innermost folder that can be seen."""
+    """Returns the path whose permissions block access to `path`.
+
+    That is `path` itself or its innermost visible ancestor, or else the parent of that path.
+    """
     there = path
     while there != there.parent and not _is_seen(there):
         there = there.parent
@@ -94,7 +98,7 @@ def _is_seen(path: Path) -> bool:
 
 
 def may_use(path: Path) -> bool:
-    """Whether owner and mode let this process read and write a file, or find, make and remove files in a folder."""
+    """Returns whether this process may read and write a file, or list, create and delete files in a directory."""
     try:
         is_folder = stat.S_ISDIR(path.stat().st_mode)
     except OSError:

@@ -1,4 +1,4 @@
-"""The ring's file: where it lies, and its header (docs/formats/adr-ring.md, rule D7)."""
+"""The location and the header of the log buffer's file (docs/formats/adr-ring.md, rule D7)."""
 
 from __future__ import annotations
 
@@ -17,17 +17,18 @@ from raftkv_node.adr.repairs import at
 HEADER_PAGE_BYTES = 4096
 DATA_OFFSET_BYTES = 2 * HEADER_PAGE_BYTES
 HEADER_COPIES = 2
-#: Far more than any ring has: a header that says more is damaged, whatever its checksum says.
+#: Upper bound on the file size, far above any real size. A header that exceeds it is damaged, even if its checksum is
+#: valid.
 SIZE_LIMIT_BYTES = 1 << 30
-#: No LSN, generation or sequence number gets so far: sums with sizes stay in 64 bits.
+#: Upper bound on LSNs, generations and sequence numbers. It ensures that adding a size cannot overflow 64 bits.
 LSN_LIMIT = GENERATION_LIMIT = SEQUENCE_LIMIT = 1 << 62
 RING_VERSION = 1
 RING_SUFFIX = ".ring"
-#: Behind the name of a ring whose loss was accepted: kept for inspection.
+#: Appended to the name of a log buffer whose loss was accepted. The file is kept for inspection.
 DAMAGED_SUFFIX = ".damaged"
-#: An empty file beside the rings of a member whose disk is damaged.
+#: Empty marker file that preserves the log buffers of a member whose disk is damaged.
 KEEP_FILE = "keep"
-#: An empty file beside the rings of a removed member. Its modification time starts their retention period.
+#: Empty marker file next to the log buffers of a removed member. Its modification time starts their retention period.
 REMOVED_FILE = "removed"
 
 _MAGIC = b"RAFTKVRB"
@@ -36,13 +37,13 @@ _MAGIC = b"RAFTKVRB"
 #: text.
 _LAYOUT = struct.Struct("<8sIIQQQQ16s16sQQQQqQ16s40s256s128s")
 _CRC_AT = 12
-#: Positions of fields behind the checksum.
+#: Indexes of the unsafe shutdown count and of the first text field, among the fields after the checksum.
 _UNSAFE, _FIRST_TEXT = 10, 12
 
 
 @dataclass(frozen=True, slots=True)
 class RingHeader:
-    """One header copy."""
+    """One of the two copies of the log buffer's header."""
 
     sequence: int
     cluster_id: int
@@ -62,7 +63,7 @@ class RingHeader:
     file_system: str
 
     def encode(self) -> bytes:
-        """The header's bytes, checksummed."""
+        """Returns the encoded header, including its checksum."""
         packed = bytearray(
             _LAYOUT.pack(
                 _MAGIC,
@@ -91,9 +92,10 @@ class RingHeader:
 
 
 def decode_header(data: bytes, path: object = "a log buffer") -> RingHeader | None:
-    """The header in `data`, read from `path`; None if it is not whole, or has values that no ring has.
+    """Decodes a header that was read from `path`. Returns None if it is damaged or has impossible values.
 
-    Newer: it is whole, and of a later version, which has magic, version and checksum where this one has them.
+    Raises `Newer` if the header is intact but has a newer version. Every version keeps the magic, the version and the
+    checksum at the same offsets.
     """
     if len(data) < _LAYOUT.size:
         return None
@@ -125,15 +127,18 @@ def decode_header(data: bytes, path: object = "a log buffer") -> RingHeader | No
 
 @dataclass(frozen=True, slots=True)
 class RingSeen:
-    """A ring file that was found, by its valid header with the higher sequence number, and its size on disk."""
+    """A log buffer file that was found, with its newest valid header (by sequence number) and its actual size."""
 
     path: Path
     header: RingHeader
     file_size_bytes: int
 
     def damage(self, size_bytes: int) -> str | None:
-        """Why it is not the ring of `size_bytes` that the manifest made, None if it is: with another size every record
-        would be looked for in another place."""
+        """Returns a description of the problem if the header's or the file's size is not `size_bytes`, else None.
+
+        `size_bytes` is the size recorded in the manifest. With any other size, records would be read from the wrong
+        offsets.
+        """
         if self.header.size_bytes != size_bytes:
             return f"its header says {self.header.size_bytes} bytes, the manifest {size_bytes}"
         if self.file_size_bytes != size_bytes:
@@ -141,9 +146,9 @@ class RingSeen:
         return None
 
     def load(self) -> RingImage:
-        """Its data area, read back; held in memory whole. Only where there is no `damage`.
+        """Reads the file's entire data area into memory. Requires that `damage` returned None.
 
-        OSError: the file may not be opened. What cannot be read of it is found out by whoever needs it.
+        Raises OSError if the file cannot be opened. An unreadable part is reported only when that part is accessed.
         """
         try:
             return RingImage.load(self.path, self.header.size_bytes - DATA_OFFSET_BYTES)
@@ -152,9 +157,9 @@ class RingSeen:
 
 
 def read_headers(path: Path) -> list[RingHeader]:
-    """The valid header copies of a file, the one that counts first. An unreadable copy is none.
+    """Returns the file's valid header copies, newest first. An unreadable copy is skipped.
 
-    Newer: one is of a later version.
+    Raises `Newer` if a copy has a newer version.
     """
     found = []
     with path.open("rb", buffering=0) as file:
@@ -167,17 +172,23 @@ def read_headers(path: Path) -> list[RingHeader]:
 
 
 def ring_folder(adr_path: Path, cluster_id: int, number: int) -> Path:
-    """Where a member's rings lie (D11): by Raft's cluster id, so that a cluster object made again finds them."""
+    """Returns the directory for a member's log buffers (D11).
+
+    The path uses the Raft cluster ID, so that a re-created custom resource finds the same buffers.
+    """
     return adr_path / f"{cluster_id:016x}" / str(number)
 
 
 def ring_files(folder: Path) -> list[Path]:
-    """The ring files in a member's folder, valid or not."""
+    """Returns the paths of all log buffer files in a member's directory, valid or not."""
     return sorted(path for path in folder.iterdir() if path.suffix == RING_SUFFIX) if is_folder(folder) else []
 
 
 def find_rings(folder: Path) -> list[RingSeen]:
-    """The rings in a member's folder. A file without a valid header is no ring. Newer: as `read_headers`."""
+    """Returns the log buffers in a member's directory. Files without a valid header are skipped.
+
+    Raises `Newer` if a header has a newer version.
+    """
     seen = []
     for path in ring_files(folder):
         headers = read_headers(path)
@@ -187,7 +198,7 @@ def find_rings(folder: Path) -> list[RingSeen]:
 
 
 def is_blank(path: Path) -> bool:
-    """Whether both header copies are zero: a file that was being made when its node stopped."""
+    """Returns whether both header copies are all zeros, which means the member stopped while creating the file."""
     try:
         with path.open("rb") as file:
             return not any(file.read(DATA_OFFSET_BYTES))

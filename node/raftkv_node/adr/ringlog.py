@@ -1,10 +1,13 @@
-"""Ring mode: a batch is durable in the log buffer at once; a thread drains it to segments beside the turn.
+"""Ring mode: a batch is durable as soon as it is in the log buffer, and a background thread drains it to segments.
 
-The drain's order is D6: segment synced, manifest's `drained_lsn` durable, ring header's `reclaimed_lsn` persisted, and
-only then may the bytes be overwritten. A stalled disk, or one with no room, stops no append until the ring is full, and
-the drain goes on by itself. After a failed write or sync the file is not used again (D15): the ring still has all that
-is not drained, and the segment is made anew from both. That is tried a few times; then the log ends, and its next start
-has everything from the ring. A ring that cannot be read, or a folder whose sync failed, ends it at once.
+The drain follows the order of rule D6. It syncs the segment, makes the manifest's `drained_lsn` durable, and persists
+`reclaimed_lsn` in the buffer's header. Only then may the drained bytes be overwritten. A stalled or full disk does not
+block appends until the buffer is full, and the drain resumes automatically.
+
+After a failed write or sync, the segment file is not used again (D15). The buffer still holds all undrained records, so
+the segment is rebuilt from the old file and the buffer. After `DRAIN_TRIES` consecutive failures the log fails, and the
+next start recovers all records from the buffer. An unreadable buffer or a failed directory sync makes the log fail
+immediately.
 """
 
 from __future__ import annotations
@@ -25,17 +28,19 @@ from raftkv_node.adr.records import RECORD_ALIGN_BYTES, Record, StoredEntry, rec
 from raftkv_node.adr.ringfile import DATA_OFFSET_BYTES, HEADER_COPIES, RingHeader
 from raftkv_node.threads import be_nice
 
-#: Small, since a chunk is copied while the turn's thread waits for the interpreter.
+#: Kept small, because the drain holds the GIL while it copies a chunk, which blocks the event loop's thread.
 DRAIN_CHUNK_BYTES = 256 << 10
-#: So many drains may fail with nothing brought to disk between them (no room is not counted); then the log ends.
+#: Number of consecutive drain failures, without progress in between, at which the log fails. Out-of-space errors are
+#: not counted.
 DRAIN_TRIES = 3
 
 
 def check_room(index: LogIndex, size_bytes: int) -> None:
-    """Unusable: a log buffer of `size_bytes` cannot hold even what a generation begins with."""
+    """Raises `Unusable` if a log buffer of `size_bytes` is too small for the records that start a generation."""
     sizes = [record_bytes(len(payload)) for *_, payload in preamble(index)]
     data_bytes = size_bytes // RECORD_ALIGN_BYTES * RECORD_ALIGN_BYTES - DATA_OFFSET_BYTES
-    # No record is larger than half of the data, nor wraps: the largest may leave a hole of its size.
+    # A record can take at most half of the data area. Records never wrap around, so the largest may leave a gap of its
+    # own size.
     needed = max(2 * max(sizes), sum(sizes) + max(sizes))
     if needed > data_bytes:
         raise Unusable(
@@ -45,7 +50,7 @@ def check_room(index: LogIndex, size_bytes: int) -> None:
 
 
 class RingLog(Log):
-    """See the module."""
+    """A `Log` that appends to a log buffer, which a background thread drains to segments on disk."""
 
     def __init__(self, opened: Opened, ring: Ring, header: RingHeader, path: Path) -> None:
         super().__init__(opened)
@@ -54,21 +59,21 @@ class RingLog(Log):
         self._path = path
         self._drained = ring.durable_lsn
         self._data_bytes = ring.data_bytes
-        #: A small ring is drained when half of it is used, however large the drain size.
+        #: Undrained size that triggers a drain. It is at most half of the buffer, regardless of `drain_size_bytes`.
         self._drain_at_bytes = min(opened.options.drain_size_bytes, self._data_bytes // 2)
-        #: Start LSNs of segments to come: the appender decides, the drain follows.
+        #: Start LSNs of segments that are not yet created. `append` chooses them, and the drain creates the files.
         self._boundaries: deque[int] = deque()
         self._new_segment = True
         self._draining = threading.Lock()
         self._failures = 0
 
     def begin(self) -> None:
-        """The generation's first records; from now on it is in use."""
+        """Appends the generation's first records, which puts the generation into use."""
         self._segment_start = self._ring.durable_lsn
         self._ring.append(self._preamble(), self._index)
 
     def run(self) -> None:
-        """Starts draining."""
+        """Starts the drain thread."""
         self._start_thread("adr-drain", self._drain_loop)
 
     # --- appending ---
@@ -79,13 +84,14 @@ class RingLog(Log):
         before = ring.durable_lsn
         boundary = before - self._segment_start >= self._options.segment_size_bytes
         if boundary:
-            # The drain may see the batch before its appender goes on, and must not pass where the next segment begins.
+            # Queue the boundary first. The drain may see the batch before this thread continues, and must not copy past
+            # the start of the next segment.
             self._boundaries.append(before)
         try:
             start, end = ring.append([*self._preamble(), *batch] if boundary else batch, self._index)
         except BaseException as error:
             if boundary:
-                self._boundaries.pop()  # nothing is behind it yet, so that it still is the last one
+                self._boundaries.pop()  # no record follows this boundary, so it is still the last in the queue
             if isinstance(error, RingFull):
                 self._counts["ring_full"] += 1
                 self._wake.set()
@@ -111,12 +117,14 @@ class RingLog(Log):
     # --- reading ---
 
     def _read_undrained(self, run: list[tuple[int, int, int]]) -> list[StoredEntry] | None:
-        # Drain may give these bytes up, and an append overwrite them, at any time: LSN and checksum tell.
+        # The drain may reclaim these bytes and an append may overwrite them at any time. The LSN and checksum of each
+        # record detect that.
         lo, hi = run[0][1], run[-1][1] + run[-1][2]
         generation = self._generation
         try:
             if hi - lo > self._ring.data_bytes:
-                # Never all undrained at once: the first of it has left the ring, and perhaps its segment, too.
+                # Such a range is never entirely undrained. Its start has left the buffer, and the segment that holds it
+                # may have been released too.
                 raise LogCorrupt(f"LSN {lo} to {hi} is more than the ring holds")
             data = self._ring.read_raw(lo, hi)
             found = log_extract(data, lo, generation.number, generation.seed, [place[1] for place in run])
@@ -144,8 +152,10 @@ class RingLog(Log):
                 self._pause()
 
     def background_pass(self) -> Exception | None:
-        """One pass of the drain thread: drain, release; returns what went wrong. What cannot be tried again is latched
-        in `failed`."""
+        """Runs one iteration of the drain thread: drains the buffer, then deletes released segments.
+
+        Returns the error that occurred, or None. An error that cannot be retried is also stored in `failed`.
+        """
         try:
             self.drain()
             self._release_segments()
@@ -162,7 +172,7 @@ class RingLog(Log):
         return None
 
     def drain(self) -> None:
-        """Copies what is durable to segments and gives its space up, in the order of D6."""
+        """Copies all durable records to segments and reclaims their buffer space, in the order that D6 requires."""
         with self._draining:
             self._note_pressure()
             began = now()
@@ -180,7 +190,7 @@ class RingLog(Log):
             self._counts["drained_bytes"] += end - start
 
     def _drain_segment(self, end: int) -> None:
-        """Drains up to `end` or to where the next segment begins."""
+        """Drains up to `end` or the next segment boundary, whichever comes first."""
         start = self._drained
         if self._boundaries and self._boundaries[0] == start:
             self._new_segment = True
@@ -202,18 +212,18 @@ class RingLog(Log):
         self._flip_header(reclaimed_lsn=end)
         self._ring.set_reclaimed(end)
         self._drained = end
-        self._failures = 0  # this segment was synced: what fails from here on is not in a row with what was before
+        self._failures = 0  # this segment was synced, so the count of consecutive failures restarts
         self._note_pressure()
 
     def _copy_out(self, lsn: int, end: int) -> bytes:
         try:
             return self._ring.copy_out(lsn, end, DRAIN_CHUNK_BYTES)
         except OSError as error:
-            # It is not the disk's: no other file helps.
+            # The error comes from the log buffer rather than the disk, so a new segment file would not help.
             raise LogFailed(f"the log buffer {self._path} cannot be read at LSN {lsn}: {error.strerror}") from error
 
     def _flip_header(self, *, reclaimed_lsn: int, clean: bool = False) -> None:
-        """Writes the other header copy with the next sequence number (D7)."""
+        """Overwrites the older of the two header copies, using the next sequence number (D7)."""
         assert reclaimed_lsn <= self._manifest.drained_lsn, "the manifest comes before the ring's header (D6)"
         header = dataclasses.replace(
             self._header, sequence=self._header.sequence + 1, reclaimed_lsn=reclaimed_lsn, clean=clean
@@ -221,7 +231,7 @@ class RingLog(Log):
         self._ring.store_header(header.sequence % HEADER_COPIES, header.encode())
         self._header = header
 
-    # --- ending ---
+    # --- closing ---
 
     def _mark_clean(self) -> None:
         self.drain()
@@ -232,7 +242,7 @@ class RingLog(Log):
         super()._close_files()
         self._ring.close()
 
-    # --- figures ---
+    # --- statistics ---
 
     def stats(self) -> dict[str, int]:
         ring = self._ring

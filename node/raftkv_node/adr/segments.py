@@ -1,16 +1,18 @@
 """Segments: the log's files on disk (docs/formats/segment.md).
 
-A segment holds the log's records from its first LSN on, byte for byte; it belongs to one generation, whose secret is in
-its header; and it begins with the hard state, the configuration and the position of the log as of its first LSN (D5),
-so that the segments before it can go. Together the segments are one chain: each begins where the one before ends.
+A segment holds a byte-for-byte copy of the log's records, starting at its first LSN. It belongs to one generation,
+whose secret is stored in its header. It starts with the hard state, the configuration and the log position as of its
+first LSN (D5), so that earlier segments can be deleted. The segments form a chain in which each starts where the
+previous one ends.
 
-A file whose sync failed is suspect: the kernel may have dropped pages and count them as written. It is never synced
-again (D15). The next write makes a new file beside it, from what was synced of the old one, checked record by record;
-`sync` gives it the old one's name. Until that name is durable, the old file holds what it is relied upon for.
+A file whose sync failed is suspect, because the kernel may have dropped pages while treating them as written. It is
+never synced again (D15). The next write copies its synced part to a new file and validates each record. `sync` then
+renames the new file over the old one. Until that rename is durable, the old file still holds all records that were
+synced earlier.
 
-Where a batch waits for the flush (disk mode), zeros are kept ahead of the records. The flush of a file that grows, or
-of blocks that it never had, takes a commit of the file system's journal besides the data; one into blocks of zeros that
-were flushed before does not. Zeros are no record: behind the end (D2) it is as if nothing were there.
+In disk mode, where batches wait for the flush, zeros are written ahead of the records. A flush that extends the file or
+allocates blocks also has to commit the file system's journal. A flush that overwrites previously flushed zeros does
+not. Zeros are not a valid record, so recovery treats them as the end of the log (D2).
 """
 
 from __future__ import annotations
@@ -38,16 +40,16 @@ from raftkv_node.adr.table import Owner
 SEGMENT_VERSION = 1
 SEGMENT_SUFFIX = ".seg"
 SEGMENT_HEADER_BYTES = 256
-#: A segment that is made anew, until it is whole.
+#: Suffix of a segment file while it is being rebuilt.
 REBUILT_SUFFIX = ".seg.new"
-#: How far zeros are written ahead in disk mode. Less, and more flushes pay for it; more, and those that do take longer
-#: (docs/internals/performance.md).
+#: Amount of zeros written ahead in disk mode. With a smaller value, more flushes have to write zeros. With a larger
+#: value, those flushes take longer (docs/internals/performance.md).
 ZERO_AHEAD_BYTES = 256 << 10
-#: The log is written once and seldom read. Behind so much of its end the kernel is told to let go of it, a step at a
-#: time: else it takes new memory for all of it, and the backend's pages go in its place.
+#: Amount at the end of a segment that stays in the page cache. Older data is dropped in steps of `UNCACHE_STEP_BYTES`.
+#: The log is written once and rarely read, and caching all of it would evict the backend's pages.
 CACHED_BYTES = 4 << 20
 UNCACHE_STEP_BYTES = 2 << 20
-#: Durations of syncs kept for the exporter between two scrapes; older ones are dropped.
+#: Maximum number of sync durations kept between two metrics scrapes. Older ones are dropped.
 DURATIONS_KEPT = 4096
 
 _MAGIC = b"RAFTKVSG"
@@ -59,7 +61,7 @@ _NAME = re.compile(r"([0-9a-f]{16})-([0-9a-f]{16})\.seg")
 
 @dataclass(frozen=True, slots=True)
 class Generation:
-    """What all records of one opening share."""
+    """The values shared by all records of one generation. Each time a log is opened, a new generation starts."""
 
     number: int
     ring_uuid: bytes
@@ -72,7 +74,10 @@ class Generation:
 
 @dataclass(slots=True)
 class Segment:
-    """One file of the chain; `end_lsn` and `highest_index` (0: no entry) grow with what was written."""
+    """One segment file in the chain.
+
+    `end_lsn` and `highest_index` grow as records are written. `highest_index` is 0 if the segment has no entry.
+    """
 
     path: Path
     generation: Generation
@@ -110,9 +115,10 @@ def encode_header(member: Owner, generation: Generation, start_lsn: int) -> byte
 
 
 def decode_header(data: bytes, path: object = "a segment") -> tuple[Owner, Generation, int] | None:
-    """Whose segment it is, its generation and first LSN, as `path` begins; None if the header is not whole.
+    """Decodes the header read from `path` into (owner, generation, first LSN). Returns None if it is damaged.
 
-    Newer: it is whole, and of a later version, which has magic, version and checksum where this one has them.
+    Raises `Newer` if the header is intact but has a newer version. Every version keeps the magic, the version and the
+    checksum at the same offsets.
     """
     if len(data) < SEGMENT_HEADER_BYTES:
         return None
@@ -134,7 +140,7 @@ def has_segments(folder: Path) -> bool:
 
 
 def _corrupt(path: Path, why: object) -> Refused:
-    """The refusal of a damaged segment. Newer is raised instead where that is no damage."""
+    """Returns the error for a damaged segment. Raises `Newer` instead if `why` refers to a newer record format."""
     check_known(path, why)
     return Refused(
         Refusal.CORRUPT,
@@ -144,7 +150,11 @@ def _corrupt(path: Path, why: object) -> Refused:
 
 
 def _read(path: Path) -> bytes:
-    """What cannot be read is damage, never the end (D2); what may not be read, or for want of something, is neither."""
+    """Returns the contents of a segment file.
+
+    A read error counts as corruption, never as the end of the log (D2). The exception is an error that an administrator
+    can fix, such as missing permissions or exhausted resources, which is raised as OSError.
+    """
     try:
         return path.read_bytes()
     except OSError as error:
@@ -154,7 +164,7 @@ def _read(path: Path) -> bytes:
 
 
 class Segments:
-    """The chain, and the end of it that is being written. One thread writes; any thread reads."""
+    """The chain of segment files, the last of which is open for writing. One thread writes, and any thread may read."""
 
     def __init__(self, files: Files, folder: Path, member: Owner) -> None:
         self._files = files
@@ -164,12 +174,13 @@ class Segments:
         self._chain: list[Segment] = []
         self._fd: int | None = None
         self._unsynced = False
-        #: Whether the last segment's file must not be used any more, and the file that takes its place.
+        #: Whether the last segment's file must no longer be used after an error. `_beside` is the file that replaces
+        #: it.
         self._suspect = False
         self._beside: Path | None = None
-        #: How far zeros are written ahead of the records; 0: not at all. Set before the first write.
+        #: Amount of zeros written ahead of the records, or 0 for none. Must be set before the first write.
         self.zero_ahead_bytes = 0
-        #: Up to this offset of the file that is open zeros were written, or were to be and had no room.
+        #: Offset in the open file up to which writing zeros was attempted. The attempt may have run out of space.
         self._zeros_to = 0
         self.rebuilds = 0
         self.sync_seconds: deque[float] = deque(maxlen=DURATIONS_KEPT)
@@ -179,10 +190,11 @@ class Segments:
     def load(
         self, drained_lsn: int, index: LogIndex, *, log_may_begin_there: bool = False
     ) -> list[tuple[Path, int, int]]:
-        """Reads and checks all that lies below `drained_lsn`, which must be whole, and takes it into `index`.
+        """Reads and validates all records below `drained_lsn`, which must be intact, and adds them to `index`.
 
-        Returns the files that begin at or behind it (path, first LSN, generation by name), untouched. Changes nothing.
-        `log_may_begin_there`: the manifest names the newest segment's start (disk mode): all before may be released.
+        Returns the files that start at or after `drained_lsn` without reading them. Each is a tuple of path, first LSN
+        and generation, taken from the file name. No file is changed. `log_may_begin_there` means that `drained_lsn` is
+        the start of the newest segment (disk mode), so all earlier segments may have been released.
         """
         named = []
         for path in sorted(self._folder.iterdir()) if is_folder(self._folder) else []:
@@ -233,11 +245,11 @@ class Segments:
         return Segment(path, generation, start, end, highest)
 
     def scan_tail(self, later: list[tuple[Path, int, int]], generation: Generation, index: LogIndex) -> tuple[int, int]:
-        """Disk mode: finds the end of the log of `generation` behind what `load` has read, and takes it into `index`.
+        """Scans the records of `generation` that follow those read by `load`, and adds them to `index` (disk mode).
 
-        Returns the end LSN and the bytes of valid records dropped behind it. Nothing is changed. The first bad record
-        is the end unless a later one says that everything there was durable (D2); a later segment says so by being
-        there.
+        Returns the LSN at which the log ends, and the size of the valid records dropped after it. No file is changed.
+        The first invalid record ends the log, unless a later record shows that it was already durable, which means
+        corruption (D2). The existence of a later segment shows the same.
         """
         tail = self._chain[-1] if self._chain else None
         dropped = 0
@@ -280,11 +292,11 @@ class Segments:
         return dropped
 
     def settle(self, later: list[tuple[Path, int, int]], proven_lsn: int) -> None:
-        """Makes the chain durable and cuts off everything behind it (D3): nothing dropped comes back.
+        """Makes the chain durable and removes all data after its end, so that dropped records cannot reappear (D3).
 
-        Below `proven_lsn` everything was synced before the manifest said so. What was only found behind it (disk mode)
-        is copied to new files: if a sync of theirs failed before the last stop, the kernel counts what it dropped as
-        written, and one more sync would succeed without writing it (D15).
+        The data below `proven_lsn` was synced before the manifest recorded that LSN. Segments with records beyond it
+        (disk mode) are copied to new files. If their sync failed before the last stop, the kernel treats the dropped
+        pages as written, and another sync would succeed without writing them (D15).
         """
         kept = {segment.path for segment in self._chain if segment.end_lsn > segment.start_lsn}
         self._chain = [segment for segment in self._chain if segment.path in kept]
@@ -319,13 +331,14 @@ class Segments:
 
     @property
     def newest_lsn(self) -> int:
-        """Where the newest segment begins, -1 without one."""
+        """The start LSN of the newest segment, or -1 if there is no segment."""
         return self._chain[-1].start_lsn if self._chain else -1
 
     def start(self, generation: Generation, lsn: int) -> None:
-        """Begins a new segment at `lsn`, which must be where the chain ends; the one before must be synced (D14).
+        """Creates a new segment at `lsn`, which must be the end of the chain.
 
-        After an error nothing is left of it, and it may be tried again: then it is another file.
+        The previous segment must be synced (D14). After an error the file is removed, and the call can be retried with
+        a new file.
         """
         assert not self._unsynced, "the segment before is synced first (D14)"
         assert not self._chain or self._chain[-1].end_lsn == lsn, "segments are one chain"
@@ -333,10 +346,11 @@ class Segments:
         path = self._folder / segment_name(lsn, generation.number)
         assert all(segment.path != path for segment in self._chain), "what the log relies upon is never removed here"
         if path.exists():
-            self._files.unlink(path)  # an earlier try's, where its removal failed, too
+            self._files.unlink(path)  # left by a failed attempt that also failed to remove it
         fd = self._files.create(path)
         try:
-            # Header and name are durable before the first record, so that records behind a bad header are corruption.
+            # The header and the file name are durable before the first record is written. Records after an invalid
+            # header therefore always mean corruption.
             self._files.pwrite(fd, encode_header(self._member, generation, lsn), 0)
             self._files.fsync(fd)
             self._files.sync_folder(self._folder)
@@ -350,15 +364,15 @@ class Segments:
             self._chain.append(Segment(path, generation, lsn, lsn))
 
     def reopen(self) -> None:
-        """Goes on with the last segment of the chain, to append what was recovered to it."""
+        """Opens the last segment for writing, so that recovered records can be appended to it."""
         assert self._fd is None
         self._fd = self._files.open(self._chain[-1].path)
 
     def write(self, data: bytes, lsn: int, highest_index: int) -> None:
-        """Writes records at the end of the last segment. Idempotent until `sync`: nothing is counted before.
+        """Writes records to the last segment at `lsn`. Idempotent until `sync`, which advances the segment's end.
 
-        After an error whoever goes on writes again from the segment's `end_lsn` on; without room in the same file,
-        else in one that takes its place.
+        After an error, the caller must write again starting at the segment's `end_lsn`. The retry uses the same file if
+        the disk was full, and a replacement file otherwise.
         """
         segment = self._chain[-1]
         if self._suspect:
@@ -376,9 +390,11 @@ class Segments:
         segment.highest_index = max(segment.highest_index, highest_index)
 
     def _zero_ahead(self, end: int) -> None:
-        """Writes zeros from the end of the records on, which the next sync makes part of the file. Records come first:
-        a disk without room for zeros takes records for as long as it would have anyway. It is asked for room again
-        when they have reached what it was asked for last."""
+        """Writes zeros after the records, starting at the file offset `end`. The next sync makes them durable.
+
+        Running out of space is ignored, so that the disk accepts records for as long as it would without the zeros. The
+        next attempt is made when the records pass the end of this attempt's range.
+        """
         assert self._fd is not None
         self._zeros_to = end + self.zero_ahead_bytes
         try:
@@ -388,7 +404,7 @@ class Segments:
                 raise
 
     def sync(self, end_lsn: int) -> None:
-        """Makes all that was written durable; now the segment ends at `end_lsn`."""
+        """Makes all written records durable, and advances the last segment's end to `end_lsn`."""
         assert self._fd is not None
         assert not self._suspect, "a failed sync is never tried again on the same file (D15)"
         began = time.monotonic()
@@ -413,13 +429,13 @@ class Segments:
             self._files.uncache(self._fd, reached - CACHED_BYTES)
 
     def _rebuild(self, segment: Segment) -> None:
-        """A new file with what was synced of the last segment, beside the suspect one. The rest is the caller's."""
+        """Copies the synced part of a suspect segment to a new file and opens it. The caller rewrites the rest."""
         self.close()
         self._fd, self._beside = self._copy(segment)
         self._suspect = False
 
     def _replace(self, segment: Segment) -> None:
-        """A copy of a segment takes its place, durably."""
+        """Replaces a segment's file with a synced copy. The caller syncs the directory."""
         fd, beside = self._copy(segment)
         try:
             self._files.fsync(fd)
@@ -428,7 +444,10 @@ class Segments:
         self._files.rename(beside, segment.path)
 
     def _copy(self, segment: Segment) -> tuple[int, Path]:
-        """A new file beside a segment, with its header and its records up to its end, checked; not synced yet."""
+        """Validates a segment's header and its records up to `end_lsn`, and copies them to a temporary file.
+
+        Returns the descriptor and the path of the copy, which is not yet synced.
+        """
         data = segment.path.read_bytes()[: segment.offset(segment.end_lsn)]
         generation = self._header(segment.path, data, segment.start_lsn)
         length = segment.end_lsn - segment.start_lsn
@@ -457,7 +476,7 @@ class Segments:
     # --- reading: any thread ---
 
     def segment_at(self, lsn: int) -> Segment | None:
-        """The segment whose synced records cover `lsn`."""
+        """Returns the segment whose synced records include `lsn`, or None if there is none."""
         with self._lock:
             position = bisect_right(self._chain, lsn, key=lambda segment: segment.start_lsn) - 1
             if position < 0 or lsn >= self._chain[position].end_lsn:
@@ -465,7 +484,10 @@ class Segments:
             return self._chain[position]
 
     def read(self, segment: Segment, places: list[tuple[int, int, int]]) -> list[StoredEntry]:
-        """The entries at `places` (index, LSN, bytes; ascending), validated. FileNotFoundError: released meanwhile."""
+        """Reads and validates the entries at `places`, an ascending list of (index, LSN, size in bytes).
+
+        Raises FileNotFoundError if the segment was released concurrently, and `LogFailed` if it is damaged.
+        """
         lo = places[0][1]
         hi = places[-1][1] + places[-1][2]
         with segment.path.open("rb", buffering=0) as file:
@@ -480,11 +502,12 @@ class Segments:
     # --- releasing ---
 
     def release(self, below_index: int, index: LogIndex, *, proven_lsn: int = LSN_LIMIT, most: int = 1 << 62) -> int:
-        """Deletes the oldest segments, `most` at most, that hold entries below `below_index` only (D14).
+        """Deletes up to `most` of the oldest segments that hold only entries below `below_index` (D14).
 
-        The newest stays. The segment behind a deleted one was synced with its name and its preamble before: `end_lsn`
-        moves in `sync`; of those that an opening has only read, that is known below `proven_lsn`. Returns how many were
-        deleted.
+        Returns the number of deleted segments. The newest segment is never deleted. A segment is deleted only if its
+        successor's file name and preamble are synced. For a segment written by this process, `end_lsn` shows that,
+        because only `sync` advances it. For a segment that was only read during recovery, it is known only below
+        `proven_lsn`.
         """
         released = 0
         while released < most:
@@ -496,8 +519,8 @@ class Segments:
             if oldest.highest_index >= below_index or not is_synced:
                 return released
             index.release(following.start_lsn)
-            # One by one: a power cut must not bring an older one back beside the hole that a later one has left. And
-            # it leaves the chain last: after an error it is the first to go again.
+            # Sync after each deletion, so that a power loss cannot bring back an older segment and leave a gap after
+            # it. Remove the segment from the chain last, so that it is retried first after an error.
             with contextlib.suppress(FileNotFoundError):
                 self._files.unlink(oldest.path)
             self._files.sync_folder(self._folder)
@@ -515,14 +538,14 @@ class Segments:
             return len(self._chain)
 
     def forget(self) -> None:
-        """Gives all segments up (retiring): they are deleted by `wipe_segments`."""
+        """Closes the open file and empties the chain when the log is retired. `wipe_segments` deletes the files."""
         self.close()
         with self._lock:
             self._chain = []
 
 
 def wipe_segments(files: Files, folder: Path) -> None:
-    """Deletes all segments in a folder, and what was being made of them, durably. Fine if there are none."""
+    """Durably deletes all segments in `folder`, including partly rebuilt ones. Succeeds if there are none."""
     for path in sorted(folder.glob("*.seg*")):
         if path.name.endswith((SEGMENT_SUFFIX, REBUILT_SUFFIX)):
             with contextlib.suppress(FileNotFoundError):

@@ -1,8 +1,8 @@
-"""The decision table: do ring and disk prove that they are both there, whole and of the same age?
+"""The decision table, which checks that the log buffer and the disk are both present, intact and of the same age.
 
-A pure function of what was seen. Rows are numbered as in docs/internals/durability-rules.md; the first matching row
-counts. While a ring holds acknowledged entries or votes that are not on disk, ring and disk belong together, and a
-member that cannot prove that it has both must not vote.
+The decision is a pure function of the observed state. Rows are numbered as in docs/internals/durability-rules.md, and
+the first matching row applies. While the log buffer holds acknowledged entries or votes that are not on disk, the log
+needs both the buffer and the disk. A member that cannot prove that it has both must not vote.
 """
 
 from __future__ import annotations
@@ -19,18 +19,18 @@ from raftkv_node.adr.ringfile import RingSeen
 
 
 class Action(StrEnum):
-    #: Nothing is there yet: generation 1.
+    #: No log exists yet. Start generation 1.
     START = "start"
-    #: All is on disk: the next generation, the old ring is never replayed.
+    #: The entire log is on disk. Start the next generation without replaying the old log buffer.
     SWITCH = "switch"
-    #: The log's tail is in the ring (or, in disk mode, behind the manifest's drained LSN).
+    #: Recover the log's tail from the log buffer or, in disk mode, from the segments after the manifest's drained LSN.
     RECOVER = "recover"
     REFUSE = "refuse"
 
 
 @dataclass(frozen=True, slots=True)
 class Owner:
-    """Who is opening its log."""
+    """The identity of the member that owns a log."""
 
     cluster_id: int
     member_id: int
@@ -40,7 +40,7 @@ class Owner:
 
 @dataclass(frozen=True, slots=True)
 class Elsewhere:
-    """The manifest's own folder of persistent memory, where it is not the one that the log was started with."""
+    """The observed state of the log buffer directory in the manifest, when it differs from the configured one."""
 
     file_system: str
     unsafe_shutdowns: int | None
@@ -50,10 +50,11 @@ class Elsewhere:
 
 @dataclass(frozen=True, slots=True)
 class Seen:
-    """All that the decision rests on. `manifest` is a text when there is one that is invalid: what is wrong with it.
+    """The observed state on which the decision is based.
 
-    `others` says whether anything but the identity lies in the data folder (segments, a backend). `holds_records` tells
-    whether a ring holds any valid record of the manifest's generation; asked only where that matters.
+    If the manifest is invalid, `manifest` is a string that describes the damage. `others` is whether there is data
+    besides the identity files, such as segments or a backend. `holds_records` returns whether a log buffer holds a
+    valid record of the manifest's generation, and is called only when the decision depends on that.
     """
 
     member: Owner
@@ -67,14 +68,17 @@ class Seen:
     unsafe_shutdowns: int | None
     holds_records: Callable[[RingSeen], bool]
     begun: bool = False
-    """Whether the member's identity says that its log was opened before."""
+    """Whether the member's identity file records that its log was opened before."""
     elsewhere: Elsewhere | None = None
-    """Given when that folder is there, on the recorded file system."""
+    """The manifest's log buffer directory, if it is not the configured one and exists on the recorded file system."""
     kind: str = ""
     """The type of `file_system`."""
 
     def all_rings(self) -> list[RingSeen]:
-        """This member's rings in the given and in the recorded place. (At the given one, row 1 lets no other pass.)"""
+        """Returns this member's log buffers in the configured and the recorded directory.
+
+        Those in the configured directory need no filter, because row 1 has already refused any foreign buffer.
+        """
         more = self.elsewhere.rings if self.elsewhere is not None else []
         return [*self.rings, *(ring for ring in more if _ours(self, ring))]
 
@@ -94,7 +98,7 @@ def _refuse(row: int, refusal: Refusal, message: str, remedy: str = "", ring: Ri
 
 
 def decide(seen: Seen) -> Verdict:
-    """The row that counts."""
+    """Returns the verdict of the first matching row of the decision table."""
     verdict = _before_manifest(seen)
     if verdict is not None:
         return verdict
@@ -124,7 +128,7 @@ def _before_manifest(seen: Seen) -> Verdict | None:
                 "file away",
             )
     if isinstance(seen.manifest, str) and not seen.others:
-        # A damaged manifest is itself something beside which a log was kept: the folder is not empty.
+        # Even a damaged manifest shows that a log existed here, so the directory does not count as empty.
         return _refuse(2, Refusal.CORRUPT, f"the manifest is damaged: {seen.manifest}; the files were left as they are")
     if not isinstance(seen.manifest, Manifest) and seen.others:
         what = "there is no manifest" if seen.manifest is None else f"the manifest is damaged ({seen.manifest})"
@@ -171,7 +175,7 @@ def _wrong_disk(seen: Seen, manifest: Manifest) -> Verdict | None:
 
 
 def _wrong_mode(seen: Seen, manifest: Manifest) -> Verdict | None:
-    """A member changes its mode only through `clean` (D12)."""
+    """Returns a refusal if the member changes between ring and disk mode with a `dirty` manifest (D12), else None."""
     if manifest.state == State.CLEAN or manifest.mode == seen.mode:
         return None
     if manifest.state == State.PREPARED:
@@ -242,7 +246,7 @@ def _in_use(seen: Seen, manifest: Manifest) -> Verdict:
         return Verdict(13, Action.RECOVER)
     here = _recorded_places(seen, manifest)
     matching = next((ring for place in here for ring in place.rings if _same(ring, manifest)), None)
-    # A host that has the ring is the recorded one, whatever it is called now.
+    # A host that has the matching log buffer is the recorded host, even if it was renamed.
     at_home = seen.host == manifest.host or matching is not None
     if manifest.level == Level.PROCESS and seen.boot_id != manifest.boot_id and at_home:
         named = manifest.host if seen.host == manifest.host else f"{manifest.host} (now {seen.host})"
@@ -278,7 +282,7 @@ def _in_use(seen: Seen, manifest: Manifest) -> Verdict:
 
 
 def _recorded_places(seen: Seen, manifest: Manifest) -> list[Elsewhere]:
-    """Of the folders at hand those on the file system that the manifest names."""
+    """Returns those of the configured and the recorded directory that are on the manifest's file system."""
     places = []
     if seen.file_system is not None:
         places.append(Elsewhere(seen.file_system, seen.unsafe_shutdowns, seen.rings, seen.kind))
@@ -289,7 +293,7 @@ def _recorded_places(seen: Seen, manifest: Manifest) -> list[Elsewhere]:
 
 
 def _absent(seen: Seen, manifest: Manifest, is_mounted: bool) -> tuple[str, str]:
-    """Where the ring is to be looked for, and what to do if it is nowhere."""
+    """Returns the message and the remedy for an absent log buffer: where to find it, and what to do if it is lost."""
     ring = f"this member's log buffer (generation {manifest.generation}, {manifest.ring_file})"
     where = manifest.adr_path
     if seen.host != manifest.host:

@@ -1,8 +1,8 @@
-"""What an operator may ask about a member's log: `raftkv adr inspect`, `verify` and `drain`.
+"""The administrative commands for a member's log: `raftkv adr inspect`, `verify` and `drain`.
 
-`inspect` and `verify` change nothing. `verify` and `drain` take the log's locks, and read it by the very code that
-opens it: they refuse as a start would, with the same sentence and exit code. Each takes a function that prints a line
-and returns an exit code.
+`inspect` and `verify` are read-only. `verify` and `drain` take the log's locks and read it with the same code as
+`Log.open`, so they fail with the same message and exit code as a member's start would. Each command takes a function
+`say` that prints a line, and returns an exit code.
 """
 
 from __future__ import annotations
@@ -55,7 +55,10 @@ def inspect(
     *,
     as_json: bool = False,
 ) -> int:
-    """Shows manifest, rings and segments as they are. Takes no lock: beside a running member the figures move."""
+    """Prints the manifest, the log buffers and the segments, and returns the exit code.
+
+    It takes no lock, so the values can change during the call if the member is running.
+    """
     try:
         found = _inspected(data_dir, adr_path, drain_dir)
     except LogError as error:
@@ -81,7 +84,7 @@ def _inspected(data_dir: Path, adr_path: Path | None, drain_dir: Path | None) ->
     manifest = read_manifest(data_dir)
     document: dict[str, Any] = {"feature_level": level, "manifest": None, "rings": [], "segments": []}
     if manifest is not None:
-        # The secret is what keeps a client's value from passing for a record: nobody's business.
+        # The secret prevents a client's value from being mistaken for a record, so it must never be printed.
         document["manifest"] = {name: getattr(manifest, name) for name in Manifest.__slots__ if name != _SECRET}
         document["rings"] = [
             _ring(path, manifest) for folder in _ring_folders(manifest, adr_path) for path in ring_files(folder)
@@ -92,7 +95,7 @@ def _inspected(data_dir: Path, adr_path: Path | None, drain_dir: Path | None) ->
 
 
 def _ring_folders(manifest: Manifest, adr_path: Path | None) -> list[Path]:
-    """The member's folders at the given, the recorded and the older places."""
+    """Returns the member's log buffer directories under the given, the recorded and the former paths."""
     places = [*([str(adr_path)] if adr_path is not None else []), manifest.adr_path]
     places += [path for path, _ in manifest.old_places]
     cluster = int(manifest.cluster_id, 16)
@@ -137,7 +140,7 @@ def _header(header: RingHeader) -> dict[str, Any]:
 
 
 def _contents(ring: RingSeen, manifest: Manifest) -> dict[str, Any]:
-    """How far the ring's log goes beyond the disk."""
+    """Returns statistics about the log buffer's undrained records, and any damage that was found."""
     damage = ring.damage(manifest.ring_size_bytes)
     if damage is not None:
         return {"damage": damage}
@@ -209,8 +212,10 @@ def verify(
     *,
     as_json: bool = False,
 ) -> int:
-    """Reads every record of a stopped member's log. Says what a start would recover, or the first damage, or why a
-    start would refuse."""
+    """Reads every record of a stopped member's log, and returns the exit code.
+
+    It prints the state that a start would recover, or the first damage, or the reason why a start would be refused.
+    """
     found = _examined(data_dir, adr_path, say, drain_dir, environment, bring_to_disk=False)
     if not isinstance(found, Examined):
         return found
@@ -220,7 +225,7 @@ def verify(
 
 
 def _noted(data_dir: Path, manifest: Manifest | None) -> str:
-    """Why a start would refuse although all can be read; empty if it would not."""
+    """Returns the refusal message if the member has recorded a data loss, and an empty string otherwise."""
     reason = noted_loss(data_dir, int(manifest.member_id, 16)) if manifest is not None else None
     return f"refused ({Refusal.PROVEN_LOST}): the member has noted a loss, which stays ({reason})" if reason else ""
 
@@ -234,8 +239,11 @@ def drain(
     *,
     as_json: bool = False,
 ) -> int:
-    """Brings a stopped member's log to disk and marks it clean: it needs its log buffer no more, and may be moved. Does
-    nothing where that is so already."""
+    """Copies a stopped member's undrained records to disk, marks its log clean, and returns the exit code.
+
+    The member then no longer needs its log buffer, and can be moved. Nothing is changed if the entire log is already on
+    disk.
+    """
     found = _examined(data_dir, adr_path, say, drain_dir, environment, bring_to_disk=True)
     if not isinstance(found, Examined):
         return found
@@ -258,7 +266,7 @@ def _examined(
     *,
     bring_to_disk: bool,
 ) -> Examined | int:
-    """What a start would find; or the exit code, when the reason was said."""
+    """Returns the state that a start would find in the log. On error, prints the reason and returns the exit code."""
     try:
         noted_level(data_dir)
         manifest = read_manifest(data_dir) if data_dir.is_dir() else None
@@ -302,7 +310,7 @@ def _no_log(data_dir: Path, drain_dir: Path | None, say: Print) -> int:
 def _options(
     data_dir: Path, adr_path: Path | None, drain_dir: Path | None, environment: Environment | None, manifest: Manifest
 ) -> LogOptions:
-    """Options for the manifest's own member. The ring is where the manifest says, unless another folder is given."""
+    """Returns log options for the member named in the manifest. `adr_path` overrides the recorded buffer directory."""
     identity = Identity(
         int(manifest.cluster_id, 16),
         int(manifest.member_id, 16),
@@ -312,7 +320,7 @@ def _options(
         manifest.cluster_name,
     )
     ring = adr_path if adr_path is not None else Path(manifest.adr_path)
-    # A log that is all on disk can be read anywhere.
+    # A log that is entirely on disk can be read on any host, without its log buffer.
     needs_ring = manifest.mode == Mode.RING and (manifest.state == State.DIRTY or ring.is_dir())
     return LogOptions(
         data_dir=data_dir,
