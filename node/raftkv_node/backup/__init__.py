@@ -1,5 +1,6 @@
-"""Backups: what a cluster holds, in files beside it, and clusters made of such files.
+"""Backups: saves a cluster's data to files, and creates new clusters from those files.
 
-The floor between the commands and the server: it knows the store's formats and the log's, and how a member is founded.
-The server never imports it; where a member needs its work, it starts it as a process of its own.
+This package is the layer between the command line and the server. It depends on the formats of the store and the log,
+and on how a member is bootstrapped. The server never imports it. A member that needs its functionality runs it as a
+separate process.
 """

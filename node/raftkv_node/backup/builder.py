@@ -1,10 +1,11 @@
-"""A backend that is made of records, rather than by applying a log: for what comes out of a backup.
+"""Builds a backend directly from the records of a backup, rather than by applying a log.
 
-Memory is bounded by `HELD_BYTES` and a record, whatever the backup holds. The transactions are not synced one by one as
-those of a running member are (D13): nobody may use the folder before `finish` has come back, which syncs it as a whole.
-Whoever is cut off leaves a folder that is to be thrown away.
+Memory use is bounded by `HELD_BYTES` plus one record, regardless of the backup's size. Unlike in a running member
+(D13), transactions are not synced individually. The directory must not be used before `finish` has returned, which
+syncs all of it. An interrupted build leaves a directory that must be discarded.
 
-`digest` is that of all that members have to agree on: of two backends that answer differently it is never the same.
+`digest` covers all data on which members must agree. Two backends that could return different results never have the
+same digest.
 """
 
 from __future__ import annotations
@@ -33,24 +34,27 @@ from raftkv_node.store.encoding import LEASE, LEASE_ID, MASK64, main_of
 from raftkv_node.store.errors import StoreCorrupt
 
 HELD_BYTES = 16 << 20
-"""A transaction is written when so much has come together."""
+"""Amount of buffered records at which a transaction is written."""
 RECORD_COST_BYTES = 100
-"""What Python needs for a record beside its bytes, so that small ones are bounded, too."""
+"""Python's memory overhead per record. Counting it also bounds the memory used by many small records."""
 LEASES_AT_ONCE = 10_000
 
 
 class BackendBuilder:
-    """Makes a new backend folder (docs/formats/backend.md) from records in the order of their revisions."""
+    """Creates a new backend directory (docs/formats/backend.md) from records in revision order."""
 
     def __init__(self, folder: Path) -> None:
-        """Makes the folder, which must not exist. `OSError` and `lmdb.Error`, here and later: the disk."""
+        """Creates the directory, which must not exist.
+
+        This and the other methods raise `OSError` or `lmdb.Error` if the disk cannot be written.
+        """
         self.records = 0
         self._folder = folder
         self._held: list[tuple[bytes, bytes]] = []
         self._held_bytes = 0
         self._last = b""
         self._content, self._lengths = hashlib.sha256(), hashlib.sha256()
-        """Two, so that it does not matter how records are cut into transactions."""
+        """Contents and lengths are hashed separately, so the digest does not depend on transaction boundaries."""
         folder.mkdir(mode=0o700)
         self._env = lmdb.open(
             str(folder), map_size=UNLIMITED_QUOTA_BYTES, max_dbs=8, mode=0o600, readahead=False, sync=False
@@ -59,7 +63,7 @@ class BackendBuilder:
         self._revisions, self._meta, _, self._leases, self._accounts = [self._env.open_db(name) for name in names]
 
     def add(self, records: Iterable[tuple[bytes, bytes]]) -> None:
-        """Takes records (id, stored record), which go on behind those before. `StoreCorrupt`: they do not."""
+        """Adds (record ID, stored record) pairs. Raises `StoreCorrupt` if the IDs are not in ascending order."""
         held, size = self._held, self._held_bytes
         for item in records:
             held.append(item)
@@ -93,8 +97,13 @@ class BackendBuilder:
         index: int,
         term: int,
     ) -> None:
-        """Makes it whole, and durable. `leases`: id, seconds granted, seconds left (0: all of them). `accounts`: as
-        they are stored. `index`, `term`: of the entry whose state this is. `StoreCorrupt`: it contradicts itself."""
+        """Writes the remaining records, the leases, the auth data and the metadata, then syncs and closes the backend.
+
+        `leases` yields (lease ID, granted TTL, remaining TTL) in seconds, where a remaining TTL of 0 means the full
+        TTL. `accounts` holds the users and roles in the backend's storage format. `index` and `term` identify the log
+        entry that this state corresponds to. Raises `StoreCorrupt` if a record or `compact_revision` is newer than
+        `revision`.
+        """
         self._write()
         newest = main_of(self._last) if self._last else 1
         if newest > revision or compact_revision > revision:
@@ -133,9 +142,9 @@ class BackendBuilder:
 
     @property
     def digest(self) -> bytes:
-        """SHA-256 of all that it holds; of the whole once it is finished."""
+        """The SHA-256 of the data written so far. It covers the whole backend once `finish` has returned."""
         return hashlib.sha256(self._content.digest() + self._lengths.digest()).digest()
 
     def close(self) -> None:
-        """Lets go of the files. May be called more than once."""
+        """Closes the database. May be called more than once."""
         self._env.close()

@@ -1,4 +1,4 @@
-"""``raftkv snapshot``: backups, and clusters made of them."""
+"""``raftkv snapshot``: the subcommands that save, inspect, restore and delete snapshots."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ COMMANDS: Mapping[str, tuple[Callable[[Sequence[str]], int], str]] = {
 
 
 def main(arguments: Sequence[str]) -> int:
-    """``raftkv snapshot ARGUMENTS``; the exit code."""
+    """Runs ``raftkv snapshot ARGUMENTS`` and returns the exit code."""
     name, *rest = arguments or ["--help"]
     if name in COMMANDS:
         return COMMANDS[name][0](rest)

@@ -1,4 +1,4 @@
-"""``raftkv contents``: which prefixes, users and watches fill a cluster, for whoever has to find out why it is full."""
+"""``raftkv contents``: reports usage by key prefix, user and watch, to help find out why a cluster is full."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from .follow.remote import Access, Remote, RemoteError, stub
 
 EXIT_REFUSED: Final = 1
 SECONDS: Final = 600.0
-"""A large store is read for minutes."""
+"""Timeout of the Contents RPC. Scanning a large store takes minutes."""
 _UNITS: Final = ("B", "KiB", "MiB", "GiB", "TiB")
 _ORDERS: Final = {
     "size": lambda one: one.bytes + one.old_bytes,
@@ -40,7 +40,7 @@ def _whole(text: str) -> int:
 
 
 def parser() -> argparse.ArgumentParser:
-    """The arguments."""
+    """Returns the argument parser of ``raftkv contents``."""
     found = argparse.ArgumentParser(
         prog="raftkv contents",
         description="Shows which prefixes take the room, who writes, and what is watched. It reads the whole store.",
@@ -63,7 +63,7 @@ def parser() -> argparse.ArgumentParser:
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Asks the members and shows what they say."""
+    """Queries the members, prints the report, and returns the exit code."""
     try:
         chosen = parser().parse_args(arguments)
     except SystemExit as end:
@@ -81,7 +81,7 @@ def main(arguments: Sequence[str]) -> int:
 
 
 def _ask_all(chosen: argparse.Namespace) -> tuple[dict[str, admin_pb2.ContentsResponse], dict[int, str]]:
-    """What each endpoint says, and the members' names."""
+    """Returns each endpoint's Contents response by URL, and the members' names by ID."""
     password = read_password(chosen.password_file) if chosen.password_file else ""
     answers: dict[str, admin_pb2.ContentsResponse] = {}
     names: dict[int, str] = {}
@@ -93,7 +93,7 @@ def _ask_all(chosen: argparse.Namespace) -> tuple[dict[str, admin_pb2.ContentsRe
         )
         remote = Remote(access)
         try:
-            # First, since it is answered at once or not at all.
+            # MemberList comes first because it has a short timeout, so an unreachable endpoint fails quickly.
             members = remote.ask(lambda channel: stub("Cluster", channel), "MemberList", rpc_pb2.MemberListRequest())
             names |= {one.ID: one.name for one in members.members}
             request = admin_pb2.ContentsRequest(depth=chosen.depth, latest=chosen.latest)
@@ -157,7 +157,7 @@ def _size(number: float) -> str:
 
 
 def _table(head: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
-    """Names to the left, figures to the right."""
+    """Formats a table with left-aligned text columns and right-aligned numeric columns."""
     lines: list[Any] = [head, *rows]
     widths = [max(len(line[at]) for line in lines) for at in range(len(head))]
     left = [not any(line[at][:1].isdigit() for line in lines[1:]) for at in range(len(head))]

@@ -1,4 +1,4 @@
-"""``raftkv snapshot delete``: removes snapshots where they are stored, so that nobody needs another tool for it."""
+"""``raftkv snapshot delete``: deletes stored snapshots, so that no separate storage tool is required."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ from .stored import mark_incomplete
 
 
 def delete_main(arguments: Sequence[str]) -> int:
-    """``raftkv snapshot delete ARGUMENTS``; the exit code."""
+    """Runs ``raftkv snapshot delete ARGUMENTS`` and returns the exit code."""
     return answer(delete_parser(), arguments, _delete)
 
 
 def delete_parser() -> argparse.ArgumentParser:
-    """Its arguments."""
+    """Returns the argument parser of ``raftkv snapshot delete``."""
     parser = argparse.ArgumentParser(
         prog="raftkv snapshot delete",
         description="Removes snapshots, and what a killed save has left of them. One that is gone is no error.",
@@ -28,7 +28,7 @@ def delete_parser() -> argparse.ArgumentParser:
 def _delete(chosen: argparse.Namespace) -> None:
     for place in chosen.files:
         path, mark, options = place.partition("?") if is_remote(place) else (place, "", "")
-        # A word that was left out must not cost a folder, a key or a program.
+        # Require the suffix, so that a mistyped command cannot delete a directory, a key file or a binary.
         if not path.endswith(".db"):
             raise ValueError(f"{place} is not called NAME.db, as snapshots are")
         remove(place)

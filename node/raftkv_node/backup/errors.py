@@ -1,4 +1,4 @@
-"""Why a backup cannot be used."""
+"""Errors for snapshot files that cannot be used."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from pathlib import Path
 
 
 class Kind(Enum):
-    """What a file is instead of a snapshot, and the exit code that says so (`docs/reference/exit-codes.md`)."""
+    """The reason why a file is not a usable snapshot. The value is the exit code (`docs/reference/exit-codes.md`)."""
 
     NEWER = 73
     TRUNCATED = 74
@@ -16,7 +16,7 @@ class Kind(Enum):
 
 
 class SnapshotFileError(Exception):
-    """A file that is no snapshot which can be read, in one sentence."""
+    """A file cannot be read as a snapshot. The message is one sentence that names the file and the problem."""
 
     def __init__(self, path: Path, kind: Kind, text: str) -> None:
         super().__init__(f"{path} {_VERDICTS[kind]}: {text}")
@@ -25,7 +25,7 @@ class SnapshotFileError(Exception):
 
     @property
     def exit_code(self) -> int:
-        """What a command ends with."""
+        """The exit code of a command that fails with this error."""
         return self.kind.value
 
 

@@ -1,7 +1,7 @@
-"""Between etcd's snapshot files and our records, both ways (`docs/formats/etcd-snapshot.md` says what stands where).
+"""Converts between etcd's snapshot files and RaftKV's records, in both directions (`docs/formats/etcd-snapshot.md`).
 
-A snapshot is the Bolt file of etcd's backend with a SHA-256 behind it.  Both ways go through it in batches of some
-hundred KB, so that memory does not grow with the number of keys.
+A snapshot is the Bolt file of etcd's backend, followed by its SHA-256. Both conversions work in batches of a few
+hundred KB, so that memory use does not grow with the number of keys.
 """
 
 from __future__ import annotations
@@ -50,18 +50,18 @@ from .errors import Kind, SnapshotFileError
 
 DIGEST_BYTES = 32
 _ALIGN_BYTES = 512
-"""Pages are multiples of this, so that a size tells whether a digest follows them."""
+"""Page sizes are multiples of this value, so the file size shows whether a digest follows the pages."""
 _BATCH_BYTES = 512 << 10
 _NEWEST_STORAGE = (3, 8)
-"""Of etcd: what a later one adds, nobody knows yet."""
+"""The newest supported etcd storage version. Later versions are rejected, because their additions are unknown."""
 
 _KEY, _META, _LEASE, _AUTH = b"key", b"meta", b"lease", b"auth"
 _USERS, _ROLES = b"authUsers", b"authRoles"
 _EMPTY = (b"alarm", b"cluster", b"members", b"members_removed")
-"""Buckets that etcd expects, and that a restore or the new cluster fills."""
+"""Buckets that etcd requires. They are written empty, and the restore or the new cluster fills them."""
 
 _REVISION = struct.Struct(">QcQ")
-"""Main revision, `_`, sub-revision; `t` follows where the key was deleted."""
+"""etcd's revision key: main revision, `_`, sub-revision. A tombstone has an additional `t`."""
 _U64 = struct.Struct(">Q")
 _FIRST_SUB = b"_" + bytes(8)
 
@@ -72,9 +72,10 @@ _AUTH_ENABLED, _AUTH_REVISION = b"authEnabled", b"authRevision"
 
 
 class SnapshotFile:
-    """A snapshot, or the `db` file of a stopped etcd, read-only.  `SnapshotFileError` from any call says what is wrong.
+    """A read-only view of a snapshot, or of the `db` file of a stopped etcd.
 
-    `has_digest`: whether 32 bytes of SHA-256 follow the pages, which are checked then; `None` looks.
+    Any method may raise `SnapshotFileError`. `has_digest` specifies whether a 32-byte SHA-256 follows the pages, in
+    which case it is verified. If it is `None`, that is detected from the file size.
     """
 
     def __init__(self, path: Path, *, has_digest: bool | None = None) -> None:
@@ -94,21 +95,23 @@ class SnapshotFile:
         self._check_storage(meta.get(_STORAGE_VERSION, b""))
         self.term = self._number(meta.get(_TERM))
         self.index = self._number(meta.get(_INDEX))
-        """The consistent index; 0 where there is none."""
-        # One that was scheduled and not finished has taken effect: etcd goes on with it when it starts.
+        """etcd's consistent index, or 0 if the file has none."""
+        # A compaction that is scheduled but not finished has already taken effect, and etcd resumes it at startup.
         compacted = max(self._main(meta.get(name)) for name in (_FINISHED, _SCHEDULED))
         self.compact_revision = compacted or -1
-        """-1: never compacted."""
+        """The compact revision, or -1 if the store was never compacted."""
         self.revision = max(self._newest(), compacted, 1)
 
     def records(self, after: int = 0) -> Iterator[tuple[bytes, bytes]]:
-        """Our record ids and records in revision order, as `docs/formats/backend.md` has them; only of main revisions
-        greater than `after`."""
+        """Yields (record ID, record) in revision order, for main revisions greater than `after`.
+
+        Both are in RaftKV's format (`docs/formats/backend.md`).
+        """
         parse = kv_pb2.KeyValue.FromString
         for key, value in self._items(_KEY, _REVISION.pack(after + 1, b"_", 0)):
             main, sub, deleted = self._revision(key)
             if not value:
-                continue  # It only marks the revision that a restore has raised the cluster to.
+                continue  # An empty value only marks the revision to which a restore bumped the cluster.
             try:
                 found = parse(value)
             except DecodeError:
@@ -121,7 +124,7 @@ class SnapshotFile:
                 yield record_id(main, sub), found.SerializeToString()
 
     def leases(self) -> Iterator[tuple[int, int, int]]:
-        """Id, seconds granted, seconds that were left when etcd last noted it (0: it has not)."""
+        """Yields (lease ID, granted TTL, remaining TTL at etcd's last checkpoint or 0 without one), in seconds."""
         for key, value in self._items(_LEASE):
             try:
                 (number,) = LEASE_ID.unpack(key)
@@ -131,7 +134,7 @@ class SnapshotFile:
             yield signed(number), signed(fields.get(2, 0)), signed(fields.get(3, 0))
 
     def accounts(self) -> dict[bytes, bytes]:
-        """Users, roles and whether one has to log in, as the backend's `accounts` has them."""
+        """Returns the users, roles and auth settings, in the format of the backend's `accounts` database."""
         state = dict(self._items(_AUTH))
         found = {}
         if state.get(_AUTH_REVISION):
@@ -156,7 +159,7 @@ class SnapshotFile:
             raise self._told(error) from error
 
     def _newest(self) -> int:
-        """The newest main revision of a record, found by halving."""
+        """Returns the highest main revision of any record, or 0 if there is none. Uses binary search."""
         low, high = 0, 1 << 63
         while high - low > 1:
             middle = (low + high) // 2
@@ -218,7 +221,7 @@ class SnapshotFile:
 
 
 def _integers(message: bytes) -> Iterator[tuple[int, int]]:
-    """Field numbers and values of a protobuf message that has only integers."""
+    """Yields (field number, value) from a protobuf message that has only varint fields."""
     at = 0
     while at < len(message):
         tag, at = read_varint(message, at)
@@ -229,9 +232,12 @@ def _integers(message: bytes) -> Iterator[tuple[int, int]]:
 
 
 def write_snapshot(backend: Path, path: Path) -> None:
-    """Makes a new snapshot file of a member's LMDB folder, which the member may have open.  It is the state of one
-    commit; not synced.  `StoreError`, `lmdb.Error` or `OSError` when it cannot be made."""
-    # Room for what the member adds until the transaction begins.
+    """Writes a new etcd snapshot file from a member's LMDB directory, which the member may have open.
+
+    The snapshot holds the state of a single commit. The file is not synced. Raises `StoreError`, `lmdb.Error` or
+    `OSError` on failure.
+    """
+    # Leave space in the mapping for data that the member adds before the read transaction begins.
     map_bytes = 2 * (backend / "data.mdb").stat().st_size + (1 << 30)
     opened = lmdb.open(str(backend), readonly=True, create=False, max_dbs=8, map_size=map_bytes)
     with opened as env, env.begin() as txn:
@@ -250,7 +256,7 @@ Items = Iterable[tuple[bytes, bytes]]
 
 
 def _buckets(env: lmdb.Environment, txn: lmdb.Transaction, backend: Path) -> Iterator[tuple[bytes, Items]]:
-    """All of etcd's buckets, each with its items in order."""
+    """Yields the name of each etcd bucket and its items in key order."""
 
     def items(name: bytes) -> Items:
         try:
@@ -275,11 +281,15 @@ def _buckets(env: lmdb.Environment, txn: lmdb.Transaction, backend: Path) -> Ite
 
 
 def _records(records: Items, known: int, revision: int) -> Iterator[tuple[bytes, bytes]]:
-    """etcd takes the newest of records and compaction, which is `known`, for the present revision."""
+    """Converts the records up to `revision` into the items of etcd's `key` bucket.
+
+    etcd derives its current revision from the newest record or the compact revision (`known`), whichever is higher. If
+    `revision` is higher than both, an empty marker record is added.
+    """
     rid, end = b"", record_id(revision + 1)
     for one, record in records:
         if one >= end:
-            break  # A cluster that follows another one has a part of the next revision.
+            break  # A replica cluster may already hold part of the next revision.
         rid = one
         sub = int.from_bytes(rid[8:], "big")
         if not sub:
@@ -301,7 +311,7 @@ def _meta(meta: dict[bytes, bytes], compacted: int) -> dict[bytes, bytes]:
 
 
 def _conf_state(meta: dict[bytes, bytes]) -> bytes:
-    """The voters, as etcd notes them; those of the new cluster take their place."""
+    """Returns the voters as etcd's `confState` JSON. A restore replaces them with the new cluster's voters."""
     try:
         voters = sorted(Configuration.decode(meta.get(CONFIGURATION_KEY, b"")[8:]).voters)
     except ConfigurationError:

@@ -1,7 +1,7 @@
-"""Has a cluster refuse writes, of etcd or RaftKV, so that what is read next is the last of it.
+"""Fences an etcd or RaftKV cluster: makes it reject writes, so that the next read returns its final state.
 
-etcd has no mode for reading only, but its CORRUPT alarm refuses what changes keys and leases, in the order of its log.
-Reads, watches and keep-alives go on.
+etcd has no read-only mode, but its CORRUPT alarm rejects all changes to keys and leases, and takes effect in log order.
+Reads, watches and lease keep-alives continue to work.
 """
 
 from __future__ import annotations
@@ -14,8 +14,10 @@ from raftkv_node.store.alarms import FENCE
 from .follow.remote import Remote
 
 MEMBER: Final = FENCE
-"""The alarm is raised in the name of a member that there is not, so that it is known again. Under another name it is
-another fence: the cluster refuses writes while one stands."""
+"""The member ID under which the alarm is raised by default. No member has this ID, so the alarm is recognizable.
+
+An alarm under another ID is a separate fence. The cluster rejects writes while any fence is active.
+"""
 
 
 def _alarm(remote: Remote, action: int, member: int = 0) -> rpc_pb2.AlarmResponse:
@@ -25,15 +27,15 @@ def _alarm(remote: Remote, action: int, member: int = 0) -> rpc_pb2.AlarmRespons
 
 
 def fences(remote: Remote) -> list[int]:
-    """Under which names one stands."""
+    """Returns the member IDs of the cluster's active alarms."""
     return [one.memberID for one in _alarm(remote, rpc_pb2.AlarmRequest.GET).alarms]
 
 
 def raise_fence(remote: Remote, member: int = MEMBER) -> None:
-    """From now on no write succeeds. After `RemoteError` it is not known."""
+    """Makes the cluster reject all writes. After a `RemoteError`, the fence may or may not be active."""
     _alarm(remote, rpc_pb2.AlarmRequest.ACTIVATE, member)
 
 
 def lift_fence(remote: Remote, member: int = MEMBER) -> None:
-    """Writes succeed again, unless another alarm stands."""
+    """Removes the fence. Writes succeed again unless another alarm is active."""
     _alarm(remote, rpc_pb2.AlarmRequest.DEACTIVATE, member)

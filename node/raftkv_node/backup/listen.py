@@ -1,4 +1,4 @@
-"""`--listen` of the commands that go on beside a cluster: where they serve their metrics."""
+"""Parses `--listen`, the address at which `raftkv archive` and `raftkv follow` serve their metrics."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import argparse
 
 
 def listen_address(text: str) -> tuple[str, int]:
-    """Host and port; without a host all addresses of this machine."""
+    """Parses HOST:PORT into a host and a port. An empty host means all IPv4 addresses of this machine."""
     host, _, port = text.rpartition(":")
     if ":" not in text or not port.isdecimal() or int(port) > 65535:
         raise argparse.ArgumentTypeError(f"{text!r} is not HOST:PORT")

@@ -1,6 +1,7 @@
-"""The process that a member starts to make a snapshot for a client: `python -m raftkv_node.backup.making BACKEND FILE`.
+"""The subprocess in which a member writes a snapshot for a client.
 
-It comes after all others on its processors, and ends with the member.
+It is started as `python -m raftkv_node.backup.making BACKEND FILE`. It runs at a reduced CPU priority, and is killed
+when the member exits.
 """
 
 from __future__ import annotations
@@ -18,7 +19,8 @@ _PR_SET_PDEATHSIG = 1
 
 
 def main() -> int:
-    """Makes the file; its reason in one line where it cannot."""
+    """Writes the snapshot file and returns the exit code. On failure, prints the reason as one line on standard
+    error."""
     backend, path = map(Path, sys.argv[1:])
     be_nice()
     if sys.platform == "linux":

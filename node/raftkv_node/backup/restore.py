@@ -1,25 +1,26 @@
-"""A new cluster from a backup: each member's data folder is made from the same file, on its own (M6).
+"""Restores a backup into a new cluster. Each member's data directory is created separately from the same file (M6).
 
-Members that are made apart have to begin alike. All take the state of the backup for that of the entry (`INDEX`,
-`TERM`), behind which the log of the new cluster goes on, and the configuration of the flags, at the highest feature
-level: what a backup holds (leases, users) belongs to one, and a cluster that is new has no older release to go back to.
+Members that are restored separately must start with identical state. Each treats the backup as the state at the entry
+(`INDEX`, `TERM`), after which the new cluster's log continues. Each takes the membership from the flags, and starts at
+the highest feature level. That is because a backup's leases and users depend on a feature level, and a new cluster has
+no older release to roll back to.
 
-**Ids** are derived as those of any new cluster, from peer URLs and token, and besides from the digest of all that the
-member holds. So they are never those of the cluster that the backup is of, though the flags be the same, and members of
-both do not hear each other. And two members whose states differ (another file, another `--bump-revision`) are of two
-clusters and refuse each other, where with the same ids they would answer differently for ever.
+**IDs** are derived from the peer URLs and the token, as for any new cluster, and also from the digest of the restored
+data. They therefore always differ from those of the backed-up cluster, even with the same flags, so the members of the
+two clusters reject each other's messages. Two members with different data (another file, another `--bump-revision`)
+also belong to different clusters and reject each other. With the same IDs, they would return different results forever.
 
-**Cut off anywhere** a folder is never taken for a member, because a member has an identity, and that comes last:
+**An interrupted restore** is never mistaken for a member, because the identity file is written last:
 
-1. `restoring/` says what goes on. In it the backend is made, and synced.
-2. The log: where it begins, and the configuration. Closed clean, so that the member may be started with a log buffer or
-   without one. The feature level is noted beside it (L6).
-3. The backend takes its place.
-4. The identity, whole or not at all. From here on there is a member. `restoring/` goes.
+1. `restoring/` is created to mark the restore. The backend is built and synced inside it.
+2. The log is written with its start position and the configuration. It is closed cleanly, so that the member can start
+   with or without a log buffer. The feature level is recorded next to it (L6).
+3. The backend is moved into place.
+4. The identity file is written atomically, which makes the directory a member. `restoring/` is removed.
 
-A folder with `restoring/` and no identity is what is left of a restore: the node does not start on it, and the next
-restore clears it. A disk that an operator's node has formatted, and that waits for its ids, is set aside into
-`restoring/` meanwhile (`server/process/unfinished.py`).
+A directory with `restoring/` and no identity file is an unfinished restore. A member refuses to start on it, and the
+next restore clears it. An operator-managed member may already have initialized the disk and be waiting for its IDs. Its
+identity file is then moved into `restoring/` during the restore (`server/process/unfinished.py`).
 """
 
 from __future__ import annotations
@@ -48,7 +49,7 @@ from raftkv_node.server.process.identity import RESTORING, ForeignFolder, Identi
 from raftkv_node.store import install
 
 INDEX, TERM = 1, 1
-"""The entry whose state the backup is taken for, in every restored cluster."""
+"""The log entry that the backup's state is assigned to, in every restored cluster."""
 _MADE_HERE = frozenset(
     name + end
     for name in (RESTORING, install.BACKEND, SEGMENT_FOLDER, MANIFEST_FILE, LEVEL_FILE, identities.FILE_NAME)
@@ -57,7 +58,7 @@ _MADE_HERE = frozenset(
 
 
 class Source(Protocol):
-    """What a cluster can be made of: `SnapshotFile`, say."""
+    """The data from which a cluster can be restored, for example a `SnapshotFile`."""
 
     @property
     def revision(self) -> int: ...
@@ -69,15 +70,18 @@ class Source(Protocol):
 
 
 class NotEmpty(LogError):
-    """The data folder has something in it; it was not touched."""
+    """The data directory is not empty. It was not modified."""
 
     exit_code = EXIT_USAGE
 
 
 @dataclass(frozen=True, slots=True)
 class NewMember:
-    """Which member of which new cluster is to be made, as the flags say. `bump_revision`: so far are revisions to go on
-    above the backup's, and all up to there are compacted; 0: they go on where it ends."""
+    """The member to restore and its new cluster, as specified by the command-line flags.
+
+    `bump_revision` is added to the backup's revision, and all revisions up to the result are marked compacted. If it is
+    0, revisions continue from the backup's revision.
+    """
 
     data_dir: Path
     name: str
@@ -88,11 +92,11 @@ class NewMember:
 
 
 def restore(source: Source, wanted: NewMember) -> Identity:
-    """Makes the member's data folder; who it is.
+    """Creates the member's data directory from `source`, and returns the member's identity.
 
-    `ConfigError`, `NotEmpty`: nothing was changed. Where anything else goes wrong (`StoreCorrupt`, `OSError`,
-    `lmdb.Error`, the log's errors) only `restoring/` is left in the folder: who is started there all the same does not
-    found an empty cluster.
+    Raises `ConfigError` or `NotEmpty` without changing anything. After any other error (`StoreCorrupt`, `OSError`,
+    `lmdb.Error`, `LogError`), only `restoring/` is left in the directory. That prevents a member that is started there
+    anyway from bootstrapping an empty cluster.
     """
     check_founders(wanted.name, wanted.peer_urls, wanted.initial_cluster)
 
@@ -112,8 +116,11 @@ def restore(source: Source, wanted: NewMember) -> Identity:
 
 @dataclass(frozen=True, slots=True)
 class IssuedMember:
-    """A member that an operator has given its ids (M1), and where it belongs (M5). The disk is empty, and is given the
-    uuid that the identity names, or a node has formatted it with that one and waits."""
+    """A member to restore whose IDs (M1), namespace and cluster name (M5) were assigned by the operator.
+
+    Either the disk is empty and receives the UUID in the requested identity, or a member has already initialized the
+    disk with that UUID and is waiting for its IDs.
+    """
 
     data_dir: Path
     request: admin_pb2.BootstrapRequest
@@ -121,13 +128,17 @@ class IssuedMember:
     cluster_name: str
     bump_revision: int = 0
     formatted: bool = False
-    """Whether it must be the disk that has shown this uuid: one that is empty has come in its place (M1)."""
+    """Whether the disk must already have the requested UUID. An empty disk then means that it was swapped (M1)."""
     origin: str = ""
-    """The operator's words for what the member is made of."""
+    """The operator's description of the backup from which the member is restored."""
 
 
 def restore_issued(source: Source, wanted: IssuedMember) -> Identity:
-    """The same for the one member with which an operator begins a cluster: all others join it, empty."""
+    """Creates the data directory of an operator-managed cluster's first member, and returns its identity.
+
+    Only this member is restored. All others join it with empty disks. Raises `ForeignFolder` if `formatted` is set and
+    the disk does not have the requested UUID.
+    """
     issued, folder = wanted.request.identity, wanted.data_dir
     if wanted.formatted and not any(_waits(one, issued.disk_uuid) for one in (folder, folder / RESTORING)):
         raise ForeignFolder(f"{folder} is not the disk {issued.disk_uuid.hex()}, for which the ids were issued")
@@ -139,8 +150,10 @@ def restore_issued(source: Source, wanted: IssuedMember) -> Identity:
 
 
 def is_there(wanted: IssuedMember) -> bool:
-    """Whether that member was made before: then there is nothing to do, and the backup is not needed any more.
-    `ForeignFolder`: of something else."""
+    """Returns whether this member was already restored, in which case the backup is no longer needed.
+
+    Raises `ForeignFolder` if it was restored from a different `origin`.
+    """
     try:
         found = Identity.decode((wanted.data_dir / identities.FILE_NAME).read_bytes())
     except FileNotFoundError:
@@ -163,8 +176,11 @@ def _make(
     place: tuple[str, str] = ("", ""),
     disk_uuid: bytes = b"",
 ) -> Identity:
-    """The steps of the module's text; `identify` is given the digest of what the member holds. With a `disk_uuid` the
-    folder may be one that waits under it."""
+    """Builds the backend, the log and finally the identity file in `data_dir`, and returns the identity.
+
+    `identify` derives the identity from the digest of the restored data. If `disk_uuid` is set, the directory may
+    already be initialized with that UUID and be waiting for its IDs.
+    """
     with _claimed(data_dir, disk_uuid) as work:
         digest = build(source, work / install.BACKEND, bump_revision)
         identity = replace(identify(digest), begun=True)
@@ -179,13 +195,16 @@ def _make(
 
 @contextmanager
 def _claimed(folder: Path, disk_uuid: bytes) -> Iterator[Path]:
-    """Step 1, and the end: the folder to work in. One restore at a time has it."""
+    """Creates, locks and yields the `restoring/` directory. The lock allows only one restore at a time.
+
+    On success, `restoring/` is removed. On failure, the partly restored files are deleted.
+    """
     _check_empty(folder, disk_uuid)
     work = folder / RESTORING
     work.mkdir(mode=0o700, parents=True, exist_ok=True)
     held = lock(work, "folder")
     try:
-        _check_empty(folder, disk_uuid)  # another one may have come to its end meanwhile
+        _check_empty(folder, disk_uuid)  # another restore may have finished in the meantime
         try:
             unfinished.set_aside(folder)
             unfinished.clear(folder)
@@ -212,7 +231,7 @@ def _check_empty(folder: Path, disk_uuid: bytes) -> None:
 
 
 def _waits(folder: Path, disk_uuid: bytes) -> bool:
-    """Whether a node has formatted the folder under this uuid, and has no ids yet."""
+    """Returns whether a member has initialized the directory with this disk UUID and is still waiting for its IDs."""
     try:
         found = Identity.decode((folder / identities.FILE_NAME).read_bytes())
     except (FileNotFoundError, IdentityError):
@@ -221,7 +240,10 @@ def _waits(folder: Path, disk_uuid: bytes) -> bool:
 
 
 def build(source: Source, folder: Path, bump_revision: int = 0) -> bytes:
-    """The backend; its digest. Leases get their full time again: nobody could keep them alive meanwhile."""
+    """Builds a backend from `source` in `folder`, and returns its digest.
+
+    Leases are reset to their full TTL, because no client could renew them since the backup.
+    """
     revision = source.revision + bump_revision
     builder = BackendBuilder(folder)
     try:
@@ -240,7 +262,10 @@ def build(source: Source, folder: Path, bump_revision: int = 0) -> bytes:
 
 
 def _begin_log(data_dir: Path, identity: Identity, place: tuple[str, str]) -> None:
-    """Step 2. How durable the member is to be is asked when it starts."""
+    """Creates the member's log with its start position and configuration, and closes it cleanly.
+
+    Any durability level is accepted here. The required level is checked when the member starts.
+    """
     log, _ = Log.open(
         LogOptions(
             data_dir=data_dir,

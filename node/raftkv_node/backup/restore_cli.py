@@ -1,4 +1,4 @@
-"""``raftkv snapshot restore`` and ``verify``: etcdutl's flags, and answers for people or programs."""
+"""``raftkv snapshot restore`` and ``verify``, with etcdutl-compatible flags and text or JSON output."""
 
 from __future__ import annotations
 
@@ -42,12 +42,12 @@ _DATA_FOLDER = (
 
 
 def restore_main(arguments: Sequence[str]) -> int:
-    """``raftkv snapshot restore ARGUMENTS``; the exit code."""
+    """Runs ``raftkv snapshot restore ARGUMENTS`` and returns the exit code."""
     return _answer(restore_parser(), arguments, _restore)
 
 
 def restore_parser() -> argparse.ArgumentParser:
-    """Its arguments."""
+    """Returns the argument parser of ``raftkv snapshot restore``."""
     parser = argparse.ArgumentParser(
         prog="raftkv snapshot restore",
         description="Makes the data folder of one member of a new cluster from a snapshot of etcd or RaftKV. Run it "
@@ -95,12 +95,12 @@ def restore_parser() -> argparse.ArgumentParser:
 
 
 def verify_main(arguments: Sequence[str]) -> int:
-    """``raftkv snapshot verify ARGUMENTS``; the exit code."""
+    """Runs ``raftkv snapshot verify ARGUMENTS`` and returns the exit code."""
     return _answer(verify_parser(), arguments, _verify)
 
 
 def verify_parser() -> argparse.ArgumentParser:
-    """Its arguments."""
+    """Returns the argument parser of ``raftkv snapshot verify``."""
     parser = argparse.ArgumentParser(
         prog="raftkv snapshot verify",
         description="Makes a member's database of a snapshot, in a folder that goes again (in TMPDIR), and says what "
@@ -126,7 +126,7 @@ def _time(text: str) -> int:
 
 
 def _add_place(parser: argparse.ArgumentParser) -> None:
-    """What is read, and up to where."""
+    """Adds the arguments that select the snapshot or archive, and the point in an archive to restore."""
     parser.add_argument(
         "file", metavar="PLACE", help="a file, or an archive of raftkv archive; also as s3://BUCKET/PATH"
     )
@@ -142,7 +142,7 @@ def _add_place(parser: argparse.ArgumentParser) -> None:
 
 
 def _answer(parser: argparse.ArgumentParser, arguments: Sequence[str], run: Callable[[Any], None]) -> int:
-    """Runs it, and turns what goes wrong into a sentence and an exit code."""
+    """Parses the arguments, calls `run`, and returns the exit code. Expected errors are printed as one line."""
     try:
         chosen = parser.parse_args(list(_bare(arguments)))
     except SystemExit as end:
@@ -157,7 +157,7 @@ def _answer(parser: argparse.ArgumentParser, arguments: Sequence[str], run: Call
     except StoreCorrupt as error:
         text, code = f"{chosen.file} is whole, but no member could start on what it holds: {error}", Kind.CHANGED.value
     except BrokenPipeError:
-        raise  # whoever was to read has gone
+        raise  # the reader of standard output has exited
     except OSError as error:
         text, code = repairs.sentence(error), EXIT_UNUSABLE
     except (lmdb.Error, StoreError) as error:
@@ -167,7 +167,7 @@ def _answer(parser: argparse.ArgumentParser, arguments: Sequence[str], run: Call
 
 
 def _bare(arguments: Sequence[str]) -> Iterator[str]:
-    """Switches as Go's programs take them, too: ``--mark-compacted=true``."""
+    """Rewrites Go-style boolean flags, such as ``--mark-compacted=true``, into the form that argparse accepts."""
     for argument in arguments:
         name, _, value = argument.partition("=")
         if name not in _SWITCHES or value not in ("true", "false"):
@@ -177,7 +177,11 @@ def _bare(arguments: Sequence[str]) -> Iterator[str]:
 
 
 def _opened(path: Path, skip_hash_check: bool) -> SnapshotFile:
-    """The file. What belongs to a data folder is refused, unless it is asked for: the log beside it would be missed."""
+    """Opens a snapshot file. Raises `ConfigError` if `path` is a directory.
+
+    The `db` file in an etcd data directory is rejected too, unless `skip_hash_check` is set, because its newest writes
+    may be only in the WAL.
+    """
     if path.is_dir():
         if any((path / db).exists() for db in ("member/snap/db", "snap/db", "db")):
             raise ConfigError(_DATA_FOLDER.format(path))
@@ -193,7 +197,7 @@ def _is_archive(place: str) -> bool:
 
 @contextmanager
 def _source(chosen: argparse.Namespace) -> Iterator[Source]:
-    """What is to be read, for as long as it is."""
+    """Yields the snapshot or the archived state that the arguments select. Temporary files are deleted on exit."""
     place, point = chosen.file, Point(chosen.to_revision, chosen.to_time)
     if _is_archive(place):
         storage = open_storage(place)

@@ -1,4 +1,4 @@
-"""``raftkv snapshot save`` and ``status``: a snapshot of a living cluster, etcd or RaftKV, and how much is in one."""
+"""``raftkv snapshot save`` and ``status``: saves a snapshot of a running etcd or RaftKV cluster, or summarizes one."""
 
 from __future__ import annotations
 
@@ -38,18 +38,18 @@ from .verify import verify
 
 EXIT_REFUSED = 1
 PART = ".part"
-"""Behind the file's name, until it is whole."""
+"""Suffix of the snapshot's file name until the file is complete."""
 Saved = dict[str, Any]
-"""`bytes`, `revision`, and whether there was a `quorum`; of a verified one besides all of `verify.Contents`."""
+"""The result of a save: `bytes`, `revision` and `quorum`, plus the fields of `verify.Contents` if it was verified."""
 
 
 def save_main(arguments: Sequence[str]) -> int:
-    """``raftkv snapshot save ARGUMENTS``; the exit code."""
+    """Runs ``raftkv snapshot save ARGUMENTS`` and returns the exit code."""
     return answer(save_parser(), arguments, _save)
 
 
 def save_parser() -> argparse.ArgumentParser:
-    """Its arguments."""
+    """Returns the argument parser of ``raftkv snapshot save``."""
     parser = argparse.ArgumentParser(
         prog="raftkv snapshot save",
         description="Saves what a cluster holds, of RaftKV or etcd. The file has its name only once it is whole.",
@@ -83,12 +83,12 @@ def save_parser() -> argparse.ArgumentParser:
 
 
 def status_main(arguments: Sequence[str]) -> int:
-    """``raftkv snapshot status ARGUMENTS``; the exit code."""
+    """Runs ``raftkv snapshot status ARGUMENTS`` and returns the exit code."""
     return answer(status_parser(), arguments, _status)
 
 
 def status_parser() -> argparse.ArgumentParser:
-    """Its arguments."""
+    """Returns the argument parser of ``raftkv snapshot status``."""
     parser = argparse.ArgumentParser(
         prog="raftkv snapshot status",
         description="Checks a file's digest, and reads every record in it. Exit codes: docs/reference/exit-codes.md.",
@@ -99,7 +99,7 @@ def status_parser() -> argparse.ArgumentParser:
 
 
 def answer(parser: argparse.ArgumentParser, arguments: Sequence[str], run: Any) -> int:
-    """Runs it, and turns what goes wrong into a sentence and an exit code."""
+    """Parses the arguments, calls `run`, and returns the exit code. Expected errors are printed as one line."""
     try:
         chosen = parser.parse_args(arguments)
     except SystemExit as end:
@@ -120,7 +120,7 @@ def answer(parser: argparse.ArgumentParser, arguments: Sequence[str], run: Any) 
     except (lmdb.Error, StoreError) as error:
         text, code = f"the database that the snapshot is tried with cannot be written: {error}", EXIT_UNUSABLE
     except BrokenPipeError:
-        raise  # whoever was to read has gone
+        raise  # the reader of standard output has exited
     except OSError as error:
         text, code = repairs.sentence(error), EXIT_UNUSABLE
     print(f"{parser.prog}: {text}", file=sys.stderr)
@@ -154,14 +154,20 @@ def _refuse_existing(chosen: argparse.Namespace) -> None:
 
 
 def _end(number: int, _frame: object) -> NoReturn:
-    """What is half saved goes. And the first process of a container is not ended by a signal that it does not heed."""
+    """Handles SIGTERM by raising `SystemExit`, so that a partly saved file is deleted.
+
+    A handler is also required because PID 1 of a container ignores signals that it does not handle.
+    """
     sys.exit(128 + number)
 
 
 @contextmanager
 def _without_writes(chosen: argparse.Namespace, endpoints: list[str], login: tuple[str, str]) -> Iterator[int]:
-    """The cluster refuses writes, and goes on so; its last revision. What fails leaves it as it was: a snapshot that
-    was saved before may be in use already."""
+    """Fences the cluster against writes, and yields its final revision. On success, the fence stays active.
+
+    On failure, the fence is lifted unless it was already active before. In that case an earlier snapshot may already be
+    in use.
+    """
     urls = tuple(_url(one, chosen) for one in endpoints)
     remote = Remote(Access("the cluster", urls, chosen.cacert, chosen.cert, chosen.key, *login, chosen.token_file))
     try:
@@ -178,7 +184,10 @@ def _without_writes(chosen: argparse.Namespace, endpoints: list[str], login: tup
 
 
 def _save_to(chosen: argparse.Namespace, endpoints: list[str], login: tuple[str, str], last: int) -> Saved:
-    """What was saved. One that does not reach the revision `last` is refused."""
+    """Saves a snapshot to a local file or to S3, and returns the result.
+
+    Raises `RemoteError` if the snapshot's revision is lower than `last`.
+    """
     if is_remote(chosen.file):
         with TemporaryDirectory(prefix="raftkv-save-") as own:
             path = Path(own) / "snapshot.db"
@@ -204,13 +213,13 @@ def _marked(place: str, quorum: bool) -> Iterator[None]:
 def _save_here(
     path: Path, endpoints: list[str], login: tuple[str, str], chosen: argparse.Namespace, last: int
 ) -> Saved:
-    """Saves to a file of this host."""
+    """Saves a snapshot to a local file, which gets its final name only after the checks. Returns the result."""
     part = path.with_name(path.name + PART)
     make_folder(path.parent)
     try:
         endpoint, quorum = _fetch_first(endpoints, part, login, chosen)
         found = SnapshotFile(part, has_digest=True)
-        if found.revision < last:  # of a member that had lost the others
+        if found.revision < last:  # the snapshot came from a member that is cut off from the others
             raise RemoteError(
                 f"the cluster is at revision {last}, and {endpoint} at {found.revision} only: name another member first"
             )
@@ -269,7 +278,7 @@ def _url(endpoint: str, chosen: argparse.Namespace) -> str:
 
 
 class AloneError(Exception):
-    """A member has lost the others, so that newer writes may be missing in what it has."""
+    """A member has no quorum, so its data may lack newer writes."""
 
     def __init__(self, applied_index: int = 0) -> None:
         super().__init__()
@@ -284,8 +293,11 @@ def fetch(
     alone: bool = True,
     token_file: Path | None = None,
 ) -> bool:
-    """Writes a cluster's snapshot to a file, synced; whether the member had a quorum. Without `alone` that is needed:
-    `AloneError`. `grpc.RpcError`, or `OSError`; then the file is not whole."""
+    """Downloads a member's snapshot to `path`, syncs the file, and returns whether the member had a quorum.
+
+    If `alone` is false, a member without a quorum raises `AloneError`. After `grpc.RpcError` or `OSError`, the file is
+    incomplete.
+    """
     maintenance, credentials = stub("Maintenance", channel), Credentials(token_file, user, password)
 
     def download(metadata: Metadata) -> None:

@@ -1,7 +1,7 @@
-"""Whether a cluster can be made of a backup: it is made, in a folder that goes again, as far as one member can tell.
+"""Verifies that a backup can be restored, by building one member's backend from it in a temporary directory.
 
-That every record can be read and is in its place, that the index can be built, and that each key's lease exists, is
-what the store checks whenever it opens: it is opened here on all that the backup holds.
+The store is then opened on that backend. Opening it always checks that every record is readable and in the right
+position, that the index can be built, and that each key's lease exists.
 """
 
 from __future__ import annotations
@@ -18,8 +18,11 @@ from raftkv_node.store.hashing import hash_records
 
 @dataclass(frozen=True, slots=True)
 class Contents:
-    """What a member restored from the backup has. `hash`: as HashKV of such a member, and of the one that RaftKV's
-    backup is of, at this revision."""
+    """A summary of the data that a member restored from the backup would have.
+
+    `hash` is such a member's HashKV at `revision`. For a RaftKV backup, it also equals the HashKV of the backed-up
+    member at that revision.
+    """
 
     revision: int
     compact_revision: int
@@ -32,10 +35,15 @@ class Contents:
 
 
 def verify(source: Source, scratch: Path | None = None, hash_at: tuple[int, int] | None = None) -> Contents:
-    """Reads all of it. `StoreCorrupt`: no member could start on it; and what reading it raises. The scratch folder is
-    where the system keeps such (`TMPDIR`), and takes as much room as a member would.
+    """Reads the entire backup into a temporary backend, and returns a summary of its contents.
 
-    `hash_at` is a revision and a compact revision. The hash is then that of a member which has compacted that far."""
+    Raises `StoreCorrupt` if no member could start on it, and propagates errors from reading `source`. The backend needs
+    as much space as a member's. It is created under `scratch`, which defaults to the system's temporary directory
+    (`TMPDIR`).
+
+    `hash_at` is a revision and a compact revision. If it is set, the hash is that of a member that has compacted that
+    far.
+    """
     with TemporaryDirectory(prefix="raftkv-verify-", dir=scratch) as own:
         folder = Path(own) / "backend"
         build(source, folder)

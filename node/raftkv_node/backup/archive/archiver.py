@@ -56,7 +56,7 @@ _POLL_SECONDS: Final = 0.2
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """Intervals and retention."""
+    """The archiver's intervals and retention settings."""
 
     every_seconds: float = 5.0
     base_every_seconds: float = 86400.0

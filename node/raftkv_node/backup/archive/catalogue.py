@@ -1,4 +1,4 @@
-"""What an archive holds, as its names tell it, and which states can be had from it."""
+"""Lists an archive's contents from its file names, and derives the ranges that can be restored."""
 
 from __future__ import annotations
 
@@ -24,13 +24,13 @@ _SEGMENT = re.compile(r"log/(\d+)-(\d+)-(\d+)-(\d+)-(\d+)-(\d+)\.entries")
 
 
 def moment(milliseconds: int) -> str:
-    """A time for people."""
+    """Formats Unix milliseconds as an ISO 8601 time in UTC."""
     return datetime.fromtimestamp(milliseconds / 1000, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
 
 
 @dataclass(frozen=True, order=True, slots=True)
 class Base:
-    """A snapshot: the state of the entry at `index`, which was there at `time` (Unix milliseconds)."""
+    """An archived snapshot: the state after the entry at `index`, taken at `time` (Unix milliseconds)."""
 
     term: int
     index: int
@@ -48,8 +48,11 @@ class Base:
 
 @dataclass(frozen=True, slots=True)
 class Segment:
-    """The entries `first` to `last`. `revision` is the store's behind them, and all that was acknowledged at `time` is
-    in them or before; 0: that was not known, since more was there already."""
+    """An archived file with the log entries `first` to `last`.
+
+    `revision` is the store's revision after the last entry. Every write acknowledged by `time` is in this segment or an
+    earlier one. Both are 0 (unknown) if the cluster already had more entries.
+    """
 
     first: int
     last: int
@@ -72,12 +75,12 @@ class Segment:
 
 @dataclass(frozen=True, slots=True)
 class Chain:
-    """A snapshot and the segments that go on from it, without a gap."""
+    """A snapshot and the segments that continue it without a gap."""
 
     base: Base
     segments: Sequence[Segment]
     complete: int = 0
-    """Up to this time nothing has come behind the last of them, as far as that was noted."""
+    """The latest recorded time at which the cluster had no entry after the end of this chain, or 0."""
 
     @property
     def index(self) -> int:
@@ -89,12 +92,12 @@ class Chain:
 
     @property
     def revision(self) -> int:
-        """The newest that is known to be in it."""
+        """The newest revision that the chain is known to contain."""
         return max([self.base.revision, *(one.revision for one in self.segments)])
 
     @property
     def time(self) -> int:
-        """All up to here is in it."""
+        """The time (Unix milliseconds) up to which the chain contains every acknowledged write."""
         return max([self.complete, self.base.time, *(one.time for one in self.segments)])
 
     def __str__(self) -> str:
@@ -102,7 +105,7 @@ class Chain:
 
 
 class Catalogue:
-    """What is there."""
+    """A listing of an archive's snapshots and segments."""
 
     def __init__(
         self,
@@ -112,7 +115,7 @@ class Catalogue:
         complete: tuple[int, int, int],
         anchored: Iterable[Base] = (),
     ) -> None:
-        """`complete`: (index, term, time), behind that entry nothing had come then."""
+        """`complete` is (index, term, time), and means that this entry was still the cluster's last at that time."""
         self.cluster_id = cluster_id
         self.bases = sorted(bases)
         self.segments = sorted(segments, key=lambda one: (one.first, one.last_term, one.last))
@@ -126,8 +129,11 @@ class Catalogue:
         return max(files, key=lambda one: one.index, default=None)
 
     def chain(self, base: Base) -> Chain:
-        """All that follows from a snapshot. Where two histories part (a cluster that was forced to go on with less), it
-        is the later one."""
+        """Returns the chain that starts at the snapshot `base`.
+
+        If the history forks, the branch with the higher term is used. That happens after a cluster was forced to
+        continue with a shorter log.
+        """
         found: list[Segment] = []
         index, term = base.index, base.term
         follows: dict[int, list[Segment]] = {}
@@ -136,7 +142,7 @@ class Catalogue:
         firsts = sorted(follows)
         while True:
             fitting = [one for one in follows.get(index + 1, ()) if one.previous_term == term]
-            if not fitting:  # of several archives that run at once, one may have cut it elsewhere
+            if not fitting:  # concurrent archivers may have split the log at different entries
                 fitting = [
                     one
                     for first in firsts
@@ -152,11 +158,12 @@ class Catalogue:
         return Chain(base, found, self._complete[2] if self._complete[:2] == (index, term) else 0)
 
     def newest(self) -> Chain | None:
-        """The chain of the newest snapshot."""
+        """Returns the chain of the newest snapshot, or None if there is no snapshot."""
         return self.chain(self.bases[-1]) if self.bases else None
 
     def chains(self) -> list[Chain]:
-        """What can be restored: those of several snapshots that lie in one are told once."""
+        """Returns the restorable chains. Of consecutive chains that end at the same entry, only the oldest is
+        listed."""
         result: list[Chain] = []
         for base in self.bases:
             chain = self.chain(base)
@@ -169,7 +176,7 @@ class Catalogue:
 
 
 def read(storage: Storage) -> Catalogue:
-    """`NotStored`: there is no archive."""
+    """Lists the archive in `storage`. Raises `NotStored` if there is no archive."""
     cluster_id = int(_document(storage, ARCHIVE)["cluster_id"], 16)
     names = [one.name for one in storage.list(BASES)]
     bases, anchored = (
@@ -201,7 +208,7 @@ def _document(storage: Storage, name: str) -> dict[str, str]:
 
 
 def claim(storage: Storage, cluster_id: int) -> None:
-    """Makes a place the archive of a cluster. `StorageError`: it is another's."""
+    """Marks the location as this cluster's archive. Raises `StorageError` if it belongs to another cluster."""
     try:
         owner = int(_document(storage, ARCHIVE)["cluster_id"], 16)
     except NotStored:
@@ -215,6 +222,6 @@ def claim(storage: Storage, cluster_id: int) -> None:
 
 
 def tell_complete(storage: Storage, index: int, term: int, time: int) -> None:
-    """Notes that nothing has come behind an entry up to a moment."""
+    """Records that the entry (`index`, `term`) was still the cluster's last entry at `time`."""
     told = {"format": FORMAT, "index": index, "term": term, "time": time}
     storage.put_bytes(COMPLETE, encode_document(told))

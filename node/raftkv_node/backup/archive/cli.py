@@ -1,4 +1,4 @@
-"""``raftkv archive``: keeps an archive of a running cluster, and says what is in one."""
+"""``raftkv archive``: continuously archives a running cluster, or reports the contents of an archive."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def _count(text: str) -> int:
 
 
 def make_parser() -> argparse.ArgumentParser:
-    """The arguments of ``raftkv archive``."""
+    """Returns the argument parser of ``raftkv archive``."""
     parser = argparse.ArgumentParser(
         prog="raftkv archive",
         description="Stores snapshots of a running cluster and its log since, so that any revision or moment can be "
@@ -77,7 +77,7 @@ def make_parser() -> argparse.ArgumentParser:
 
 
 def main(arguments: Sequence[str]) -> int:
-    """``raftkv archive ARGUMENTS``; the exit code."""
+    """Runs ``raftkv archive ARGUMENTS`` and returns the exit code."""
     if arguments[:1] == ["status"]:
         return _status(arguments[1:])
     parser = make_parser()
@@ -96,7 +96,8 @@ def main(arguments: Sequence[str]) -> int:
     for number in (signal.SIGTERM, signal.SIGINT):
         signal.signal(number, lambda *_: stop.set())
     try:
-        target.channel(endpoints[0]).close()  # An unreadable certificate is an error at the start, and retried later.
+        # An unreadable certificate is fatal at startup. Later, the error is retried.
+        target.channel(endpoints[0]).close()
         log = partial(print, "raftkv archive:", file=sys.stderr, flush=True)
         storage = open_storage(chosen.place)
         archiver = Archiver(Members(target, credentials), storage, plan, log)
@@ -126,7 +127,7 @@ def _credentials(chosen: argparse.Namespace) -> Credentials:
 
 
 def status_parser() -> argparse.ArgumentParser:
-    """The arguments of ``raftkv archive status``."""
+    """Returns the argument parser of ``raftkv archive status``."""
     parser = argparse.ArgumentParser(prog="raftkv archive status", description="What can be restored from an archive.")
     parser.add_argument("place", metavar="FROM")
     add_json(parser)
@@ -134,7 +135,7 @@ def status_parser() -> argparse.ArgumentParser:
 
 
 def _status(arguments: Sequence[str]) -> int:
-    """``raftkv archive status``."""
+    """Runs ``raftkv archive status``, which prints the restorable ranges, and returns the exit code."""
     try:
         chosen = status_parser().parse_args(arguments)
     except SystemExit as end:

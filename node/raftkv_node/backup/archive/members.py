@@ -28,7 +28,10 @@ class ClusterError(Exception):
 
 
 class Members:
-    """Not thread-safe. A `Snapshot` has its own connection and can be read by another thread."""
+    """A client for the members of the archived cluster, with failover between endpoints.
+
+    It is not thread-safe. A `Snapshot` has its own connection and can be read by another thread.
+    """
 
     def __init__(self, target: Target, credentials: Credentials) -> None:
         self._target = target
@@ -37,7 +40,10 @@ class Members:
         self._channel: grpc.Channel | None = None
 
     def _call(self, rpc: Callable[[grpc.Channel, Metadata], _Result]) -> _Result:
-        """Every failure closes the connection, so that the next attempt reads the certificate files again."""
+        """Runs `rpc` on each endpoint in turn until it succeeds. Raises `ClusterError` if all endpoints fail.
+
+        Every failure closes the connection, so that the next attempt reads the certificate files again.
+        """
         failures = []
         for _ in self._target.endpoints:
             endpoint = self._target.endpoints[self._at]

@@ -49,7 +49,10 @@ class DrillResults:
 
 @dataclass(slots=True, eq=False)
 class Progress:
-    """Written by the archiver and the drill, read by the HTTP server. Related values are replaced together."""
+    """The archiver's status. The archiver and the drill write it, and the HTTP server reads it.
+
+    Related values are replaced together.
+    """
 
     cluster_id: int = 0
     restorable: Restorable | None = None

@@ -1,9 +1,11 @@
-"""A state of the past, made again: the newest snapshot before it, and the archived entries behind that, applied by the
-store itself, in the same order.
+"""Reconstructs a past state of the cluster from an archive (point-in-time restore).
 
-Revisions, leases, users and compactions are as they were, because applying is deterministic, and a snapshot holds all
-that it depends on. Each member of a new cluster makes the state anew from whatever snapshot is the newest then: the
-records that a compaction gave up are gone before it is handed on, so that all of them have the same.
+The newest snapshot before the requested point is loaded, and the store itself applies the archived entries after it, in
+order. Revisions, leases, users and compactions are reproduced exactly, because applying is deterministic and a snapshot
+holds all the state that it depends on.
+
+Each member of a new cluster reconstructs the state separately, possibly from a different snapshot. Compacted records
+are therefore physically removed before the state is returned, so that all members get identical data.
 """
 
 from __future__ import annotations
@@ -44,30 +46,33 @@ _AHEAD: Final = 8
 _TAIL_BYTES: Final = 2 << 20
 """The end of the log that is fetched first. It covers the small segments that an archiver will merge and delete."""
 _TRIES: Final = 5
-"""For an archive that changes while it is looked at."""
+"""Maximum number of restore attempts when files disappear from the archive during the restore."""
 
 
 @dataclass(frozen=True, slots=True)
 class Point:
-    """Where to stop: at the newest revision that is at most `revision`, or at what was there at `time` (Unix
-    milliseconds). None of them: at the end."""
+    """The point to restore: the newest revision up to `revision`, or the state at `time` (Unix milliseconds).
+
+    If both are 0, the point is the end of the archive.
+    """
 
     revision: int = 0
     time: int = 0
 
 
 def parse_time(text: str) -> int:
-    """Unix milliseconds of a time as people type it: in ISO 8601, in UTC unless it says a zone. `ValueError`."""
+    """Parses an ISO 8601 time into Unix milliseconds. The zone defaults to UTC. Raises `ValueError` if it is
+    invalid."""
     found = datetime.fromisoformat(text)
     return round((found if found.tzinfo is not None else found.replace(tzinfo=UTC)).timestamp() * 1000)
 
 
 class OutOfReach(StorageError):
-    """The archive does not have that point. The text says which ones it has."""
+    """The archive does not cover the requested point. The message lists the ranges that it covers."""
 
 
 class _Gone(Damaged):
-    """A file that was there a moment ago: it was replaced, or was too old."""
+    """A listed file no longer exists, because the archiver has merged or pruned it."""
 
 
 class Blended(Damaged):
@@ -82,10 +87,13 @@ class Blended(Damaged):
 
 
 class PastState:
-    """What a cluster held: a `Source` of `backup.restore`. Made by `restored`."""
+    """A past state of a cluster, as yielded by `restored`. It implements `backup.restore.Source`."""
 
     def __init__(self, folder: Path, store: Store, last_revision: int) -> None:
-        """Without what is beyond a revision (0: all of it): a step after another cluster brings many at once."""
+        """Exposes the store's data up to `last_revision`, or all of it if that is 0.
+
+        The store can be beyond `last_revision`, because one entry from `raftkv follow` applies many revisions at once.
+        """
         self.revision = min(store.revision, last_revision or store.revision)
         self.compact_revision = store.compact_revision
         self.index, self.term = store.applied_index, store.applied_term
@@ -100,7 +108,7 @@ class PastState:
             yield txn.cursor(env.open_db(name, txn=txn, create=False))
 
     def records(self) -> Iterator[tuple[bytes, bytes]]:
-        """In the order of their revisions."""
+        """Yields (record ID, record) in revision order, up to `revision`."""
         with self._database(b"revisions") as cursor:
             for rid, record in cursor:
                 if main_of(rid) > self.revision:
@@ -108,14 +116,14 @@ class PastState:
                 yield rid, record
 
     def leases(self) -> Iterator[tuple[int, int, int]]:
-        """Id, seconds granted, seconds left."""
+        """Yields (lease ID, granted TTL, remaining TTL) for each lease, in seconds."""
         with self._database(b"leases") as cursor:
             for key, value in cursor:
                 granted, left, _ = LEASE.unpack(value)
                 yield signed(LEASE_ID.unpack(key)[0]), granted, left
 
     def accounts(self) -> Mapping[bytes, bytes]:
-        """As they are stored."""
+        """Returns the users, roles and auth settings in the backend's storage format."""
         with self._database(b"accounts") as cursor:
             return dict(cursor)
 
@@ -124,17 +132,20 @@ class PastState:
 def restored(
     storage: Storage, point: Point, scratch: Path | None = None, found: Catalogue | None = None
 ) -> Iterator[PastState]:
-    """The state at a point, in a folder below `scratch` (by default the system's) that goes in the end.
+    """Yields the cluster's state at `point`, reconstructed in a temporary directory that is deleted on exit.
 
-    `found` is an earlier listing to restore from, as long as its files exist.
-
-    `OutOfReach`, `Damaged`, or another `StorageError`."""
+    The directory is created under `scratch`, which defaults to the system's temporary directory. `found` is an earlier
+    listing to restore from, as long as its files exist. Raises `OutOfReach`, `Damaged` or another `StorageError`.
+    """
     with tempfile.TemporaryDirectory(prefix="raftkv-restore-", dir=scratch) as own:
         yield _made_in_the_end(storage, point, Path(own) / "backend", found)
 
 
 def _made_in_the_end(storage: Storage, point: Point, folder: Path, found: Catalogue | None) -> PastState:
-    """The archive may be written to, and cleared, meanwhile."""
+    """Restores `point` into `folder`, and retries with a new listing if a file has disappeared.
+
+    A running archiver may add and delete files during the restore.
+    """
     for left in reversed(range(_TRIES)):
         try:
             found = found or catalogue.read(storage)
@@ -150,7 +161,7 @@ def _made_in_the_end(storage: Storage, point: Point, folder: Path, found: Catalo
 
 
 def _made(storage: Storage, found: Catalogue, point: Point, folder: Path) -> PastState:
-    """From the newest snapshot before the point that is whole."""
+    """Restores `point` into `folder`, starting from the newest intact snapshot at or before the point."""
     bases = [
         one
         for one in reversed(found.bases)
@@ -182,7 +193,7 @@ def _made(storage: Storage, found: Catalogue, point: Point, folder: Path) -> Pas
 
 
 class _Ends(Exception):
-    """The chain is shorter than the way to the point."""
+    """The chain ends before the requested point."""
 
 
 def _check_unlinked(storage: Storage, found: Catalogue, chain: Chain, point: Point, folder: Path) -> None:
@@ -252,7 +263,7 @@ def _check_revision(storage: Storage, chain: Chain, segment: Segment, store: Sto
 
 
 def _explained(what: str, error: StoreError) -> StorageError:
-    """Whose fault it is."""
+    """Converts a store error into `Newer`, `Damaged` or, for a fixable local problem, `StorageError`."""
     if isinstance(error, NewerRelease):
         return Newer(str(error))
     if isinstance(error, StoreUnusable):
@@ -274,7 +285,7 @@ def _take_base(storage: Storage, cluster_id: int, base: Base, folder: Path) -> N
 
 
 class _Into(RawIOBase):
-    """A snapshot's sink as a file."""
+    """Adapts a `SnapshotSink` to a writable file."""
 
     def __init__(self, sink: SnapshotSink) -> None:
         super().__init__()
@@ -328,7 +339,10 @@ def _fetched(storage: Storage, segments: Sequence[Segment]) -> Iterator[bytes]:
 
 
 def _until(entries: Iterator[Entry], time: int) -> Iterator[Entry]:
-    """Those that were there at a moment: what stands before an entry that says an earlier time, or that one."""
+    """Yields the entries up to and including the last one whose timestamp is at or before `time`.
+
+    An entry without a timestamp is yielded only if such an entry follows it.
+    """
     held: list[Entry] = []
     for entry in entries:
         held.append(entry)
@@ -341,7 +355,7 @@ def _until(entries: Iterator[Entry], time: int) -> Iterator[Entry]:
 
 
 def _time_of(entry: Entry) -> int:
-    """What an entry says of the time; 0: nothing."""
+    """Returns the timestamp that an entry carries, in Unix milliseconds, or 0 if it has none."""
     if entry.type == CONFIG or not commands.holds(entry.data, commands.TIME):
         return 0
     batch = commands.decode_batch(entry.data)
@@ -349,7 +363,10 @@ def _time_of(entry: Entry) -> int:
 
 
 def _forget_compacted(store: Store) -> None:
-    """At once: a day of history that is kept to the end may be more than memory and disk hold."""
+    """Completes a pending compaction immediately.
+
+    A day of history could exceed memory and disk space if it were kept until the end of the replay.
+    """
     while store.compacting:
         if not store.background() and store.compacting:
             _wait_for_commit(store)
@@ -362,7 +379,8 @@ def _wait_for_commit(store: Store) -> None:
 
 
 def _apply(store: Store, entry: Entry, last_revision: int) -> None:
-    """As a member applies it (`server/consensus/applier.py`), but not beyond a revision (0: all of it)."""
+    """Applies an entry as a member would (`server/consensus/applier.py`), but stops at `last_revision` unless it is
+    0."""
     while store.backpressure:
         _wait_for_commit(store)
     if not last_revision or entry.type == CONFIG or not entry.data:
@@ -373,7 +391,8 @@ def _apply(store: Store, entry: Entry, last_revision: int) -> None:
     if store.revision + len(batch.kinds) <= last_revision:
         store.apply(entry.index, entry.term, batch, want_results=False)
         return
-    # The point may lie within: one request after the other, each as if it were the whole entry.
+    # The target revision may be inside this batch, so each request is applied separately, as if it were the whole
+    # entry.
     caller = b""
     for number, (kind, payload) in enumerate(zip(batch.kinds, batch.payloads, strict=True)):
         if kind == commands.CALLER:

@@ -1,4 +1,4 @@
-"""A segment: committed entries of the log that follow each other, with a digest."""
+"""The format of an archive segment: consecutive committed log entries, followed by a SHA-256 digest."""
 
 from __future__ import annotations
 
@@ -14,29 +14,28 @@ from raftkv_node.backup.storage import StorageError
 MAGIC: Final = b"RAFTKVAR"
 VERSION: Final = 1
 HEADER: Final = Struct(">8sIQQQI")
-"""Magic, version, cluster id, index of the first entry, term of the entry before it (0: there is none), number of
-entries."""
+"""Magic, version, cluster ID, index of the first entry, term of the preceding entry (0 if none), entry count."""
 ENTRY: Final = Struct(">QBI")
-"""Term, type, length of the data, which follow."""
+"""Term, type and data length of an entry. The data follows."""
 DIGEST_BYTES: Final = 32
 EXIT_NEWER: Final = 73
 
 
 class Damaged(StorageError):
-    """What is stored is not what was written."""
+    """A stored file is corrupt or incomplete."""
 
     exit_code = 75
 
 
 class Newer(StorageError):
-    """A newer release wrote it."""
+    """A newer release wrote the file, in a format that this release cannot read."""
 
     exit_code = EXIT_NEWER
 
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """One entry of the log."""
+    """A Raft log entry."""
 
     index: int
     term: int
@@ -45,7 +44,7 @@ class Entry:
 
 
 def encode(cluster_id: int, previous_term: int, entries: Sequence[Entry]) -> bytes:
-    """The bytes of a segment; there is at least one entry."""
+    """Returns the encoded segment. `entries` must not be empty."""
     parts = [HEADER.pack(MAGIC, VERSION, cluster_id, entries[0].index, previous_term, len(entries))]
     for entry in entries:
         parts += (ENTRY.pack(entry.term, entry.type, len(entry.data)), entry.data)
@@ -54,7 +53,7 @@ def encode(cluster_id: int, previous_term: int, entries: Sequence[Entry]) -> byt
 
 
 def decode(name: str, data: bytes, cluster_id: int) -> tuple[int, list[Entry]]:
-    """The term of the entry before, and the entries. `Damaged`, `Newer`."""
+    """Decodes a segment, and returns the term of the preceding entry and the entries. Raises `Damaged` or `Newer`."""
     body = data[:-DIGEST_BYTES]
     if (
         data[:8] != MAGIC

@@ -1,7 +1,10 @@
-"""`raftkv follow`: brings a cluster after another one, etcd or RaftKV, and keeps it there until it takes its place.
+"""`raftkv follow`: replicates an etcd or RaftKV cluster (the source) into a replica cluster, until a cutover.
 
-A client of both. From the source it reads a snapshot, and a watch of all keys that was opened before (`source`,
-`spool`); to the cluster that follows it sends what it read as steps (`steps`, and `store/following.py` for what they
-do). Nothing depends on what it keeps itself: killed at any moment and started again it asks the cluster how far it is
-(`follower`). `cutover` ends it: no write slips past, and what both have is compared before the cluster takes writes of
-its own."""
+The command is a client of both clusters. It opens a watch on all keys of the source, and then reads a snapshot
+(`source`, `spool`). It sends the data to the replica cluster in requests called steps (`steps`), which
+`store/following.py` applies.
+
+The command does not depend on any local state. It can be killed at any time, and resumes from the position that the
+replica cluster reports (`follower`). `cutover` ends the replication without losing a write. It compares both clusters
+before the replica cluster accepts writes from clients.
+"""

@@ -1,4 +1,4 @@
-"""`raftkv follow`: the command line."""
+"""The command line of `raftkv follow`."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from .steps import Target
 
 EXIT_REFUSED: Final = 1
 EXIT_UNFINISHED: Final = 2
-"""Of `--cutover`: it is to be run again."""
+"""Exit code of a `--cutover` or `--promote` that did not finish and must be run again."""
 _SIGNALS: Final = (signal.SIGINT, signal.SIGTERM)
 _DESCRIPTION = """Brings an empty cluster after a living one, etcd or RaftKV, and keeps it there: every key with its
 revisions, version and lease. It may be ended and started again at any moment. Meanwhile the cluster answers reads and
@@ -39,7 +39,7 @@ def _urls(text: str) -> tuple[str, ...]:
 
 
 def parser() -> argparse.ArgumentParser:
-    """The flags."""
+    """Returns the argument parser of `raftkv follow`."""
     found = argparse.ArgumentParser(prog="raftkv follow", description=_DESCRIPTION)
     found.add_argument("--source", type=_urls, default=(), metavar="URLS", help="endpoints of the cluster to follow")
     found.add_argument("--endpoints", type=_urls, required=True, metavar="URLS", help="endpoints of the RaftKV cluster")
@@ -94,7 +94,7 @@ def _interrupt_once(*_: object) -> None:
 
 
 def main(arguments: Sequence[str]) -> int:
-    """Runs until it is ended, or until the cluster takes writes of its own."""
+    """Runs `raftkv follow` until it is interrupted or the replica cluster accepts writes. Returns the exit code."""
     try:
         options = parser().parse_args(arguments)
     except SystemExit as end:
@@ -117,7 +117,7 @@ def main(arguments: Sequence[str]) -> int:
         if options.promote:
             promote(target, progress, options.buffer)
             return 0
-        os.umask(0o077)  # a snapshot has all keys, and the hashes of all passwords
+        os.umask(0o077)  # a snapshot contains all keys and all password hashes
         options.buffer.mkdir(parents=True, exist_ok=True)
         source = Source(Remote(there), Rate(options.rate << 20))
         follower = Follower(source, target, options.buffer, options.buffer_size << 20, progress)

@@ -36,7 +36,7 @@ class Endpoint:
         self._was_connected = False
 
     def doubt(self) -> str:
-        """Why the endpoint may still serve clients. Empty if it is closed at this moment."""
+        """Returns the reason why the endpoint may still serve clients, or an empty string if it is closed right now."""
         code = self._call()
         if code not in _NO_ANSWER:
             self._was_connected = True

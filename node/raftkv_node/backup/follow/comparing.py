@@ -1,4 +1,4 @@
-"""Whether two clusters have the same, at one revision."""
+"""Compares the keys and leases of two clusters."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from .source import Source
 PAGE_KEYS: Final = 1000
 READ_SECONDS: Final = 60.0
 TIMES_COMPARED: Final = 10_000
-"""Leases whose granted time is compared, too; of more only which there are."""
+"""Maximum number of leases for which granted TTLs are compared. With more leases, only the IDs are compared."""
 
 
 class Different(RemoteError):
-    """They have not; the text says where."""
+    """The two clusters differ. The message names the difference."""
 
 
 def _read(remote: Remote, **request: Any) -> rpc_pb2.RangeResponse:
@@ -28,7 +28,7 @@ def _read(remote: Remote, **request: Any) -> rpc_pb2.RangeResponse:
 
 
 def keys_at(remote: Remote, revision: int) -> Iterator[kv_pb2.KeyValue]:
-    """Every key with its value at a revision."""
+    """Yields every key-value pair at `revision`, in key order."""
     start = b"\0"
     while True:
         page = _read(remote, key=start, revision=revision, limit=PAGE_KEYS)
@@ -39,8 +39,11 @@ def keys_at(remote: Remote, revision: int) -> Iterator[kv_pb2.KeyValue]:
 
 
 def compare_keys(one: Remote, other: Remote, revision: int, since: int = 0) -> int:
-    """Keys with values, revisions, versions and leases, of all that was changed after `since`, and how many keys there
-    are; the number of those that were compared."""
+    """Compares two clusters at `revision`, and returns the number of keys that were compared in full.
+
+    The total key counts must match. Each key modified after `since` must also have the same value, revisions, version
+    and lease. Raises `Different` otherwise.
+    """
     counts = [_read(remote, key=b"\0", revision=revision, count_only=True).count for remote in (one, other)]
     if counts[0] != counts[1]:
         raise Different(f"at revision {revision} there are {counts[0]} keys at the source, and {counts[1]} here")
@@ -59,7 +62,7 @@ def compare_keys(one: Remote, other: Remote, revision: int, since: int = 0) -> i
 
 
 def compare_leases(one: Source, other: Source) -> int:
-    """Which leases there are, and how long they were granted; their number."""
+    """Compares the lease IDs and granted TTLs of two clusters, and returns the number of leases. Raises `Different`."""
     there, here = set(one.leases()), set(other.leases())
     if there != here:
         raise Different(f"there are {len(there)} leases at the source, and {len(here)} here, or others")

@@ -51,7 +51,8 @@ def check_same_state(source: Remote, replica: Remote, revision: int) -> None:
 
 
 def _hash(remote: Remote, revision: int) -> object:
-    """A value that is equal for equal histories. If the cluster has no hash at the revision, it equals no other.
+    """Returns a value that is equal for equal histories. If the cluster has no hash at the revision, it equals no
+    other.
 
     The call is not retried. `Remote.ask` closes the connection after a timeout, which would end the watch, so a store
     that is too large to be hashed in time would never finish its proof.
@@ -99,7 +100,8 @@ def check_snapshot_continues(snapshot: SnapshotFile, target: Target, scratch: Pa
 
 
 def _contents(target: Target, readable: bool) -> Iterator[tuple[bytes, bytes]]:
-    """Each key of the replica, with the digest of its record, or with the record's ID if values cannot be read."""
+    """Yields each key of the replica with the digest of its record, or with the record's ID if values cannot be
+    read."""
     if readable:
         return ((kv.key, _digest(kv.SerializeToString())) for kv in keys_at(target.remote, target.state.revision))
     return ((key, rid) for rid, key in target.keys())  # noqa: SIM118 (not a mapping)

@@ -1,13 +1,14 @@
-"""The cluster takes the place of its source.
+"""The cutover, in which the replica cluster takes over from its source.
 
-No write slips past: the source is *fenced* (`backup/fence.py`) before its last revision is asked for. Keep-alives go on
-there: a client that holds a lock there believes in it. So no lease ends here until the source is stopped (`closure`).
+No write is lost, because the source is *fenced* (`backup/fence.py`) before its final revision is read. Keep-alives
+still succeed on the source, so a client there still considers its lock valid. No lease may therefore expire in the
+replica cluster until the source is stopped (`closure`). A failure before the takeover request lifts the fence. After
+that request, the fence stays.
 
-What fails before the cluster is told to take over lifts the fence. From then on it stays.
-
-Several of these commands may run at once, or have been killed. Each *claims* the cluster before it raises a fence,
-which has the number of the claim. The cluster takes over for the newest claim alone. So whoever fails lifts his own
-fence and older ones, which nobody needs any more, and never that of the command for which the cluster has taken over.
+Several cutover commands may run at once, and earlier ones may have been killed. Each command *claims* the replica
+cluster before it raises a fence, and the fence's ID contains the claim's number. The cluster takes over only for the
+newest claim. A failing command therefore lifts its own fence and older ones, which are no longer needed. It never lifts
+the fence of the command for which the cluster took over.
 """
 
 from __future__ import annotations
@@ -30,15 +31,17 @@ from .source import Source
 from .steps import FOLLOWING, LOADING, OPENED, TAKING_OVER, Target
 
 LEVEL_REVISIONS: Final = 1000
-"""What is left to be brought over while nobody can write: some tens of milliseconds."""
+"""Maximum lag at which the source is fenced. Replicating the rest blocks writes for some tens of milliseconds."""
 LOOK_SECONDS: Final = 3.0
-"""For so long is asked whether the cluster is open, while the source refuses writes."""
+"""Timeout for checking whether the replica cluster accepts writes. It is short because the source is fenced
+meanwhile."""
 CLAIMS: Final = 1 << 24
-"""Fences are named by the cluster's id, of which they take the place of the last bits."""
+"""Size of the range of claim numbers. A fence's ID is the replica's cluster ID with the claim in the low 24 bits."""
 
 
 class Cutover:
-    """See the module's text."""
+    """Runs a cutover: catches up, fences the source, compares both clusters, and opens the replica cluster for
+    writes."""
 
     def __init__(self, follower: Follower, fence_seconds: float, closed_seconds: float = CLOSED_SECONDS) -> None:
         self._follower = follower
@@ -47,7 +50,7 @@ class Cutover:
         self._say = follower.progress.say
         self._fence_seconds = fence_seconds
         self._fences = range(0)
-        """The names of the fences of all claims up to this command's, which is the last."""
+        """The fence IDs of all claims so far. The last one belongs to this command."""
         self._closure = Closure(self._source.remote.access, closed_seconds, self._say)
         self._fenced = False
         """Whether a fence of this command may be in place."""
@@ -99,14 +102,17 @@ class Cutover:
         self._open(last, began)
 
     def _claim(self) -> None:
-        """From now on the cluster takes over for nobody who came before."""
+        """Takes the next claim number. The replica cluster then rejects a takeover for any earlier claim."""
         here, _ = Source(self._target.remote, self._source.rate).where()
         self._target.step(FOLLOWING, claims=True)
         first = here // CLAIMS * CLAIMS
         self._fences = range(first + 1, first + self._target.state.claim + 1)
 
     def _open(self, last: int, began: float) -> None:
-        """Where it is not known whether the cluster has taken over, the fence has to stay."""
+        """Asks the replica cluster to take over, and lifts the fence if the cluster rejects the request.
+
+        If the outcome is unknown, the fence must stay, and `Unfinished` is raised.
+        """
         try:
             self._target.step(TAKING_OVER, claim=len(self._fences))
         except Unreachable as error:
@@ -120,7 +126,10 @@ class Cutover:
         self._say(f"the cluster takes writes behind revision {last}; none were taken for {paused:.1f} s")
 
     def _check_endpoints(self) -> None:
-        """All of them have to be known, to see that they are closed."""
+        """Raises `RemoteError` if `--source` has fewer endpoints than the source has members.
+
+        Every member's endpoint is needed to verify that the source has stopped.
+        """
         listed = self._source.members()
         known = len(self._source.remote.access.endpoints)
         if known < listed:
@@ -132,7 +141,11 @@ class Cutover:
         return is_known and progress.source_revision - progress.revision <= LEVEL_REVISIONS
 
     def _lift_fence(self) -> None:
-        """And those of older claims; none where the cluster has been opened, be it without a claim (`promote`)."""
+        """Lifts this command's fence and the fences of older claims.
+
+        No fence is lifted if the replica cluster already accepts writes, even if it was opened without a claim
+        (`promote`).
+        """
         with suppress(Unreachable):
             self._target.look(LOOK_SECONDS)
         if self._target.state.phase in (TAKING_OVER, OPENED):
@@ -154,7 +167,11 @@ class Cutover:
             self._say("the source goes on refusing writes: another command or an alarm has it do so")
 
     def _drain(self, deadline: float, compared: int) -> int:
-        """Bring over the rest, and compare it; the source's last revision."""
+        """Replicates the fenced source's remaining changes, compares both clusters, and returns the final revision.
+
+        Only keys modified after the revision `compared` are compared in full. Raises `RemoteError` if the clusters
+        differ or the `deadline` passes.
+        """
         _, last = self._source.where()
         self._follower.run(lambda: time.monotonic() >= deadline or self._target.state.revision >= last)
         self._follower.follow_leases()
@@ -170,8 +187,11 @@ class Cutover:
 
 
 def promote(target: Target, progress: Progress, buffer: Path | None) -> None:
-    """The cluster becomes its own without its source, which may be gone: what it had not sent is missing. A snapshot
-    that has come as a whole is taken in first, if that is not done yet."""
+    """Opens the replica cluster for writes without contacting its source, which may be unavailable.
+
+    Changes that the source had not sent are lost. If a completely downloaded snapshot is only partly loaded, it is
+    loaded first.
+    """
     state = target.look()
     target.source = state.source_cluster_id
     if state.phase == OPENED:

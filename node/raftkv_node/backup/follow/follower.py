@@ -1,4 +1,4 @@
-"""Brings the cluster after its source, from wherever it is, and keeps it there."""
+"""Brings the replica cluster up to date with its source, from any position, and keeps it up to date."""
 
 from __future__ import annotations
 
@@ -31,19 +31,22 @@ from .steps import (
 
 PROGRESS_SECONDS: Final = 1.0
 QUIET_SECONDS: Final = 2.0
-"""A watch tells nothing for longer only where nothing has changed since it began, or nobody is there."""
+"""If the watch is silent for this long, the source's revision is queried directly.
+
+That happens only if nothing has changed since the watch started, or if the source is unreachable.
+"""
 LEASES_SECONDS: Final = 5.0
 RARELY_SECONDS: Final = 10.0
-"""How often is asked for compactions, and for changes of users."""
+"""Interval at which the source is checked for compactions and for changes to users and roles."""
 AGAIN_SECONDS: Final = 1.0
 
 
 class Compacted(Exception):
-    """The source has not any more what comes next here."""
+    """The source has compacted the next revision that the replica cluster needs."""
 
 
 class Follower:
-    """See the module's text."""
+    """Replicates the source into the replica cluster (`target`): loads a snapshot if needed, then follows a watch."""
 
     def __init__(self, source: Source, target: Target, buffer: Path, buffer_bytes: int, progress: Progress) -> None:
         self.source = source
@@ -55,20 +58,22 @@ class Follower:
         self._spool: Spool | None = None
         self._changes = Changes()
         self._leases: dict[int, int] = {}
-        """Leases whose time was told to the cluster."""
+        """Granted TTLs, by lease ID, of the leases that were already sent to the replica cluster."""
         self._next: dict[Callable[[], None], float] = {}
         self._users_at = 0
-        """The source's revision of users and roles that was taken."""
+        """The source's auth revision at which users and roles were last synchronized."""
         self._anew = False
-        """Whether only another snapshot helps."""
+        """Whether a new snapshot must be loaded, because the watch cannot be resumed."""
         self._proven = False
         """Whether the source has shown that it has the replica's history, and no connection has failed since."""
         self._resumed_revision = 0
         """A revision whose first part predates the last proof, and could not be read by it. 0 if there is none."""
 
     def run(self, done: Callable[[], bool]) -> None:
-        """Until `done`, or until the cluster is opened. `RemoteError`: something is refused, and people have to
-        look."""
+        """Replicates until `done` returns true or the replica cluster is opened for writes.
+
+        Transient errors are retried. Raises `RemoteError` for an error that requires an administrator's attention.
+        """
         while not done():
             try:
                 self._run(done)
@@ -85,12 +90,12 @@ class Follower:
 
     def _run(self, done: Callable[[], bool]) -> None:
         state = self.target.look()
-        if state.phase in (OPENED, TAKING_OVER):  # first, since the source may be gone by now
+        if state.phase in (OPENED, TAKING_OVER):  # checked first, because the source may no longer exist
             self.target.source = state.source_cluster_id
             self.progress.say("the cluster has been opened, and follows nobody any more")
             return
         self.target.source, newest = self.source.where()
-        self.source.auth_revision()  # who does not tell it is refused before anything is changed
+        self.source.auth_revision()  # rejects a source without AuthStatus (etcd 3.4) before any change
         if newest < state.revision and state.source_cluster_id == self.target.source:
             raise Diverged(f"the source is at revision {newest}, and the cluster at {state.revision}")
         if self.target.remote.login_refused and state.phase == FOLLOWING:
@@ -136,13 +141,13 @@ class Follower:
             )
 
     def _close(self) -> None:
-        """End the watch, if there is one."""
+        """Closes the watch, if one is open."""
         if self._watch is not None:
             self._watch.close()
         self._watch = self._spool = None
 
     def _open(self, revision: int) -> None:
-        """Watch from a revision on."""
+        """Opens a new watch on the source, starting at `revision`."""
         self._close()
         self._changes = Changes()
         self._spool = Spool(self._buffer / "spool", self._buffer_bytes)
@@ -152,12 +157,12 @@ class Follower:
     # -- a snapshot ---------------------------------------------------------------------------------------------------
 
     def _load(self) -> None:
-        """Take in a snapshot; the watch that goes on behind it is open before the snapshot begins."""
+        """Loads a snapshot of the source. The watch for later changes is opened first, so that none is missed."""
         _, revision = self.source.where()
         self._open(revision + 1)
         path = self._buffer / SNAPSHOT
         snapshot = self.source.snapshot(path)
-        while snapshot.revision < revision:  # of a member that lags
+        while snapshot.revision < revision:  # the snapshot came from a lagging member
             snapshot = self.source.snapshot(path)
         resumes = self.target.state.phase == LOADING and any(self.target.state.position)
         try:
@@ -171,10 +176,13 @@ class Follower:
         if resumes or self._resumed_revision:
             self._prove_resumed()
 
-    # -- what changes -------------------------------------------------------------------------------------------------
+    # -- live changes -------------------------------------------------------------------------------------------------
 
     def follow(self, done: Callable[[], bool]) -> None:
-        """Bring over what the source changes, until `done`. `Compacted`: that is not to be had any more."""
+        """Replicates the source's changes until `done` returns true.
+
+        Raises `Compacted` if the source has already compacted the next changes.
+        """
         self.progress.reached(self.target.state.revision)
         if self._watch is None:
             self._open(self.target.state.revision + 1)
@@ -201,7 +209,7 @@ class Follower:
         self.progress.source_at(response.header.revision)
 
     def _send(self) -> None:
-        """What is whole, without what a snapshot or another process has brought."""
+        """Sends the complete revisions, except for records that a snapshot or another process has already delivered."""
         records = self._changes.take()
         self._tell_new_leases()
         while records := [one for one in records if self._is_next(one[0])]:
@@ -214,7 +222,10 @@ class Follower:
         self.progress.reached(self.target.state.revision)
 
     def _tell_new_leases(self) -> None:
-        """A lease comes before the keys that live by it; one that has ended since has some time of its own."""
+        """Sends the leases that newly received keys are attached to, which must happen before the keys are sent.
+
+        A lease that has already expired at the source is not sent. The replica cluster gives it a default TTL.
+        """
         named, self._changes.leases = self._changes.leases, set()
         new = [one for one in named if one and one not in self._leases][:LEASES_AT_ONCE]
         if new:
@@ -223,12 +234,12 @@ class Follower:
             self._leases.update(told)
 
     def _is_next(self, rid: bytes) -> bool:
-        """Whether a record is behind what the cluster has."""
+        """Returns whether the record ID is after the replica cluster's current position."""
         state = self.target.state
         return rid > state.position and main_of(rid) > state.revision
 
     def _look_around(self) -> None:
-        """What a watch does not tell."""
+        """Runs the periodic checks that are due, for state that the watch does not report."""
         now = time.monotonic()
         for look, seconds in (
             (self._ask_progress, PROGRESS_SECONDS),
@@ -249,7 +260,10 @@ class Follower:
         self.progress.tell()
 
     def _look_at_cluster(self) -> None:
-        """Somebody else may have opened it. It is told how far the source is, and that this is known."""
+        """Raises `Overtaken` if the replica cluster no longer follows, for example because another command opened it.
+
+        Otherwise it reports the source's revision to the cluster, which also shows that this information is current.
+        """
         if self.target.look().phase != FOLLOWING:
             raise Overtaken(f"{self.target.remote.access.name} does not follow any more")
         self.target.step(FOLLOWING, source_revision=self.progress.source_revision)
@@ -261,8 +275,10 @@ class Follower:
             self.target.step(FOLLOWING, compact_revision=compacted)
 
     def follow_leases(self) -> None:
-        """Which leases there are, and for how long they were granted."""
-        here = set(self._here())  # first: another command may bring one meanwhile that was granted a moment ago
+        """Synchronizes the set of leases and their granted TTLs from the source to the replica cluster."""
+        # Read the replica first. Another command may concurrently add a newly granted lease, which must not be taken
+        # for expired.
+        here = set(self._here())
         there = set(self.source.leases())
         self._leases = {lease: ttl for lease, ttl in self._leases.items() if lease in there and lease in here}
         new = [lease for lease in there if lease not in self._leases][:LEASES_AT_ONCE]
@@ -273,11 +289,11 @@ class Follower:
             self.target.step(FOLLOWING, ended_leases=some)
 
     def _here(self) -> list[int]:
-        """The leases that the cluster has."""
+        """Returns the IDs of the replica cluster's leases."""
         return Source(self.target.remote, self.source.rate).leases()
 
     def follow_users(self) -> None:
-        """Only a snapshot has users with their passwords: it is taken when they have changed."""
+        """Copies users and roles if they have changed. That requires a snapshot, the only source of password hashes."""
         there = self.source.auth_revision()
         if there == self._users_at:
             return

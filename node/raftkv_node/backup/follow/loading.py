@@ -1,4 +1,4 @@
-"""Takes in a snapshot of the source, on top of what the cluster has."""
+"""Loads a snapshot of the source into the replica cluster, on top of the data that the cluster already has."""
 
 from __future__ import annotations
 
@@ -18,15 +18,16 @@ from .remote import in_pages
 from .steps import FOLLOWING, LOADING, Record, Target, in_steps
 
 SNAPSHOT: Final = "snapshot.db"
-"""In the buffer's folder: whole, and there until all of it is taken in."""
+"""Name of the snapshot in the buffer directory. The file is always complete, and is kept until it is fully loaded."""
 LEASES_AT_ONCE: Final = 2000
 KEYS_AT_ONCE: Final = 8000
 GONE_AT_ONCE: Final = 1000
-"""Keys that go with one step."""
+"""Maximum number of keys deleted by one step."""
 
 
 def take_in(snapshot: SnapshotFile, target: Target, progress: Progress, buffer: Path) -> dict[int, int]:
-    """All of it; nothing more is needed of the source. The leases, and for how long they were granted."""
+    """Loads the whole snapshot without contacting the source, deletes its file, and returns the granted TTLs by lease
+    ID."""
     progress.say(f"a snapshot at revision {snapshot.revision} is taken in")
     target.step(LOADING, source_revision=snapshot.revision)
     _drop_gone(snapshot, target, buffer / "keys")
@@ -49,8 +50,10 @@ def take_in(snapshot: SnapshotFile, target: Target, progress: Progress, buffer: 
 
 
 def _drop_gone(snapshot: SnapshotFile, target: Target, folder: Path) -> None:
-    """Of what was taken in before, drop the keys whose newest records the snapshot has not any more: they were
-    deleted or changed meanwhile, and what they were changed to comes behind."""
+    """Deletes the previously loaded keys whose newest record is no longer in the snapshot.
+
+    Such a key was deleted or modified at the source in the meantime. Its new value, if any, is loaded afterwards.
+    """
     shutil.rmtree(folder, ignore_errors=True)
     if not any(target.state.position):
         return
@@ -66,13 +69,13 @@ def _drop_gone(snapshot: SnapshotFile, target: Target, folder: Path) -> None:
 
 
 def tell_leases(target: Target, phase: int, leases: list[tuple[int, int]]) -> None:
-    """Grant them in the cluster, or tell their time."""
+    """Creates the leases in the replica cluster, or updates their granted TTLs. `leases` holds (ID, TTL) pairs."""
     for some in in_pages(leases, LEASES_AT_ONCE):
         target.step(phase, leases=[admin_pb2.FollowedLease(id=one, granted_seconds=ttl) for one, ttl in some])
 
 
 def accounts_of(snapshot: SnapshotFile) -> admin_pb2.FollowedAccounts:
-    """Users and roles with their passwords."""
+    """Returns the snapshot's users and roles, including password hashes, as a message for a step."""
     records = [admin_pb2.FollowedAccount(key=key, value=value) for key, value in snapshot.accounts().items()]
     return admin_pb2.FollowedAccounts(records=records)
 
@@ -88,7 +91,7 @@ def _pages(items: Iterator[Record], size: int) -> Iterator[list[Record]]:
 
 
 def _missing(known: Iterator[Record], records: Iterator[Record]) -> Iterator[Record]:
-    """Those of `known` whose ids are not among the records; both are in order."""
+    """Yields the items of `known` whose IDs are not in `records`. Both must be sorted by ID."""
     there = next(records, None)
     for one in known:
         while there is not None and there[0] < one[0]:

@@ -1,4 +1,4 @@
-"""Tells how far it is: on standard output, and as metrics."""
+"""Reports replication progress on standard output and as metrics."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ from prometheus_client import CollectorRegistry, Counter, Gauge, start_http_serv
 
 TOLD_SECONDS: Final = 10.0
 SILENT_SECONDS: Final = 5.0
-"""When the source has not told for so long how far it is, it may have gone on."""
+"""If the source has not reported its revision for this long, the replica cluster is assumed to lag."""
 
 
 class Progress:
-    """For the thread that follows."""
+    """Tracks and reports replication progress. Only the replicating thread may update it."""
 
     def __init__(self, listen: tuple[str, int] | None = None) -> None:
         registry = CollectorRegistry()
@@ -29,7 +29,7 @@ class Progress:
         self.source_revision = 0
         self.revision = 0
         self.heard_at = self._level_at = time.monotonic()
-        """When the source last told how far it is."""
+        """Monotonic time at which the source last reported its revision."""
         self._tell_at = 0.0
         if listen is not None:
             host, port = listen
@@ -37,12 +37,12 @@ class Progress:
 
     @property
     def lag_seconds(self) -> float:
-        """For how long there has, or may have, been something at the source that the cluster does not have."""
+        """The time for which the source has had, or may have had, changes that the replica cluster lacks."""
         seconds = time.monotonic() - self._level_at
         return 0.0 if self.revision >= self.source_revision and seconds < SILENT_SECONDS else seconds
 
     def source_at(self, revision: int) -> None:
-        """The source has told how far it is."""
+        """Records a revision that the source has reported."""
         self.heard_at = time.monotonic()
         if self.revision >= self.source_revision:
             self._level_at = time.monotonic()
@@ -50,14 +50,14 @@ class Progress:
         self._source.set(self.source_revision)
 
     def reached(self, revision: int) -> None:
-        """The cluster has everything up to a revision."""
+        """Records that the replica cluster has all changes up to `revision`."""
         if revision > self.revision and revision >= self.source_revision:
             self._level_at = time.monotonic()
         self.revision = revision
         self._reached.set(revision)
 
     def loaded(self, records: int, revision: int, newest: int) -> None:
-        """So many more records of a snapshot are taken in."""
+        """Counts `records` newly loaded snapshot records, and periodically prints the progress."""
         self._records.inc(records)
         self.source_at(newest)
         if time.monotonic() >= self._tell_at:
@@ -65,12 +65,12 @@ class Progress:
             self.say(f"loading: revision {revision} of {newest}")
 
     def tell(self) -> None:
-        """Say now and then how far it is."""
+        """Prints the current revision and lag, at most once every `TOLD_SECONDS`."""
         if time.monotonic() >= self._tell_at:
             self._tell_at = time.monotonic() + TOLD_SECONDS
             behind = max(0, self.source_revision - self.revision)
             self.say(f"following: revision {self.revision}, {behind} revisions and {self.lag_seconds:.1f} s behind")
 
     def say(self, text: str) -> None:
-        """A line for people."""
+        """Prints a timestamped line on standard output."""
         print(f"{time.strftime('%H:%M:%S')} {text}", flush=True)

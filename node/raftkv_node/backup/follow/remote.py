@@ -1,4 +1,4 @@
-"""A cluster as its clients see it: endpoints that take turns, certificates, a user."""
+"""A gRPC client for an etcd or RaftKV cluster, with endpoint failover, TLS and user authentication."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ _ELSEWHERE: Final = (
     grpc.StatusCode.DEADLINE_EXCEEDED,
     grpc.StatusCode.RESOURCE_EXHAUSTED,
 )
-"""Another endpoint may answer, or this one later."""
+"""Status codes after which a call is retried on the next endpoint."""
 _REFUSALS: Final = (
     grpc.StatusCode.INVALID_ARGUMENT,
     grpc.StatusCode.PERMISSION_DENIED,
@@ -38,11 +38,11 @@ PAUSE_SECONDS: Final = 0.2
 
 
 class RemoteError(Exception):
-    """A cluster cannot be reached, or has refused; the text says which, for people."""
+    """A cluster is unreachable or has rejected a call. The message is meant for the user."""
 
 
 class Unreachable(RemoteError):
-    """No endpoint has answered in time: it may be worth while to try again."""
+    """No endpoint responded in time. A retry may succeed."""
 
 
 class Interrupted(BaseException):
@@ -50,15 +50,15 @@ class Interrupted(BaseException):
 
 
 class Unfinished(RemoteError):
-    """Ended in the middle of a cutover: it is to be run again, or clients may find no cluster that takes writes."""
+    """A cutover stopped midway. It must be run again, or neither cluster may accept writes."""
 
 
 @dataclass(frozen=True)
 class Access:
-    """How to speak to a cluster."""
+    """The endpoints and credentials for connecting to a cluster."""
 
     name: str
-    """For messages."""
+    """The cluster's name in error messages."""
     endpoints: tuple[str, ...]
     cacert: Path | None = None
     cert: Path | None = None
@@ -71,7 +71,7 @@ class Access:
 
     @staticmethod
     def urls(text: str) -> tuple[str, ...]:
-        """A list with commas. `ValueError` says what is wrong with it."""
+        """Parses a comma-separated list of URLs. Raises `ValueError` if it is empty or mixes HTTP and HTTPS."""
         found = tuple(one.strip() for one in text.split(",") if one.strip())
         if not found or len({one.startswith("https://") for one in found}) > 1:
             raise ValueError("endpoints are URLs with commas between them, all http:// or all https://")
@@ -79,7 +79,10 @@ class Access:
 
 
 class Remote:
-    """See the module's text. Of one thread at a time, but for streams that were opened."""
+    """A connection to a cluster that fails over between endpoints and logs in when needed.
+
+    It is not thread-safe, but a stream that was opened on it may be read by another thread.
+    """
 
     def __init__(self, access: Access) -> None:
         self.access = access
@@ -90,13 +93,13 @@ class Remote:
         """Whether the last login failed, so that calls carry only the admin token."""
 
     def close(self) -> None:
-        """End all calls and streams."""
+        """Closes the connection, which cancels all calls and streams."""
         if self._channel is not None:
             self._channel.close()
             self._channel = None
 
     def channel(self) -> grpc.Channel:
-        """The connection to the endpoint whose turn it is."""
+        """Returns the channel to the current endpoint, and creates it if necessary."""
         if self._channel is None:
             access = self.access
             url = access.endpoints[self._at % len(access.endpoints)]
@@ -107,12 +110,12 @@ class Remote:
         return self._channel
 
     def elsewhere(self) -> None:
-        """The next endpoint has its turn."""
+        """Closes the connection and switches to the next endpoint."""
         self.close()
         self._at += 1
 
     def metadata(self) -> tuple[tuple[str, str], ...]:
-        """What says who calls."""
+        """Returns the gRPC metadata that authenticates a call. Logs in first if there is a user but no token."""
         access = self.access
         found: list[tuple[str, str]] = []
         if access.admin_token_file is not None:
@@ -141,9 +144,10 @@ class Remote:
             self.login_refused = True
 
     def ask(self, service: Callable[[grpc.Channel], Any], rpc: str, request: Any, seconds: float = CALL_SECONDS) -> Any:
-        """One call, at whichever endpoint answers. `Unreachable`: none did; `RemoteError`: it was refused.
+        """Makes a unary call, and retries it across the endpoints for up to `seconds`.
 
-        A write may be made twice where the answer to the first was lost.
+        Raises `Unreachable` if no endpoint responds, and `RemoteError` if the call is rejected. A write may be executed
+        twice if the response to the first attempt was lost.
         """
         deadline = time.monotonic() + seconds
         while True:
@@ -154,7 +158,7 @@ class Remote:
                 self._failed(error, rpc, deadline)
 
     def _failed(self, error: grpc.RpcError, rpc: str, deadline: float) -> None:
-        """Come back to try again, or raise."""
+        """Handles a failed call. Returns after a pause if the call should be retried, and raises otherwise."""
         text = f"{self.access.name}: {rpc}: {error.details() or error.code().name}"
         outdated = "auth token" in text or "revision of auth store is old" in text or "user name is empty" in text
         if self.access.user and (outdated or error.code() == grpc.StatusCode.UNAUTHENTICATED):
@@ -169,7 +173,7 @@ class Remote:
 
 
 def connect(url: str, cacert: Path | None, cert: Path | None, key: Path | None) -> grpc.Channel:
-    """To one endpoint. `OSError`: a certificate or the key cannot be read."""
+    """Returns a channel to one endpoint. Raises `OSError` if a certificate or the key cannot be read."""
     address, named = grpc_target(url.partition("://")[2].rstrip("/") if "://" in url else url)
     if not url.startswith("https://"):
         return grpc.insecure_channel(address, _OPTIONS)
@@ -178,12 +182,15 @@ def connect(url: str, cacert: Path | None, cert: Path | None, key: Path | None) 
 
 
 def bearer(token_file: Path) -> tuple[str, str]:
-    """What shows the members' admin token, read anew each time: it may have been renewed. `OSError`: it cannot be."""
+    """Returns the metadata entry that carries the members' admin token.
+
+    The file is read on every call, because the token may have been rotated. Raises `OSError` if it cannot be read.
+    """
     return "authorization", f"Bearer {read_token(token_file)}"
 
 
 def log_in(channel: grpc.Channel, user: str, password: str) -> str:
-    """A token, or nothing where nobody has to log in. `grpc.RpcError`: he may not."""
+    """Logs in and returns the token, or an empty string if auth is disabled. Raises `grpc.RpcError` on failure."""
     request = rpc_pb2.AuthenticateRequest(name=user, password=password)
     try:
         return str(stub("Auth", channel).Authenticate(request, timeout=CALL_SECONDS).token)
@@ -194,16 +201,19 @@ def log_in(channel: grpc.Channel, user: str, password: str) -> str:
 
 
 def stub(service: str, channel: grpc.Channel) -> Any:
-    """The calls of one of etcd's services."""
+    """Returns the client stub of the etcd service with the given name."""
     return getattr(rpc_pb2_grpc, f"{service}Stub")(channel)
 
 
 def told(error: grpc.RpcError, access: Access) -> RemoteError:
-    """What ended a stream. One that breaks is told in many ways."""
+    """Converts a stream's error into `RemoteError` for a known rejection, and into `Unreachable` otherwise.
+
+    `Unreachable` is the default, because a broken stream is reported with many different status codes.
+    """
     kind = RemoteError if error.code() in _REFUSALS else Unreachable
     return kind(f"{access.name}: {error.details() or error.code().name}")
 
 
 def in_pages(items: Sequence[Any], size: int) -> list[Sequence[Any]]:
-    """So many at a time."""
+    """Splits `items` into pages of at most `size` items."""
     return [items[at : at + size] for at in range(0, len(items), size)]

@@ -1,4 +1,4 @@
-"""The cluster that is followed: all that is asked of it."""
+"""The calls that `raftkv follow` makes to the source cluster."""
 
 from __future__ import annotations
 
@@ -22,20 +22,20 @@ from .spool import Spool
 
 _WATCH: Final = "/etcdserverpb.Watch/Watch"
 _NO_KEY: Final = b"\xffraftkv-follow"
-"""A watch of it tells up to where history is compacted, and nothing else."""
+"""A key that is not expected to exist. A watch on it reports the compact revision and no events."""
 _ASKED_AT_ONCE: Final = 16
 WATCH_REQUEST: Final = rpc_pb2.WatchRequest
 
 
 class Rate:
-    """So many bytes a second, on average over a second."""
+    """Limits throughput to a number of bytes per second, averaged over one second. 0 means no limit."""
 
     def __init__(self, bytes_per_second: int) -> None:
         self._bytes_per_second = bytes_per_second
         self._free_at = 0.0
 
     def spend(self, size: int) -> None:
-        """Wait until so much may be read."""
+        """Accounts for `size` bytes, and sleeps as long as the limit requires."""
         if not self._bytes_per_second:
             return
         now = time.monotonic()
@@ -45,11 +45,11 @@ class Rate:
 
 
 class Watch:
-    """A watch of all keys from a revision on, whose responses go to a spool."""
+    """A watch on all keys from a start revision. A background thread writes its responses to a spool."""
 
     def __init__(self, remote: Remote, start_revision: int, spool: Spool, rate: Rate) -> None:
         self.ended: RemoteError | None = None
-        """Why there is nothing more behind what is in the spool."""
+        """The error that ended the watch, or None while it runs. The spool may still hold earlier responses."""
         self._remote = remote
         self._spool = spool
         self._rate = rate
@@ -70,16 +70,17 @@ class Watch:
         daemon("watch", self._read).start()
 
     def wait_created(self) -> None:
-        """From now on nothing is missed, whatever is compacted."""
+        """Blocks until the source has created the watch. From then on, a compaction cannot make it silently miss
+        events."""
         if not self._created.wait(CALL_SECONDS) or self.ended is not None:
             raise self.ended or RemoteError(f"{self._remote.access.name}: no watch could be opened")
 
     def ask_progress(self) -> None:
-        """The source is to say how far it is."""
+        """Requests a progress notification with the source's current revision."""
         self._requests.put(WATCH_REQUEST(progress_request=rpc_pb2.WatchProgressRequest()))
 
     def close(self) -> None:
-        """End it. What is in the spool stays."""
+        """Cancels the watch. Responses that are already in the spool remain readable."""
         self._requests.put(None)
         self._call.cancel()
         self._spool.close()
@@ -97,7 +98,7 @@ class Watch:
 
 
 class Source:
-    """See the module's text."""
+    """Reads from a cluster through the etcd API: its revision, watches, snapshots, leases and auth state."""
 
     def __init__(self, remote: Remote, rate: Rate) -> None:
         self.remote = remote
@@ -107,16 +108,17 @@ class Source:
         return self.remote.ask(partial(stub, service), rpc, request, seconds)
 
     def where(self) -> tuple[int, int]:
-        """Cluster id and revision, linearizably."""
+        """Returns the cluster ID and the current revision, using a linearizable read."""
         header = self._ask("KV", "Range", rpc_pb2.RangeRequest(key=_NO_KEY, count_only=True)).header
         return header.cluster_id, header.revision
 
     def watch(self, start_revision: int, spool: Spool) -> Watch:
-        """All changes from a revision on."""
+        """Starts a watch on all keys from `start_revision`, whose responses are written to `spool`."""
         return Watch(self.remote, start_revision, spool, self.rate)
 
     def snapshot(self, path: Path) -> SnapshotFile:
-        """Everything as of some moment from now on. The file is whole or is not there."""
+        """Downloads a new snapshot to `path` and opens it. The file appears under that name only when it is
+        complete."""
         partial = path.with_suffix(".partial")
         maintenance = stub("Maintenance", self.remote.channel())
         try:
@@ -130,7 +132,7 @@ class Source:
         return SnapshotFile(path, has_digest=True)
 
     def compact_revision(self, known: int) -> int:
-        """Up to where history is compacted, if that is beyond what is known; else 0."""
+        """Returns the cluster's compact revision if it is greater than `known`, and 0 otherwise."""
         try:
             self._ask("KV", "Range", rpc_pb2.RangeRequest(key=_NO_KEY, revision=max(1, known)))
         except RemoteError as error:
@@ -140,7 +142,7 @@ class Source:
         return 0
 
     def _told_compaction(self) -> int:
-        """Only a watch that begins before is told where it is."""
+        """Returns the compact revision, which the API reports only to a watch that starts before that revision."""
         requests: queue.SimpleQueue[rpc_pb2.WatchRequest | None] = queue.SimpleQueue()
         requests.put(WATCH_REQUEST(create_request=rpc_pb2.WatchCreateRequest(key=_NO_KEY, start_revision=1)))
         watch = stub("Watch", self.remote.channel()).Watch
@@ -154,12 +156,12 @@ class Source:
             call.cancel()
 
     def leases(self) -> list[int]:
-        """Which there are."""
+        """Returns the IDs of all leases."""
         answer = self._ask("Lease", "LeaseLeases", rpc_pb2.LeaseLeasesRequest(), 60.0)
         return [one.ID for one in answer.leases]
 
     def granted_seconds(self, leases: Iterable[int]) -> Iterator[tuple[int, int]]:
-        """For how long each was granted; those that have ended are left out."""
+        """Yields (lease ID, granted TTL in seconds) for each lease. Expired and revoked leases are omitted."""
         call = stub("Lease", self.remote.channel()).LeaseTimeToLive
         try:
             for page in in_pages(list(leases), _ASKED_AT_ONCE):
@@ -170,11 +172,14 @@ class Source:
             raise told(error, self.remote.access) from error
 
     def members(self) -> int:
-        """How many there are."""
+        """Returns the number of members."""
         return len(self._ask("Cluster", "MemberList", rpc_pb2.MemberListRequest()).members)
 
     def auth_revision(self) -> int:
-        """It counts the changes of users and roles. `RemoteError` where that is not told, as by etcd 3.4."""
+        """Returns the auth revision, which counts the changes to users and roles.
+
+        Raises `RemoteError` if the cluster does not report it, like etcd 3.4.
+        """
         try:
             return int(self._ask("Auth", "AuthStatus", rpc_pb2.AuthStatusRequest()).authRevision)
         except RemoteError as error:

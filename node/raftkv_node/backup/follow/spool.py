@@ -1,4 +1,4 @@
-"""What a watch has told and nobody has taken yet: in memory, and what is more in a file, up to a bound."""
+"""A bounded queue of unprocessed watch responses, held in memory and spilled to a file when it grows."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ _LENGTH: Final = struct.Struct(">Q")
 
 
 class Spool:
-    """First in, first out, between two threads. It is of no use to a later process: the source tells it again."""
+    """A FIFO queue between two threads. It does not survive a restart, after which the source resends the data."""
 
     def __init__(self, path: Path, limit_bytes: int) -> None:
         path.unlink(missing_ok=True)
         self._file = path.open("w+b")
-        path.unlink()  # it goes with the process
+        path.unlink()  # the space is freed when the process exits
         self._limit_bytes = limit_bytes
         self._memory: deque[bytes] = deque()
         self._memory_bytes = 0
@@ -28,15 +28,15 @@ class Spool:
 
     @property
     def waiting_bytes(self) -> int:
-        """What is not taken yet."""
+        """The total size of the queued items."""
         return self._memory_bytes + self._written - self._read_at
 
     def put(self, item: bytes) -> None:
-        """Keep it; where there is no room, wait until there is."""
+        """Appends an item. Blocks while the file is at its size limit."""
         with self._changed:
             while self._written >= self._limit_bytes and not self._closed:
                 self._changed.wait()
-            if self._written or self._memory_bytes >= MEMORY_BYTES:  # it must not overtake what is in the file
+            if self._written or self._memory_bytes >= MEMORY_BYTES:  # the item must not overtake those in the file
                 self._file.seek(self._written)
                 self._file.write(_LENGTH.pack(len(item)) + item)
                 self._written += _LENGTH.size + len(item)
@@ -46,7 +46,7 @@ class Spool:
             self._changed.notify_all()
 
     def take(self, seconds: float) -> bytes | None:
-        """The next one; `None`: there was none for so long."""
+        """Removes and returns the oldest item, or returns `None` if the queue stays empty for `seconds`."""
         with self._changed:
             if not self._memory and not self._written:
                 self._changed.wait(seconds)
@@ -67,7 +67,7 @@ class Spool:
             return item
 
     def close(self) -> None:
-        """Whoever waits for room goes on."""
+        """Unblocks any `put` that is waiting for space."""
         with self._changed:
             self._closed = True
             self._changed.notify_all()

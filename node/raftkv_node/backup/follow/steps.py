@@ -1,4 +1,4 @@
-"""The cluster that follows: how far it is, and what is sent to it."""
+"""The client for the replica cluster: reads its replication state, and sends it data in requests called steps."""
 
 from __future__ import annotations
 
@@ -12,9 +12,9 @@ from raftkv_node.store.encoding import main_of, record, record_id, tombstone_rec
 from .remote import Remote, RemoteError
 
 STEP_BYTES: Final = 512 << 10
-"""A step takes no further record once it has so much."""
+"""Size at which no more records are added to a step."""
 RECORD_BYTES: Final = 40
-"""What a record costs beside its content."""
+"""Overhead of a record in a step, in addition to its content."""
 STEP_SECONDS: Final = 60.0
 LOADING, FOLLOWING, OPENED, TAKING_OVER = (
     admin_pb2.FOLLOW_PHASE_LOADING,
@@ -26,11 +26,11 @@ Record = tuple[bytes, bytes]
 
 
 class Overtaken(RemoteError):
-    """Another process brings the cluster after its source, too, or has opened it."""
+    """Another process is replicating into the same replica cluster, or has opened it for writes."""
 
 
 class Target:
-    """See the module's text."""
+    """The replica cluster. `state` holds its replication state as of the last response."""
 
     def __init__(self, remote: Remote) -> None:
         self.remote = remote
@@ -39,7 +39,7 @@ class Target:
         """The cluster id of the source."""
 
     def look(self, seconds: float = STEP_SECONDS) -> admin_pb2.FollowState:
-        """How far the cluster is."""
+        """Fetches and returns the replica cluster's replication state."""
         return self._send(admin_pb2.FollowStep(), seconds)
 
     def _send(self, step: admin_pb2.FollowStep, seconds: float = STEP_SECONDS) -> admin_pb2.FollowState:
@@ -47,8 +47,11 @@ class Target:
         return self.state
 
     def step(self, phase: int, records: list[Record] | None = None, **more: Any) -> None:
-        """One step on from where the cluster is. What was taken although its answer was lost is not taken again.
-        `Overtaken`: the cluster was somewhere else."""
+        """Sends one step that continues from the replica cluster's last known position.
+
+        A step that was applied but whose response was lost is not applied again. Raises `Overtaken` if the cluster was
+        at a different position or in a different phase.
+        """
         records = records or []
         step = admin_pb2.FollowStep(
             source_cluster_id=self.source,
@@ -66,7 +69,7 @@ class Target:
                 raise Overtaken(f"{self.remote.access.name} was brought further by somebody else")
 
     def keys(self) -> Iterator[Record]:
-        """All keys that there are, as id of the newest record and key."""
+        """Yields (ID of the key's newest record, key) for every key in the replica cluster."""
         after = b""
         while True:
             request = admin_pb2.FollowedKeysRequest(after=after)
@@ -78,7 +81,7 @@ class Target:
 
 
 def in_steps(records: Iterable[Record]) -> Iterator[list[Record]]:
-    """Records, as many at a time as a step takes."""
+    """Splits records into batches of about `STEP_BYTES`, one for each step."""
     some: list[Record] = []
     size = 0
     for one in records:
@@ -92,7 +95,10 @@ def in_steps(records: Iterable[Record]) -> Iterator[list[Record]]:
 
 
 def in_revisions(records: list[Record]) -> Iterator[tuple[list[Record], int]]:
-    """The same for whole revisions: what a step takes, and the revision that is whole with it, or 0."""
+    """Splits the records of complete revisions into steps, and yields (records, last revision that the step completes).
+
+    A revision is split only if it exceeds `STEP_BYTES`. Its steps other than the last then have the revision 0.
+    """
     some: list[Record] = []
     size = 0
     for main, group in groupby(records, key=lambda one: main_of(one[0])):
@@ -113,20 +119,20 @@ def in_revisions(records: list[Record]) -> Iterator[tuple[list[Record], int]]:
 
 
 class Changes:
-    """What a watch tells, as records. The changes of one revision come in order, and all of them."""
+    """Converts watch responses into records. It relies on the watch delivering all events of a revision, in order."""
 
     def __init__(self) -> None:
         self.whole: list[Record] = []
-        """Of revisions that are whole."""
+        """The records of the revisions that have been received completely."""
         self.size_bytes = 0
         self.leases: set[int] = set()
-        """By which keys live."""
+        """The IDs of the leases that the received keys are attached to."""
         self._part: list[Record] = []
         self._main = 0
         self._sub = 0
 
     def add(self, response: rpc_pb2.WatchResponse) -> None:
-        """A response, or a fragment of one."""
+        """Adds the events of a watch response, or of a fragment of one."""
         for event in response.events:
             kv = event.kv
             main = kv.mod_revision
@@ -146,12 +152,12 @@ class Changes:
             self._settle()
 
     def _settle(self) -> None:
-        """What has come is whole."""
+        """Marks the records received so far as complete."""
         self.whole += self._part
         self._part = []
 
     def take(self) -> list[Record]:
-        """What is whole, once."""
+        """Removes and returns the records of the complete revisions."""
         taken, self.whole = self.whole, []
         self.size_bytes = sum(len(data) + RECORD_BYTES for _, data in self._part)
         return taken

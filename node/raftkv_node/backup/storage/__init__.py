@@ -1,11 +1,11 @@
-"""Where backups are kept: a folder, or S3-compatible storage. To the rest a place is one text.
+"""Backup storage in a directory or in an S3-compatible store. Callers name a location with one string, a `place`.
 
-    /var/backups/raftkv/today.db            a file
-    s3://bucket/raftkv/today.db             the same in a bucket
+    /var/backups/raftkv/today.db            a local file
+    s3://bucket/raftkv/today.db             an object in a bucket
     s3://bucket/raftkv?endpoint=https://s3.example.com&ca=/etc/ssl/own.pem
 
-`open_storage` gives the `Storage` of a folder or prefix; `upload` and `downloaded` bring one file there and back, and
-take local paths as they are. What is being written has not its name yet: a file that is there is whole.
+`open_storage` returns the `Storage` for a directory or prefix. `upload` and `downloaded` transfer a single file, and
+also accept local paths. A file appears under its name only when it is complete.
 """
 
 from .folder import make_folder

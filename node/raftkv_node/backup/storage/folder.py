@@ -1,4 +1,4 @@
-"""Backups in a folder: written beside, synced, renamed."""
+"""Backup storage in a local directory. Each file is written under a temporary name, synced, and renamed."""
 
 from __future__ import annotations
 
@@ -18,15 +18,15 @@ from raftkv_node.adr.repairs import sentence
 from .storage import NotStored, Storage, StorageError, Stored
 
 _UNFINISHED = ".unfinished-"
-"""What is being written begins so; nobody lists it."""
+"""Name prefix of files that are still being written. Listings omit them."""
 _FILES = Files()
 
 
 class FolderStorage(Storage):
-    """See the module's text."""
+    """A `Storage` in a local directory. Files are replaced atomically and durably."""
 
     def __init__(self, folder: Path) -> None:
-        """The folder is made by the first file that is put."""
+        """Does not create the directory. The first `put` creates it."""
         self.folder = folder
         self.place = str(folder)
 
@@ -84,7 +84,10 @@ class FolderStorage(Storage):
 
 
 def _below(folder: Path, before: str, prefix: str) -> Iterator[Stored]:
-    """The files of a folder and those in it whose names begin with `prefix`. What goes meanwhile is left out."""
+    """Recursively yields the files under `folder` whose names start with `prefix`.
+
+    `before` is prepended to each name. Files that are deleted during the listing are omitted.
+    """
     try:
         entries = list(os.scandir(folder))
     except FileNotFoundError:
@@ -105,7 +108,7 @@ def _below(folder: Path, before: str, prefix: str) -> Iterator[Stored]:
 
 
 def make_folder(folder: Path) -> None:
-    """Makes it with those above it, and each of them is known to the disk."""
+    """Durably creates a directory and its missing parents."""
     missing = [one for one in (folder, *folder.parents) if not one.exists()]
     for one in reversed(missing):
         one.mkdir(mode=0o700, exist_ok=True)
@@ -114,7 +117,7 @@ def make_folder(folder: Path) -> None:
 
 @contextmanager
 def _explained(path: Path) -> Iterator[None]:
-    """Errors of the disk in a sentence."""
+    """Converts file system errors into `NotStored` or a `StorageError` with a readable message."""
     try:
         yield
     except FileNotFoundError as error:

@@ -1,4 +1,4 @@
-"""Texts that name a place, and files on their way there and back."""
+"""Parses storage locations (paths and S3 URLs), and uploads, downloads and deletes single files."""
 
 from __future__ import annotations
 
@@ -18,26 +18,27 @@ S3 = "s3://"
 
 
 class WrongPlace(StorageError):
-    """A text names no place."""
+    """A string is not a valid storage location."""
 
     exit_code = EXIT_USAGE
 
 
 def is_remote(place: str) -> bool:
-    """Whether a place is no path of this host."""
+    """Returns whether the location is an S3 URL rather than a local path."""
     return place.startswith(S3)
 
 
 def open_storage(place: str) -> Storage:
-    """The storage of a folder, or of ``s3://BUCKET/PREFIX?OPTION=VALUE&...`` (docs/reference/storage.md).
+    """Returns the storage for a directory or for ``s3://BUCKET/PREFIX?OPTION=VALUE&...`` (docs/reference/storage.md).
 
-    Nothing is connected yet. `StorageError`: the text names no place, or what it needs is not installed.
+    No connection is opened yet. Raises `StorageError` if the location is invalid, or if a required package is not
+    installed.
     """
     if is_remote(place):
         from .s3 import S3Storage, options
 
         parts = urlsplit(place)
-        if "@" in place:  # the text is shown in messages and by `ps`
+        if "@" in place:  # credentials in the URL would appear in messages and in `ps`
             raise WrongPlace(
                 "a place names no credentials: they are found as by AWS's own tools, AWS_ACCESS_KEY_ID say"
             )
@@ -61,7 +62,7 @@ def _local(place: str) -> Path:
 
 
 def split_file(place: str) -> tuple[str, str]:
-    """The place of a file's folder, and the file's name in it."""
+    """Splits a file's location into the location of its directory and the file name."""
     if is_remote(place):
         path, mark, query = place.partition("?")
         folder, slash, name = path[len(S3) :].rpartition("/")
@@ -75,12 +76,12 @@ def split_file(place: str) -> tuple[str, str]:
 
 
 def check_file(place: str) -> None:
-    """`StorageError`: nothing could be stored there, as far as the text tells."""
+    """Raises `StorageError` if `place` is not a valid file location. The storage itself is not contacted."""
     open_storage(split_file(place)[0])
 
 
 def upload(path: Path, place: str) -> None:
-    """Stores a local file as `place`. `StorageError`: and then nothing new is there."""
+    """Stores the local file `path` at `place`. Raises `StorageError` on failure, and leaves no partial file there."""
     folder, name = split_file(place)
     storage = open_storage(folder)
     try:
@@ -92,15 +93,18 @@ def upload(path: Path, place: str) -> None:
 
 
 def remove(place: str) -> None:
-    """Removes the file at `place`, if it is there. `StorageError`."""
+    """Deletes the file at `place` if it exists. Raises `StorageError` on failure."""
     folder, name = split_file(place)
     open_storage(folder).delete(name)
 
 
 @contextmanager
 def downloaded(place: str, scratch: Path | None = None) -> Iterator[Path]:
-    """The file at `place` as a local one: itself where it is one, else a copy in a folder of its own below `scratch`
-    (by default the system's), which goes in the end. `StorageError`; `NotStored`."""
+    """Yields a local path for the file at `place`. Raises `StorageError` or `NotStored` if the download fails.
+
+    A local file is yielded as is. A remote file is downloaded to a temporary directory that is deleted on exit. That
+    directory is created under `scratch`, which defaults to the system's temporary directory.
+    """
     if not is_remote(place):
         yield _local(place)
         return

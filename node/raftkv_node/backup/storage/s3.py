@@ -1,7 +1,7 @@
-"""Backups in S3-compatible storage, through AWS's own client library.
+"""Backup storage in an S3-compatible store, using boto3.
 
-It brings the parts of large uploads, checksums, retries, and credentials from the usual places (variables, files,
-roles). An upload whose end never came leaves no object, only parts that nobody lists.
+boto3 provides multipart uploads, checksums, retries and the standard credential sources (environment variables, files,
+roles). An interrupted upload leaves no object, only parts that do not appear in object listings.
 """
 
 from __future__ import annotations
@@ -25,23 +25,23 @@ _STYLES = ("auto", "path", "virtual")
 
 @dataclass(frozen=True)
 class Options:
-    """What a place may say behind its `?`. What it leaves out is as the client library finds it."""
+    """The query options of an S3 location. An omitted option is resolved by boto3."""
 
     endpoint: str = ""
     region: str = ""
     profile: str = ""
     style: str = "auto"
-    """Whether the bucket is named in the path or in the host's name."""
+    """The addressing style: whether the bucket name is in the URL's path or in its host name."""
     ca: str = ""
-    """A file of authorities."""
+    """Path of a CA bundle."""
     encryption: str = ""
-    """What the server encrypts with: `AES256`, `aws:kms`."""
+    """The server-side encryption method, for example `AES256` or `aws:kms`."""
     key: str = ""
-    """Of `aws:kms`."""
+    """The KMS key ID for `aws:kms` encryption."""
 
 
 def options(given: Mapping[str, str]) -> Options:
-    """Checks names and values; `ValueError` with a text for people."""
+    """Validates and returns the query options. Raises `ValueError` with a message for the user."""
     unknown = sorted(set(given) - set(Options.__dataclass_fields__))
     if unknown:
         raise ValueError(f"{unknown[0]} is no option; there are {', '.join(Options.__dataclass_fields__)}")
@@ -72,7 +72,7 @@ def _transfer_config(size_bytes: int) -> Any:
 
 
 class S3Storage(Storage):
-    """The objects below one prefix of a bucket."""
+    """A `Storage` that consists of the objects under one prefix of a bucket."""
 
     def __init__(self, bucket: str, prefix: str, chosen: Options) -> None:
         try:
@@ -144,7 +144,7 @@ class S3Storage(Storage):
 
     @contextmanager
     def _explained(self, name: str = "") -> Iterator[None]:
-        """The library's errors in a sentence."""
+        """Converts boto3's errors and local I/O errors into a `StorageError` with a readable message."""
         from boto3.exceptions import Boto3Error
         from botocore.exceptions import BotoCoreError, ClientError
 
@@ -159,7 +159,8 @@ class S3Storage(Storage):
             raise StorageError(f"{where}: the copy on this host failed: {error.strerror or error}") from error
 
     def _refused(self, where: str, answer: Mapping[str, Any]) -> StorageError:
-        """Why the storage has refused something."""
+        """Converts an S3 error response into `NotStored` or a `StorageError` that includes the remedy, if one is
+        known."""
         told, status = answer.get("Error", {}), answer.get("ResponseMetadata", {}).get("HTTPStatusCode", 0)
         code = str(told.get("Code", status))
         if code == "NoSuchBucket":
@@ -196,11 +197,11 @@ _REPAIRS = {
     "QuotaExceeded": "the bucket's quota is used up: raise it, or delete older backups",
     "301": "the bucket is in another region: add region=NAME to the place",
 }
-"""By code or status."""
+"""Remedies, keyed by S3 error code or HTTP status."""
 
 
 def _said(error: Exception) -> str:
-    """What the client library could not do, and what to change."""
+    """Returns a message for a client-side boto3 error, with a remedy if one is known."""
     kind, text = type(error).__name__, " ".join(str(error).split())
     if kind == "SSLError" and "CERTIFICATE_VERIFY_FAILED" not in text:
         return f"the TLS connection failed: check the endpoint's scheme and port, and ca=FILE if it is set ({text})"
@@ -214,8 +215,10 @@ def _said(error: Exception) -> str:
 
 
 class _Kept:
-    """A source that the client library does not close. It is read from where it stands, once, so that nothing has to
-    be wound back."""
+    """Wraps a stream so that boto3 can neither close it nor seek in it.
+
+    The stream is read once from its current position, so it does not need to support rewinding.
+    """
 
     def __init__(self, source: BinaryIO) -> None:
         self._source = source

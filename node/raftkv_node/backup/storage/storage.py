@@ -1,4 +1,4 @@
-"""What every kind of storage can do."""
+"""The interface that every kind of backup storage implements."""
 
 from __future__ import annotations
 
@@ -11,40 +11,45 @@ from raftkv_node.adr.errors import EXIT_UNUSABLE
 
 
 class StorageError(Exception):
-    """A place cannot be used. The text is one sentence that says what to change."""
+    """A storage location cannot be used. The message is one sentence that includes the remedy."""
 
     exit_code = EXIT_UNUSABLE
 
 
 class NotStored(StorageError):
-    """There is nothing of that name."""
+    """No file with the requested name exists."""
 
 
 class Stored(NamedTuple):
-    """One stored file."""
+    """The metadata of a stored file."""
 
     name: str
     size_bytes: int
     changed: float
-    """When it was written, in Unix seconds by the storage's clock."""
+    """The modification time, in Unix seconds according to the storage's clock."""
 
 
 class Storage(ABC):
-    """Files by name; `/` in a name is as in a path. Each call is tried again where that may help, for a bounded time,
-    and raises `StorageError` in the end. For any thread."""
+    """A thread-safe store of named files. A `/` in a name separates directories, as in a path.
+
+    Each call retries transient errors for a bounded time, and then raises `StorageError`.
+    """
 
     place: str
-    """As people name it."""
+    """The location as it is shown to users."""
 
     @abstractmethod
     def put(self, name: str, source: BinaryIO, expected_bytes: int = 0) -> None:
-        """Stores all that `source` still has, in place of an older file of that name. Other readers find that one, or
-        none, until the new one is whole. `expected_bytes` is an estimate of the size, which object stores require for
-        files of many gigabytes."""
+        """Stores the rest of `source` as `name`, and replaces any existing file of that name.
+
+        Readers see the old file, or none, until the new file is complete. `expected_bytes` is an estimate of the size,
+        which object stores require for files of many gigabytes.
+        """
 
     @abstractmethod
     def get(self, name: str, target: BinaryIO) -> None:
-        """Writes a stored file to `target`. `NotStored`; after another error part of it may be written."""
+        """Writes a stored file to `target`. Raises `NotStored` if it is missing. Other errors may leave a partial
+        copy."""
 
     @abstractmethod
     def find(self, name: str) -> Stored | None:
@@ -52,22 +57,23 @@ class Storage(ABC):
 
     @abstractmethod
     def list(self, prefix: str = "") -> Iterator[Stored]:
-        """Whole files whose names begin with `prefix`, in the order of their names (byte by byte)."""
+        """Yields the complete files whose names start with `prefix`, sorted bytewise by name."""
 
     @abstractmethod
     def delete(self, name: str) -> None:
-        """Removes a file, if it is there."""
+        """Deletes a file if it exists."""
 
     @abstractmethod
     def clear(self, older_than_seconds: float) -> None:
-        """Removes what uploads have left that were cut off, once nobody can be at them any more."""
+        """Deletes the remains of interrupted uploads that are older than `older_than_seconds`, and so no longer
+        active."""
 
     def put_bytes(self, name: str, data: bytes) -> None:
-        """`put` for what is small."""
+        """Stores `data` as the file `name`. Intended for small files."""
         self.put(name, BytesIO(data))
 
     def get_bytes(self, name: str) -> bytes:
-        """`get` for what is small."""
+        """Returns the contents of the file `name`. Intended for small files."""
         target = BytesIO()
         self.get(name, target)
         return target.getvalue()
