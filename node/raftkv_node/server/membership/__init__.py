@@ -1,1 +1,1 @@
-"""Who belongs to the cluster, who votes, who leads and who may restart: decided by the leader, kept in the log."""
+"""Membership, voter roles, leader placement and restart permission. The leader decides, and the log records it."""

@@ -1,7 +1,7 @@
-"""Changes of the configuration on the leader: proposing them, waiting for them, and the leader's own changes of roles.
+"""Proposes and tracks configuration changes on the leader, including the role changes that the leader initiates.
 
-A change answers when the configuration that carries it is committed and, for a change of voters, no longer joint. It is
-lost when another leader's entry stands in its place, or this member no longer leads.
+A change completes when its configuration is committed and, for a change of voters, is no longer joint. It fails if
+another leader's entry replaces it, or if this member loses leadership.
 """
 
 from __future__ import annotations
@@ -37,13 +37,13 @@ from raftkv_node.store.errors import FAILED_PRECONDITION, TOO_MANY_REQUESTS, Etc
 ABORTED: Final = 10
 FOREVER: Final = 1 << 62
 MAX_LAG_ENTRIES: Final = 100
-"""M12: a member this many entries behind, or fewer, has caught up, if it has in time as well."""
+"""Maximum lag in entries for a member to count as caught up. Its lag in time must be small too (M12)."""
 STANDBY_AFTER_TIMEOUTS: Final = 2
-"""A learner without a vacancy becomes a standby when no change was made for so many election timeouts: while members
-come one after the other, the changes that bring them need not wait for this one."""
+"""Number of election timeouts without a configuration change before a learner with no vacancy becomes a standby. While
+members are added one after another, those additions then do not have to wait for this change."""
 
 Done = Callable[[EtcdError | None, int], None]
-"""Called with None and the index of the committed configuration, or with the error."""
+"""Callback that receives either None and the index of the committed configuration, or the error."""
 
 
 @dataclass(slots=True)
@@ -54,7 +54,7 @@ class _Waiting:
 
 
 def refusal(error: ProposalError | ConfigurationError) -> EtcdError:
-    """How a refused change is answered: etcd's text where etcd has the case."""
+    """Converts a rejected proposal into a client error, with etcd's text where etcd has an equivalent."""
     if isinstance(error, ConfigurationError):
         return EtcdError(FAILED_PRECONDITION, f"etcdserver: {error}")
     if isinstance(error, NotLeaderError):
@@ -75,7 +75,8 @@ def refusal(error: ProposalError | ConfigurationError) -> EtcdError:
 
 
 def is_caught_up(status: MemberStatus | None, election_ticks: int) -> bool:
-    """M12, as the leader sees a member: few entries behind, and not long ago it had all."""
+    """Returns True if a member is few entries behind and was fully up to date within the last election timeout
+    (M12)."""
     return (
         status is not None
         and status.entries_behind <= MAX_LAG_ENTRIES
@@ -85,7 +86,7 @@ def is_caught_up(status: MemberStatus | None, election_ticks: int) -> bool:
 
 
 class ConfigurationChanges:
-    """Changes that wait for their commit, and the leader's decision about roles."""
+    """Tracks configuration changes until they are committed, and makes the leader's role decisions."""
 
     def __init__(self, raft: Raft, tick_seconds: float, timeout_seconds: float) -> None:
         self._raft = raft
@@ -93,26 +94,29 @@ class ConfigurationChanges:
         self._timeout = timeout_seconds
         self._waiting: list[_Waiting] = []
         self._tick = 0
-        """Ticks seen as the leader: all times below are counted in them. A process that was stopped, and wakes up as
-        the leader that it was, has therefore not heard that everybody was silent meanwhile."""
+        """Number of ticks as the leader. All times below are in these ticks, so a leader whose process was paused does
+        not conclude that the other members were unresponsive during the pause."""
         self._term = 0
         self._leading_since = 0
         self._last_swap = -FOREVER
         self._disturbed = 0
-        """The tick at which this leader was elected, voters changed or one was silent last."""
+        """The last tick at which this leader was elected, the voters changed, or a voter was unresponsive."""
         self._index = 0
         self._index_since = 0
         self.promotions: dict[Cause, int] = {}
-        """Changes of voters that this member has made by itself while it led, by cause."""
+        """Number of voter changes that this member has initiated as the leader, by cause."""
 
     @property
     def changing(self) -> bool:
-        """A later configuration is in the log than the committed one, or the voters are joint."""
+        """Whether the log has an uncommitted configuration, or the current configuration is joint."""
         raft = self._raft
         return raft.configuration_index > raft.committed_configuration[0] or raft.configuration.joint
 
     def propose(self, change: ConfigurationChange, decided_at_index: int, now: float, done: Done) -> bool:
-        """Propose a change; ``done`` is called now with a refusal, or later with its fate. Whether it was appended."""
+        """Proposes a change, and returns True if it was appended to the log.
+
+        ``done`` is called immediately if the change is rejected, and otherwise later with its outcome.
+        """
         try:
             ref = self._raft.propose_configuration(change, decided_at_index)
         except (ProposalError, ChangeRefusedError) as error:
@@ -122,7 +126,7 @@ class ConfigurationChanges:
         return True
 
     def settle(self, now: float) -> None:
-        """Answer changes whose fate is known."""
+        """Calls back the changes that were committed, were lost or have timed out."""
         if not self._waiting:
             return
         raft = self._raft
@@ -140,7 +144,7 @@ class ConfigurationChanges:
                 self._waiting.append(one)
 
     def abandon(self, error: EtcdError) -> None:
-        """End all that waits."""
+        """Fails all pending changes with `error`."""
         waiting, self._waiting = self._waiting, []
         for one in waiting:
             one.done(error, 0)
@@ -148,9 +152,10 @@ class ConfigurationChanges:
     # -- roles --------------------------------------------------------------------------------------------------------
 
     def adjust_roles(self, now: float, done: Done) -> RoleChange | None:
-        """The leader's tick: propose the voters that are wished now, if they are others; returns them.
+        """Proposes the desired voters if they differ from the current ones. Called on each tick of the leader.
 
-        Learners for which there is no vacancy become standbys on the way.
+        Returns the proposed change, or None. If no voter change is due, learners for which there is no vacancy become
+        standbys.
         """
         raft = self._raft
         if not raft.is_leader:
@@ -178,7 +183,7 @@ class ConfigurationChanges:
         return change
 
     def _pass_time(self) -> None:
-        """One tick. A leader of another term begins anew: silence counts from its election."""
+        """Counts one tick. The timers restart in a new term, so unresponsiveness is measured from the election."""
         raft = self._raft
         self._tick += 1
         if raft.term != self._term:
@@ -189,11 +194,11 @@ class ConfigurationChanges:
             self._index_since = self._tick
 
     def _since(self, tick: int) -> float:
-        """Seconds since a tick."""
+        """Returns the number of seconds since `tick`."""
         return (self._tick - tick) * self._tick_seconds
 
     def _counted(self, change: RoleChange, done: Done) -> Done:
-        """Count the change once it is committed."""
+        """Wraps `done` so that the change is counted once it is committed."""
 
         def settled(error: EtcdError | None, index: int) -> None:
             if error is None:
@@ -204,7 +209,7 @@ class ConfigurationChanges:
         return settled
 
     def _name_standbys(self, wanted: RoleSettings, candidates: Sequence[Candidate], now: float) -> None:
-        """Learners that wait for nothing become standbys, once the membership has come to rest."""
+        """Turns surplus learners into standbys once the configuration has been stable for a while."""
         raft = self._raft
         if self._tick - self._index_since < STANDBY_AFTER_TIMEOUTS * raft.config.election_ticks:
             return
@@ -213,7 +218,7 @@ class ConfigurationChanges:
             self.propose(ConfigurationChange(standbys=surplus), raft.configuration_index, now, nobody_waits)
 
     def _wished_by_hand(self, configuration: Configuration, states: Mapping[int, MemberStatus]) -> RoleChange | None:
-        """Members that were added by hand as voters join the voters once they have caught up."""
+        """Returns a change that promotes one caught-up learner that was manually added as a voter, or None."""
         ticks = self._raft.config.election_ticks
         ready = [
             one
@@ -248,4 +253,4 @@ class ConfigurationChanges:
 
 
 def nobody_waits(_error: EtcdError | None, _index: int) -> None:
-    """The fate of a change that is tried again, if it is still wished."""
+    """Ignores the outcome of a change. Used for changes that are proposed again if they are still needed."""

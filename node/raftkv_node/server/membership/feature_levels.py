@@ -1,12 +1,12 @@
-"""When the cluster's feature level rises: the leader's decision (L2, L3 of docs/internals/releases.md).
+"""Decides on the leader when the cluster's feature level rises (L2 and L3 in docs/internals/releases.md).
 
-Once it has risen no older release can be started, so it rises only when nobody is left who could need one: every member
-of the committed configuration is connected, answers, and has told in its present process that it can do more. That must
-have been so without a break for the time that users set, in which an upgrade can be taken back. The time is counted in
-this leader's ticks: one that was stopped has not seen that all was well meanwhile.
+After the level rises, older releases can no longer start. It therefore rises only when no member could need one. Every
+member of the committed configuration must be connected and responsive, and its current process must have reported a
+higher level. That must hold without interruption for a user-defined period, during which an upgrade can be rolled back.
+The period is counted in this leader's ticks, because a paused leader has not observed the members.
 
-A cluster that is new has nothing to go back to, and waits for nothing. It is new where every member's log was begun by
-a release that can do the level, and nobody was ever removed who could have had more.
+A new cluster has no release to roll back to, so it does not wait. A cluster is new if every member's log was created by
+a release that supports the level, and no member, which might have had an older log, was ever removed.
 """
 
 from __future__ import annotations
@@ -32,34 +32,37 @@ RESTARTING = "a member has leave to restart, and is not back yet"
 
 @dataclass(frozen=True, slots=True)
 class Scene:
-    """What the leader knows when it decides."""
+    """The leader's observed state, which is the input to the feature level decision."""
 
     configuration: Configuration
-    """The committed one."""
+    """The committed configuration."""
     leader_id: int
     runs: Mapping[int, Runs]
-    """What the processes of the connected members run, and the leader's."""
+    """The release and the supported level of the leader and of each connected member."""
     answering: Collection[int]
-    """Who has answered within the last election timeout, the leader among them."""
+    """Members that have responded within the last election timeout, including the leader."""
     finalize_after_seconds: float | None
-    """For so long must every member be able to do more; None: the level is held."""
+    """Time for which all members must support a higher level before it rises. If None, the level is held."""
     changing: bool = False
     restarting: bool = False
 
 
 class Outlook(NamedTuple):
-    """Where the level goes next."""
+    """The next feature level, and the reason why the cluster has not reached it yet."""
 
     level: int = 0
-    """0: nowhere, the leader can do no more than this."""
+    """The next level. 0 if the leader supports no higher level than the current one."""
     waits_for: str = ""
-    """One sentence; empty: for nothing, it is to rise now."""
+    """One sentence that describes the obstacle. Empty if the level should rise now."""
     rises_in_seconds: int = 0
-    """0: not known."""
+    """Time until the level rises. 0 if unknown."""
 
 
 def next_level(scene: Scene) -> int:
-    """The highest level that all can do of those who can do more than now; 0: the leader can do no more."""
+    """Returns the highest level common to the members that support more than the current level.
+
+    Returns 0 if the leader supports no higher level.
+    """
     present = settings(scene.configuration.settings).feature_level
     if scene.runs[scene.leader_id].level <= present:
         return 0
@@ -68,7 +71,10 @@ def next_level(scene: Scene) -> int:
 
 
 def missing(members: Collection[int], runs: Mapping[int, Runs], answering: Collection[int], level: int) -> str:
-    """Who keeps a cluster from a level, in one sentence: an older release before a silent member; empty: nobody."""
+    """Returns a sentence that names a member which keeps the cluster from `level`, or an empty string if none does.
+
+    A member with an older release is reported in preference to an unresponsive one.
+    """
     older = sorted(one for one in members if one in runs and runs[one].level < level)
     if older:
         return f"member {older[0]:x} runs release {runs[older[0]].release}{_more(older)}"
@@ -81,7 +87,7 @@ def _more(members: Collection[int]) -> str:
 
 
 def outlook(scene: Scene, able_seconds: float) -> Outlook:
-    """The decision; for ``able_seconds`` nobody was missing."""
+    """Decides whether the level can rise. ``able_seconds`` is how long all members have been ready for it."""
     level = next_level(scene)
     if not level:
         return Outlook()
@@ -100,13 +106,16 @@ def outlook(scene: Scene, able_seconds: float) -> Outlook:
 
 
 def is_new(configuration: Configuration, runs: Mapping[int, Runs]) -> bool:
-    """L3, as far as members are connected. (Where everybody was replaced one by one all logs are new as well, but not
-    the cluster.)"""
+    """Returns True if the cluster is new, judging by the connected members (L3).
+
+    A cluster with removed members is never new. If all members were replaced one by one, the logs are new but the
+    cluster is not.
+    """
     return not configuration.removed and all(runs[one].new for one in configuration.ids if one in runs)
 
 
 class FeatureLevels:
-    """Raises the level while this member leads."""
+    """Raises the cluster's feature level while this member is the leader."""
 
     def __init__(
         self,
@@ -125,11 +134,11 @@ class FeatureLevels:
         self._runs = runs
         self._finalize_after_seconds = finalize_after_seconds
         self._able = (0, 0)
-        """The term in which nobody is missing, and the level that all can do since; the ticks since then."""
+        """The (term, level) for which all members are ready. `_able_ticks` counts the ticks for which that has held."""
         self._able_ticks = 0
 
     def tick(self, now: float) -> None:
-        """A heartbeat interval has passed for the leader."""
+        """Tracks how long all members have been ready, and raises the level when due. Called on each leader tick."""
         if settings(self._raft.configuration.settings).feature_level >= FEATURE_LEVEL:
             return
         scene = self._scene(now)
@@ -143,7 +152,7 @@ class FeatureLevels:
         self._decide(scene, now)
 
     def look(self, now: float) -> None:
-        """The level may rise at once where nothing waits (L3). For the leader only."""
+        """Raises the level immediately if nothing has to be waited for (L3). Must be called only on the leader."""
         if settings(self._raft.configuration.settings).feature_level < FEATURE_LEVEL:
             self._decide(self._scene(now), now)
 
@@ -153,7 +162,7 @@ class FeatureLevels:
             self._raise_to(found.level, now)
 
     def outlook(self, now: float) -> Outlook:
-        """Where the level goes next, for people. For the leader only."""
+        """Returns the next level and its obstacle, for status reports. Must be called only on the leader."""
         scene = self._scene(now)
         return outlook(scene, self._able_seconds(next_level(scene)))
 
@@ -184,7 +193,7 @@ class FeatureLevels:
 
 
 def too_early(what: str, needed: int, level: int, configuration: Configuration, runs: Mapping[int, Runs]) -> EtcdError:
-    """L5: how a call is answered that needs a later level than the cluster's."""
+    """Returns the error for a call that requires a higher feature level than the cluster has (L5)."""
     who = missing(configuration.ids, runs, runs.keys(), needed) or "every member can, but it has not risen yet"
     return EtcdError(
         FAILED_PRECONDITION,

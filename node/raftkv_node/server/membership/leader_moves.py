@@ -1,4 +1,4 @@
-"""Moving the lead to where it is preferred (`preference.py` says where): the leader's part of each tick."""
+"""Transfers leadership to the preferred member, which `preference.py` selects. Runs on each tick."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from raftkv_node.server.membership.preference import (
 
 
 class LeaderMoves:
-    """Starts transfers of the lead, at most one at a time, and counts what became of them."""
+    """Starts leadership transfers, at most one at a time, and counts their outcomes."""
 
     def __init__(self, raft: Raft, tick_seconds: float) -> None:
         self._raft = raft
@@ -35,8 +35,11 @@ class LeaderMoves:
         self.failed = 0
 
     def tick(self, connected: Collection[int], calm: Callable[[], bool]) -> Move | None:
-        """A heartbeat interval has passed. Starts a transfer and returns it, if one is wished and all is ``calm``: no
-        change of members and no restart is under way."""
+        """Starts and returns a leadership transfer if one is desired, or returns None. Called once per heartbeat
+        interval.
+
+        ``calm`` must return True, which means that no membership change and no restart is in progress.
+        """
         raft = self._raft
         self.origins.tick(WINDOW_TIMEOUTS * raft.config.election_ticks)
         if self._pending is not None:
@@ -60,7 +63,7 @@ class LeaderMoves:
         return move
 
     def _settle(self, move: Move) -> None:
-        """Whether the transfer that was started has come to an end."""
+        """Records the outcome of the pending transfer once it has finished, and backs off after a failure."""
         raft = self._raft
         if raft.leader_id == NO_MEMBER or raft.transferee != NO_MEMBER:
             return
@@ -75,7 +78,7 @@ class LeaderMoves:
             self._pause_ticks = factor * SETTLE_TIMEOUTS * raft.config.election_ticks
 
     def _heirs(self, connected: Collection[int]) -> list[Heir]:
-        """The voters that stay."""
+        """Returns the candidates for leadership, which are the voters that are not leaving."""
         raft = self._raft
         configuration = raft.configuration
         states = raft.status().members

@@ -1,8 +1,8 @@
-"""Members as the configuration carries them: attributes and settings, which consensus itself does not read.
+"""Encodes and decodes the member attributes and settings that the Raft configuration carries as opaque bytes.
 
-A member's attributes are an encoded ``admin.Identity`` without the cluster's id, the settings an encoded
-``admin.Settings``. What a member publishes of itself after its start (name, client URLs) travels as a command of the
-log, as with etcd, and is the store's; it counts before the attributes.
+A member's attributes are an encoded ``admin.Identity`` without the cluster ID. The settings are an encoded
+``admin.Settings``. As in etcd, a member publishes its name and client URLs through a log command after it starts. The
+store keeps those values, and they take precedence over the attributes.
 """
 
 from __future__ import annotations
@@ -22,18 +22,18 @@ BY_HAND_MAX_VOTERS = 9
 
 @lru_cache(maxsize=1024)
 def attributes(encoded: bytes) -> admin_pb2.Identity:
-    """A member's attributes; not to be changed by the caller."""
+    """Decodes a member's attributes. The result is cached, so the caller must not modify it."""
     return admin_pb2.Identity.FromString(encoded)
 
 
 @lru_cache(maxsize=64)
 def settings(encoded: bytes) -> admin_pb2.Settings:
-    """The replicated settings; not to be changed by the caller."""
+    """Decodes the replicated settings. The result is cached, so the caller must not modify it."""
     return admin_pb2.Settings.FromString(encoded)
 
 
 def encode_attributes(identity: admin_pb2.Identity) -> bytes:
-    """What the configuration keeps of a member; equal for equal content."""
+    """Encodes a member's attributes for the configuration. Equal content gives equal bytes."""
     kept = admin_pb2.Identity()
     kept.CopyFrom(identity)
     kept.cluster_id = 0
@@ -41,12 +41,12 @@ def encode_attributes(identity: admin_pb2.Identity) -> bytes:
 
 
 def encode_settings(value: admin_pb2.Settings) -> bytes:
-    """The settings as the configuration keeps them; equal for equal content."""
+    """Encodes the settings for the configuration. Equal content gives equal bytes."""
     return value.SerializeToString(deterministic=True)
 
 
 def wished_settings(wanted: admin_pb2.Settings, present: bytes) -> admin_pb2.Settings:
-    """What somebody wishes, with the present restart ticket and feature level: only the leader writes those."""
+    """Returns `wanted` with the restart ticket and feature level from `present`. Only the leader may change those."""
     kept = admin_pb2.Settings()
     kept.CopyFrom(wanted)
     kept.ClearField("restart")
@@ -57,7 +57,7 @@ def wished_settings(wanted: admin_pb2.Settings, present: bytes) -> admin_pb2.Set
 
 
 def role_settings(encoded: bytes) -> RoleSettings:
-    """The part that the decision about roles needs."""
+    """Decodes the settings that role decisions depend on."""
     value = settings(encoded)
     return RoleSettings(
         replicas=value.replicas,
@@ -68,7 +68,7 @@ def role_settings(encoded: bytes) -> RoleSettings:
 
 
 def zones(configuration: Configuration) -> dict[int, str]:
-    """Where each member stands: as the operator says in the settings, else as its identity does; empty: unknown."""
+    """Returns each member's zone: from the operator's settings, or else from its identity. Empty if unknown."""
     listed = settings(configuration.settings).zones
     return {
         one: listed[one] if one in listed else attributes(encoded).zone
@@ -78,7 +78,7 @@ def zones(configuration: Configuration) -> dict[int, str]:
 
 @lru_cache(maxsize=64)
 def leader_preference(encoded: bytes) -> LeaderPreference:
-    """Where the leader is wished; what was never checked and makes no sense is no wish."""
+    """Decodes the leader preference. An invalid value that was never validated counts as no preference."""
     try:
         return LeaderPreference.parse(settings(encoded).leader_preference)
     except ValueError:
@@ -86,7 +86,7 @@ def leader_preference(encoded: bytes) -> LeaderPreference:
 
 
 def peer_urls(configuration: Configuration, own_id: int) -> dict[int, str]:
-    """Where the other members of the configuration listen."""
+    """Returns the peer URLs of the other members, by member ID."""
     return {
         one: attributes(encoded).peer_url
         for one, encoded in configuration.members.items()
@@ -95,13 +95,13 @@ def peer_urls(configuration: Configuration, own_id: int) -> dict[int, str]:
 
 
 def peer_url(configuration: Configuration, member: int) -> str:
-    """Where the others look for a member; empty: it is no member."""
+    """Returns a member's peer URL, or an empty string if it is not in the configuration."""
     encoded = configuration.members.get(member)
     return "" if encoded is None else attributes(encoded).peer_url
 
 
 def bindings(configuration: Configuration) -> dict[int, bytes]:
-    """Member id to disk uuid, for members whose binding is in the configuration (M4)."""
+    """Returns the disk UUIDs by member ID, for the members whose binding is in the configuration (M4)."""
     return {
         one: attributes(encoded).disk_uuid
         for one, encoded in configuration.members.items()
@@ -110,7 +110,7 @@ def bindings(configuration: Configuration) -> dict[int, bytes]:
 
 
 def to_proto(identity: Identity) -> admin_pb2.Identity:
-    """An identity as the administration API shows it."""
+    """Converts an identity to its admin API message."""
     return admin_pb2.Identity(
         cluster_id=identity.cluster_id,
         member_id=identity.member_id,
@@ -126,7 +126,7 @@ def to_proto(identity: Identity) -> admin_pb2.Identity:
 def from_proto(
     identity: admin_pb2.Identity, founding: bytes = b"", peers: Iterable[admin_pb2.Identity] = ()
 ) -> Identity:
-    """The identity that Bootstrap (with a founding configuration) or Join (with peers) asks for."""
+    """Builds the identity that Bootstrap (with an initial configuration) or Join (with peers) requests."""
     return Identity(
         disk_uuid=identity.disk_uuid,
         number=identity.number,
@@ -145,21 +145,25 @@ def from_proto(
 
 
 def bootstrap_configuration(identity: admin_pb2.Identity, wanted: admin_pb2.Settings) -> Configuration:
-    """The first configuration of a cluster that the operator founds: one voter."""
+    """Returns the initial configuration of a cluster that the operator bootstraps. It has one voter."""
     return initial_configuration({identity.member_id: encode_attributes(identity)}, encode_settings(wanted))
 
 
 class Founders(NamedTuple):
-    """A cluster that is started by hand, as every founder derives it from the same flags."""
+    """The IDs and initial configuration of a standalone cluster. Every initial member derives them from the same
+    flags."""
 
     cluster_id: int
     configuration: Configuration
     ids: Mapping[str, int]
-    """Member ids by name."""
+    """Member IDs by name."""
 
 
 def founders(initial_cluster: Iterable[tuple[str, tuple[str, ...]]], token: str, feature_level: int = 0) -> Founders:
-    """Ids and first configuration of ``--initial-cluster``: all listed vote; clients are served from the start."""
+    """Derives the IDs and the initial configuration from ``--initial-cluster``.
+
+    All listed members are voters, and the cluster is open to clients from the start.
+    """
     listed = list(initial_cluster)
     ids = {name: member_id(urls, token) for name, urls in listed}
     members = {
@@ -171,7 +175,7 @@ def founders(initial_cluster: Iterable[tuple[str, tuple[str, ...]]], token: str,
 
 
 def member_list(configuration: Configuration, published: Mapping[int, rpc_pb2.Member]) -> list[rpc_pb2.Member]:
-    """The members as etcd's API shows them, by id."""
+    """Returns the members in etcd's API format, sorted by ID."""
     result = []
     for one in sorted(configuration.members):
         known, said = attributes(configuration.members[one]), published.get(one)

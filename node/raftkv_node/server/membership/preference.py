@@ -1,25 +1,25 @@
-"""Where the leader should be: by zone, and by where the writes come from (``consensus.leaderPreference``).
+"""Selects the preferred leader by zone and by the origin of writes (``consensus.leaderPreference``).
 
-A write that arrives at the leader is on its way to a quorum at once; one that arrives anywhere else travels to the
-leader and back first. With members far from each other the place of the leader is most of a write's latency. The
-preference is a list: zones, the best first, and at its end perhaps the word ``Writers``:
+A write that arrives at the leader is replicated immediately. A write that arrives at another member also needs a round
+trip to the leader. If members are far apart, the leader's location therefore dominates write latency. The preference is
+a list of zones, best first, optionally followed by the word ``Writers``:
 
-- A leader hands over to a voter of a better zone. Zones that are not named are all worse than those that are.
-- With ``Writers`` it hands over to a voter of an equally good zone whose side sends clearly most of the writes. A side
-  is a zone; where a member's zone is not known, the member itself.
+- A leader transfers leadership to a voter in a better zone. Unlisted zones rank below all listed ones.
+- With ``Writers``, it transfers leadership to a voter in an equally ranked zone whose side sends a clear majority of
+  the writes. A "side" is a zone, or a single member if that member's zone is unknown.
 
-:func:`wished_leader` decides; it is pure. A move is a leadership transfer: the target has all but the latest entries,
-writes wait for about a round trip, none is lost, and if it fails the old leader goes on. So a wrong move is harmless,
-and a move too many is what must not happen:
+The pure function :func:`wished_leader` makes the decision. A move is a leadership transfer. The target has all but the
+latest entries, writes wait for about one round trip, and none is lost. If the transfer fails, the old leader continues.
+A wrong move is therefore harmless, and the rules only have to prevent excessive moves:
 
-- Only voters that have been in step for ``SETTLE_TIMEOUTS`` are moved to, and only by a leader that has led as long. A
-  member that fails under the lead has to stand that long again.
-- After a transfer that failed the pause doubles, up to ``MAX_PAUSE_FACTOR`` times.
-- A zone's rank only ever gets better by a move; writes must come from another side in ``WINDOWS`` windows of time, one
-  after the other, each with ``MIN_SHARE`` of them: a side that just won cannot lose by the same writes.
+- The target must have been connected and caught up for ``SETTLE_TIMEOUTS``, and the leader must have led for as long. A
+  member that fails while it is the leader must be stable for that long again.
+- The pause after a failed transfer doubles, up to ``MAX_PAUSE_FACTOR`` times its initial length.
+- A move never worsens the rank of the leader's zone. Another side must send ``MIN_SHARE`` of the writes in each of
+  ``WINDOWS`` consecutive time windows, so the writes that caused a move cannot also reverse it.
 
-Elections are not influenced. That a member of a worse zone waits longer before it stands would make every outage longer
-in which the better zones are lost, to save a move that costs a round trip.
+The preference does not affect elections. Delaying candidates in worse zones would prolong every outage in which the
+better zones are lost, only to save a move that costs one round trip.
 """
 
 from __future__ import annotations
@@ -31,29 +31,29 @@ from enum import StrEnum
 from typing import NamedTuple
 
 WRITERS = "Writers"
-"""The word in the list that is no zone."""
+"""The keyword in the preference list that stands for the origin of writes. It is not a zone name."""
 MAX_ZONES = 16
 MAX_ZONE_CHARACTERS = 63
 SETTLE_TIMEOUTS = 10
-"""Election timeouts that a leader has led, and a target has been in step, before a move."""
+"""Number of election timeouts for which the leader must have led, and the target been caught up, before a move."""
 MAX_PAUSE_FACTOR = 64
 WINDOW_TIMEOUTS = 5
-"""Election timeouts in a window over which writes are counted."""
+"""Length, in election timeouts, of a window in which writes are counted."""
 WINDOWS = 3
 MIN_SHARE = 0.6
 MIN_WRITES = 20
-"""Fewer writes in a window say nothing."""
+"""Minimum number of writes for a window to have a dominant side."""
 
 
 class MoveCause(StrEnum):
-    """Why the leader moves."""
+    """The reason for a leadership transfer."""
 
     ZONE = "zone"
     WRITERS = "writers"
 
 
 class Move(NamedTuple):
-    """A transfer that is wished, and why."""
+    """A desired leadership transfer and its reason."""
 
     target: int
     cause: MoveCause
@@ -61,14 +61,14 @@ class Move(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class LeaderPreference:
-    """The list, taken apart."""
+    """The parsed preference list."""
 
     zones: tuple[str, ...] = ()
     follow_writers: bool = False
 
     @classmethod
     def parse(cls, words: Iterable[str]) -> LeaderPreference:
-        """Read the list. Raises ValueError for what makes no sense; the text says what to change."""
+        """Parses the list. Raises ValueError, with a message that says what to change, if it is invalid."""
         listed = tuple(words)
         zones = tuple(word for word in listed if word != WRITERS)
         if WRITERS in listed[:-1]:
@@ -80,7 +80,7 @@ class LeaderPreference:
         return cls(zones, WRITERS in listed)
 
     def rank(self, zone: str) -> int:
-        """0 for the best zone; the same for all that are not listed."""
+        """Returns a zone's rank, which is 0 for the best zone. All unlisted zones share the worst rank."""
         return self.zones.index(zone) if zone in self.zones else len(self.zones)
 
     def __bool__(self) -> bool:
@@ -89,18 +89,19 @@ class LeaderPreference:
 
 @dataclass(frozen=True, slots=True)
 class Heir:
-    """What the leader knows of a voter that stays, itself among them."""
+    """The leader's view of a leadership candidate: any voter that is not leaving, including the leader."""
 
     member_id: int
     number: int
     zone: str
     steady_seconds: float
-    """How long it has been in step without a break; 0: it is not."""
+    """Time for which the voter has been continuously connected and caught up. 0 if it currently is not."""
     entries_behind: int = 0
 
 
 def side_of(member_id: int, zone: str) -> str:
-    """What a member's writes count for."""
+    """Returns the side to which a member's writes are attributed: its zone or, if that is unknown, the member
+    itself."""
     return zone or f"member {member_id:x}"
 
 
@@ -111,10 +112,10 @@ def wished_leader(
     windows: Sequence[Mapping[str, int]],
     settle_seconds: float,
 ) -> Move | None:
-    """The voter that should lead instead of the leader, or None.
+    """Returns the transfer to the voter that should be the leader, or None if the leader should stay.
 
-    ``windows``: how many writes came from each side, in the last windows of time, each complete. A voter that has not
-    been steady for ``settle_seconds`` is not moved to, nor does a leader that has not led for so long move.
+    ``windows`` holds the number of writes from each side in the latest complete time windows. The target must have been
+    steady for ``settle_seconds``, and the leader must have led for as long.
     """
     own = next((one for one in heirs if one.member_id == leader_id), None)
     if own is None or own.steady_seconds < settle_seconds:
@@ -140,7 +141,7 @@ def wished_leader(
 
 
 def dominant_side(windows: Sequence[Mapping[str, int]]) -> str | None:
-    """The side that sent clearly most in each of the last windows, if there is one."""
+    """Returns the side that sent a clear majority of the writes in each of the last `WINDOWS` windows, or None."""
     if len(windows) < WINDOWS:
         return None
     found: set[str | None] = set()
@@ -153,7 +154,7 @@ def dominant_side(windows: Sequence[Mapping[str, int]]) -> str | None:
 
 
 class Origins:
-    """Counts, at every member, the writes that are applied by the member that they came through."""
+    """Counts applied writes by the member that received them from the client. Runs on every member."""
 
     def __init__(self) -> None:
         self._counts: dict[int, int] = {}
@@ -161,11 +162,11 @@ class Origins:
         self._ticks = 0
 
     def add(self, origin: int, writes: int) -> None:
-        """An entry with so many writes was applied."""
+        """Records an applied entry with `writes` writes that arrived through the member `origin`."""
         self._counts[origin] = self._counts.get(origin, 0) + writes
 
     def tick(self, window_ticks: int) -> None:
-        """Time passes; now and then a window ends."""
+        """Counts one tick, and closes the current window after `window_ticks` ticks."""
         self._ticks += 1
         if self._ticks >= window_ticks:
             self._ticks = 0
@@ -173,7 +174,7 @@ class Origins:
             self._counts = {}
 
     def by_side(self, zones: Mapping[int, str]) -> list[Mapping[str, int]]:
-        """The last windows by side; writes of members that are no more count for no side."""
+        """Returns the write counts of the latest windows by side. Writes through former members are ignored."""
         result: list[Mapping[str, int]] = []
         for window in self._windows:
             sides: dict[str, int] = {}
@@ -186,7 +187,7 @@ class Origins:
 
 
 class Steadiness:
-    """Since when each member has been in step with this leader, in ticks."""
+    """Tracks for how many ticks each member has been connected to this leader and caught up."""
 
     def __init__(self) -> None:
         self._term = 0
@@ -194,7 +195,7 @@ class Steadiness:
         self._since: dict[int, int] = {}
 
     def tick(self, term: int, in_step: Collection[int]) -> None:
-        """One tick of a leader of this term, and who is in step now."""
+        """Counts one leader tick in `term`. `in_step` holds the members that are now connected and caught up."""
         self._tick += 1
         if term != self._term:
             self._term = term
@@ -202,5 +203,5 @@ class Steadiness:
         self._since = {one: self._since.get(one, self._tick) for one in in_step}
 
     def ticks(self, member: int) -> int:
-        """For how long the member has been in step; 0 if it is not."""
+        """Returns for how many ticks `member` has been connected and caught up, or 0 if it is not."""
         return self._tick - self._since[member] if member in self._since else 0

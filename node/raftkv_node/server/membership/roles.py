@@ -1,28 +1,32 @@
-"""Who shall vote: the leader's decision about roles, as pure functions (M7, M8, M9, M12, M14).
+"""Pure functions with which the leader chooses the voters (M7, M8, M9, M12, M14).
 
-Membership is the operator's to change, roles are the leader's. From the replicated settings and from what the leader
-knows of each member, :func:`wished_voters` yields the voters that it wants now. When they differ from the present ones
-it proposes the difference as **one** joint change: 1 to 3, 3 to 5, 5 to 3 and 3 to 1 never pass through an even number
-of voters. :func:`surplus_learners` names those that nobody waits for any more.
+The operator changes membership, and the leader changes roles. :func:`wished_voters` computes the desired voters from
+the replicated settings and the leader's view of each member. If they differ from the current voters, the leader
+proposes the difference as **one** joint change. Going from 1 to 3, 3 to 5, 5 to 3 or 3 to 1 thus never passes through
+an even number of voters. :func:`surplus_learners` returns the learners that are not needed as voters.
 
-The number of voters is the largest odd one within ``replicas``, ``max_voters`` and the members that are not leaving.
-The places are filled in this order:
+The number of voters is the largest odd number that exceeds none of ``replicas``, ``max_voters`` and the number of
+members that are not leaving. The seats are filled in this order:
 
-1. voters that stay (the leader first, then those heard of),
-2. learners and standbys that have caught up, counted in entries and in time,
-3. a voter that has been silent for ``promote_after``: at most one at a time loses its place so, and only to a member
-   that takes it (a live voter never does, whatever its lag),
-4. voters that are leaving: they keep their vote only while nobody can take it.
+1. Voters that are not leaving: the leader first, then the responsive ones.
+2. Learners and standbys that have caught up, measured both in entries and in time.
+3. A voter that has been unresponsive for ``promote_after``. At most one voter at a time loses its seat this way, and
+   only if another member takes it. A live voter is never replaced, whatever its lag.
+4. Voters that are leaving. They keep their vote only while no other member can take it.
 
-Within each of these the next place goes to the zone with the fewest voters so far, so that the loss of one zone costs
-as few votes as can be; then to the most caught up, then to the lowest number. Whoever is left over is a standby.
+Within each group, the next seat goes to the zone with the fewest voters so far, so that losing a zone costs as few
+votes as possible. Ties go to the most caught-up member, and then to the lowest number. The remaining members are
+standbys.
 
-**Zones after a loss.** When a zone is lost its votes move to those that are left, 2/2/1 becomes 3/2/0, and stays so
-when the zone is back: nothing is vacant. The next loss of a zone could then take the quorum. So votes are also moved
-for the sake of the spread, but only from zones whose loss takes the quorum, only in moves that make the fullest zone
-emptier (no sequence of such moves can go round in a circle, so they cannot flap), one vote at a time, and only after a
-calm of ten ``promote_after`` in which this leader led, nobody's vote changed and no voter was silent. The leader's own
-vote is never moved. Ten, because what has just come back may well go again, and because nothing is wrong meanwhile.
+**Zones after a loss.** When a zone is lost, its votes move to the remaining zones, so 2/2/1 becomes 3/2/0. No seat is
+vacant when the zone returns, so the next zone loss could cost the quorum. Votes are therefore also moved to restore the
+spread, under these conditions:
+
+- A vote moves only from a zone whose loss would cost the quorum.
+- Each move makes the fullest zone smaller. Such moves cannot form a cycle, so they cannot flap.
+- One vote moves at a time, and never the leader's own.
+- For ten times ``promote_after``, this leader has led, the voters have not changed, and no voter was unresponsive. The
+  period is long because a zone that has just returned may fail again, and nothing is broken in the meantime.
 """
 
 from __future__ import annotations
@@ -34,20 +38,20 @@ from enum import StrEnum
 from typing import NamedTuple
 
 CALM_FACTOR = 10
-"""A vote is moved for the spread over zones after a calm of this many times ``promote_after``."""
+"""Length of the stable period required before a vote moves to another zone, as a multiple of ``promote_after``."""
 
 
 class Cause(StrEnum):
-    """Why voters change."""
+    """The reason for a change of voters."""
 
     VACANCY = "vacancy"
-    """A place was free, or a leaving voter's was taken."""
+    """A seat was vacant, or a leaving voter was replaced."""
     SILENCE = "silence"
-    """A voter was silent for ``promote_after`` (M14)."""
+    """A voter was unresponsive for ``promote_after`` (M14)."""
     SPREAD = "spread"
-    """The loss of one zone would have taken the quorum."""
+    """The loss of one zone would have cost the quorum."""
     SURPLUS = "surplus"
-    """Fewer are to vote."""
+    """The desired number of voters has decreased."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -55,16 +59,16 @@ class RoleSettings:
     """The part of the replicated settings that roles depend on."""
 
     replicas: int
-    """Members wished; 0: roles are changed by hand only."""
+    """Desired number of members. If 0, roles are only changed manually."""
     max_voters: int
     promote_after_seconds: float
-    """0: a silent voter keeps its vote."""
+    """Time after which an unresponsive voter is replaced. If 0, it keeps its vote."""
     leaving: frozenset[int]
 
 
 @dataclass(frozen=True, slots=True)
 class Candidate:
-    """What the leader knows of a member."""
+    """The leader's view of a member, as input to role decisions."""
 
     member_id: int
     number: int
@@ -73,26 +77,26 @@ class Candidate:
     silent_seconds: float
     """Time since the member last answered the leader; 0 for the leader itself."""
     active: bool = True
-    """Whether it has answered within the last election timeout."""
+    """Whether the member has responded within the last election timeout."""
     zone: str = ""
     entries_behind: int = 0
     standby: bool = False
 
 
 class RoleChange(NamedTuple):
-    """Voters that are wished, and why."""
+    """The desired voters, and the reason for the change."""
 
     voters: frozenset[int]
     cause: Cause
 
 
 def largest_odd(number: int) -> int:
-    """The largest odd number that is not above ``number``; 0 where there is none."""
+    """Returns the largest odd number that is at most ``number``, or 0 if there is none."""
     return number if number % 2 else max(0, number - 1)
 
 
 def wished_number(settings: RoleSettings, members: Collection[int]) -> int:
-    """How many shall vote, as if every member were fit to."""
+    """Returns the desired number of voters, assuming that every member is eligible."""
     staying = sum(1 for member in members if member not in settings.leaving)
     return largest_odd(min(settings.replicas, settings.max_voters, staying))
 
@@ -104,11 +108,11 @@ def wished_voters(
     seconds_since_swap: float,
     seconds_of_calm: float = 0.0,
 ) -> RoleChange | None:
-    """The voters that the leader wants now, or None where no change is due.
+    """Returns the voters that the leader should propose now, or None if no change is due.
 
-    ``seconds_since_swap`` is the time since a voter was last replaced (M14), ``seconds_of_calm`` the time since this
-    leader was elected, the voters changed, or a voter was silent. Voters of which no quorum answers are never wished
-    (M9): then nothing changes until it does.
+    ``seconds_since_swap`` is the time since a voter was last replaced (M14). ``seconds_of_calm`` is the time since this
+    leader was elected, the voters changed, or a voter was unresponsive. A set of voters without a responsive quorum is
+    never returned (M9).
     """
     if settings.replicas <= 0:
         return None
@@ -130,7 +134,7 @@ def wished_voters(
 
 
 def surplus_learners(settings: RoleSettings, candidates: Sequence[Candidate]) -> frozenset[int]:
-    """Learners that have caught up and for which there is no vacancy: they become standbys (M7, M13)."""
+    """Returns the caught-up learners for which there is no vacancy. They become standbys (M7, M13)."""
     if settings.replicas <= 0:
         return frozenset()
     voters = sum(1 for one in candidates if one.voter)
@@ -144,14 +148,14 @@ def surplus_learners(settings: RoleSettings, candidates: Sequence[Candidate]) ->
 
 
 def survives_zone_loss(zones: Sequence[str]) -> bool:
-    """Whether voters in these zones keep a majority when any one of the zones is lost."""
+    """Returns True if the voters keep a majority when any one zone is lost. `zones` has one item per voter."""
     return not zones or max(Counter(zones).values()) <= (len(zones) - 1) // 2
 
 
 def _choose(
     settings: RoleSettings, fit: Sequence[Candidate], number: int, leader_id: int, swappable: int | None
 ) -> frozenset[int]:
-    """Fill the places, one after the other."""
+    """Selects `number` voters from `fit`, one seat at a time in order of priority."""
 
     def rank(one: Candidate) -> int:
         if one.member_id in settings.leaving:
@@ -174,7 +178,7 @@ def _choose(
 def _place(
     rank: Callable[[Candidate], int], zones: Counter[str], leader_id: int
 ) -> Callable[[Candidate], tuple[int, bool, bool, int, int, int, int]]:
-    """The order in which places are given, with so many voters in each zone already."""
+    """Returns the sort key that ranks candidates for the next seat. `zones` counts the voters chosen in each zone."""
 
     def key(one: Candidate) -> tuple[int, bool, bool, int, int, int, int]:
         behind = 0 if one.voter else one.entries_behind
@@ -200,7 +204,7 @@ def _cause(settings: RoleSettings, present: frozenset[int], chosen: frozenset[in
 def _swappable(
     settings: RoleSettings, voters: Sequence[Candidate], leader_id: int, seconds_since_swap: float
 ) -> int | None:
-    """The one voter that another member may replace for its silence, if any."""
+    """Returns the ID of the one voter that may now be replaced for being unresponsive, or None."""
     after = settings.promote_after_seconds
     if after <= 0 or seconds_since_swap < after:
         return None
@@ -219,7 +223,10 @@ def _spread(
     seconds_since_swap: float,
     seconds_of_calm: float,
 ) -> frozenset[int] | None:
-    """The voters after one vote has moved to an emptier zone, where the module's text allows it."""
+    """Returns the voters after moving one vote from the fullest zone to one with at least two fewer, or None.
+
+    A vote moves only after a long stable period, and only if the loss of one zone would cost the quorum.
+    """
     after = settings.promote_after_seconds
     voters = [one for one in fit if one.voter]
     if after <= 0 or min(seconds_since_swap, seconds_of_calm) < CALM_FACTOR * after:
@@ -238,6 +245,6 @@ def _spread(
 
 
 def _has_live_quorum(candidates: Sequence[Candidate], voters: frozenset[int]) -> bool:
-    """M9, as the core will judge it: whether a majority of these voters answers."""
+    """Returns True if a majority of `voters` is responsive. The Raft core applies the same check (M9)."""
     live = sum(1 for one in candidates if one.active and one.member_id in voters)
     return live > len(voters) // 2

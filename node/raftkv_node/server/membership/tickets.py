@@ -1,15 +1,18 @@
-"""The leader's leave to restart a member (M11).
+"""Restart tickets, which are the leader's permission to restart a member (M11).
 
-A restart that the operator decides upon takes a live voter away. What the operator sees may be old when it acts, so the
-leader is asked, who knows who answers: it gives one ticket at a time, only while every other voter is there and caught
-up, and only if a quorum of live voters remains without the member.
+A restart by the operator removes a live voter. The operator's observed state may be stale when it acts, so it asks the
+leader, which knows which members respond. The leader grants one ticket at a time. It does so only while every other
+voter is responsive and caught up, and only if a quorum of live voters remains without the member.
 
-The ticket is part of the replicated settings. So it is given only where any change of the configuration would be
-accepted (own term committed, nothing in flight, decided on the committed configuration, a quorum that answers), two
-leaders never give two, and a later leader knows it. It ends when its member has come back, which is not "ready" but
-what the leader sees: a later opening of the member's log than the ticket names, and a match within M12. A ticket that
-is never used ends by time. No clock travels: each leader counts from when it first sees the ticket, which is never
-earlier than the grant; who was given it counts from when it asked, which is never later.
+The ticket is part of the replicated settings. It is therefore granted only when a configuration change would be
+accepted: an entry of the leader's term is committed, no change is in flight, the decision was based on the committed
+configuration, and a quorum responds. Two leaders can never grant two tickets, and a later leader knows the ticket.
+
+A ticket is released when its member has rejoined. Pod readiness does not count for that. The leader must see a later
+log generation than the ticket names, and the member must be caught up (M12). An unused ticket expires.
+
+Clocks are never compared between hosts. Each leader counts from when it first sees the ticket, which is never earlier
+than the grant. The requester counts from when it sent the request, which is never later.
 """
 
 from __future__ import annotations
@@ -24,37 +27,38 @@ from raftkv_node.server.membership.configuration_changes import ConfigurationCha
 from raftkv_node.server.membership.members import encode_settings, settings
 
 VALID_SECONDS = 30
-"""Within so long after it was asked for, a restart must have begun."""
+"""Time after the request within which the restart must begin."""
 HOLD_SECONDS = 150
-"""A ticket keeps others from one for so long. Between the two fits the end of a process: a pod's grace period."""
+"""Time for which a ticket blocks tickets for other members. The margin over `VALID_SECONDS` lets the old process exit,
+so it must cover a pod's termination grace period."""
 
 
 @dataclass(frozen=True, slots=True)
 class Scene:
-    """What the leader knows when it decides."""
+    """The leader's observed state, which is the input to a ticket decision."""
 
     configuration: Configuration
     leader_id: int
     states: Mapping[int, MemberStatus]
     election_ticks: int
     generations: Mapping[int, int]
-    """The newest opening of each member's log that was heard of."""
+    """The latest known log generation of each member."""
     held_seconds: float
-    """How long this leader has known the present ticket."""
+    """Time for which this leader has known the current ticket."""
 
     def answers(self, member: int) -> bool:
-        """Whether a member has answered within the last election timeout (the leader itself has)."""
+        """Returns True if `member` has responded within the last election timeout. The leader always counts as such."""
         state = self.states.get(member)
         lately = state is not None and state.answered_ticks_ago is not None
         return lately and state.answered_ticks_ago <= self.election_ticks  # type: ignore[union-attr, operator]
 
     def is_back(self, member: int) -> bool:
-        """M12: it answers and has what the others have."""
+        """Returns True if `member` is responsive and caught up (M12)."""
         return self.answers(member) and is_caught_up(self.states.get(member), self.election_ticks)
 
 
 def denial(scene: Scene, member: int) -> str | None:
-    """Why no ticket is given for this member, or None."""
+    """Returns the reason why `member` cannot get a ticket, or None if it can."""
     configuration = scene.configuration
     if member not in configuration.ids:
         return f"{member:x} is no member"
@@ -77,7 +81,7 @@ def denial(scene: Scene, member: int) -> str | None:
 
 
 def _other_ticket(scene: Scene, member: int) -> str | None:
-    """One at a time: whether another member's ticket still holds."""
+    """Returns a reason for denial if a member other than `member` holds a ticket that is still in effect, or None."""
     ticket = settings(scene.configuration.settings).restart
     other = ticket.member_id
     if other in (0, member) or other not in scene.configuration.ids or scene.held_seconds >= HOLD_SECONDS:
@@ -88,7 +92,7 @@ def _other_ticket(scene: Scene, member: int) -> str | None:
 
 
 class Tickets:
-    """Gives tickets while this member leads."""
+    """Grants restart tickets while this member is the leader."""
 
     def __init__(self, raft: Raft, changes: ConfigurationChanges, generations: Callable[[], Mapping[int, int]]) -> None:
         self._raft = raft
@@ -98,20 +102,20 @@ class Tickets:
         self._since = 0.0
 
     def tick(self, now: float) -> None:
-        """Note since when this leader, in this term, knows the present ticket."""
+        """Records when this leader first saw the current ticket in the current term."""
         seen = (self._raft.term, settings(self._raft.configuration.settings).restart.number)
         if seen != self._seen:
             self._seen, self._since = seen, now
 
     def denial(self, member: int, now: float) -> str | None:
-        """Why no ticket is given for this member now, or None. For the leader only."""
+        """Returns the reason why `member` cannot get a ticket now, or None. Must be called only on the leader."""
         self.tick(now)
         if self._changes.changing:
             return "a change of the configuration is in flight"
         return denial(self._scene(now), member)
 
     def held(self, now: float) -> bool:
-        """Whether a restart may be under way. For the leader only."""
+        """Returns True if a ticket is in effect, so a restart may be in progress. Must be called only on the leader."""
         self.tick(now)
         return _other_ticket(self._scene(now), NO_MEMBER) is not None
 
@@ -127,7 +131,7 @@ class Tickets:
         )
 
     def grant(self, member: int, decided_at_index: int, now: float, done: Done) -> int:
-        """Write the ticket into the configuration; `done` says when that is committed. Returns its number."""
+        """Proposes a ticket for `member` and returns the ticket's number. `done` receives the proposal's outcome."""
         wanted = admin_pb2.Settings()
         wanted.CopyFrom(settings(self._raft.configuration.settings))
         number = wanted.restart.number + 1

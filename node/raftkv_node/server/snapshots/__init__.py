@@ -1,1 +1,1 @@
-"""A member that is too far behind gets the state itself: sending it, receiving it, putting it in its place."""
+"""Sends, receives and installs snapshots for members that are too far behind to catch up from the log."""

@@ -1,8 +1,8 @@
-"""What archives and administrators read of a member: entries of the log, snapshots, and what fills it.
+"""Serves the admin reads of backup archives and administrators: log entries, snapshots and usage statistics.
 
-All is read on workers, and nothing is kept for an archive: a log that has gone on without it is answered with "gone",
-and a snapshot that nobody asks on for `IDLE_SECONDS` is given up, since it keeps pages of the backend from being used
-again.
+All reads run off the event loop thread. The member retains nothing for an archive. If the requested log entries have
+been released, the response says "gone". A snapshot that is not read for `IDLE_SECONDS` is abandoned, because it
+prevents backend pages from being reused.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from raftkv_node.store.store import Store
 ENTRIES_BYTES: Final = 4 << 20
 PIECE_BYTES: Final = 1 << 20
 MAX_READS: Final = 4
-"""Answers that are being read at a time; one more is refused."""
+"""Maximum number of concurrent reads. Further ones are rejected."""
 MAX_SNAPSHOTS: Final = 2
 IDLE_SECONDS: Final = 30.0
 
@@ -36,7 +36,7 @@ NO_SUCH_PIECE: Final = EtcdError(
 
 
 class _Reading:
-    """A snapshot on its way."""
+    """A snapshot that a client is reading."""
 
     def __init__(self, source: SnapshotSource, now: float) -> None:
         self.source = source
@@ -44,34 +44,37 @@ class _Reading:
         self.busy = False
         self.closed = False
         self.offset = 0
-        """Where the piece that was read last begins."""
+        """Offset of the chunk that was read last."""
         self.piece = b""
 
     def read(self, offset: int) -> None:
-        """On a worker: the piece that begins there."""
+        """Reads the chunk at `offset` into `piece`, unless it is the chunk already held. Runs on a worker thread."""
         if offset == self.offset + len(self.piece):
             self.piece = self.source.read(PIECE_BYTES)
             self.offset = offset
 
 
 class ArchiveReads:
-    """See the module's text. For the turn."""
+    """Handles the ReadLog, ReadSnapshot and Contents admin calls. Runs on the event loop thread."""
 
     def __init__(self, workers: Workers, log: Log, open_source: Callable[[], SnapshotSource], cluster_id: int) -> None:
-        """`open_source` is called on a worker."""
+        """Initializes the handler. `open_source` is called on a worker thread."""
         self._workers = workers
         self._log = log
         self._open_source = open_source
         self._cluster_id = cluster_id
         self._readings: dict[int, _Reading] = {}
         self._number = int(time() * 1000)
-        """So that a number is never that of an earlier process."""
+        """The last snapshot number. It starts from the clock, so that no number of an earlier process is reused."""
         self._opening = self._reads = 0
         self._counts = False
-        """Whether what fills the member is being counted: once at a time."""
+        """Whether a Contents call is running. Only one runs at a time."""
 
     def _submit(self, call: Call, work: Callable[[], Callable[[], None]]) -> bool:
-        """`work` runs on a worker, and what it gives in the turn; an error of it is the call's. Whether it will run."""
+        """Runs `work` on a worker thread, and then runs the callback that it returns on the event loop thread.
+
+        An exception in `work` fails the call. Returns False if the call was rejected because of a limit.
+        """
         if self._reads >= MAX_READS:
             call.error(TOO_MANY_REQUESTS)
             return False
@@ -100,7 +103,8 @@ class ArchiveReads:
     # -- the log ------------------------------------------------------------------------------------------------------
 
     def entries(self, call: Call, request: admin_pb2.ReadLogRequest, store: Store, milliseconds: int) -> None:
-        """Answers with what stands behind the caller's entry. `milliseconds`: when it was asked."""
+        """Responds with the applied entries after the caller's last entry. `milliseconds` is the request's Unix
+        time."""
         answer = admin_pb2.ReadLogResponse(
             cluster_id=self._cluster_id,
             unix_milliseconds=milliseconds,
@@ -130,7 +134,10 @@ class ArchiveReads:
     def contents(
         self, call: Call, request: admin_pb2.ContentsRequest, store: Store, watched: list[Watched], watches: int
     ) -> None:
-        """Answers with the shares of prefixes and users. `watched`: the first ones of so many watches."""
+        """Responds with the usage by key prefix and by user.
+
+        `watched` holds the first few watches, and `watches` is their total number.
+        """
         if self._counts:
             call.error(TOO_MANY_REQUESTS)
             return
@@ -149,13 +156,13 @@ class ArchiveReads:
             self._workers.done.append(partial(end, then))
 
         self._counts = True
-        # Not on the workers: it reads for minutes, and they are what followers that lag and cold reads wait for.
+        # The scan can take minutes, so it gets its own thread. Lagging followers and cold reads depend on the workers.
         self._workers.run_apart(run)
 
     # -- snapshots ----------------------------------------------------------------------------------------------------
 
     def snapshot(self, call: Call, request: admin_pb2.ReadSnapshotRequest, now: float) -> None:
-        """Answers with the next piece of a snapshot, or the first one of a new one."""
+        """Responds with the requested chunk of an open snapshot, or with the first chunk of a new one."""
         if not request.number:
             self._begin(call, now)
             return
@@ -167,7 +174,7 @@ class ArchiveReads:
 
     def _begin(self, call: Call, now: float) -> None:
         for number in [one for one, reading in self._readings.items() if reading.source.done and not reading.busy]:
-            self._close(number)  # its last piece was kept for whom it might not have reached
+            self._close(number)  # it was kept only in case the client had to request its last chunk again
         if len(self._readings) + self._opening >= MAX_SNAPSHOTS:
             call.error(TOO_MANY_REQUESTS)
             return
@@ -229,7 +236,7 @@ class ArchiveReads:
             reading.source.close()
 
     def tick(self, now: float) -> None:
-        """Gives up what nobody reads on, or for too long."""
+        """Closes the snapshots that are idle or have been open for too long."""
         for number, reading in list(self._readings.items()):
             if now - reading.asked >= IDLE_SECONDS or now - reading.began >= life_seconds(reading.source.size_bytes):
                 self._close(number)
@@ -241,6 +248,6 @@ class ArchiveReads:
             reading.source.close()
 
     def abandon(self) -> None:
-        """Gives all up."""
+        """Closes all open snapshots."""
         for number in list(self._readings):
             self._close(number)

@@ -1,4 +1,4 @@
-"""What fills this member: its store by prefixes, its log by who has written, its watches by what they are at."""
+"""Computes a member's usage statistics: stored data by key prefix, recent writes by user, and watches by prefix."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from raftkv_node.store.permissions import decode_caller
 from raftkv_node.store.store import Store
 
 LOG_BYTES: Final = 64 << 20
-"""So much of the log's end is looked at for who has written."""
+"""Size of the log's tail that is scanned to attribute writes to users."""
 LOG_PIECE_BYTES: Final = 4 << 20
 MOST_ENTRIES: Final = 200_000
 DEPTH: Final = 2
@@ -24,7 +24,7 @@ MOST_DEPTH: Final = 32
 LATEST: Final = 100_000
 
 Watched = tuple[bytes, str]
-"""First key, and who watches."""
+"""A watch's start key and its user."""
 
 
 def fill(
@@ -35,8 +35,10 @@ def fill(
     watched: list[Watched],
     rest: Callable[[float], None],
 ) -> None:
-    """On a thread of its own: reads all that the answer says, and rests for as long as it works, since clients are
-    served."""
+    """Fills `answer` with the usage statistics. Runs on a separate thread.
+
+    It pauses for as long as it works, because the member is serving clients at the same time.
+    """
     depth, latest = min(request.depth or DEPTH, MOST_DEPTH), request.latest or LATEST
     for prefix, share in shares(store.mvcc, answer.revision, depth, latest, rest).by_prefix.items():
         answer.prefixes.add(
@@ -62,7 +64,7 @@ def fill(
 
 
 def _last_entries(log: Log, rest: Callable[[float], None]) -> Iterator[bytes]:
-    """What the log's newest entries hold. Old ones may be released meanwhile: then it goes on behind them."""
+    """Yields the payloads of the log's latest entries. Entries that are released during the scan are skipped."""
     end = log.last_index + 1
     first = max(log.tail_index(LOG_BYTES), end - MOST_ENTRIES)
     while (first := max(first, log.first_index)) < end:
@@ -78,7 +80,7 @@ def _last_entries(log: Log, rest: Callable[[float], None]) -> Iterator[bytes]:
 
 
 def _writes(payload: bytes) -> Iterator[tuple[tuple[str, int], int]]:
-    """Who has asked for each write of a batch, and its size."""
+    """Yields ((user, origin member), size) for each client write in a batch."""
     batch, user = commands.decode_batch(payload), ""
     for kind, request in zip(batch.kinds, batch.payloads, strict=True):
         if kind == commands.CALLER:

@@ -1,12 +1,13 @@
-"""Snapshots that this member receives: pieces to a place of their own, checks, and the change from the old state.
+"""Receives a snapshot in chunks, validates it, and switches the member over to it.
 
-Pieces are written by a worker, one job at a time, to a second backend beside the store's (`SnapshotSink`); reads and
-the store go on with the old state. When all is whole and durable, a worker opens it and builds its index. Then, on the
-turn, the core replaces its log (`Raft.restore`), the log gets its mark, and once that is durable the store takes over
-the new backend in one step. The acknowledgement leaves with the mark and not before. `store.install` has the order on
-the disk.
+A worker writes the chunks, one job at a time, to a second backend next to the store's (`SnapshotSink`). The store keeps
+serving reads from the old state. Once the snapshot is complete and durable, a worker opens it and builds its index.
+Then, on the event loop thread, the Raft core replaces its log (`Raft.restore`) and a snapshot marker is written to the
+log. When the marker is durable, the store switches to the new backend in one step. The acknowledgement is not sent
+before the marker is durable. `store.install` describes the order of the steps on disk.
 
-One snapshot is received at a time. A piece of a newer transfer ends the older one; of an older one nothing is taken.
+Only one snapshot is received at a time. A chunk of a newer transfer cancels the current one. Chunks of an older
+transfer are ignored.
 """
 
 from __future__ import annotations
@@ -30,54 +31,57 @@ from raftkv_node.store.snapshot import SnapshotSink
 from raftkv_node.store.store import Store
 
 QUEUE_BYTES = 2 * WINDOW_BYTES
-"""Received and not written yet; pieces beyond are dropped, and will come again."""
+"""Maximum size of the chunks that are received but not yet written. Further chunks are dropped, and will be resent."""
 FAULTS = (StoreError, lmdb.Error, OSError)
-"""What ends a transfer and nothing else: a bad stream, or a disk that has no room or fails. (`Newer`, which is a
-`StoreError`, too, ends the node: no other try would help.)"""
+"""Errors that fail only the transfer: an invalid stream, or a full or failing disk. `Newer` is a `StoreError` too, but
+it stops the node, because a retry would not help."""
 
 
 class Places(Protocol):
-    """What the member does on the disk, on workers."""
+    """The disk operations that the member provides for receiving a snapshot. They run on worker threads."""
 
     def open_sink(self) -> SnapshotSink:
-        """A new sink, in the place of any other."""
+        """Creates a new sink, which replaces any earlier one."""
 
     def complete(self, sink: SnapshotSink) -> Prepared:
-        """Makes a whole snapshot durable under its name, and opens it as a store."""
+        """Makes a fully received snapshot durable under its final name, and opens it as a store."""
 
     def discard(self, store: Store) -> None:
-        """A store that `complete` has opened is of no use."""
+        """Closes and deletes a store that `complete` opened but that is not needed."""
 
 
 class Prepared(NamedTuple):
-    """A snapshot that is durable, and open."""
+    """A snapshot that is durable and has been opened as a store."""
 
     snapshot: Snapshot
     store: Store
 
 
 class Incoming:
-    """One transfer."""
+    """The state of one incoming snapshot transfer."""
 
     def __init__(self, message: Message, now: float) -> None:
         self.first = message
         self.began = now
         self.expected = 0
-        """Offset of the next piece to be queued."""
+        """Offset of the next chunk to be queued."""
         self.written = 0
         self.queue: deque[Message] = deque()
         self.queued_bytes = 0
         self.sink: SnapshotSink | None = None
         self.whole = False
-        """Whether its end is queued: nothing more comes."""
+        """Whether the last chunk has been queued."""
         self.closed = False
 
     def is_of(self, message: Message) -> bool:
-        """Whether a piece belongs to this transfer."""
+        """Returns True if the chunk in `message` belongs to this transfer."""
         return self._key(message) == self._key(self.first)
 
     def is_newer_than(self, message: Message) -> bool:
-        """Whether a piece belongs to an older transfer of the same leader. (One of an older term does not get here.)"""
+        """Returns True if the chunk belongs to an older transfer from the same leader.
+
+        Chunks from an older term never reach this check.
+        """
         return message.term == self.first.term and message.sequence < self.first.sequence
 
     @staticmethod
@@ -86,7 +90,7 @@ class Incoming:
 
 
 class SnapshotReceiver:
-    """The snapshot that is being received, and then installed. For the turn."""
+    """Receives and installs one snapshot at a time. Runs on the event loop thread."""
 
     def __init__(self, raft: Raft, workers: Workers, metrics: Metrics, logger: Logger, places: Places) -> None:
         self._raft = raft
@@ -98,22 +102,22 @@ class SnapshotReceiver:
         self._jobs: deque[Callable[[], Callable[[], None]]] = deque()
         self._busy = False
         self.preparing = False
-        """Whether a whole snapshot is made ready: no other is received meanwhile."""
+        """Whether a complete snapshot is being synced and opened. No other snapshot is received during that time."""
         self.prepared: Prepared | None = None
-        """What the core was given, until the store has taken it over."""
+        """The snapshot that the Raft core has accepted, until the store has switched to it."""
         self.swapping = False
-        """Whether the store uses a snapshot that has yet to get the backend's name on the disk."""
+        """Whether the store uses a snapshot whose directory has not yet been renamed to the backend's."""
         self._began = self._now = 0.0
 
     @property
     def under_way(self) -> bool:
-        """Whether a snapshot is received or installed."""
+        """Whether a snapshot is being received or installed."""
         return self._incoming is not None or self.preparing or self.prepared is not None or self.swapping
 
     # -- pieces -------------------------------------------------------------------------------------------------------
 
     def receive(self, message: Message, now: float) -> None:
-        """A piece that the core has let through."""
+        """Validates and queues a snapshot chunk that the Raft core has accepted."""
         self._now = now
         if len(message.context) != PIECE.size or len(message.data) > CHUNK_BYTES:
             self._logger.warn("a piece of a snapshot makes no sense", sender=member(message.sender))
@@ -159,7 +163,7 @@ class SnapshotReceiver:
         return incoming
 
     def _give_up(self, incoming: Incoming) -> None:
-        """The transfer is over; its sink is closed behind the job that may be writing to it."""
+        """Cancels a transfer. Its sink is closed after any job that may be writing to it."""
         incoming.closed = True
         if self._incoming is incoming:
             self._incoming = None
@@ -175,7 +179,7 @@ class SnapshotReceiver:
     # -- jobs, one at a time ------------------------------------------------------------------------------------------
 
     def _submit(self, job: Callable[[], Callable[[], None]]) -> None:
-        """Queue a job for a worker; it returns what is to be done on the turn."""
+        """Queues a job for a worker. The job returns a callback that runs on the event loop thread."""
         self._jobs.append(job)
         self._next_job()
 
@@ -191,7 +195,7 @@ class SnapshotReceiver:
         try:
             self._workers.submit(work)
         except Full:
-            return  # with the next tick
+            return  # retried at the next tick
         self._busy = True
         self._jobs.popleft()
 
@@ -201,12 +205,12 @@ class SnapshotReceiver:
         self._next_job()
 
     def tick(self, now: float) -> None:
-        """A job that found no room in the workers' queue is tried again."""
+        """Retries a job that did not fit in the workers' queue."""
         self._now = now
         self._next_job()
 
     def _write(self, incoming: Incoming) -> Callable[[], None]:
-        """On a worker: takes the next queued piece in."""
+        """Writes the next queued chunk to the sink. Runs on a worker thread."""
         message = incoming.queue.popleft()
         if incoming.closed:
             return lambda: None
@@ -273,7 +277,7 @@ class SnapshotReceiver:
         self._failed(incoming, message, reason)
 
     def _ready(self, prepared: Prepared) -> None:
-        """The snapshot is durable and open: the core decides."""
+        """Offers a durable, opened snapshot to the Raft core, and discards it if the core no longer needs it."""
         self.preparing = False
         if self._raft.restore(prepared.snapshot):
             self.prepared = prepared
@@ -288,7 +292,8 @@ class SnapshotReceiver:
         self._submit(discard)
 
     def installed(self, now: float, swap: Callable[[], None]) -> None:
-        """The store has taken the snapshot over; `swap` brings the disk into line, on a worker."""
+        """Records that the store has switched to the snapshot, and runs `swap` on a worker to update the
+        directories."""
         prepared, self.prepared = self.prepared, None
         assert prepared is not None
         self._metrics.snapshots.installing = 0

@@ -1,12 +1,14 @@
-"""Snapshots on their way to members that the log cannot help any more: the sender's side.
+"""Sends snapshots to members that can no longer catch up from the log.
 
-The core says who needs one. A worker opens a view of the backend (`SnapshotSource`) and reads it piece by piece; they
-go out as SNAPSHOT messages on the member's link, at most `WINDOW_BYTES` of them unanswered, and wait here until they
-are answered, so that whatever is lost on the way is sent again from memory and never read twice. The receiver names the
-offset up to which it has written everything: after a broken link the transfer goes on from there.
+The Raft core decides which member needs a snapshot. A worker opens a read view of the backend (`SnapshotSource`) and
+reads it in chunks. The chunks are sent as SNAPSHOT messages on the member's connection, with at most `WINDOW_BYTES`
+unacknowledged. They stay in memory until they are acknowledged, so a lost chunk is resent without being read twice. The
+receiver acknowledges the offset up to which it has written everything. After a broken connection, the transfer resumes
+from that offset.
 
-The view keeps pages of the backend from being used again. A transfer that gets nowhere for `STALL_SECONDS`, or takes
-longer than `life_seconds`, is given up, and a new one begins with a new view. At most `MAX_TRANSFERS` run at a time.
+The view prevents backend pages from being reused. A transfer is therefore abandoned if it makes no progress for
+`STALL_SECONDS`, or takes longer than `life_seconds`. A new transfer then starts with a new view. At most
+`MAX_TRANSFERS` transfers run at a time.
 """
 
 from __future__ import annotations
@@ -25,35 +27,36 @@ from raftkv_node.server.process.workers import Workers
 from raftkv_node.store.snapshot import SnapshotSource
 
 CHUNK_BYTES = 256 << 10
-"""Largest piece of a snapshot in a message."""
+"""Maximum size of the snapshot chunk in one message."""
 WINDOW_BYTES = 2 << 20
-"""Most bytes of one transfer that are read and not yet answered."""
+"""Maximum number of bytes of one transfer that are read but not yet acknowledged."""
 MAX_TRANSFERS = 16
-"""Snapshots that are sent at a time, as etcd's limit; a further member waits."""
+"""Maximum number of concurrent transfers, as in etcd. Further members wait."""
 STALL_SECONDS = 30.0
 LIFE_SECONDS = 600.0
 SLOWEST_BYTES_PER_SECOND = 1 << 20
-"""A transfer may take `LIFE_SECONDS`, and as much longer as its bytes take at this rate: a member that is far away, or
-whose disk is slow, must come to the end of a large backend."""
+"""A transfer may take `LIFE_SECONDS` plus the time that its size needs at this rate. A distant member, or one with a
+slow disk, must still be able to receive a large backend."""
 RESEND_SECONDS = 0.5
 RESEND_MAXIMUM_SECONDS = 5.0
 RETRY_SECONDS = 1.0
 RETRY_MAXIMUM_SECONDS = 30.0
-"""A member whose transfer failed waits for the next one, each time twice as long."""
+"""Upper limit of the delay after a failed transfer. The delay starts at `RETRY_SECONDS` and doubles with each
+failure."""
 
 PIECE = struct.Struct("<QIB")
-"""Context of a SNAPSHOT message: offset of the piece, CRC32C of its bytes, 1 if it is the last."""
+"""Context of a SNAPSHOT message: the chunk's offset, the CRC32C of its bytes, and 1 if it is the last chunk."""
 TAKEN = struct.Struct("<Q")
-"""Context of a SNAPSHOT_RESPONSE: offset up to which all is written."""
+"""Context of a SNAPSHOT_RESPONSE message: the offset up to which the receiver has written everything."""
 
 
 def life_seconds(size_bytes: int) -> float:
-    """How long a transfer of so many bytes may take in all, however steadily it goes on."""
+    """Returns the maximum duration of a transfer of `size_bytes`, even if it makes steady progress."""
     return LIFE_SECONDS + size_bytes / SLOWEST_BYTES_PER_SECOND
 
 
 class Piece(NamedTuple):
-    """Bytes of the stream, kept until they are answered."""
+    """A chunk of the snapshot stream. It is kept until it is acknowledged."""
 
     offset: int
     data: bytes
@@ -65,7 +68,7 @@ class Piece(NamedTuple):
 
 
 class Outgoing:
-    """One transfer."""
+    """The state of one outgoing snapshot transfer."""
 
     def __init__(self, peer: int, number: int, source: SnapshotSource, now: float) -> None:
         self.peer = peer
@@ -76,23 +79,24 @@ class Outgoing:
         self.closed = False
         self.unanswered: deque[Piece] = deque()
         self.sent = 0
-        """How many of the unanswered pieces were sent since the last loss."""
+        """Number of unacknowledged chunks that have been sent since the last suspected loss."""
         self.read_bytes = 0
         self.taken_bytes = 0
         self.window = CHUNK_BYTES
-        """Grows with each answer, falls back to one piece when something seems lost."""
+        """The send window in bytes. It doubles with each acknowledgement, and drops to one chunk on a suspected
+        loss."""
         self.resend_at = now + RESEND_SECONDS
         self.resend_seconds = RESEND_SECONDS
         self.last: Piece | None = None
 
     @property
     def complete(self) -> bool:
-        """Whether the member has written all of it, and only has to put it into its place."""
+        """Whether the receiver has written the whole snapshot, and only has to install it."""
         return self.last is not None and self.taken_bytes >= self.last.end
 
 
 class SnapshotSender:
-    """All snapshots that this member sends. For the turn."""
+    """Manages all of this member's outgoing snapshot transfers. Runs on the event loop thread."""
 
     def __init__(
         self,
@@ -102,7 +106,7 @@ class SnapshotSender:
         logger: Logger,
         open_source: Callable[[], SnapshotSource],
     ) -> None:
-        """`open_source` is called on a worker."""
+        """Initializes the sender. `open_source` is called on a worker thread."""
         self._raft = raft
         self._workers = workers
         self._metrics = metrics
@@ -111,24 +115,24 @@ class SnapshotSender:
         self._running: dict[int, Outgoing] = {}
         self._opening: set[int] = set()
         self._failures: dict[int, tuple[int, float]] = {}
-        """Member to the number of failures in a row, and when the next transfer may begin."""
+        """For each member, the number of consecutive failures and the earliest time for the next transfer."""
         self._number = 0
 
     @property
     def running(self) -> int:
-        """Transfers that have begun and not ended."""
+        """Number of transfers in progress, including those whose view is still being opened."""
         return len(self._running) + len(self._opening)
 
     def lowest_index(self) -> int | None:
-        """The lowest index of a snapshot on its way: what follows it in the log will be asked for next."""
+        """Returns the lowest index of a snapshot being sent, or None. Its receiver will need the entries after it."""
         return min((one.source.index for one in self._running.values()), default=None)
 
     # -- begin and end ------------------------------------------------------------------------------------------------
 
     def wanted(self, peer: int, now: float) -> None:
-        """The core wants a snapshot to be sent to a member."""
+        """Starts a transfer to `peer` at the Raft core's request. Reports a failure during backoff or at the limit."""
         if peer in self._opening:
-            return  # for an earlier term; what it finds is used
+            return  # a view is already being opened for an earlier term, and is used for this request
         self._close(peer)
         _, not_before = self._failures.get(peer, (0, 0.0))
         if now < not_before or self.running >= MAX_TRANSFERS:
@@ -186,14 +190,14 @@ class SnapshotSender:
         self._raft.snapshot_failed(peer)
 
     def abandon(self) -> None:
-        """Gives all transfers up."""
+        """Cancels all transfers."""
         for peer in list(self._running):
             self._close(peer)
 
     # -- pieces -------------------------------------------------------------------------------------------------------
 
     def _pump(self, out: Outgoing) -> None:
-        """Sends what the window has room for, and reads ahead as far as it may ever grow."""
+        """Sends as many chunks as the window allows, and reads ahead up to the maximum window size."""
         under_way = sum(len(piece.data) for _, piece in zip(range(out.sent), out.unanswered, strict=False))
         while out.sent < len(out.unanswered) and (not out.sent or under_way < out.window):
             piece = out.unanswered[out.sent]
@@ -222,7 +226,7 @@ class SnapshotSender:
         try:
             self._workers.submit(work)
         except Full:
-            return  # tried again with the next tick
+            return  # retried at the next tick
         out.reading = True
 
     def _unreadable(self, out: Outgoing, reason: str) -> None:
@@ -246,7 +250,7 @@ class SnapshotSender:
         self._pump(out)
 
     def answered(self, message: Message, now: float) -> None:
-        """A member's SNAPSHOT_RESPONSE."""
+        """Handles a SNAPSHOT_RESPONSE, which acknowledges an offset or rejects the transfer."""
         out = self._running.get(message.sender)
         if out is None or out.number != message.sequence or len(message.context) != TAKEN.size:
             return
@@ -268,7 +272,7 @@ class SnapshotSender:
         self._pump(out)
 
     def tick(self, now: float) -> None:
-        """Ends what is over, sends again what seems lost."""
+        """Closes finished, stalled and overdue transfers, and resends chunks that appear to be lost."""
         for peer, out in list(self._running.items()):
             if not self._raft.awaits_snapshot(peer):
                 self._ended(out, now)
@@ -284,7 +288,10 @@ class SnapshotSender:
                 self._pump(out)
 
     def _send_again(self, out: Outgoing, now: float) -> None:
-        """Go back to the first piece without an answer, and slow down; the last one asks whether all is in place."""
+        """Rewinds to the first unacknowledged chunk, shrinks the window and backs off.
+
+        If all chunks are acknowledged, the last one is resent to ask whether the snapshot is installed.
+        """
         out.resend_seconds = min(2 * out.resend_seconds, RESEND_MAXIMUM_SECONDS)
         out.resend_at = now + out.resend_seconds
         out.window = CHUNK_BYTES
@@ -293,7 +300,7 @@ class SnapshotSender:
             self._send(out, out.last)
 
     def _ended(self, out: Outgoing, now: float) -> None:
-        """The member has it, or this member does not lead any more."""
+        """Closes a transfer because the receiver has the snapshot, or because this member is no longer the leader."""
         self._close(out.peer)
         if not self._raft.is_leader:
             self._logger.info("snapshot is not sent on: another leads", to=member(out.peer), bytes=out.taken_bytes)

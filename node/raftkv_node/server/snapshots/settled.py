@@ -1,4 +1,4 @@
-"""What may go when a member starts on a disk that its own data has filled."""
+"""Determines which data can be deleted when a member starts on a disk that its own data has filled."""
 
 from __future__ import annotations
 
@@ -12,10 +12,11 @@ from raftkv_node.store.recovery import committed
 
 
 def committed_index(data_dir: Path) -> int:
-    """Up to which entry the backend has everything, durably (D14); 0: that is not known yet.
+    """Returns the index up to which the backend durably holds all entries (D14), or 0 if that is not known yet.
 
-    A snapshot that was being received goes at once, since nothing depends on it. One that is whole may be what explains
-    the log: until it has the backend's place or is gone, nothing else is given up.
+    A partially received snapshot is deleted immediately, because nothing depends on it. The log may depend on a
+    complete snapshot. Until that snapshot has replaced the backend or been discarded, the result is 0, so that nothing
+    else is deleted.
     """
     shutil.rmtree(data_dir / install.PARTIAL, ignore_errors=True)
     if (data_dir / install.WHOLE).exists():

@@ -1,1 +1,1 @@
-"""Answers in pieces: watches, ranges as a stream, and single answers that are too large to be given at once."""
+"""Responses that are sent incrementally: watches, range streams, and unary responses too large to send at once."""

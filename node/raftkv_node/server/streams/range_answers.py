@@ -1,9 +1,9 @@
-"""Answers to Range while clients leave much of what they have asked for untaken: in pieces, like those of RangeStream.
+"""Sends Range responses in chunks, like RangeStream, while clients leave a large amount of response data unread.
 
-An answer is usually made as a whole and waits in the engine until its client has taken it. When answers of more than
-`WHOLE_ANSWERS_BYTES` wait there, a further one is sent as one message in parts: its length is found out first, and each
-part is read when the client has taken the one before. So any number of clients may ask for any amount, at the price of
-reading it twice. Too many of them wait in line.
+A response is normally built in full and stays in the engine until its client has read it. When more than
+`WHOLE_ANSWERS_BYTES` are queued there, each further response is sent as one message in several parts. Its length is
+computed first, and each part is read once the client has consumed the previous one. Any number of clients can thus
+request any amount of data, at the cost of reading it twice. Responses above the concurrency limit wait in a queue.
 """
 
 from __future__ import annotations
@@ -30,23 +30,24 @@ from raftkv_node.store.store import Store
 from raftkv_node.store.validate import check_range_stream
 
 WHOLE_ANSWERS_BYTES = 256 << 20
-"""While so much waits for clients, answers are sent in parts."""
+"""Amount of unread response data at which further responses are sent in parts."""
 MAX_IN_PARTS = 64
-"""Answers that are sent so at a time; others wait."""
+"""Maximum number of responses that are sent in parts concurrently. The others wait."""
 MAX_WAITING = 10_000
-"""Answers that wait for that; one more is refused."""
+"""Maximum number of responses that wait to be sent in parts. Further ones are rejected."""
 TOO_LARGE = EtcdError(RESOURCE_EXHAUSTED, "raftkv: the answer is larger than a gRPC message can be, ask with a limit")
 
 
 class AnswerTransport(StreamTransport, Protocol):
-    """The part of the engine that is needed."""
+    """The part of the engine that sending a response in parts needs."""
 
     def answers_queued_bytes(self) -> int: ...
     def reply_in_parts(self, call_id: int) -> None: ...
 
 
 class RangeAnswers(RangeStreams):
-    """Calls whose answers are sent in parts. What they come to was counted when their reads were ordered."""
+    """Range calls whose responses are sent in parts. The metrics counted these calls when their reads were
+    submitted."""
 
     def __init__(
         self,
@@ -59,12 +60,12 @@ class RangeAnswers(RangeStreams):
         super().__init__(store, Reads(0), transport, workers, Metrics(), max_request_bytes, clock)
         self._engine = transport
         self._line: dict[int, tuple[rpc_pb2.RangeRequest, str]] = {}
-        """Those that wait for a place, in order, and whose they are."""
+        """The requests that wait for a slot, in order, with their users."""
 
     def unless_crowded(
         self, read: Callable[[], None], cold: ColdRead, call_id: int, request: rpc_pb2.RangeRequest, user: str = ""
     ) -> Callable[[], None]:
-        """A worker's job: the read as it is, or an answer in parts."""
+        """Returns a worker job that runs `read`, or switches to a response in parts if too much data is unread."""
         if not request.range_end or check_range_stream(request) is not None:
             return read
 
@@ -78,7 +79,7 @@ class RangeAnswers(RangeStreams):
         return job
 
     def add(self, call_id: int, request: rpc_pb2.RangeRequest, user: str = "") -> None:
-        """Answer a call in parts, when it is its turn."""
+        """Queues a call to be answered in parts when a slot is free."""
         if len(self._line) >= MAX_WAITING:
             self._refuse(call_id, TOO_MANY_REQUESTS)
         else:
@@ -86,17 +87,17 @@ class RangeAnswers(RangeStreams):
             self.advance()
 
     def advance(self) -> None:
-        """Begin with those that wait, as far as there are places."""
+        """Starts queued calls while slots are available."""
         while self._line and self._make_place(MAX_IN_PARTS):
             call_id = next(iter(self._line))
             self._measure(call_id, *self._line.pop(call_id))
 
     def closed(self, call_id: int) -> bool:
-        """A call is over; whether it was one of these."""
+        """Forgets a call that has ended. Returns True if it was queued or in progress here."""
         return self._line.pop(call_id, None) is not None or super().closed(call_id)
 
     def abandon(self, error: EtcdError) -> None:
-        """End all calls."""
+        """Fails all queued and running calls with `error`."""
         while self._line:
             self._refuse(self._line.popitem()[0], error)
         super().abandon(error)
@@ -105,10 +106,10 @@ class RangeAnswers(RangeStreams):
         self._transport.stream_close(call_id, error.grpc_code, error.message)
 
     def _measure(self, call_id: int, request: rpc_pb2.RangeRequest, user: str) -> None:
-        """Have a worker find out how long an answer is."""
+        """Opens the range, and submits a worker job that computes the length of the response."""
         store = self._store
         try:
-            if store.accounts.enabled:  # a state is read that is newer than the one for which this was looked at
+            if store.accounts.enabled:  # check again, because this reads a newer state than the original check saw
                 permit_read(store.accounts, store.leases, user, request)
             cursor = store.open_range(request, answer=True)
         except EtcdError as failure:

@@ -1,12 +1,12 @@
-"""RangeStreams between the engine and the store: a piece at a time, as fast as the client takes them.
+"""Serves RangeStream calls one chunk at a time, as fast as the client reads them.
 
-A stream asks the quorum once, like a range, and keeps the revision that it began with. A worker reads each piece and
-hands it to the engine; the turn orders the next one when less than `STREAM_QUEUE_HIGH_BYTES` are left of the last.
-So a stream costs that and a piece of memory, whatever the size of its range, and next to nothing of the turn's time.
-The more streams there are, the smaller are their pieces, so that those of all together stay within `PIECES_BYTES`.
+Like Range, a stream does one quorum check, and then keeps the revision at which it started. A worker reads each chunk
+and passes it to the engine. The event loop requests the next chunk when less than `STREAM_QUEUE_HIGH_BYTES` is still
+queued. A stream therefore uses that much memory plus one chunk, whatever the size of its range, and almost no event
+loop time. Chunks get smaller as the number of streams grows, so that their total stays within `PIECES_BYTES`.
 
-A client may stand still for as long as it likes, while its place is wanted by nobody: as with etcd. When all places
-are taken, a new stream gets that of the one whose client has taken too little for a next piece for longest.
+As in etcd, a client may stall indefinitely, as long as no other client needs its slot. When all slots are taken, a new
+stream evicts the one that has been stalled for longest.
 """
 
 from __future__ import annotations
@@ -30,41 +30,42 @@ from raftkv_node.store.rangestream import RangeCursor
 from raftkv_node.store.store import Store
 
 MAX_RANGE_STREAMS = 128
-"""Streams that are open. One more takes the place of one that stands still, or is refused."""
+"""Maximum number of open streams. A further one evicts a stalled stream or is rejected."""
 STILL_SECONDS = 30.0
-"""A stream that got no further piece for so long, because its client took too little, may lose its place."""
+"""Time after which a stream may be evicted if its client has read too little to get another chunk."""
 MOVING_SECONDS = 1.0
-"""A stream that got a further piece so lately is waited for when the member stops."""
+"""A stream that got a chunk within this time counts as active. A graceful shutdown waits for active streams."""
 PIECES_BYTES = 64 << 20
-"""Pieces of all streams together, but for a last record of each."""
+"""Maximum total size of the chunks of all streams. Each chunk may exceed its share by its last record."""
 MIN_PIECE_BYTES = PIECES_BYTES // MAX_RANGE_STREAMS
 GONE = -1
-"""What the engine says of a call that has ended."""
+"""The queue size that the engine reports for a call that has ended."""
 
 
 class Stream:
-    """One call."""
+    """The state of one streaming range call."""
 
     __slots__ = ("announced_bytes", "asked", "cursor", "drained", "moved", "needs_leader", "reading", "token")
 
     def __init__(self, needs_leader: bool, now: float, token: bytes = b"") -> None:
         self.token = token
-        """The hash of the token that it came with, if it did."""
+        """Hash of the auth token with which the stream was opened. Empty if there was none."""
         self.announced_bytes = 0
-        """Where all pieces are one message: its length, until the first of them."""
+        """If all chunks form one message, its length. It is reset to 0 when the first chunk is sent."""
         self.needs_leader = needs_leader
         self.moved = now
-        """When it was opened, or the client had last taken enough for another piece."""
+        """Time at which the stream was opened, or at which the client had last read enough to get another chunk."""
         self.asked = False
         self.cursor: RangeCursor | None = None
         self.reading = False
-        """Whether a piece is ordered and the turn has not heard yet that the engine has it."""
+        """Whether a chunk was requested from a worker and the event loop has not yet learned that it was sent."""
         self.drained = False
-        """Whether the engine has sent most of what was queued meanwhile: it may be faster than the turn hears of it."""
+        """Whether the engine reported a drained queue during the read. That event can arrive before the worker's
+        result."""
 
 
 class RangeStreams:
-    """Streams by call."""
+    """The open RangeStream calls, by call ID."""
 
     def __init__(
         self,
@@ -87,24 +88,24 @@ class RangeStreams:
 
     @property
     def count(self) -> int:
-        """Streams that are open."""
+        """Number of open streams."""
         return len(self._streams)
 
     @property
     def moving(self) -> bool:
-        """Whether a stream goes on."""
+        """Whether any stream is reading a chunk or has recently made progress."""
         since = self._clock() - MOVING_SECONDS
         return any(stream.reading or stream.moved >= since for stream in self._streams.values())
 
     def open(self, call_id: int, needs_leader: bool, token: bytes = b"") -> None:
-        """A client opened a stream; its request follows."""
+        """Registers a stream that a client has opened, or rejects it if no slot is free. The request arrives later."""
         has_place = self._make_place(MAX_RANGE_STREAMS)
         self._streams[call_id] = Stream(needs_leader, self._clock(), token)
         if not has_place:
             self.end(call_id, TOO_MANY_REQUESTS)
 
     def _make_place(self, places: int) -> bool:
-        """Whether there is a place for one more, if need be that of one that stands still."""
+        """Returns True if fewer than `places` streams are open, after evicting a stalled one if necessary."""
         if len(self._streams) >= places:
             waiting = [one for one, stream in self._streams.items() if not stream.reading]
             stillest = min(waiting, key=lambda one: self._streams[one].moved, default=None)
@@ -113,7 +114,7 @@ class RangeStreams:
         return len(self._streams) < places
 
     def receive(self, call_id: int, message: bytes, now: float) -> None:
-        """A client's message: the request. More of them mean nothing."""
+        """Handles the client's request. Any further messages on the stream are ignored."""
         stream = self._streams.get(call_id)
         if stream is None or stream.asked:
             return
@@ -128,13 +129,13 @@ class RangeStreams:
             self._reads.add(partial(self._start, call_id, stream, request), now)
 
     def half_closed(self, call_id: int) -> None:
-        """The client will send nothing more."""
+        """Handles a half-close by the client, which is an error if it has not sent a request."""
         stream = self._streams.get(call_id)
         if stream is not None and not stream.asked:
             self.end(call_id, MALFORMED_REQUEST)
 
     def drained(self, call_id: int) -> None:
-        """The engine has sent most of what was queued."""
+        """Requests the next chunk after the engine has sent most of the stream's queue."""
         stream = self._streams.get(call_id)
         if stream is None:
             return
@@ -144,28 +145,28 @@ class RangeStreams:
             self._order(call_id, stream, stream.cursor)
 
     def end(self, call_id: int, error: EtcdError | None = None) -> None:
-        """End a stream from this side: with an error, or because all was sent."""
+        """Closes a stream from the server side, with `error` or, after the last chunk, with status OK."""
         if self.closed(call_id):
             code, text = (error.grpc_code, error.message) if error is not None else (0, "")
             self._metrics.handled(Method.RANGE_STREAM, code)
             self._transport.stream_close(call_id, code, text)
 
     def closed(self, call_id: int) -> bool:
-        """A stream is over; whether it was one of these."""
+        """Forgets a stream that has ended. Returns True if it was one of these streams."""
         return self._streams.pop(call_id, None) is not None
 
     def cancel_without_leader(self, error: EtcdError) -> None:
-        """End the streams whose clients asked for a leader."""
+        """Closes the streams whose clients require a leader."""
         for call_id in [one for one, stream in self._streams.items() if stream.needs_leader]:
             self.end(call_id, error)
 
     def abandon(self, error: EtcdError) -> None:
-        """End all streams."""
+        """Closes all streams with `error`."""
         for call_id in list(self._streams):
             self.end(call_id, error)
 
     def _start(self, call_id: int, stream: Stream, request: rpc_pb2.RangeRequest, error: EtcdError | None) -> None:
-        """The applied state may be read from now on, or nothing may be."""
+        """Authorizes the request and starts to read the applied state, or fails the stream if `error` is set."""
         if self._streams.get(call_id) is not stream:
             return
         if error is not None:
@@ -183,11 +184,11 @@ class RangeStreams:
             self._order(call_id, stream, stream.cursor)
 
     def _piece_bytes(self) -> int:
-        """How large a stream's next piece may be."""
+        """Returns the maximum size of the next chunk, which depends on the number of open streams."""
         return min(self._max_request_bytes, max(MIN_PIECE_BYTES, PIECES_BYTES // len(self._streams)))
 
     def _order(self, call_id: int, stream: Stream, cursor: RangeCursor) -> None:
-        """Have a worker read the next piece and hand it to the engine."""
+        """Submits a worker job that reads the next chunk and passes it to the engine."""
         try:
             piece = self._store.start_piece(cursor, self._piece_bytes())
         except EtcdError as failure:
@@ -209,15 +210,17 @@ class RangeStreams:
             stream.reading, stream.drained, stream.moved = True, False, self._clock()
 
     def _hand_over(self, call_id: int, stream: Stream, message: bytes) -> int:
-        """A worker gives the engine a piece; what that says is queued."""
+        """Passes a chunk to the engine, and returns the number of bytes queued for the call. Runs on a worker
+        thread."""
         return self._transport.stream_send([(call_id, message)])[0]
 
     def _sent(self, call_id: int, stream: Stream, cursor: RangeCursor, queued_bytes: int) -> None:
-        """The engine has a piece, and so much in all for this call."""
+        """Continues or finishes a stream after the engine has accepted a chunk. `queued_bytes` is the call's queue
+        size."""
         stream.reading = False
         if self._streams.get(call_id) is not stream:
             return
-        if queued_bytes == GONE:  # its client gave up before it was known here, and nobody will say so again
+        if queued_bytes == GONE:  # the client cancelled before the stream was registered, so no event will follow
             self.closed(call_id)
             return
         self._metrics.method(Method.RANGE_STREAM).sent += 1

@@ -1,10 +1,11 @@
-"""Calls that take several steps, and may wait for long between them: locks and elections.
+"""Runs calls that take several steps and may wait for a long time between them, such as locks and elections.
 
-Each is written as a generator, which reads as one thing after the other. It yields a *step*, something to ask or to
-wait for, and gets the answer; an error is raised at that place. A call that waits costs a few kB and no time.
+Each call is written as a generator, so it reads like sequential code. It yields a *step*, which is a request to make or
+an event to wait for, and receives the step's result. An error is raised at the `yield`. A waiting call costs a few kB
+of memory and no CPU time.
 
-When its client has gone, the call gets `REQUEST_CANCELED` where it waits, so that it can take back what it has done. A
-step that changes something is not broken off: only its answer tells what there is to take back.
+If the client disconnects, `REQUEST_CANCELED` is raised where the call waits, so that it can undo its effects. A step
+that writes is never cancelled, because only its result shows what has to be undone.
 """
 
 from __future__ import annotations
@@ -20,22 +21,22 @@ from raftkv_node.server.streams.watches import STREAM_QUEUE_HIGH_BYTES, StreamTr
 from raftkv_node.store.errors import MALFORMED_REQUEST, REQUEST_CANCELED, RESOURCE_EXHAUSTED, EtcdError
 
 MAX_WAITING_CALLS: Final = 10_000
-"""Calls on their way; while there are so many, none is taken that may wait for long."""
+"""Number of calls in progress at which new calls that may block are rejected."""
 TOO_MANY_WAIT: Final = EtcdError(
     RESOURCE_EXHAUSTED, f"raftkv: {MAX_WAITING_CALLS} calls wait for locks and elections on this member already"
 )
 
 T = TypeVar("T")
 Resume: TypeAlias = Callable[[bytes | EtcdError], None]
-"""Takes the answer to a step; never called before the step has begun."""
+"""Callback that receives a step's result. It is never called before the step has begun."""
 BreakOff: TypeAlias = Callable[[], None]
 Step: TypeAlias = Callable[[Resume], BreakOff | None]
-"""Begins; returns how it is broken off, or None where it must not be."""
+"""Starts a step. Returns a function that cancels it, or None if it must not be cancelled."""
 Steps: TypeAlias = Generator[Step, bytes, T]
 
 
 class Call(Protocol):
-    """Where the answer goes: a unary call, or a stream."""
+    """The destination of a response: a unary call or a stream."""
 
     call_id: int
     method: int
@@ -45,7 +46,7 @@ class Call(Protocol):
 
 
 class ServerStream:
-    """A stream with one request and many answers, of a client that may be slow."""
+    """A stream with one request and many responses, whose client may be slow."""
 
     def __init__(self, call_id: int, method: int, transport: StreamTransport, metrics: Metrics) -> None:
         self.call_id = call_id
@@ -55,48 +56,50 @@ class ServerStream:
         self._requested: Resume | None = None
         self._drained: Resume | None = None
         self.was_drained = False
-        """Whether the engine has said so while nobody waited for it: it may be faster than a worker that sends."""
+        """Whether the engine reported a drained queue while no step was waiting for that. The event can arrive before
+        the result of the worker that sends."""
 
     def request(self, resume: Resume) -> BreakOff:
-        """A step: the client's request."""
+        """Step that waits for the client's request."""
         self._requested = resume
         return _nothing
 
     def room(self, resume: Resume) -> BreakOff:
-        """A step: the client has taken most of what was sent."""
+        """Step that waits until the client has read most of the data that was sent."""
         self._drained = resume
         return _nothing
 
     def receive(self, message: bytes | EtcdError) -> None:
-        """The request, or that there is none. More of them mean nothing."""
+        """Delivers the request, or an error if there will be none, to the waiting step. Further messages are
+        ignored."""
         resume, self._requested = self._requested, None
         if resume is not None:
             self._metrics.method(self.method).received += 1
             resume(message)
 
     def drained(self) -> None:
-        """The engine has sent most of what was queued."""
+        """Resumes the step that waits for capacity, after the engine has sent most of the stream's queue."""
         resume, self._drained = self._drained, None
         self.was_drained = resume is None
         if resume is not None:
             resume(b"")
 
     def send(self, message: bytes) -> bool:
-        """Whether there is room for more."""
+        """Sends one response. Returns True if the stream's queue has capacity for more."""
         self._metrics.method(self.method).sent += 1
         return self._transport.stream_send([(self.call_id, message)])[0] < STREAM_QUEUE_HIGH_BYTES
 
     def send_all(self, messages: Sequence[bytes]) -> int:
-        """The same for several, on a worker: what is queued then, or -1 where the client has gone."""
+        """Sends several responses from a worker thread. Returns the bytes then queued, or -1 if the client is gone."""
         self._metrics.method(self.method).sent += len(messages)
         return self._transport.stream_send([(self.call_id, message) for message in messages])[-1]
 
     def ok(self, _message: bytes) -> None:
-        """All is said."""
+        """Closes the stream with status OK."""
         self._close(0, "")
 
     def error(self, error: EtcdError) -> None:
-        """Ends with an error."""
+        """Closes the stream with `error`."""
         self._close(error.grpc_code, error.message)
 
     def _close(self, code: int, text: str) -> None:
@@ -105,7 +108,7 @@ class ServerStream:
 
 
 class _Course:
-    """How far a call is."""
+    """The progress of one stepped call."""
 
     __slots__ = ("break_off", "call", "gone", "needs_leader", "step", "steps")
 
@@ -114,14 +117,14 @@ class _Course:
         self.steps = steps
         self.needs_leader = needs_leader
         self.step = 0
-        """The number of the present one: an answer to an earlier one is nobody's."""
+        """Number of the current step. The result of an earlier step is ignored."""
         self.break_off: BreakOff | None = None
         self.gone = False
-        """Whether the client has gone, and the call does not know yet."""
+        """Whether the client has disconnected and the generator has not been notified yet."""
 
 
 class SteppedCalls:
-    """Those on their way, by call. For the turn."""
+    """The stepped calls in progress, by call ID. Runs on the event loop thread."""
 
     def __init__(self, workers: Workers) -> None:
         self._workers = workers
@@ -129,11 +132,14 @@ class SteppedCalls:
 
     @property
     def count(self) -> int:
-        """How many there are."""
+        """Number of calls in progress."""
         return len(self._courses)
 
     def begin(self, call: Call, steps: Steps[bytes], *, may_wait: bool, needs_leader: bool = False) -> None:
-        """A client's call. There is always room for those that do not wait: they end waits, as an unlock does."""
+        """Starts a client's call.
+
+        The limit applies only if `may_wait` is set, because other calls, such as Unlock, release waiting ones.
+        """
         if may_wait and len(self._courses) >= MAX_WAITING_CALLS:
             call.error(TOO_MANY_WAIT)
             return
@@ -141,7 +147,7 @@ class SteppedCalls:
         self._go_on(course, None)
 
     def _go_on(self, course: _Course, answer: bytes | EtcdError | None) -> None:
-        """To the next step, or the end."""
+        """Passes `answer` to the call's generator, and starts its next step or finishes the call."""
         course.step += 1
         course.break_off = None
         try:
@@ -175,14 +181,14 @@ class SteppedCalls:
             course.call.ok(answer)
 
     def _cancel(self, course: _Course) -> None:
-        """Tell the call as soon as its step can be broken off."""
+        """Cancels the current step and raises `REQUEST_CANCELED` in the call, if the step can be cancelled."""
         if course.break_off is not None:
             course.gone = False
             course.break_off()
             self._go_on(course, REQUEST_CANCELED)
 
     def closed(self, call_id: int) -> bool:
-        """A client has gone; whether its call was one of these."""
+        """Cancels the call of a client that has disconnected. Returns True if it was a stepped call."""
         course = self._courses.pop(call_id, None)
         if course is None:
             return False
@@ -191,11 +197,11 @@ class SteppedCalls:
         return True
 
     def receive(self, call_id: int, message: bytes) -> None:
-        """A client's message on a stream."""
+        """Delivers a client's message to its stream."""
         self._hear(call_id, message)
 
     def half_closed(self, call_id: int) -> None:
-        """A client will send nothing more."""
+        """Handles a half-close by the client, which is an error if it has not sent a request."""
         self._hear(call_id, MALFORMED_REQUEST)
 
     def _hear(self, call_id: int, message: bytes | EtcdError) -> None:
@@ -204,18 +210,18 @@ class SteppedCalls:
             course.call.receive(message)
 
     def drained(self, call_id: int) -> None:
-        """The engine has sent most of what was queued."""
+        """Notifies a stream that the engine has sent most of its queue."""
         course = self._courses.get(call_id)
         if course is not None and isinstance(course.call, ServerStream):
             course.call.drained()
 
     def cancel_without_leader(self, error: EtcdError) -> None:
-        """End the streams whose clients asked for a leader."""
+        """Closes the streams whose clients require a leader."""
         for course in [one for one in self._courses.values() if one.needs_leader]:
             self._abandon(course, error)
 
     def abandon(self, error: EtcdError) -> None:
-        """End all of them. What they have done stays, and is found again by a client that asks another member."""
+        """Fails all calls with `error`. Their writes are not undone, so a client that retries elsewhere finds them."""
         for course in list(self._courses.values()):
             self._abandon(course, error)
 
@@ -227,4 +233,4 @@ class SteppedCalls:
 
 
 def _nothing() -> None:
-    """Nobody has to hear that a step was broken off."""
+    """Does nothing. This is the cancel callback of a step that needs no cleanup."""

@@ -1,7 +1,8 @@
-"""Watch streams between the engine and the store's hub.
+"""Connects the engine's Watch streams to the store's watch hub.
 
-What a stream's client has not taken waits in the engine, which says how much that is: at most some MiB for each stream,
-the less the more others hold (`node/native/src/transport/gauge.rs`). The rest stays in the store until there is room.
+Responses that a client has not read are queued in the engine, which reports the queue's size. Each stream may queue a
+few MiB, and less if other streams hold a lot (`node/native/src/transport/gauge.rs`). Further events stay in the store
+until the queue has capacity.
 """
 
 from __future__ import annotations
@@ -34,26 +35,26 @@ from raftkv_node.store.watch import DEFAULT_PROGRESS_SECONDS, WatchHub, WatchStr
 from raftkv_node.store.watchcodec import FRAGMENT_OVERHEAD_BYTES
 
 STREAM_QUEUE_HIGH_BYTES = 1 << 20
-"""The engine says when a stream that had more queued has drained to half of it."""
+"""High-water mark of a stream's queue. The engine reports when a queue that exceeded it has drained to half of it."""
 MAX_QUEUED_BYTES = 512 << 20
-"""While the streams of all clients together have more queued, only few watchers at a time are given events."""
+"""Limit on the data queued for all streams together. Above it, only a few watchers at a time receive events."""
 
 MAX_MESSAGE_BYTES = (1 << 32) - 1
-"""The length before a gRPC message has four bytes."""
+"""Maximum size of a gRPC message, whose length prefix has four bytes."""
 REVISION_TOO_LONG = EtcdError(
     RESOURCE_EXHAUSTED, "raftkv: one revision is longer than a gRPC message can be, watch with fragments"
 )
 
 Heard = Callable[[bytes], None]
-"""Gets an encoded WatchResponse, or nothing where its watcher has to look for itself."""
+"""Callback that receives an encoded WatchResponse, or empty bytes if the listener must read the keys itself."""
 
 
 LOG_IN = EtcdError(UNAVAILABLE, "raftkv: from now on users have to log in")
-"""Clients open another stream, and log in for it if they can."""
+"""Closes anonymous streams when auth is enabled. Clients then open a new stream, and log in if they can."""
 
 
 def as_go_says(error: EtcdError) -> str:
-    """An error as etcd puts it into the reason of a cancelled watch: its clients look for that text."""
+    """Formats an error as etcd does in the cancel reason of a watch. etcd's clients match on that text."""
     return f"rpc error: code = {GRPC_CODES[error.grpc_code]} desc = {error.message}"
 
 
@@ -67,7 +68,7 @@ class StreamTransport(Protocol):
 
 
 class Watches:
-    """Streams by call, and the hub that fills them."""
+    """The open Watch streams, by call ID, and the hub that produces their responses."""
 
     def __init__(
         self,
@@ -90,32 +91,32 @@ class Watches:
         self._calls: dict[WatchStream, int] = {}
         self._needing_leader: set[int] = set()
         self._own: dict[WatchStream, Heard] = {}
-        """Streams on which this member listens itself, for calls that wait."""
+        """Internal streams that this member opens for blocking calls, with their callbacks."""
         self._heard: list[tuple[WatchStream, bytes]] = []
         self._tokens: dict[WatchStream, bytes] = {}
         self._users: dict[WatchStream, str] = {}
-        """Who has logged in on a stream, and asked for a watch."""
+        """The authenticated user of each stream that has requested a watch."""
         self._permits: object = None
-        """What users were permitted when the watches were last looked at."""
+        """The permission state against which the watches were last checked. It is compared by identity."""
 
     @property
     def count(self) -> int:
-        """Streams that are open."""
+        """Number of open streams, including internal ones."""
         return len(self._streams) + len(self._own)
 
     def watched(self, most: int) -> list[tuple[bytes, str]]:
-        """First key and user of the watches that there are, at most so many."""
+        """Returns the start key and the user of up to `most` client watches."""
         found = ((one.key, self._users.get(stream, "")) for stream in self._calls for one in stream.watchers.values())
         return list(islice(found, most))
 
     def notify(self, events: Sequence[RevisionEvents]) -> None:
-        """Tell watchers what was applied."""
+        """Publishes applied events to the watchers, after rechecking permissions if they have changed."""
         if self._store.accounts.permits_known is not self._permits:
             self._look_at_permits()
         self.hub.publish(events)
 
     def open(self, call_id: int, needs_leader: bool, now: float, token: bytes = b"") -> None:
-        """A client opened a stream."""
+        """Registers a stream that a client has opened."""
         stream = self.hub.open_stream(now)
         self._streams[call_id] = stream
         self._calls[stream] = call_id
@@ -125,7 +126,7 @@ class Watches:
             self._needing_leader.add(call_id)
 
     def receive(self, call_id: int, message: bytes) -> None:
-        """A client's message."""
+        """Decodes and authorizes a client's WatchRequest, and passes it to the stream."""
         stream = self._streams.get(call_id)
         if stream is None:
             return
@@ -144,7 +145,7 @@ class Watches:
         stream.receive(request)
 
     def _refusal(self, stream: WatchStream, create: rpc_pb2.WatchCreateRequest) -> EtcdError | None:
-        """Why a client may not watch these keys."""
+        """Returns the error if the stream's user may not watch the requested keys. Otherwise records the user."""
         accounts = self._store.accounts
         try:
             user = user_for_keys(accounts, self._tokens.get(stream, b""))
@@ -155,7 +156,8 @@ class Watches:
         return None
 
     def _look_at_permits(self) -> None:
-        """Users or roles have changed: nobody is told any more of keys that he may not read now."""
+        """Rechecks all watches after users or roles have changed, so that none reports keys that its user may not
+        read."""
         accounts = self._store.accounts
         self._permits = accounts.permits_known
         if not accounts.enabled:
@@ -169,28 +171,28 @@ class Watches:
             self._withdraw_forbidden(stream)
 
     def _withdraw_forbidden(self, stream: WatchStream) -> None:
-        """End those watches of a stream that are about keys which its user may not read."""
+        """Cancels the stream's watches on keys that its user may not read."""
         permits = self._store.accounts.permits(self._users.get(stream, ""))
         for watcher in list(stream.watchers.values()):
             if permits is None or not permits.may_watch(watcher.key, watcher.end):
                 self.hub.withdraw(watcher, as_go_says(PERMISSION))
 
     def drained(self, call_id: int) -> None:
-        """The engine has sent most of what was queued."""
+        """Lets a stream receive events again after the engine has sent most of its queue."""
         stream = self._streams.get(call_id)
         if stream is not None:
             stream.drained = True
             stream.set_queued(0)
 
     def end(self, call_id: int, error: EtcdError | None = None) -> None:
-        """End a stream from this side: with an error, or well because the client has finished."""
+        """Closes a stream from the server side, with `error` or with status OK."""
         if self.closed(call_id):
             code, text = (error.grpc_code, error.message) if error is not None else (0, "")
             self._metrics.handled(Method.WATCH, code)
             self._transport.stream_close(call_id, code, text)
 
     def closed(self, call_id: int) -> bool:
-        """A stream is over; whether it was one of these."""
+        """Forgets a stream that has ended. Returns True if it was a Watch stream."""
         stream = self._streams.pop(call_id, None)
         if stream is None:
             return False
@@ -202,24 +204,27 @@ class Watches:
         return True
 
     def cancel_without_leader(self, error: EtcdError) -> None:
-        """End the streams whose clients asked for a leader."""
+        """Closes the streams whose clients require a leader."""
         for call_id in list(self._needing_leader):
             self.end(call_id, error)
 
     def abandon(self, error: EtcdError) -> None:
-        """End all streams."""
+        """Closes all client streams with `error`."""
         for call_id in list(self._streams):
             self.end(call_id, error)
 
     def tick(self, now: float) -> None:
-        """Progress notifications, and help for those who are behind."""
+        """Runs the hub's periodic work: progress notifications, and catching up lagging watchers."""
         self.hub.tick(now)
 
     def listen(
         self, requests: Sequence[rpc_pb2.WatchCreateRequest], heard: Heard, now: float, user: str = ""
     ) -> Callable[[], None]:
-        """Listen for the first that any of these watches tells; what is returned ends that before. A user who may not
-        read the keys is told to look: that is refused."""
+        """Opens internal watches, and calls `heard` with their first event or cancellation.
+
+        Returns a function that stops listening. If `user` may not read the keys, the watch is cancelled. The listener
+        then reads the keys itself, and that read is rejected.
+        """
         stream = self.hub.open_stream(now)
         self._own[stream] = heard
         self._users[stream] = user
@@ -236,13 +241,13 @@ class Watches:
         return end
 
     def _tell_own(self) -> bool:
-        """Pass on what this member has heard itself; whether it was anything."""
+        """Delivers the responses of internal streams to their callbacks. Returns True if any callback was called."""
         told = False
         heard, self._heard = self._heard, []
         for stream, message in heard:
             response = rpc_pb2.WatchResponse.FromString(message)
             if message and not (response.events or response.canceled):
-                continue  # the watch has been created
+                continue  # this response only confirms that the watch was created
             tell = self._own.pop(stream, None)
             if tell is not None:
                 self._users.pop(stream, None)
@@ -252,8 +257,10 @@ class Watches:
         return told
 
     def flush(self) -> bool:
-        """Send what the hub has for its streams; let workers read history for those who are behind. Whether this member
-        has heard something itself: more may follow from it."""
+        """Sends the hub's pending responses, and starts worker jobs that read history for lagging watchers.
+
+        Returns True if an internal listener was notified, which may create more work.
+        """
         hub = self.hub
         if self._store.accounts.permits_known is not self._permits:
             self._look_at_permits()
@@ -266,7 +273,7 @@ class Watches:
         return bool(self._heard) and self._tell_own()
 
     def _send(self) -> None:
-        """Hand what waits to the engine."""
+        """Passes the hub's pending responses to the engine, and updates each stream's queue size."""
         messages: list[tuple[int, bytes]] = []
         speakers: list[tuple[WatchStream, int]] = []
         for stream, responses in self.hub.take_output():
@@ -299,7 +306,7 @@ class Watches:
             self.hub.finish_resync(job)
 
     def _send_pieces(self) -> None:
-        """Have workers read what comes next of long revisions, and hand it to the engine."""
+        """Starts worker jobs that read the next chunks of large revisions and pass them to the engine."""
         for stream, piece in self.hub.parcels.start():
             if stream in self._own:
                 self._heard.append((stream, b""))
@@ -310,7 +317,7 @@ class Watches:
                 self._send_piece(stream, self._calls[stream], piece)
 
     def _send_piece(self, stream: WatchStream, call_id: int, piece: PieceJob) -> None:
-        """A worker's part."""
+        """Reads one chunk of a large revision and passes it to the engine. Normally runs on a worker thread."""
         try:
             message_bytes, part = piece.run()
         except HistoryGone:
@@ -332,5 +339,8 @@ class Watches:
 
 
 def _waiting_bytes(queued_bytes: int) -> int:
-    """What counts of a stream's queue: the engine tells when one that had more than this has drained."""
+    """Returns the queue size to use for flow control, which is 0 below `STREAM_QUEUE_HIGH_BYTES`.
+
+    The engine reports a drained queue only if it had reached that mark.
+    """
     return queued_bytes if queued_bytes >= STREAM_QUEUE_HIGH_BYTES else 0
