@@ -1,4 +1,4 @@
-"""Applying manifests by server-side apply, as ``kubectl apply --server-side`` does."""
+"""Applies manifests with server-side apply, like ``kubectl apply --server-side``."""
 
 from __future__ import annotations
 
@@ -16,7 +16,10 @@ RETRY_SECONDS = 0.1
 
 
 def documents(paths: Iterable[Path]) -> list[dict[str, Any]]:
-    """All objects of files and of folders' ``*.yaml``, lists taken apart. Raises OSError, yaml.YAMLError."""
+    """Returns the objects in the given files and in the ``*.yaml`` files of the given directories.
+
+    List objects are expanded into their items. Raises OSError or yaml.YAMLError.
+    """
     found: list[dict[str, Any]] = []
     for path in paths:
         files = sorted(path.glob("*.yaml")) if path.is_dir() else [path]
@@ -28,7 +31,7 @@ def documents(paths: Iterable[Path]) -> list[dict[str, Any]]:
 
 
 async def find_resource(client: ApiClient, item: Mapping[str, Any]) -> Resource:
-    """By discovery. Raises ApiError (NotFound) for a kind that is not served."""
+    """Looks up the object's resource through discovery. Raises ApiError (NotFound) if its kind is not served."""
     group, _, version = item["apiVersion"].rpartition("/")
     listed = await client.request("GET", f"/apis/{group}/{version}" if group else f"/api/{version}")
     for entry in listed["resources"]:
@@ -38,7 +41,11 @@ async def find_resource(client: ApiClient, item: Mapping[str, Any]) -> Resource:
 
 
 async def apply(client: ApiClient, item: dict[str, Any], timeout_seconds: float = 10.0) -> dict[str, Any]:
-    """Apply one object. A kind or namespace that was only just made may take a moment to be known. Raises ApiError."""
+    """Applies one object. Raises ApiError on failure.
+
+    NotFound errors are retried for up to ``timeout_seconds``, because a newly created CRD or namespace can take a
+    moment to become usable.
+    """
     deadline = asyncio.get_running_loop().time() + timeout_seconds
     while True:
         try:

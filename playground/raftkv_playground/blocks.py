@@ -1,6 +1,7 @@
-"""Loopback blocks: several playgrounds on one machine must not use the same addresses.
+"""Allocation of loopback address blocks, so that playgrounds on the same machine use distinct addresses.
 
-A block number is held by binding an abstract Unix socket (Linux), which the kernel frees when its holder dies.
+A process reserves a block by binding an abstract Unix socket (Linux). The kernel releases the socket when the process
+exits.
 """
 
 from __future__ import annotations
@@ -9,12 +10,12 @@ import socket
 from dataclasses import dataclass
 
 BLOCKS = 16
-"""127.77.0.0/16 and 127.78.0.0/16 in blocks of 4,096 addresses: so many playgrounds fit on one machine."""
+"""Maximum number of playgrounds per machine. Each uses 4,096 addresses of 127.77.0.0/16 and of 127.78.0.0/16."""
 
 
 @dataclass(slots=True)
 class Block:
-    """A claim on one block of pod addresses and one of Service addresses, for as long as ``holder`` is open."""
+    """A reservation of one block of pod addresses and one of Service addresses, held while ``holder`` is open."""
 
     number: int
     holder: socket.socket
@@ -32,7 +33,7 @@ class Block:
 
 
 def claim_block() -> Block:
-    """The first free block. Raises RuntimeError when all are held."""
+    """Reserves and returns the first free block. Raises RuntimeError if all blocks are in use."""
     for number in range(BLOCKS):
         holder = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
         try:

@@ -1,4 +1,4 @@
-"""``raftkv playground``: a local Kubernetes API with nodes, and the RaftKV operator on it."""
+"""The ``raftkv playground`` command, which runs a local Kubernetes API, nodes and the RaftKV operator."""
 
 from __future__ import annotations
 
@@ -10,17 +10,20 @@ from collections.abc import Sequence
 from pathlib import Path
 
 DEPLOY = Path(__file__).parent / "deploy"
-"""RaftKV's manifests and samples: in the repository a link to its ``deploy``, in a wheel a copy."""
+"""Directory of RaftKV's manifests and samples: a symlink to ``deploy`` in the repository, and a copy in a wheel."""
 SAMPLES = DEPLOY / "samples"
 PARTS = {
     "controllers": "raftkv_playground.controllers.manager",
     "kubelet": "raftkv_playground.kubelet.main",
 }
-"""Commands that run one part in this process, as the supervisor does; each module has ``main(argv)``."""
+"""Subcommands that run one component in this process, mapped to the module that provides its ``main(argv)``.
+
+The supervisor runs the same modules as child processes.
+"""
 
 
 class _Defaults(argparse.ArgumentDefaultsHelpFormatter):
-    """Shows the defaults that are values, and not that a flag is not given."""
+    """Help formatter that shows defaults, except for boolean flags and options that are unset by default."""
 
     def _get_help_string(self, action: argparse.Action) -> str | None:
         is_value = action.default not in (None, []) and not isinstance(action.default, bool)
@@ -28,7 +31,7 @@ class _Defaults(argparse.ArgumentDefaultsHelpFormatter):
 
 
 def sample(name: str) -> Path:
-    """A file, or else the sample of that name."""
+    """Returns ``name`` as a path, or the bundled sample with that name if no such file exists."""
     path, ours = Path(name), SAMPLES / f"{name}.yaml"
     return ours if not path.exists() and ours.exists() else path
 

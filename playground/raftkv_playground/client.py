@@ -1,20 +1,20 @@
-"""A small asyncio client of a Kubernetes API, for the playground's controllers and kubelets.
+"""A small asyncio Kubernetes API client for the playground's controllers and kubelets.
 
-Everything in the playground talks to the API server over HTTPS only, with its own bearer token, so that the same
-controllers and kubelets can run against any API server. Objects are plain ``dict`` values as the API gives them.
+Every playground component accesses the API server only over HTTPS, with its own bearer token. The controllers and
+kubelets can therefore run against any API server. Objects are plain ``dict`` values, as returned by the API.
 
 Theory of operation
 -------------------
-``ApiClient`` maps one call to one request; it does not retry, since only the caller knows whether a repetition is
-safe. Every answer that is not a success becomes an ``ApiError`` with the Status' code, reason and message. Transport
-failures (connection refused, reset, timeout) become ``ApiError`` with code 0 and reason ``Unreachable``, so that a
-control loop needs one ``except``.
+``ApiClient`` sends one request per call. It does not retry, because only the caller knows whether a retry is safe. An
+error response raises ``ApiError`` with the code, reason and message of the Status. A transport failure (connection
+refused, reset or timeout) raises ``ApiError`` with code 0 and reason ``Unreachable``, so a control loop needs only one
+``except`` clause.
 
-``Informer`` keeps a copy of one resource up to date: list, then watch from the list's resourceVersion; a stream that
-ends is resumed where it was, and one that is refused with 410 Gone (history compacted) leads to a new list, whose
-difference to the copy is handed to the handlers as if it had been watched. Deliveries are in order and never miss
-the last state of an object, but may skip states in between. Failures are retried with a bounded, jittered backoff.
-Handlers are called synchronously on the event loop: they should only mark work as due (see ``controllers``).
+``Informer`` maintains a cache of one resource. It lists the objects and then watches from the list's resourceVersion.
+When a watch ends, the informer resumes from the last resourceVersion. After 410 Gone (the history was compacted), it
+lists again and delivers the differences from the cache as ordinary events. Events are delivered in order and always
+include an object's latest state, but intermediate states may be skipped. Failures are retried with a bounded, jittered
+backoff. Handlers run synchronously on the event loop, so they should only enqueue work (see ``controllers``).
 """
 
 from __future__ import annotations
@@ -43,17 +43,17 @@ PatchType = Literal["merge", "json", "strategic", "apply"]
 Handler = Callable[[EventType, Object], None]
 
 REQUEST_TIMEOUT_SECONDS = 30.0
-"""A request other than a watch or a followed log takes no longer; then it fails as ``Unreachable``."""
+"""Timeout for requests other than watches and followed logs. A request that exceeds it fails as ``Unreachable``."""
 WATCH_TIMEOUT_SECONDS = 300
-"""How long the server is asked to keep one watch open; an informer reconnects then."""
+"""Duration that the client requests for each watch. An informer reconnects when it elapses."""
 WATCH_SILENCE_SECONDS = 330.0
-"""A watch that carries nothing (not even a bookmark) for this long is given up and reconnected."""
+"""A watch that receives no data, not even a bookmark, for this long is closed and reconnected."""
 BACKOFF_FIRST_SECONDS = 0.1
 BACKOFF_LIMIT_SECONDS = 5.0
 LIST_PAGE_OBJECTS = 500
-"""Objects per page of a list; the client follows ``continue`` until all are read."""
+"""Page size of list requests. The client follows ``continue`` tokens until it has read all objects."""
 LINE_LIMIT_BYTES = 16 << 20
-"""Longest watch event accepted; a longer one ends the stream with an error."""
+"""Maximum size of a watch event. A larger event terminates the watch with an error."""
 
 _PATCH_CONTENT_TYPE: dict[str, str] = {
     "merge": "application/merge-patch+json",
@@ -65,7 +65,7 @@ _PATCH_CONTENT_TYPE: dict[str, str] = {
 
 @dataclass(frozen=True, slots=True)
 class Resource:
-    """What a URL needs to know of a kind: ``Resource("apps", "v1", "statefulsets", "StatefulSet")``."""
+    """Identifies an API resource, for example ``Resource("apps", "v1", "statefulsets", "StatefulSet")``."""
 
     group: str
     version: str
@@ -75,11 +75,11 @@ class Resource:
 
     @property
     def api_version(self) -> str:
-        """``v1`` or ``group/version``, as in an object's ``apiVersion``."""
+        """The ``apiVersion`` of this resource's objects: ``v1`` or ``group/version``."""
         return f"{self.group}/{self.version}" if self.group else self.version
 
     def path(self, namespace: str | None = None, name: str | None = None, subresource: str | None = None) -> str:
-        """The URL path of the collection (in a namespace, or of all), an object, or its subresource."""
+        """Returns the URL path of the collection (in one or all namespaces), of an object, or of its subresource."""
         parts = ["/apis", self.group, self.version] if self.group else ["/api", self.version]
         if namespace and self.namespaced:
             parts += ["namespaces", quote(namespace, safe="")]
@@ -116,11 +116,12 @@ CUSTOM_RESOURCE_DEFINITIONS = Resource(
 
 
 class ApiError(Exception):
-    """A request that did not succeed.
+    """A failed API request.
 
-    ``code`` is the HTTP status (0: no answer came), ``reason`` the Status' machine-readable reason (``NotFound``,
-    ``AlreadyExists``, ``Conflict``, ``Invalid``, ``Forbidden``, ``Expired``, ...; ``Unreachable`` for code 0),
-    ``message`` its sentence for people, ``status`` the whole Status object if one came.
+    ``code`` is the HTTP status, or 0 if no response was received. ``reason`` is the machine-readable reason of the
+    Status (``NotFound``, ``AlreadyExists``, ``Conflict``, ``Invalid``, ``Forbidden``, ``Expired``, ...), or
+    ``Unreachable`` for code 0. ``message`` is the human-readable description. ``status`` is the complete Status object,
+    if the response contained one.
     """
 
     def __init__(self, code: int, reason: str, message: str, status: Object | None = None) -> None:
@@ -140,18 +141,18 @@ class ApiError(Exception):
 
     @property
     def conflict(self) -> bool:
-        """A stale resourceVersion or a failed precondition: read again and decide anew."""
+        """True for a stale resourceVersion or a failed precondition. The caller should reread and reevaluate."""
         return self.code == 409 and self.reason == "Conflict"
 
     @property
     def gone(self) -> bool:
-        """The wanted resourceVersion is too old to be watched or listed from: list again."""
+        """True if the requested resourceVersion is too old to watch or list from. The caller must list again."""
         return self.code == 410
 
 
 @dataclass(frozen=True, slots=True)
 class WatchEvent:
-    """One line of a watch. ``type`` is ``ADDED``, ``MODIFIED``, ``DELETED`` or ``BOOKMARK``."""
+    """An event in a watch stream. ``type`` is ``ADDED``, ``MODIFIED``, ``DELETED`` or ``BOOKMARK``."""
 
     type: str
     object: Object
@@ -162,7 +163,7 @@ class WatchEvent:
 
 
 def error_of(code: int, body: bytes) -> ApiError:
-    """The error that an answer with a failure status carries; a body that is no Status becomes the message."""
+    """Converts an error response to an ``ApiError``. A body that is not a Status is used as the message."""
     try:
         status = json.loads(body)
     except ValueError:
@@ -174,10 +175,11 @@ def error_of(code: int, body: bytes) -> ApiError:
 
 
 class ApiClient:
-    """Requests to one API server under one identity. Use as ``async with ApiClient(...) as client``, or ``close()``.
+    """Client for one API server and one identity. Use it with ``async with``, or call ``close()``.
 
-    ``base_url`` is e.g. ``https://127.0.0.1:6443``; ``ca_file`` the certificate that must have signed the server's
-    (``None``: the system's). ``field_manager`` names this writer in managedFields.
+    ``base_url`` is, for example, ``https://127.0.0.1:6443``. ``ca_file`` is the CA certificate that verifies the
+    server. If it is ``None``, the system's trust store is used. ``field_manager`` is this client's name in
+    managedFields.
     """
 
     def __init__(
@@ -201,7 +203,10 @@ class ApiClient:
 
     @classmethod
     def from_kubeconfig(cls, path: str | Path, *, field_manager: str | None = None) -> ApiClient:
-        """The current context's server, CA (file or inline) and token. Client certificates are not supported."""
+        """Creates a client from the server, CA (file or inline) and token of a kubeconfig's current context.
+
+        Client certificates are not supported.
+        """
         config = yaml.safe_load(Path(path).read_text())
         by_name = {kind: {e["name"]: e[kind[:-1]] for e in config.get(kind, [])} for kind in ("clusters", "users")}
         context = next(c["context"] for c in config["contexts"] if c["name"] == config["current-context"])
@@ -230,7 +235,7 @@ class ApiClient:
 
     def _open(self) -> aiohttp.ClientSession:
         if self._session is None:
-            # No limit on connections: each watch holds one, and a limit would let watches starve requests.
+            # Connections are unlimited because each watch holds one. With a limit, watches could starve requests.
             self._session = aiohttp.ClientSession(
                 headers=self._headers,
                 connector=aiohttp.TCPConnector(limit=0, ssl=self._tls),
@@ -248,7 +253,7 @@ class ApiClient:
         body: Any = None,
         content_type: str = "application/json",
     ) -> Any:
-        """One request; the decoded JSON answer (``str`` for an answer that is no JSON). Raises ``ApiError``."""
+        """Sends a request and returns the decoded JSON, or a ``str`` for other content. Raises ``ApiError``."""
         data = None if body is None else json.dumps(body).encode()
         headers = {"Content-Type": content_type} if data is not None else {}
         try:
@@ -273,7 +278,7 @@ class ApiClient:
     async def get(
         self, resource: Resource, name: str, namespace: str | None = None, *, subresource: str | None = None
     ) -> Object:
-        """One object. ``ApiError.not_found`` if there is none."""
+        """Returns one object. Raises ``ApiError`` with ``not_found`` set if it does not exist."""
         answer: Object = await self.request("GET", resource.path(namespace, name, subresource))
         return answer
 
@@ -284,9 +289,9 @@ class ApiClient:
         label_selector: str | None = None,
         field_selector: str | None = None,
     ) -> tuple[list[Object], str]:
-        """All objects (of a namespace, or of all namespaces) that match, and the resourceVersion to watch from.
+        """Returns the matching objects in one or all namespaces, and the resourceVersion to watch from.
 
-        Items carry ``apiVersion`` and ``kind`` like single objects, though the wire form of a list may omit them.
+        Every item has ``apiVersion`` and ``kind``, even if the list response omits them.
         """
         query = {"limit": str(LIST_PAGE_OBJECTS)}
         query |= {"labelSelector": label_selector} if label_selector else {}
@@ -311,8 +316,11 @@ class ApiClient:
         subresource: str | None = None,
         dry_run: bool = False,
     ) -> Object:
-        """Create an object (``apiVersion`` and ``kind`` are filled in), or POST to ``name``'s subresource
-        (``eviction``, ``binding``, ``token``). ``ApiError.already_exists`` if the name is taken."""
+        """Creates an object, or posts to a subresource (``eviction``, ``binding`` or ``token``) of the object ``name``.
+
+        ``apiVersion`` and ``kind`` are filled in for a new object. Raises ``ApiError`` with ``already_exists`` set if
+        the name is in use.
+        """
         if subresource is None:
             body = {"apiVersion": resource.api_version, "kind": resource.kind, **body}
         answer: Object = await self.request(
@@ -329,7 +337,10 @@ class ApiClient:
         subresource: str | None = None,
         dry_run: bool = False,
     ) -> Object:
-        """PUT the object by its own name. ``ApiError.conflict`` if its ``metadata.resourceVersion`` is stale."""
+        """Replaces the object that ``body`` names, using PUT.
+
+        Raises ``ApiError`` with ``conflict`` set if ``metadata.resourceVersion`` is stale.
+        """
         metadata = body["metadata"]
         body = {"apiVersion": resource.api_version, "kind": resource.kind, **body}
         answer: Object = await self.request(
@@ -353,8 +364,11 @@ class ApiClient:
         force: bool = False,
         dry_run: bool = False,
     ) -> Object:
-        """Change an object. ``type="apply"`` is server-side apply (needs a field manager; ``force`` takes fields
-        over from other managers). A failed JSON-patch ``test`` is ``ApiError`` 422."""
+        """Patches an object.
+
+        ``type="apply"`` selects server-side apply, which requires a field manager. With ``force``, the apply takes
+        ownership of conflicting fields. A failed ``test`` in a JSON patch raises ``ApiError`` with code 422.
+        """
         query = self._write_query(dry_run, field_manager)
         if type == "apply" and force:
             query["force"] = "true"
@@ -378,9 +392,11 @@ class ApiClient:
         propagation: Literal["Background", "Foreground", "Orphan"] | None = None,
         resource_version: str | None = None,
     ) -> Object:
-        """Delete an object, or ask for it (finalizers, grace). ``uid`` and ``resource_version`` are preconditions
-        (``ApiError.conflict`` when they fail); ``grace`` is in seconds, 0 removes a pod at once. Returns the Status,
-        or the object if it is still there."""
+        """Requests deletion of an object. Returns a Status, or the object if finalizers or a grace period keep it.
+
+        ``uid`` and ``resource_version`` are preconditions. A mismatch raises ``ApiError`` with ``conflict`` set.
+        ``grace`` is the grace period in seconds. A value of 0 removes a pod immediately.
+        """
         options: Object = {"apiVersion": "v1", "kind": "DeleteOptions"}
         preconditions = {"uid": uid} if uid else {}
         preconditions |= {"resourceVersion": resource_version} if resource_version else {}
@@ -403,9 +419,9 @@ class ApiClient:
         field_selector: str | None = None,
         timeout_seconds: int = WATCH_TIMEOUT_SECONDS,
     ) -> AsyncIterator[WatchEvent]:
-        """The changes after ``resource_version``, bookmarks among them, until the server ends the stream.
+        """Yields the events after ``resource_version``, including bookmarks, until the server closes the stream.
 
-        Raises ``ApiError`` (``gone``: list again) and, when the connection breaks, ``ApiError`` with code 0.
+        Raises ``ApiError``. If ``gone`` is set, the caller must list again. Code 0 means that the connection failed.
         """
         query = {
             "watch": "true",
@@ -430,7 +446,7 @@ class ApiClient:
             raise ApiError(0, "Unreachable", f"watch {path}: {error or type(error).__name__}") from error
 
     async def wait_ready(self, timeout_seconds: float = 30.0) -> None:
-        """Return when ``/readyz`` answers; raise the last ``ApiError`` after ``timeout_seconds``."""
+        """Waits until ``/readyz`` succeeds. Raises the last ``ApiError`` after ``timeout_seconds``."""
         deadline = asyncio.get_running_loop().time() + timeout_seconds
         while True:
             try:
@@ -443,7 +459,7 @@ class ApiClient:
 
 
 async def _lines(stream: aiohttp.StreamReader) -> AsyncIterator[bytes]:
-    """Split a stream into lines of at most ``LINE_LIMIT_BYTES``; ``readline`` has a limit of its own, far lower."""
+    """Yields the lines of a stream, each at most ``LINE_LIMIT_BYTES`` long. The limit of ``readline`` is too low."""
     pending = bytearray()
     async for chunk in stream.iter_any():
         pending += chunk
@@ -457,7 +473,7 @@ async def _lines(stream: aiohttp.StreamReader) -> AsyncIterator[bytes]:
 
 
 class Backoff:
-    """Waits that double from ``first`` to ``limit`` seconds, with jitter so that loops do not stay in step."""
+    """Exponential backoff from ``first`` to ``limit`` seconds, with jitter so that retry loops do not synchronize."""
 
     def __init__(self, first: float = BACKOFF_FIRST_SECONDS, limit: float = BACKOFF_LIMIT_SECONDS) -> None:
         self._first, self._limit, self._next = first, limit, first
@@ -472,11 +488,11 @@ class Backoff:
 
 
 class Informer:
-    """A live copy of one resource's objects.
+    """A cache of one resource's objects, kept up to date by list and watch.
 
-    ``store`` maps ``(namespace or "", name)`` to the newest known object: read it, never change it. ``synced`` is set
-    once the first list is in. ``on_event(type, object)`` is called after ``store`` was updated, for every change, in
-    order; the object of a ``DELETED`` is its last known state. ``run()`` never returns by itself: cancel its task.
+    ``store`` maps ``(namespace or "", name)`` to the latest known object. Callers must not modify it. ``synced`` is set
+    after the first list completes. ``on_event(type, object)`` is called for every change, in order, after ``store`` is
+    updated. For ``DELETED``, the object is the last known state. ``run()`` continues until its task is cancelled.
     """
 
     def __init__(
@@ -500,7 +516,7 @@ class Informer:
         self._task: asyncio.Task[None] | None = None
 
     def add_handler(self, handler: Handler) -> None:
-        """One more handler; it hears of what is already in the store first, as ``ADDED``."""
+        """Registers another handler, and immediately calls it with ``ADDED`` for each cached object."""
         self._handlers.append(handler)
         for item in list(self.store.values()):
             handler("ADDED", item)
@@ -509,7 +525,7 @@ class Informer:
         return self.store.get((namespace or "", name))
 
     def start(self) -> asyncio.Task[None]:
-        """Run in a task of its own; ``stop()`` ends it."""
+        """Runs the informer in a background task until ``stop()`` is called."""
         self._task = asyncio.create_task(self.run(), name=f"informer {self.resource.plural}")
         return self._task
 
@@ -541,7 +557,8 @@ class Informer:
                     backoff.reset()
             except ApiError as error:
                 if error.code != 0:
-                    # Gone, or an answer that says nothing about what was missed: only a new list is sure.
+                    # After 410 Gone or any other error response, events may have been missed. Only a new list is
+                    # reliable.
                     version = None
                 log.log(logging.DEBUG if error.gone else logging.INFO, "%s: %s", self.resource.plural, error)
                 await backoff.wait()
@@ -552,7 +569,7 @@ class Informer:
         )
         found = {_key(item): item for item in items}
         for key, old in list(self.store.items()):
-            # The same name with another uid is another object: its predecessor's end must be heard, too.
+            # A different uid means that the object was re-created, so handlers must also see the old one's deletion.
             if key not in found or found[key]["metadata"]["uid"] != old["metadata"]["uid"]:
                 del self.store[key]
                 self._tell("DELETED", old)

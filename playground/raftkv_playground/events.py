@@ -1,7 +1,7 @@
-"""Recording Events, so that ``kubectl describe`` tells what a component did and why.
+"""Records Kubernetes Events, so that ``kubectl describe`` shows what a component did and why.
 
-A repeated Event (same object, reason and message) is counted up in place instead of being created again, as
-Kubernetes' own recorder does. Recording never fails its caller: an Event that cannot be written is logged.
+As in the Kubernetes recorder, a repeated Event (same object, reason and message) increments the count of the existing
+Event. Recording never raises an error to the caller. An Event that cannot be written is logged.
 """
 
 from __future__ import annotations
@@ -18,15 +18,15 @@ from raftkv_playground.objects import now, object_reference
 log = logging.getLogger(__name__)
 
 REMEMBERED_EVENTS = 1000
-"""How many Events a recorder remembers for counting up; beyond, the least recently used is forgotten."""
+"""Maximum number of Events cached for deduplication. The least recently used Event is evicted first."""
 PENDING_EVENTS = 1000
-"""How many Events may wait to be written; beyond, new ones are dropped and logged."""
+"""Maximum number of Events waiting to be written. Further Events are logged and dropped."""
 MESSAGE_LIMIT_BYTES = 1024
-"""Kubernetes' limit for an Event's message; a longer one is cut."""
+"""The Kubernetes limit on the size of an Event's message. Longer messages are truncated."""
 
 
 class EventRecorder:
-    """Writes Events as ``component``; ``run()`` does it in the background, in order."""
+    """Records Events with ``component`` as their source. ``run()`` writes them in the background, in order."""
 
     def __init__(self, client: api.ApiClient, component: str, host: str = "") -> None:
         self._client = client
@@ -36,7 +36,10 @@ class EventRecorder:
         self._pending: asyncio.Queue[tuple[dict[str, Any], str, str, str]] = asyncio.Queue(PENDING_EVENTS)
 
     def record(self, item: Mapping[str, Any], type: str, reason: str, message: str) -> None:
-        """``type`` is ``Normal`` or ``Warning``; ``reason`` a CamelCase word, ``message`` a sentence."""
+        """Queues an Event for ``item``.
+
+        ``type`` is ``Normal`` or ``Warning``. ``reason`` is a CamelCase word, and ``message`` is a sentence.
+        """
         log.info("%s %s/%s: %s", reason, item.get("kind", ""), item["metadata"]["name"], message)
         message = message.encode()[:MESSAGE_LIMIT_BYTES].decode(errors="ignore")
         try:
@@ -50,7 +53,7 @@ class EventRecorder:
             try:
                 await self._write(reference, type, reason, message)
             except api.ApiError as error:
-                # An Event in a namespace that is going away is refused; nothing is lost by that.
+                # A terminating namespace rejects new Events, which is harmless.
                 log.debug("event not written: %s", error)
             finally:
                 self._pending.task_done()

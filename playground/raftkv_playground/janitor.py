@@ -1,9 +1,11 @@
-"""Cleans up after a playground that had no chance to: ``python -m raftkv_playground.janitor MARKER DIRECTORY...``.
+"""Cleans up after a playground that could not clean up itself.
 
-The supervisor starts it in a session of its own and holds the other end of its standard input. When that closes (the
-supervisor ended, be it by SIGKILL), the janitor kills every process that carries the playground's marker in its
-environment, and removes the directories. The kernel has killed the direct children by then (parent-death signals);
-this is for what they started.
+Usage: ``python -m raftkv_playground.janitor MARKER DIRECTORY...``
+
+The supervisor starts the janitor in a separate session and holds the write end of its standard input. The pipe closes
+when the supervisor exits, even by SIGKILL. The janitor then kills every process that has the playground's marker in its
+environment, and removes the directories. Parent-death signals have already killed the supervisor's direct children, so
+the janitor is needed for their descendants.
 """
 
 from __future__ import annotations
@@ -21,7 +23,7 @@ ROUND_SECONDS = 0.1
 
 
 def marked(marker: str) -> list[int]:
-    """Processes (but this one) whose environment has the marker."""
+    """Returns the PIDs of all other processes whose environment contains the marker."""
     wanted = f"{MARKER}={marker}".encode()
     found = []
     for entry in Path("/proc").iterdir():
@@ -37,7 +39,7 @@ def marked(marker: str) -> list[int]:
 
 
 def kill_marked(marker: str) -> None:
-    """Until none is left, for at most ``KILL_ROUNDS``: a process that forks may need more than one round."""
+    """Kills all marked processes. Repeats up to ``KILL_ROUNDS`` times, because a process may fork in the meantime."""
     for _ in range(KILL_ROUNDS):
         left = marked(marker)
         if not left:

@@ -1,6 +1,6 @@
-"""Reading Kubernetes objects: plain functions over the ``dict`` values that the API gives.
+"""Helper functions for Kubernetes objects, which are the plain ``dict`` values that the API returns.
 
-All of them are pure. What a field means is what the Kubernetes API reference says of it.
+None of the functions has side effects. Fields have the meaning defined in the Kubernetes API reference.
 """
 
 from __future__ import annotations
@@ -16,14 +16,14 @@ from typing import Any
 
 Object = dict[str, Any]
 Key = tuple[str, str]
-"""(namespace or "", name)"""
+"""Identifies an object as (namespace, name). The namespace is empty for cluster-scoped objects."""
 
 _SAFE_ALPHABET = "bcdfghjklmnpqrstvwxz2456789"
-"""Letters and digits that form no words, as Kubernetes uses for generated names."""
+"""The alphabet that Kubernetes uses for generated names. It has no vowels, so it cannot form words."""
 
 
 def now() -> str:
-    """The time as the API writes it: RFC 3339, UTC, whole seconds."""
+    """Returns the current time in the API's format: RFC 3339, UTC, whole seconds."""
     return format_time(datetime.datetime.now(datetime.UTC))
 
 
@@ -32,12 +32,12 @@ def format_time(moment: datetime.datetime) -> str:
 
 
 def parse_time(text: str) -> datetime.datetime:
-    """``metav1.Time`` or ``MicroTime`` to an aware datetime. Raises ValueError."""
+    """Parses a ``metav1.Time`` or ``MicroTime`` into a timezone-aware datetime. Raises ValueError."""
     return datetime.datetime.fromisoformat(text)
 
 
 def age_seconds(text: str | None, at: datetime.datetime | None = None) -> float:
-    """Seconds since ``text``; 0 if there is none."""
+    """Returns the seconds elapsed since the timestamp ``text``, or 0 if it is empty."""
     if not text:
         return 0.0
     return ((at or datetime.datetime.now(datetime.UTC)) - parse_time(text)).total_seconds()
@@ -69,7 +69,7 @@ def status_of(item: Mapping[str, Any]) -> Object:
 
 
 def controller_of(item: Mapping[str, Any]) -> Object | None:
-    """The owner reference marked ``controller``, if any."""
+    """Returns the owner reference with ``controller`` set, or None if there is none."""
     for reference in item["metadata"].get("ownerReferences") or []:
         if reference.get("controller"):
             return dict(reference)
@@ -77,7 +77,7 @@ def controller_of(item: Mapping[str, Any]) -> Object | None:
 
 
 def controlled_by(item: Mapping[str, Any], owner: Mapping[str, Any]) -> bool:
-    """By uid: an object of the same name that was deleted and created again is another owner."""
+    """Returns True if ``owner`` is the item's controller. Compares uids, so a re-created owner does not match."""
     reference = controller_of(item)
     return reference is not None and reference["uid"] == owner["metadata"]["uid"]
 
@@ -97,7 +97,7 @@ def owner_reference(owner: Mapping[str, Any], *, controller: bool = True, block:
 
 
 def object_reference(item: Mapping[str, Any]) -> Object:
-    """What an Event or an endpoint says of an object."""
+    """Returns an ObjectReference to the item, as used in Events and endpoints."""
     metadata = item["metadata"]
     reference = {
         "apiVersion": item.get("apiVersion"),
@@ -131,12 +131,12 @@ def _requirement_matches(requirement: Mapping[str, Any], labels: Mapping[str, st
 
 
 def requirements_match(requirements: Iterable[Mapping[str, Any]], labels: Mapping[str, str]) -> bool:
-    """All of a list of ``{key, operator, values}``; an unknown operator matches nothing."""
+    """Returns True if the labels meet every ``{key, operator, values}`` entry. Unknown operators never match."""
     return all(_requirement_matches(requirement, labels) for requirement in requirements)
 
 
 def selector_matches(selector: Mapping[str, Any] | None, labels: Mapping[str, str]) -> bool:
-    """A ``metav1.LabelSelector``: ``None`` matches nothing, an empty one everything."""
+    """Returns True if the labels match a ``metav1.LabelSelector``. None never matches, and ``{}`` always does."""
     if selector is None:
         return False
     wanted = selector.get("matchLabels") or {}
@@ -158,8 +158,10 @@ def condition_true(item: Mapping[str, Any], type: str) -> bool:
 
 
 def with_condition(conditions: Sequence[Object], new: Object, at: str | None = None) -> list[Object]:
-    """``conditions`` with ``new`` in the place of the one of its type; the transition time moves only when the
-    status does."""
+    """Returns ``conditions`` with ``new`` added, or replacing the condition of the same type.
+
+    The transition time changes only if the condition's status changes.
+    """
     result: list[Object] = []
     new = {"lastTransitionTime": at or now(), **new}
     placed = False
@@ -181,12 +183,12 @@ def pod_ready(pod: Mapping[str, Any]) -> bool:
 
 
 def pod_finished(pod: Mapping[str, Any]) -> bool:
-    """Its containers have ended for good."""
+    """Returns True if the pod is in a terminal phase (Succeeded or Failed)."""
     return status_of(pod).get("phase") in ("Succeeded", "Failed")
 
 
 def pod_available(pod: Mapping[str, Any], minimum_ready_seconds: float = 0) -> bool:
-    """Ready for at least ``minimum_ready_seconds``."""
+    """Returns True if the pod has been ready for at least ``minimum_ready_seconds``."""
     found = condition(pod, "Ready")
     if found is None or found.get("status") != "True":
         return False
@@ -194,12 +196,12 @@ def pod_available(pod: Mapping[str, Any], minimum_ready_seconds: float = 0) -> b
 
 
 def canonical(value: Any) -> str:
-    """The same text for equal JSON values."""
+    """Serializes a value as canonical JSON, so that equal values produce the same string."""
     return json.dumps(value, sort_keys=True, separators=(",", ":"))
 
 
 def name_hash(value: Any, length: int = 10) -> str:
-    """A hash of a JSON value in letters that may stand in names and labels."""
+    """Returns a hash of a JSON value, using only characters that are valid in names and labels."""
     number = int.from_bytes(hashlib.sha256(canonical(value).encode()).digest()[:16], "big")
     letters = []
     for _ in range(length):
@@ -230,7 +232,7 @@ _QUANTITY = re.compile(r"([+-]?(?:\d+\.?\d*|\.\d+))(?:([eE][+-]?\d+)|([numkMGTPE
 
 
 def quantity(text: str | int | float) -> Decimal:
-    """A ``resource.Quantity`` as a number. Raises ValueError."""
+    """Parses a ``resource.Quantity`` into a number. Raises ValueError if it is invalid."""
     match = _QUANTITY.fullmatch(str(text))
     if not match:
         raise ValueError(f"not a quantity: {text!r}")
@@ -241,7 +243,7 @@ def quantity(text: str | int | float) -> Decimal:
 
 
 def percent_of(value: int | str | None, total: int, *, round_up: bool, default: int) -> int:
-    """An ``IntOrString`` that may be a percentage of ``total``."""
+    """Resolves an ``IntOrString``, which is a number or a percentage of ``total``. Returns ``default`` for None."""
     if value is None:
         return default
     if isinstance(value, str):
@@ -253,5 +255,5 @@ def percent_of(value: int | str | None, total: int, *, round_up: bool, default: 
 
 
 def edited(item: Mapping[str, Any]) -> Object:
-    """A deep copy to change: what an informer holds must never be changed in place."""
+    """Returns a deep copy for modification. Objects in an informer's cache must never be modified in place."""
     return copy.deepcopy(dict(item))

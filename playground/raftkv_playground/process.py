@@ -1,4 +1,4 @@
-"""What every process of the playground does at its start and its end."""
+"""Logging setup and signal handling that the playground's processes share."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def log_to_stderr(component: str, level: str = "INFO") -> None:
 
 
 async def end_on_signals(work: Coroutine[Any, Any, None]) -> None:
-    """Run ``work`` until it ends or SIGTERM or SIGINT comes; then cancel it and wait for its clean-up."""
+    """Runs ``work`` to completion. On SIGTERM or SIGINT, cancels it and waits for its cleanup."""
     task = asyncio.ensure_future(work)
     loop = asyncio.get_running_loop()
     for number in (signal.SIGTERM, signal.SIGINT):

@@ -1,15 +1,16 @@
-"""The playground's process tree: started in order, watched, started again, and ended as a whole.
+"""The supervisor, which starts, monitors, restarts and stops the playground's processes.
 
 Theory of operation
 -------------------
-``Supervisor`` is the parent of all: API server, controllers, kubelets, operator. Each child is started with a
-parent-death signal, so that the kernel kills it when the supervisor dies, whatever the reason; the kubelet does the
-same with its pods. Beside them runs the janitor, which notices the supervisor's end by a closed pipe, kills what is
-still left by a marker in the environment, and removes temporary directories. A child that ends on its own is started
-again after a delay that doubles per failure, with a line that says so. Only the API server is not: its state lives in
-its memory, so without it the playground is over.
+``Supervisor`` is the parent of the API server, the controllers, the kubelets and the operator. Each child has a
+parent-death signal, so the kernel kills it if the supervisor exits for any reason. The kubelet does the same for its
+pods. A separate janitor process detects the supervisor's exit through a closed pipe. It kills any remaining process
+that has the playground's marker in its environment, and removes the temporary directories.
 
-Progress lines say what is being waited for, since the first thing a newcomer sees is this start.
+A child that exits unexpectedly is restarted after a delay that doubles with each failure, and a progress line reports
+the restart. The API server is the exception. Its state is only in memory, so the playground shuts down if it exits.
+
+Progress lines name each step that the supervisor waits for, because startup is the first thing a new user sees.
 """
 
 from __future__ import annotations
@@ -50,7 +51,7 @@ log = logging.getLogger(__name__)
 RESTART_FIRST_SECONDS = 0.5
 RESTART_LIMIT_SECONDS = 10.0
 RESTART_RESET_SECONDS = 30.0
-"""A child that ran for so long starts again with the shortest delay."""
+"""A child that ran for longer than this is restarted with the initial delay."""
 STOP_GRACE_SECONDS = 8.0
 TOKEN_SECONDS = 30 * 24 * 3600
 POLL_SECONDS = 0.1
@@ -60,12 +61,12 @@ CLIENT_PORT = 2379
 
 
 class StartError(Exception):
-    """The playground cannot be started; the message says why in one sentence."""
+    """Raised when the playground cannot start. The message gives the reason in one sentence."""
 
 
 @dataclass(frozen=True, slots=True)
 class Options:
-    """What ``raftkv playground up`` was asked for; times in seconds."""
+    """The options of ``raftkv playground up``. Durations are in seconds."""
 
     nodes: int = 3
     port: int = 0
@@ -85,11 +86,11 @@ class Options:
     node_grace_seconds: float = 40.0
     log_level: str = "INFO"
     page_port: int | None = None
-    """0: a free one; None: no page."""
+    """Port of the dashboard. 0 selects a free port, and None disables the dashboard."""
 
 
 class Progress:
-    """Lines with the time since the start; what is waited for is named before the wait."""
+    """Prints progress lines with the elapsed time since startup. Each wait is announced before it begins."""
 
     def __init__(self, out: TextIO) -> None:
         self._out = out
@@ -99,7 +100,7 @@ class Progress:
         print(f"[{time.monotonic() - self._begin:6.1f} s] {text}", file=self._out, flush=True)
 
     async def wait(self, what: str, work: Awaitable[str]) -> None:
-        """Name ``what`` is waited for, then what came out of it (the text that ``work`` gives)."""
+        """Announces the wait for ``what``, awaits ``work``, and prints the text that it returns."""
         self.say(f"waiting for {what} ...")
         result = await work
         self.say(f"{what}: {result}")
@@ -107,7 +108,7 @@ class Progress:
 
 @dataclass(slots=True)
 class Child:
-    """One process of the tree. ``essential``: the playground ends with it."""
+    """A supervised child process. If ``essential`` is set, the playground shuts down when the process exits."""
 
     name: str
     argv: list[str]
@@ -119,7 +120,7 @@ class Child:
 
 
 class Supervisor:
-    """Use as ``await Supervisor(options).run()``; returns the exit code."""
+    """Runs a playground. ``await Supervisor(options).run()`` returns the exit code."""
 
     def __init__(self, options: Options, out: TextIO = sys.stdout) -> None:
         self.options = options
@@ -153,8 +154,11 @@ class Supervisor:
         return path
 
     def _memory_dir(self) -> Path:
-        """On tmpfs if the machine has one that we may write to. "Persistent memory" must outlive pods, not the
-        playground; with a kept state directory it is kept there."""
+        """Returns the directory that backs simulated persistent memory. It is on tmpfs if a writable one exists.
+
+        The data must outlive pods but not the playground. With an explicit state directory, the data is stored there
+        instead, so that both are retained together.
+        """
         shared = Path("/dev/shm")
         if self.options.state_dir is None and os.access(shared, os.W_OK):
             path = Path(tempfile.mkdtemp(prefix="raftkv-playground-", dir=shared))
@@ -195,7 +199,7 @@ class Supervisor:
     def start(
         self, name: str, argv: list[str], *, essential: bool = False, env: Mapping[str, str] | None = None
     ) -> Child:
-        """Start a child and watch over it."""
+        """Starts a child process and monitors it."""
         child = Child(name, argv, self.state / "logs" / f"{name}.log", env or {}, essential)
         self._children.append(child)
         self._launch(child)
@@ -228,7 +232,7 @@ class Supervisor:
             self._over.set_result(why)
 
     async def _stop(self) -> None:
-        """In the opposite order of the start; then the janitor finds nothing left to kill."""
+        """Stops the children in reverse start order. The janitor exits last and should find nothing left to kill."""
         self._stopping = True
         if self._page is not None:
             await self._page.stop()
@@ -248,7 +252,7 @@ class Supervisor:
         if self._block is not None:
             self._block.release()
 
-    # -- the start, step by step
+    # -- startup steps
 
     async def run(self) -> int:
         loop = asyncio.get_running_loop()
@@ -279,7 +283,7 @@ class Supervisor:
                 loop.remove_signal_handler(number)
 
     def _show_logs(self) -> None:
-        """The ends of the logs, since the files may be about to go."""
+        """Prints the tail of each child's log, because the files may be deleted with the temporary state directory."""
         for child in self._children:
             with contextlib.suppress(OSError):
                 lines = child.log.read_text(errors="replace").splitlines()[-LOG_TAIL_LINES:]
@@ -315,7 +319,10 @@ class Supervisor:
             self.options.ready_file.write_text(f"{self.kubeconfig}\n")
 
     async def _until(self, what: str, done: Callable[[], Awaitable[str | None]]) -> str:
-        """Poll until ``done`` gives a text. Raises StartError after the timeout, with the last error."""
+        """Polls ``done`` until it returns a string, and returns that string.
+
+        On timeout, raises StartError with the last API error.
+        """
         deadline, last = time.monotonic() + self.options.timeout_seconds, ""
         while time.monotonic() < deadline:
             try:
@@ -328,7 +335,10 @@ class Supervisor:
         raise StartError(f"{what} did not come within {self.options.timeout_seconds:g} s{last}")
 
     async def _start_apiserver(self) -> None:
-        """It writes its credentials into ``<state>/apiserver``; the admin's become the kubeconfig of the playground."""
+        """Starts the API server and writes the kubeconfigs of the controllers, the kubelets and the admin.
+
+        The server writes its credentials to ``<state>/apiserver``. The admin's kubeconfig is the one that users get.
+        """
         assert self._block is not None
         directory = self.state / "apiserver"
         shutil.rmtree(directory, ignore_errors=True)
@@ -358,7 +368,7 @@ class Supervisor:
         self.start("controllers", [*argv, f"--log-level={self.options.log_level}"])
 
     def _start_kubelets(self) -> None:
-        """One process for all nodes: a pod's processes are its children, so they die with it."""
+        """Starts one kubelet process for all nodes. Pod processes are its children and are killed when it exits."""
         assert self._block is not None
         options = self.options
         for switched_off in self.state.glob("nodes/*/off"):
@@ -387,7 +397,7 @@ class Supervisor:
             self.progress.say(f"applied {item['kind']} {item['metadata']['name']}")
 
     async def _follow(self, client: ApiClient, item: Mapping[str, Any]) -> None:
-        """Tell what a cluster's status says until it is ready. One that takes too long is no failure of the start."""
+        """Prints the cluster's status messages until it is ready. A timeout does not fail the startup."""
         resource = await find_resource(client, item)
         name, namespace = item["metadata"]["name"], item["metadata"].get("namespace", "default")
         self.progress.say(f"waiting for cluster {name} ...")
@@ -404,7 +414,7 @@ class Supervisor:
         self.progress.say(f"cluster {name} is not ready yet; look at `kubectl describe rkv {name}`")
 
     async def _start_operator(self, client: ApiClient) -> None:
-        """Under the token of its own ServiceAccount, so that its rights are those of the manifests."""
+        """Starts the operator with its ServiceAccount's token, so it has exactly the permissions in the manifests."""
         namespace, name = self.options.operator_account
 
         async def token() -> str | None:
@@ -426,7 +436,7 @@ class Supervisor:
         self.progress.say(f"the operator runs as ServiceAccount {namespace}/{name}")
 
     async def _client_addresses(self, client: ApiClient) -> list[str]:
-        """Where the samples' clusters take clients."""
+        """Returns the client URLs of the clusters that the samples define."""
         services, _ = await client.list(api.SERVICES)
         names = {item["metadata"]["name"] for item in documents(self.options.samples) if item["kind"] == CLUSTER_KIND}
         return [
@@ -436,7 +446,7 @@ class Supervisor:
         ]
 
     async def _serve_page(self) -> str:
-        """The line that tells where the page is; empty without one."""
+        """Starts the dashboard. Returns a line with its URL or the error, or "" if the dashboard is disabled."""
         if self.options.page_port is None:
             return ""
         self._page = Page(self.kubeconfig, self._disks)
@@ -466,14 +476,14 @@ class Supervisor:
 
 
 def read_kubeconfig(path: Path) -> dict[str, object]:
-    """The (only) cluster entry of a kubeconfig."""
+    """Returns the first cluster entry of a kubeconfig, which is expected to be the only one."""
     config = yaml.safe_load(path.read_text())
     cluster: dict[str, object] = config["clusters"][0]["cluster"]
     return cluster
 
 
 def write_kubeconfig(path: Path, cluster: dict[str, object], user: str, token: str, namespace: str = "default") -> None:
-    """A kubeconfig that only its owner may read."""
+    """Writes a kubeconfig that only its owner can read."""
     config = {
         "apiVersion": "v1",
         "kind": "Config",

@@ -80,8 +80,7 @@ class Strategy:
         return bool(item.get("spec") != old.get("spec"))
 
     def grace(self, item: Object, wanted: int | None) -> int:
-        """Returns the deletion grace period in seconds, during which another component is expected to remove the
-        object."""
+        """Returns the deletion grace period in seconds. Another component is expected to remove the object."""
         return 0
 
     def warnings(self, item: Object) -> list[str]:

@@ -114,8 +114,7 @@ class Store:
                 yield resource, item
 
     def put(self, resource: ResourceKey, item: Object) -> Object:
-        """Stores ``item`` at the next revision and sets its resourceVersion. ``item`` must be a new, unshared
-        object."""
+        """Stores ``item``, which must be an unshared object, at the next revision and sets its resourceVersion."""
         metadata = item["metadata"]
         key = (metadata.get("namespace") or "", metadata["name"])
         before = self._objects.setdefault(resource, {}).get(key)

@@ -1,13 +1,15 @@
-"""The controllers behind the playground's kinds: what kube-controller-manager and kube-scheduler do on a cluster.
+"""The playground's controllers, which replace kube-controller-manager and kube-scheduler.
 
 Theory of operation
 -------------------
-Every controller is level-based: it hears *that* something around an object changed (informers over HTTP), puts the
-object's key into a work queue (``runtime``), and looks at the whole state again when the key is taken out. What to do
-is decided by a pure function of the observed objects where the logic is worth it (``statefulset.plan``,
-``scheduling.choose``, ``services.endpoints_of``, ``garbage.judge``), giving a list of action values (``actions``),
-so that the decisions are tested without an API. A failed or refused action puts the key back with a growing delay;
-nothing is kept only in memory, so a controller process may be killed at any point.
+Every controller is level-triggered. When an informer reports a change that affects an object, the controller adds the
+object's key to a work queue (``runtime``). When the key is dequeued, the controller reconciles the object's entire
+state.
 
-One module per controller; ``manager`` starts them all in one process under one token.
+Non-trivial decisions are pure functions of the observed objects (``statefulset.plan``, ``scheduling.choose``,
+``services.endpoints_of``, ``garbage.judge``). They return values, such as a list of ``actions``, so they can be tested
+without an API server. If an action fails, the key is requeued with exponential backoff. No state exists only in memory,
+so the controller process can be killed at any point.
+
+Controllers are grouped into modules by subject. ``manager`` runs them all in one process with one token.
 """

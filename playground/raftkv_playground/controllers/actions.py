@@ -1,4 +1,4 @@
-"""Side effects as values: a pure function decides on them, ``perform`` carries them out over the API."""
+"""API side effects represented as values. Pure functions return them, and ``perform`` executes them."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ Object = dict[str, Any]
 
 @dataclass(frozen=True, slots=True)
 class Create:
-    """Create ``body`` (its metadata names namespace and name)."""
+    """Creates ``body`` with the namespace and name in its metadata."""
 
     resource: Resource
     body: Object
@@ -29,7 +29,7 @@ class Create:
 
 @dataclass(frozen=True, slots=True)
 class Delete:
-    """Delete exactly this incarnation: the uid is a precondition. One that is gone already is fine."""
+    """Deletes an object, with its uid as a precondition. An object that is already gone counts as success."""
 
     resource: Resource
     namespace: str
@@ -43,7 +43,7 @@ class Delete:
 
 @dataclass(frozen=True, slots=True)
 class Replace:
-    """PUT ``body``, whose resourceVersion guards against a state that was not seen."""
+    """Replaces an object with ``body``. The resourceVersion in ``body`` prevents overwriting a newer state."""
 
     resource: Resource
     body: Object
@@ -68,7 +68,7 @@ class Patch:
 
 @dataclass(frozen=True, slots=True)
 class Record:
-    """An Event about ``item``."""
+    """Records an Event for ``item``."""
 
     item: Mapping[str, Any] = field(repr=False)
     type: Literal["Normal", "Warning"]
@@ -83,7 +83,7 @@ Action = Create | Delete | Replace | Patch | Record
 
 
 async def perform(client: ApiClient, recorder: EventRecorder, actions: Iterable[Action]) -> list[Object]:
-    """Carry out the actions in order and stop at the first that fails (``ApiError``); returns what was created."""
+    """Executes the actions in order and returns the created objects. The first failure raises ``ApiError``."""
     created: list[Object] = []
     for action in actions:
         log.debug("%s", action.describe())

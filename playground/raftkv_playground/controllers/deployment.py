@@ -1,8 +1,8 @@
-"""Deployments: a ReplicaSet per pod template, scaled against each other.
+"""The Deployment controller, which maintains one ReplicaSet per pod template and scales them during a rollout.
 
-The ReplicaSet of a template is named ``<deployment>-<pod-template-hash>``. ``RollingUpdate`` grows the new one within
-``maxSurge`` and shrinks the old ones as far as ``maxUnavailable`` lets it; ``Recreate`` empties the old ones first.
-Failed progress is only reported (``ProgressDeadlineExceeded``), never undone.
+A template's ReplicaSet is named ``<deployment>-<pod-template-hash>``. ``RollingUpdate`` scales the new ReplicaSet up
+within ``maxSurge`` and the old ones down within ``maxUnavailable``. ``Recreate`` first scales the old ones to zero. A
+stalled rollout is reported as ``ProgressDeadlineExceeded`` but is never rolled back.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ from raftkv_playground.objects import (
 HASH_LABEL = "pod-template-hash"
 REVISION = "deployment.kubernetes.io/revision"
 PROGRESS_DEADLINE_SECONDS = 600
-"""Kubernetes' default of ``spec.progressDeadlineSeconds``."""
+"""The Kubernetes default for ``spec.progressDeadlineSeconds``."""
 HISTORY_LIMIT = 10
 
 
@@ -47,7 +47,7 @@ class Plan:
 
 
 def _plain_template(replicaset: Object) -> str:
-    """The template of a ReplicaSet without the hash label that was added to it, to compare with."""
+    """Returns a ReplicaSet's template as canonical JSON without the hash label, to compare with a Deployment's."""
     template = edited(replicaset["spec"]["template"])
     labels = (template.get("metadata") or {}).get("labels")
     if labels:
@@ -99,7 +99,7 @@ def _revision(replicaset: Object) -> int:
 
 
 def plan(deployment: Object, replicasets: Sequence[Object]) -> Plan:
-    """What to do next for one Deployment, given the ReplicaSets that it controls. Pure."""
+    """Returns the next actions and the status of a Deployment, given its ReplicaSets. Has no side effects."""
     result = Plan()
     wanted = int(deployment["spec"].get("replicas", 1))
     template = canonical(deployment["spec"]["template"])
@@ -120,7 +120,7 @@ def plan(deployment: Object, replicasets: Sequence[Object]) -> Plan:
 
 
 def _limits(deployment: Object, wanted: int) -> tuple[int, int]:
-    """(maxSurge, maxUnavailable) in pods; never both 0."""
+    """Returns (maxSurge, maxUnavailable) as pod counts. They are never both 0."""
     rolling = (deployment["spec"].get("strategy") or {}).get("rollingUpdate") or {}
     surge = percent_of(rolling.get("maxSurge", "25%"), wanted, round_up=True, default=1)
     unavailable = percent_of(rolling.get("maxUnavailable", "25%"), wanted, round_up=False, default=0)
@@ -132,7 +132,7 @@ def _recreate(deployment: Object) -> bool:
 
 
 def _new_size(deployment: Object, current: int, old: Sequence[Object], wanted: int) -> int:
-    """How many pods the new ReplicaSet may have now."""
+    """Returns the replica count that the rollout strategy currently allows for the new ReplicaSet."""
     if _recreate(deployment):
         gone = all(int(status_of(item).get("replicas") or 0) == 0 and _size(item) == 0 for item in old)
         return wanted if gone else current
@@ -176,7 +176,7 @@ def _roll(result: Plan, deployment: Object, new: Object, old: Sequence[Object], 
         _, unavailable = _limits(deployment, wanted)
         available = _available(new) + sum(map(_available, old))
         spare = max(0, available - (wanted - unavailable))
-        # Pods of an old template that do not work help nobody: they go without counting.
+        # Unavailable pods of old ReplicaSets serve no traffic, so removing them does not count against the limit.
         for item in old:
             broken = _size(item) - _available(item)
             if broken > 0 and _available(new) >= wanted:
@@ -242,7 +242,7 @@ def _availability(enough: bool) -> Object:
 
 
 def _progress(result: Plan, deployment: Object, new: Object | None, *, complete: bool, changed: bool) -> Object:
-    """The ``Progressing`` condition; ``lastUpdateTime`` is when progress was last seen."""
+    """Returns the ``Progressing`` condition. Its ``lastUpdateTime`` is the time of the last observed progress."""
     before: Object = next((c for c in status_of(deployment).get("conditions") or [] if c["type"] == "Progressing"), {})
     name = f'ReplicaSet "{new["metadata"]["name"]}"' if new else "The new ReplicaSet"
     base = {"type": "Progressing", "status": "True"}

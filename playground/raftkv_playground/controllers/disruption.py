@@ -1,4 +1,4 @@
-"""PodDisruptionBudgets: how many pods may be evicted now (the API server's eviction honours the status)."""
+"""The PodDisruptionBudget controller, which computes the status that the API server's eviction handler enforces."""
 
 from __future__ import annotations
 
@@ -23,7 +23,10 @@ from raftkv_playground.objects import (
 
 
 def budget_status(budget: Object, pods: Sequence[Object], expected: int) -> Object:
-    """The status of a budget over the pods it selects; ``expected`` is the number their owners want. Pure."""
+    """Returns the status of a PodDisruptionBudget, given the pods that it selects. Has no side effects.
+
+    ``expected`` is the total desired replica count of the pods' owners.
+    """
     spec = budget["spec"]
     healthy = sum(pod_ready(pod) and not deleting(pod) for pod in pods)
     minimum: Any = spec.get("minAvailable")
@@ -78,7 +81,7 @@ class DisruptionController(Controller):
         return [key for key in self.store(api.POD_DISRUPTION_BUDGETS) if key[0] == item["metadata"]["namespace"]]
 
     def _expected(self, namespace: str, pods: Sequence[Object]) -> int:
-        """The sum of what the pods' owners want; a pod without a scalable owner counts for itself."""
+        """Returns the total desired replica count of the pods' owners. A pod without a scalable owner counts as 1."""
         owners: dict[str, int] = {}
         for pod in pods:
             owner = controller_of(pod)

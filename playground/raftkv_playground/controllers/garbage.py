@@ -1,12 +1,15 @@
-"""Garbage collection by owner references.
+"""The garbage collector, which deletes objects according to their owner references.
 
-An object goes when all of its owners are gone (``Background``). An owner that is deleted with ``Foreground`` stays,
-under the finalizer ``foregroundDeletion``, until the dependents that block it are gone; with ``Orphan``, under
-``orphan``, until its dependents have forgotten it. All kinds that the API serves are watched, custom ones too:
-discovery is repeated when a CustomResourceDefinition changes, and now and then.
+An object is deleted when all of its owners are gone (``Background``). An owner deleted with ``Foreground`` keeps the
+finalizer ``foregroundDeletion`` until its blocking dependents are gone. An owner deleted with ``Orphan`` keeps the
+finalizer ``orphan`` until its dependents no longer reference it.
 
-Deleting what is in use cannot be undone, so the cache alone never condemns: an owner that is not in it is asked for
-by the API (by name, comparing uids), and the delete carries the dependent's uid and resourceVersion as preconditions.
+The collector watches all served kinds, including custom resources. It repeats discovery periodically and whenever a
+CustomResourceDefinition changes.
+
+Deletion is irreversible, so the collector never deletes based on its cache alone. If an owner is not in the cache, the
+collector fetches it from the API by name and compares the uid. The delete request has the dependent's uid and
+resourceVersion as preconditions.
 """
 
 from __future__ import annotations
@@ -28,22 +31,29 @@ FOREGROUND = "foregroundDeletion"
 ORPHAN = "orphan"
 DISCOVERY_SECONDS = 30.0
 IGNORED = {("", "events"), ("events.k8s.io", "events"), ("", "componentstatuses")}
-"""Resources that own nothing and are owned by nothing, but change a lot."""
+"""Resources that are not watched, because they change often and are neither owners nor dependents."""
 
 OwnerState = Literal["solid", "waiting", "absent"]
 
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """``delete`` with a propagation policy, or ``keep`` these references, or neither."""
+    """The garbage collector's decision for one object.
+
+    ``delete`` is the propagation policy with which to delete the object. ``keep`` lists the owner references to retain
+    when others must be removed. If neither is set, the object is left unchanged.
+    """
 
     delete: Literal["", "Background", "Foreground", "Orphan"] = ""
     keep: list[Object] | None = None
 
 
 def judge(item: Mapping[str, Any], state_of: Callable[[Object], OwnerState]) -> Verdict:
-    """What becomes of an object with owners. Pure; ``state_of`` says of each owner whether it is there (``solid``),
-    being deleted in the foreground (``waiting``), or gone (``absent``)."""
+    """Decides whether to delete an object or to remove some of its owner references. Has no side effects.
+
+    ``state_of`` returns the state of an owner: ``solid`` (it exists), ``waiting`` (it is in foreground deletion) or
+    ``absent``.
+    """
     owners = item["metadata"].get("ownerReferences") or []
     if not owners or item["metadata"].get("deletionTimestamp"):
         return Verdict()
@@ -62,7 +72,7 @@ def judge(item: Mapping[str, Any], state_of: Callable[[Object], OwnerState]) -> 
 
 @dataclass(slots=True)
 class Graph:
-    """Who depends on whom, by uid."""
+    """The graph of owners and dependents, indexed by uid."""
 
     objects: dict[str, tuple[Resource, Object]] = field(default_factory=dict)
     dependents: dict[str, set[str]] = field(default_factory=dict)
@@ -97,7 +107,7 @@ def _reference_to(item: Object, owner_uid: str) -> Object:
 
 
 async def discover(client: ApiClient) -> list[Resource]:
-    """All resources that can be listed, watched and deleted, each in its group's preferred version."""
+    """Returns all resources that can be listed, watched and deleted, each in its group's preferred version."""
     versions = ["/api/v1"]
     groups = await client.request("GET", "/apis")
     versions += [f"/apis/{group['preferredVersion']['groupVersion']}" for group in groups["groups"]]
@@ -118,7 +128,7 @@ async def discover(client: ApiClient) -> list[Resource]:
 
 
 class GarbageCollector:
-    """Runs beside the other controllers with informers of its own, since its set of resources changes."""
+    """The garbage collector. It has its own informers, because the set of resources that it watches changes."""
 
     name = "generic-garbage-collector"
 
@@ -144,7 +154,7 @@ class GarbageCollector:
             owners = {r["uid"] for r in item["metadata"].get("ownerReferences") or []}
             if before:
                 owners |= {r["uid"] for r in before[1]["metadata"].get("ownerReferences") or []}
-            # An owner that waits in the foreground may be free now.
+            # This change may unblock an owner that is in foreground deletion.
             for owner in owners:
                 self._queue.add(("object", owner))
             if type == "DELETED" or deleting(item):
@@ -200,7 +210,7 @@ class GarbageCollector:
             try:
                 async with asyncio.timeout(wait):
                     await self._again.wait()
-                # A new definition is served a moment after it appears.
+                # A new CRD is served shortly after it is created.
                 await asyncio.sleep(0.2)
             except TimeoutError:
                 pass
@@ -242,11 +252,11 @@ class GarbageCollector:
         if resource is None:
             resource = await self._find_resource(reference)
         if resource is None:
-            # A kind that is not served (now) says nothing about its objects: never delete for that.
+            # An unserved kind does not prove that the owner is gone, so the dependent must not be deleted.
             raise ApiError(0, "UnknownOwnerKind", f"{reference['apiVersion']} {reference['kind']} is not served")
         namespace = item["metadata"].get("namespace") if resource.namespaced else None
         if resource.namespaced and not namespace:
-            # A cluster-scoped object cannot have a namespaced owner; Kubernetes leaves such an object alone, too.
+            # A cluster-scoped object cannot have a namespaced owner. Kubernetes does not collect such objects either.
             raise ApiError(0, "InvalidOwner", f"{item['metadata']['name']} names a namespaced owner")
         try:
             owner = await self.client.get(resource, reference["name"], namespace)
@@ -257,7 +267,7 @@ class GarbageCollector:
         return owner if uid_of(owner) == reference["uid"] else None
 
     async def _find_resource(self, reference: Object) -> Resource | None:
-        """By a version of the group other than the preferred one."""
+        """Looks up the resource of an owner reference that uses a non-preferred version. Returns None if unserved."""
         group, _, version = reference["apiVersion"].rpartition("/")
         path = f"/apis/{group}/{version}" if group else f"/api/{version}"
         try:

@@ -1,4 +1,4 @@
-"""All controllers in one process: ``python -m raftkv_playground.controllers.manager``."""
+"""Runs all controllers in one process: ``python -m raftkv_playground.controllers.manager``."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ log = logging.getLogger(__name__)
 
 
 class Manager:
-    """Builds the controllers over one client and runs them until cancelled."""
+    """Creates the controllers with a shared client and runs them until cancelled."""
 
     def __init__(self, client: ApiClient, *, volumes_dir: Path, node_grace_seconds: float = GRACE_SECONDS) -> None:
         self.client = client
@@ -60,7 +60,7 @@ class Manager:
         self.garbage = GarbageCollector(client, self.informers)
 
     async def bootstrap(self) -> None:
-        """Create what a usable cluster has: the namespace of the nodes' Leases and StorageClasses."""
+        """Creates the namespace for node Leases and the StorageClasses, unless they already exist."""
         await self._ensure(api.NAMESPACES, {"metadata": {"name": LEASE_NAMESPACE}})
         for storage_class in storage_classes():
             await self._ensure(api.STORAGE_CLASSES, storage_class)

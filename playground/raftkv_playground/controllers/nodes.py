@@ -1,10 +1,11 @@
-"""Nodes that fall silent, and pods that no node will ever finish.
+"""Controllers for node lifecycle, taint-based eviction and garbage collection of orphaned pods.
 
-A kubelet renews its Lease in ``kube-node-lease``. When that is older than the grace period the node's Ready condition
-becomes Unknown and its pods are marked not ready, so that Services leave them out. What is wrong with a node is on it
-as taints: they keep new pods away (``NoSchedule``), and pods that are there are deleted when they have tolerated them
-for as long as they do (``NoExecute``; five minutes, unless the pod says otherwise). A pod that is deleted on a silent
-node stays "Terminating" until the node is back and has ended it, or until the Node object is gone.
+A kubelet renews its Lease in ``kube-node-lease``. If the Lease is older than the grace period, the node's Ready
+condition becomes Unknown. Its pods are marked not ready, which removes them from Services.
+
+Node problems are represented as taints. ``NoSchedule`` taints block new pods. ``NoExecute`` taints evict running pods
+when their toleration expires, which defaults to five minutes. A pod that is deleted on an unreachable node remains
+Terminating until the node recovers and stops it, or until the Node object is deleted.
 """
 
 from __future__ import annotations
@@ -28,14 +29,17 @@ from raftkv_playground.objects import (
 
 LEASE_NAMESPACE = "kube-node-lease"
 GRACE_SECONDS = 40.0
-"""Kubernetes' node-monitor-grace-period."""
+"""Time without a heartbeat after which a node is considered unreachable (node-monitor-grace-period in Kubernetes)."""
 LOOK_AGAIN_SECONDS = 5.0
 UNSCHEDULABLE = "node.kubernetes.io/unschedulable"
 BY_READINESS = {"False": "node.kubernetes.io/not-ready", "Unknown": "node.kubernetes.io/unreachable"}
 
 
 def taints_of(node: Object) -> list[Object]:
-    """The taints that the node should have: others' as they are, and those of its own state. Pure but for new times."""
+    """Returns the desired taints of a node. Has no side effects, but reads the clock to timestamp new taints.
+
+    Taints for readiness and cordoning are derived from the node's state. All other taints are preserved.
+    """
     readiness = BY_READINESS.get((condition(node, "Ready") or {}).get("status", ""))
     wanted = [(UNSCHEDULABLE, "NoSchedule")] if node["spec"].get("unschedulable") else []
     wanted += [(readiness, "NoSchedule"), (readiness, "NoExecute")] if readiness else []
@@ -46,7 +50,10 @@ def taints_of(node: Object) -> list[Object]:
 
 
 def tolerated_seconds(pod: Object, node: Object) -> float | None:
-    """For how much longer the pod may stay; None: for ever. Pure but for the clock."""
+    """Returns the seconds until the pod must be evicted for a NoExecute taint, or None if it can stay indefinitely.
+
+    Has no side effects, but reads the clock.
+    """
     left = []
     for taint in node["spec"].get("taints") or []:
         if taint["effect"] != "NoExecute":
@@ -85,7 +92,7 @@ class NodeLifecycle(Controller):
         return LOOK_AGAIN_SECONDS
 
     def _silent_seconds(self, node: Object) -> float:
-        """Since it was last heard of: by its Lease or its status, whichever the informers show first."""
+        """Returns the seconds since the node's last heartbeat, from its Lease or its status, whichever is newer."""
         lease = self.store(api.LEASES).get((LEASE_NAMESPACE, node["metadata"]["name"]))
         signs = (
             ((lease or {}).get("spec") or {}).get("renewTime"),
@@ -117,7 +124,7 @@ class NodeLifecycle(Controller):
 
 
 class TaintEviction(Controller):
-    """Deletes pods that do not tolerate a taint of their node, or no longer."""
+    """Deletes pods that do not tolerate a NoExecute taint of their node, or whose toleration has expired."""
 
     name = "taint-eviction-controller"
     primary = api.PODS
@@ -147,7 +154,7 @@ class TaintEviction(Controller):
 
 
 class PodGarbageCollector(Controller):
-    """Pods of nodes that no longer exist, and pods that are to go and never had a node, are removed."""
+    """Force-deletes pods whose node no longer exists, and terminating pods that were never scheduled."""
 
     name = "pod-garbage-collector"
     primary = api.PODS

@@ -1,7 +1,7 @@
-"""ReplicaSets: so many pods of one template, without names of their own.
+"""The ReplicaSet controller, which maintains a given number of interchangeable pods from one template.
 
-Pods have generated names, so a copy of the API that lags could make the controller create too many. What was created
-but not yet seen is therefore counted (``_expected``) until the informer shows it or ``EXPECTATION_SECONDS`` pass.
+The pods have generated names, so a stale cache could cause the controller to create too many. It therefore counts each
+created pod in ``_expected`` until the informer reports the pod or ``EXPECTATION_SECONDS`` elapse.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from raftkv_playground.objects import (
 
 EXPECTATION_SECONDS = 30.0
 CREATE_BURST_PODS = 50
-"""At most so many pods are created in one pass; the rest follows in the next."""
+"""Maximum number of pods created in one sync. The remaining pods are created in later syncs."""
 
 
 def build_pod(replicaset: Object) -> Object:
@@ -49,14 +49,17 @@ def build_pod(replicaset: Object) -> Object:
 
 
 def removal_rank(pod: Object) -> tuple[Any, ...]:
-    """Whom to delete first: not bound, pending, not ready, then the youngest."""
+    """Returns a sort key that orders pods for deletion: unscheduled, then pending, then not ready, then newest."""
     phase = {"Pending": 0, "Unknown": 1}.get(status_of(pod).get("phase", "Pending"), 2)
     created = pod["metadata"].get("creationTimestamp") or ""
     return (bool(pod["spec"].get("nodeName")), phase, pod_ready(pod), tuple(-ord(c) for c in created))
 
 
 def plan(replicaset: Object, pods: Sequence[Object], expected: int) -> list[Action]:
-    """``pods`` are those it controls, ``expected`` the number that was created but not seen yet. Pure."""
+    """Returns the actions that bring a ReplicaSet to its desired size. Has no side effects.
+
+    ``pods`` are the pods that it controls. ``expected`` is the number of pods that were created but not yet observed.
+    """
     live = [pod for pod in pods if not deleting(pod) and not pod_finished(pod)]
     missing = int(replicaset["spec"].get("replicas", 1)) - len(live) - expected
     if missing > 0:

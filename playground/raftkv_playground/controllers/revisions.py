@@ -1,7 +1,8 @@
-"""ControllerRevisions: the history of a StatefulSet's pod template.
+"""ControllerRevisions, which record the history of a StatefulSet's pod template.
 
-A revision holds the template as a patch, is named by the template's hash, and is reused when an older template comes
-back (``kubectl rollout undo``). Two templates with one hash are told apart by the set's ``collisionCount``.
+A revision stores the template as a patch and is named after the template's hash. It is reused when an older template is
+restored (``kubectl rollout undo``). The StatefulSet's ``collisionCount`` disambiguates templates that have the same
+hash.
 """
 
 from __future__ import annotations
@@ -13,11 +14,11 @@ from raftkv_playground.objects import Object, canonical, edited, labels_of, name
 
 HASH_LABEL = "controller.kubernetes.io/hash"
 REVISION_HISTORY_LIMIT = 10
-"""Kubernetes' default of ``spec.revisionHistoryLimit``: unused revisions that are kept."""
+"""Number of unused revisions to keep. This is the Kubernetes default for ``spec.revisionHistoryLimit``."""
 
 
 def template_data(owner: Mapping[str, Any]) -> Object:
-    """What of the owner a revision keeps: its pod template, as a strategic merge patch that replaces it."""
+    """Returns a revision's ``data``: a strategic merge patch that restores the owner's current pod template."""
     return {"spec": {"template": {**edited(owner["spec"]["template"]), "$patch": "replace"}}}
 
 
@@ -46,7 +47,10 @@ def ordered(revisions: Iterable[Object]) -> list[Object]:
 
 
 def unused(revisions: Iterable[Object], used_names: set[str], limit: int | None) -> list[Object]:
-    """The oldest revisions beyond the history limit that no pod and no status names."""
+    """Returns the revisions to delete: the oldest unused ones beyond the history limit.
+
+    ``used_names`` are the revisions that a pod or the status references.
+    """
     idle = [item for item in ordered(revisions) if item["metadata"]["name"] not in used_names]
     keep = REVISION_HISTORY_LIMIT if limit is None else limit
     return idle[: max(0, len(idle) - keep)]

@@ -1,8 +1,8 @@
-"""What all controllers share: informers, a work queue with delays and backoff, and the loop around ``sync``.
+"""Shared controller infrastructure: informers, a work queue with delays and backoff, and the ``sync`` loop.
 
-A key is in the queue at most once, and is never worked on twice at the same time: what comes in while it is being
-worked on makes it due again afterwards. A failed ``sync`` is repeated after a delay that doubles per failure from
-``RETRY_FIRST_SECONDS`` to ``RETRY_LIMIT_SECONDS``; a success forgets the failures.
+A key is queued at most once and is never processed concurrently. A key that is added during processing is requeued
+afterwards. A failed ``sync`` is retried after a delay that doubles with each failure, from ``RETRY_FIRST_SECONDS`` to
+``RETRY_LIMIT_SECONDS``. A successful ``sync`` resets the delay.
 """
 
 from __future__ import annotations
@@ -23,17 +23,17 @@ log = logging.getLogger(__name__)
 RETRY_FIRST_SECONDS = 0.05
 RETRY_LIMIT_SECONDS = 15.0
 RESYNC_SECONDS = 60.0
-"""Every object is looked at again after this long, even if nothing changed: a missed trigger heals itself."""
+"""Interval at which every object is synced even without a change, which recovers from missed triggers."""
 
 
 class WorkQueue:
-    """Keys that are due, each once; ``add`` may name a delay."""
+    """A deduplicating queue of keys to sync. ``add`` accepts an optional delay."""
 
     def __init__(self) -> None:
         self._due: dict[Key, None] = {}
         self._later: list[tuple[float, Key]] = []
         self._later_at: dict[Key, float] = {}
-        """The one delayed entry of a key that counts, the earliest; others in the heap are stale."""
+        """Earliest due time of each delayed key. Heap entries with a different time are stale."""
         self._active: set[Key] = set()
         self._again: set[Key] = set()
         self._failures: dict[Key, int] = {}
@@ -56,7 +56,7 @@ class WorkQueue:
         self._wake.set()
 
     async def take(self) -> Key:
-        """The next due key; it counts as being worked on until ``done`` or ``failed``."""
+        """Waits for the next due key and returns it. The key is in progress until ``done`` or ``failed`` is called."""
         while True:
             self._wake.clear()
             clock = asyncio.get_running_loop().time()
@@ -82,7 +82,7 @@ class WorkQueue:
             self.add(key, max(again_after_seconds, RETRY_FIRST_SECONDS))
 
     def failed(self, key: Key) -> float:
-        """Put the key back after its backoff, which is returned."""
+        """Requeues the key with backoff, and returns the delay in seconds."""
         count = self._failures.get(key, 0)
         self._failures[key] = count + 1
         delay = min(RETRY_FIRST_SECONDS * float(2 ** min(count, 30)), RETRY_LIMIT_SECONDS)
@@ -98,7 +98,7 @@ class WorkQueue:
 
 
 class Informers:
-    """One informer per resource, shared by all who ask for it."""
+    """A factory of shared informers, with one informer per resource."""
 
     def __init__(self, client: ApiClient) -> None:
         self.client = client
@@ -123,7 +123,7 @@ class Informers:
             await informer.synced.wait()
 
     async def drop(self, resource: Resource) -> None:
-        """Forget a resource that is no longer served."""
+        """Stops and removes the informer of a resource that is no longer served."""
         informer = self._informers.pop(resource, None)
         if informer is not None:
             await informer.stop()
@@ -134,15 +134,15 @@ class Informers:
 
 
 class Controller:
-    """Base of all: subclasses register their triggers in ``__init__`` and implement ``sync``.
+    """Base class of controllers. Subclasses register their triggers in ``__init__`` and implement ``sync``.
 
-    ``sync(key)`` makes the world right for one object and may return after how many seconds it wants to look again.
-    It may raise ``ApiError``: the key is retried.
+    ``sync(key)`` reconciles one object. It returns the delay in seconds after which to sync again, or None. If it
+    raises ``ApiError``, the key is retried.
     """
 
     name = "controller"
     primary: Resource | None = None
-    """The resource whose keys are queued; all of its objects are resynced now and then."""
+    """The resource that this controller reconciles. All of its objects are resynced periodically."""
 
     def __init__(self, client: ApiClient, informers: Informers) -> None:
         self.client = client
@@ -156,7 +156,7 @@ class Controller:
         return self.informers.of(resource).store
 
     def trigger(self, resource: Resource, keys: Callable[[Object], Iterable[Key]]) -> None:
-        """A change of an object of ``resource`` makes ``keys(object)`` due."""
+        """Enqueues ``keys(object)`` whenever an object of ``resource`` changes."""
 
         def handle(_type: str, item: Object) -> None:
             for key in keys(item):
@@ -165,7 +165,10 @@ class Controller:
         self.informers.of(resource).add_handler(handle)
 
     def keys_of_owned(self, item: Object) -> list[Key]:
-        """Primary objects to look at when ``item`` has changed: its controller, or those whose selector takes it in."""
+        """Returns the keys of the primary objects to sync after ``item`` changed.
+
+        The result is the item's controller or, if it has none, every object whose selector matches it.
+        """
         if self.primary is None:
             return []
         namespace, owner = item["metadata"]["namespace"], controller_of(item)
@@ -202,7 +205,7 @@ class Controller:
             level = logging.DEBUG if error.conflict or error.not_found or error.already_exists else logging.WARNING
             log.log(level, "%s %s: %s; again in %.2f s", self.name, "/".join(key), error, delay)
         except Exception:
-            # A bug or an object of unexpected shape must not stop the other objects' control.
+            # A bug or a malformed object must not stop the reconciliation of other objects.
             delay = self.queue.failed(key)
             log.exception("%s %s failed; again in %.2f s", self.name, "/".join(key), delay)
         else:

@@ -1,13 +1,13 @@
-"""The scheduler: which node a pod runs on.
+"""The scheduler, which assigns pods to nodes.
 
-``choose`` is a pure function. A node must pass every filter (cordon, taints, node selector and affinity, the volumes'
-nodes, required pod anti-affinity and affinity, hard topology spread); among those that pass, the one with the best
-score wins: preferred affinities and anti-affinities, soft spread, then the fewest pods. Ties go to the first name, so
-a decision can be foretold. Requests for CPU and memory are ignored: the playground's nodes share one machine and
-limit nothing.
+``choose`` is a pure function. A node must pass every filter: cordon, taints, node selector and affinity, volume node
+affinity, required pod affinity and anti-affinity, and hard topology spread. The feasible node with the highest score is
+selected. The score considers preferred affinities and anti-affinities and soft topology spread, and then favours the
+node with the fewest pods. Ties are broken by node name, so decisions are deterministic. CPU and memory requests are
+ignored, because the playground's nodes share one machine and enforce no limits.
 
-A pod that fits nowhere stays pending, with the condition ``PodScheduled=False`` and an Event that counts the reasons
-in the words of kube-scheduler; it is tried again whenever nodes, pods or volumes change.
+An unschedulable pod stays Pending with the condition ``PodScheduled=False``. An Event summarizes the reasons in
+kube-scheduler's format. The pod is retried whenever nodes, pods or volumes change.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ HOSTNAME = "kubernetes.io/hostname"
 
 @dataclass(slots=True)
 class World:
-    """What the scheduler looks at. ``pods`` are all that are bound and have not ended."""
+    """The cluster state used for scheduling. ``pods`` contains all pods that are bound to a node and not finished."""
 
     nodes: Sequence[Object]
     pods: Sequence[Object]
@@ -58,20 +58,29 @@ OTHER_PODS = frozenset(
         "node(s) didn't match pod topology spread constraints",
     }
 )
-"""Reasons that other pods are: those may be preempted, if their priority is lower. Here all have the same."""
+"""Filter failures that are caused by other pods.
+
+Kubernetes could resolve them by preempting pods of lower priority. In the playground, all pods have the same priority.
+"""
 
 
 @dataclass(slots=True)
 class Choice:
-    """``node`` is None if none fits; then ``reasons`` says why not, per node, or ``whole`` for all of them at once."""
+    """The result of scheduling one pod.
+
+    ``node`` is None if no node fits. In that case ``reasons`` holds the reason for each node, and ``whole`` is set if a
+    single reason rules out all nodes.
+    """
 
     node: str | None
     reasons: dict[str, str] = field(default_factory=dict)
     whole: str = ""
 
     def message(self) -> str:
-        """As kube-scheduler says it: ``0/3 nodes are available: 1 node(s) were unschedulable, ...``, and that
-        preempting other pods would not help either."""
+        """Returns the failure message in kube-scheduler's format, including why preemption would not help.
+
+        An example is ``0/3 nodes are available: 1 node(s) were unschedulable, ...``.
+        """
         if not self.reasons:
             return "no nodes available to schedule pods"
         none = f"0/{len(self.reasons)} nodes are available"
@@ -90,7 +99,7 @@ def _counted(reasons: Counter[str]) -> str:
 
 
 def choose(pod: Object, world: World) -> Choice:
-    """The node for ``pod``. Pure."""
+    """Selects the node for ``pod``, or reports why no node fits. Has no side effects."""
     whole = _whole_pod_reason(pod, world)
     if whole:
         return Choice(None, {node["metadata"]["name"]: whole for node in world.nodes}, whole)
@@ -112,7 +121,7 @@ def choose(pod: Object, world: World) -> Choice:
 
 
 def _whole_pod_reason(pod: Object, world: World) -> str | None:
-    """What keeps the pod from every node: a claim that is missing, lost or going."""
+    """Returns a reason that rules out every node (a missing, lost or terminating claim), or None if there is none."""
     namespace = pod["metadata"]["namespace"]
     for name in claim_names(pod):
         claim = world.claims.get((namespace, name))
@@ -126,7 +135,7 @@ def _whole_pod_reason(pod: Object, world: World) -> str | None:
 
 
 def _taken(pod: Object, world: World) -> str | None:
-    """A claim for one pod only, which another pod has."""
+    """Returns a failure reason if another pod uses one of this pod's ReadWriteOncePod claims, and otherwise None."""
     namespace = pod["metadata"]["namespace"]
     for name in claim_names(pod):
         if "ReadWriteOncePod" not in (world.claims[(namespace, name)]["spec"].get("accessModes") or []):
@@ -139,7 +148,7 @@ def _taken(pod: Object, world: World) -> str | None:
 
 
 def claim_names(pod: Object) -> list[str]:
-    """The claims that the pod's volumes name."""
+    """Returns the names of the PersistentVolumeClaims that the pod's volumes reference."""
     volumes = pod["spec"].get("volumes") or []
     return [v["persistentVolumeClaim"]["claimName"] for v in volumes if v.get("persistentVolumeClaim")]
 
@@ -170,7 +179,7 @@ def _tolerates(toleration: Object, taint: Object) -> bool:
 
 
 def tolerations(pod: Object, taint: Object) -> list[Object]:
-    """Those of the pod that cover the taint."""
+    """Returns the pod's tolerations that match the taint."""
     return [one for one in pod["spec"].get("tolerations") or [] if _tolerates(one, taint)]
 
 
@@ -186,12 +195,15 @@ def _taint(pod: Object, node: Object) -> str | None:
         if taint["effect"] in ("NoSchedule", "NoExecute") and not tolerations(pod, taint):
             value = f": {taint['value']}" if taint.get("value") else ": "
             return f"node(s) had untolerated taint {{{taint['key']}{value}}}"
-    # Its taint is still to come.
+    # Also reject a node that is not ready but has not been tainted yet.
     return None if condition_true(node, "Ready") else "node(s) were not ready"
 
 
 def node_term_matches(term: Object, node: Object) -> bool:
-    """A nodeSelectorTerm: all of its expressions on labels and on ``metadata.name``; an empty one matches nothing."""
+    """Returns True if the node satisfies all label and ``metadata.name`` expressions of a nodeSelectorTerm.
+
+    An empty term matches no node.
+    """
     expressions, fields = term.get("matchExpressions") or [], term.get("matchFields") or []
     if not expressions and not fields:
         return False
@@ -213,7 +225,10 @@ def _affinity(pod: Object, kind: str) -> Object:
 
 
 def _volumes(pod: Object, node: Object, world: World) -> str | None:
-    """Bound volumes must be reachable from the node; a claim that was promised to another node waits there."""
+    """Returns the reason why the pod's volumes rule out the node, or None if they do not.
+
+    Bound volumes must be accessible from the node. An unbound claim must not have a different selected node.
+    """
     namespace = pod["metadata"]["namespace"]
     for name in claim_names(pod):
         claim = world.claims[(namespace, name)]
@@ -228,7 +243,7 @@ def _volumes(pod: Object, node: Object, world: World) -> str | None:
 
 
 def _term_selects(term: Object, owner: Object, other: Object) -> bool:
-    """Whether a pod (anti-)affinity term of ``owner`` means ``other``."""
+    """Returns True if a pod affinity or anti-affinity term of ``owner`` selects the pod ``other``."""
     namespaces = term.get("namespaces") or [owner["metadata"]["namespace"]]
     everywhere = term.get("namespaceSelector") == {}
     if not everywhere and other["metadata"]["namespace"] not in namespaces:
@@ -245,7 +260,7 @@ def _nodes_by_name(world: World) -> dict[str, Object]:
 
 
 def _in_domain(world: World, node: Object, key: str) -> list[Object]:
-    """Bound pods whose nodes share ``node``'s value of the topology key."""
+    """Returns the bound pods whose node has the same value for the topology ``key`` as ``node``."""
     value, nodes = _domain(node, key), _nodes_by_name(world)
     if value is None:
         return []
@@ -260,7 +275,7 @@ def _pod_affinity(pod: Object, node: Object, world: World) -> str | None:
     for term in _required(pod, "podAntiAffinity"):
         if any(_term_selects(term, pod, other) for other in _in_domain(world, node, term["topologyKey"])):
             return "node(s) didn't match pod anti-affinity rules"
-    # The rules of those already there hold against a newcomer, too.
+    # The anti-affinity rules of existing pods also apply to the incoming pod.
     for other in world.pods:
         for term in _required(other, "podAntiAffinity"):
             if _term_selects(term, other, pod) and other in _in_domain(world, node, term["topologyKey"]):
@@ -268,14 +283,14 @@ def _pod_affinity(pod: Object, node: Object, world: World) -> str | None:
     for term in _required(pod, "podAffinity"):
         there = any(_term_selects(term, pod, other) for other in _in_domain(world, node, term["topologyKey"]))
         anywhere = any(_term_selects(term, pod, other) for other in world.pods)
-        # The first pod of a group that wants to be together may start it.
+        # The first pod of a group with affinity to itself is allowed, although no matching pod exists yet.
         if not there and (anywhere or not _term_selects(term, pod, pod)):
             return "node(s) didn't match pod affinity rules"
     return None
 
 
 def _spread_counts(constraint: Object, pod: Object, world: World) -> dict[str, int]:
-    """How many matching pods each topology domain has, over the nodes that the pod may use at all."""
+    """Returns the number of matching pods per topology domain, for the domains that the pod's node affinity allows."""
     key = constraint["topologyKey"]
     counts: dict[str, int] = {}
     nodes = _nodes_by_name(world)
@@ -307,7 +322,7 @@ def _spread(pod: Object, node: Object, world: World) -> str | None:
 # -- scores
 
 _PREFERENCE = 1_000.0
-"""Preferences weigh more than the number of pods on a node ever does."""
+"""Score weight of a preference. It is large enough to always outweigh the number of pods on a node."""
 
 
 def _score(pod: Object, node: Object, world: World) -> float:
@@ -339,7 +354,7 @@ class Scheduler(Controller):
     def __init__(self, client: api.ApiClient, informers: Informers) -> None:
         super().__init__(client, informers)
         self._bound_to: dict[str, str] = {}
-        """uid -> node of bindings that the informer may not show yet."""
+        """Maps pod uid to node for bindings that the informer may not have observed yet."""
         for resource in (api.NODES, api.PERSISTENT_VOLUMES, api.PERSISTENT_VOLUME_CLAIMS):
             self.trigger(resource, lambda _item: self._waiting())
         self.trigger(api.PODS, lambda pod: self._waiting() if deleting(pod) or pod_finished(pod) else [])
@@ -393,7 +408,10 @@ class Scheduler(Controller):
         return None
 
     async def _promise_claims(self, pod: Object, node: str) -> bool:
-        """Claims that wait for their first consumer learn the node. True while one is not bound yet."""
+        """Annotates the pod's unbound claims with the selected node, as WaitForFirstConsumer provisioning requires.
+
+        Returns True while any claim is unbound.
+        """
         waiting = False
         namespace = pod["metadata"]["namespace"]
         for name in claim_names(pod):

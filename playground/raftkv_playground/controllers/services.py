@@ -1,8 +1,8 @@
-"""Services: Endpoints and EndpointSlices.
+"""The endpoints controller, which maintains the Endpoints and EndpointSlices of Services.
 
-Endpoints and one EndpointSlice per Service list the pods that its selector matches: the ready ones (all, with
-``publishNotReadyAddresses``) in Endpoints, every one with its conditions in the slice. Cluster addresses are given by
-the API server; the kubelet's proxy listens on them.
+Both list the pods that the Service's selector matches. The addresses in Endpoints are the ready pods, or all pods if
+``publishNotReadyAddresses`` is set. An EndpointSlice lists every pod with its conditions. The API server allocates the
+cluster IPs, and the kubelet's proxy listens on them.
 """
 
 from __future__ import annotations
@@ -29,12 +29,12 @@ from raftkv_playground.objects import (
 
 MANAGED_BY = "endpointslice-controller.k8s.io"
 ENDPOINTS_PER_SLICE = 1000
-"""Kubernetes' limit of one slice; what exceeds it is left out (no cluster of ours comes near)."""
+"""The Kubernetes limit on endpoints per slice. Excess endpoints are omitted. Playground clusters are far smaller."""
 
 
 @dataclass(frozen=True, slots=True)
 class Endpoint:
-    """One pod behind a Service."""
+    """A pod that backs a Service."""
 
     pod: Object
     address: str
@@ -48,7 +48,7 @@ def headless(service: Mapping[str, Any]) -> bool:
 
 
 def target_port(port: Mapping[str, Any], pod: Mapping[str, Any]) -> int | None:
-    """The number behind a Service port in this pod; None if the pod names no such port."""
+    """Resolves a Service port's targetPort for a pod. Returns None if the pod has no port with that name."""
     target = port.get("targetPort", port["port"])
     if isinstance(target, int):
         return target or int(port["port"])
@@ -60,7 +60,7 @@ def target_port(port: Mapping[str, Any], pod: Mapping[str, Any]) -> int | None:
 
 
 def endpoints_of(service: Mapping[str, Any], pods: Iterable[Object]) -> list[Endpoint]:
-    """The pods behind a Service, by name. Pure."""
+    """Returns the pods that back a Service, sorted by name. Has no side effects."""
     selector = service["spec"].get("selector") or {}
     publish = bool(service["spec"].get("publishNotReadyAddresses"))
     found = []
@@ -76,7 +76,7 @@ def endpoints_of(service: Mapping[str, Any], pods: Iterable[Object]) -> list[End
 
 
 def _port_groups(service: Mapping[str, Any], found: Sequence[Endpoint]) -> list[tuple[list[Object], list[Endpoint]]]:
-    """Pods may give a named port different numbers: endpoints with equal port lists belong together."""
+    """Groups endpoints by their resolved ports, because a named port can have a different number in each pod."""
     groups: dict[tuple[tuple[str, int, str], ...], list[Endpoint]] = {}
     for endpoint in found:
         ports = []
@@ -95,7 +95,7 @@ def _port_groups(service: Mapping[str, Any], found: Sequence[Endpoint]) -> list[
 
 
 def build_subsets(service: Mapping[str, Any], found: Sequence[Endpoint]) -> list[Object]:
-    """The ``subsets`` of the Service's Endpoints."""
+    """Returns the ``subsets`` field of the Service's Endpoints."""
     subsets = []
     for ports, members in _port_groups(service, found):
         subset: Object = {}
@@ -132,7 +132,7 @@ def _address(service: Mapping[str, Any], endpoint: Endpoint) -> Object:
 
 
 def build_slices(service: Object, found: Sequence[Endpoint]) -> list[Object]:
-    """The Service's EndpointSlices, one per port list, under names that depend on the Service and the ports only."""
+    """Returns the Service's EndpointSlices, one per port list. Their names depend only on the Service and the ports."""
     slices = []
     for ports, members in _port_groups(service, found) or [([], [])]:
         entries = []
@@ -176,7 +176,7 @@ def build_slices(service: Object, found: Sequence[Endpoint]) -> list[Object]:
 
 
 class EndpointsController(Controller):
-    """Keeps Endpoints and EndpointSlices of Services with a selector."""
+    """Maintains the Endpoints and EndpointSlices of Services that have a selector."""
 
     name = "endpoints-controller"
     primary = api.SERVICES
@@ -189,7 +189,7 @@ class EndpointsController(Controller):
         self.trigger(api.ENDPOINT_SLICES, self._service_of_slice)
 
     def _services_of_pod(self, pod: Object) -> list[Key]:
-        """By the labels that it has and by those that it had when last seen."""
+        """Returns the Services that select the pod by its current labels or by its previously observed labels."""
         key = key_of(pod)
         before, labels = self._labels.get(key, {}), labels_of(pod)
         if key in self.store(api.PODS):
@@ -226,7 +226,7 @@ class EndpointsController(Controller):
         return None
 
     async def _drop_endpoints(self, key: Key) -> None:
-        """Endpoints have no owner reference in Kubernetes: the controller removes them itself."""
+        """Deletes the Endpoints of a deleted Service. They have no owner reference for garbage collection."""
         if key in self.store(api.ENDPOINTS):
             try:
                 await self.client.delete(api.ENDPOINTS, key[1], key[0])

@@ -1,15 +1,17 @@
-"""StatefulSets: pods with names, claims and an order.
+"""The StatefulSet controller, which manages ordered pods with stable names and claims.
 
-``plan`` is a pure function from what was observed to what is to be done next, and to the status. The rules are those
-of Kubernetes' own controller:
+``plan`` is a pure function that computes the next actions and the status from the observed state. It follows the rules
+of the Kubernetes controller:
 
-* ``OrderedReady`` does one thing at a time and only past pods that run and are ready; ``Parallel`` does all at once.
-* Pods of ordinals outside the range go, highest first.
-* ``RollingUpdate`` deletes, highest ordinal first and down to ``partition``, one pod of an old revision at a time, and
-  waits until it is back; ``OnDelete`` leaves pods alone, and a pod that comes back has the new revision.
-* A pod that ended (``Failed`` or ``Succeeded``) is deleted, so that it is created anew.
-* Claims are made from the templates before the pod, and never changed. ``persistentVolumeClaimRetentionPolicy`` works
-  through owner references on them: to the set (``whenDeleted``), or to a pod that is going (``whenScaled``).
+* ``OrderedReady`` handles one pod at a time and proceeds only past pods that are running and ready. ``Parallel``
+  handles all pods at once.
+* Pods with ordinals outside the desired range are deleted, highest ordinal first.
+* ``RollingUpdate`` deletes one outdated pod at a time, from the highest ordinal down to ``partition``, and waits for
+  its replacement. ``OnDelete`` deletes no pods, but a re-created pod gets the new revision.
+* A pod in phase ``Failed`` or ``Succeeded`` is deleted so that it is re-created.
+* Claims are created from the templates before the pod, and their spec is never updated.
+  ``persistentVolumeClaimRetentionPolicy`` is implemented with owner references on the claims. The owner is the
+  StatefulSet (``whenDeleted``) or the pod that is being scaled down (``whenScaled``).
 """
 
 from __future__ import annotations
@@ -47,7 +49,11 @@ _ORDINAL = re.compile(r"(.*)-(\d+)")
 
 @dataclass(slots=True)
 class Plan:
-    """``actions`` in order, then ``status`` if it differs from the stored one; look again after ``again_seconds``."""
+    """The result of planning one sync.
+
+    The controller executes ``actions`` in order and then writes ``status`` if it differs from the stored status. It
+    syncs again after ``again_seconds``, if set.
+    """
 
     actions: list[Action] = field(default_factory=list)
     status: Object = field(default_factory=dict)
@@ -56,8 +62,11 @@ class Plan:
 
 @dataclass(slots=True)
 class Observed:
-    """One StatefulSet and what belongs to it: ``pods`` and ``revisions`` it controls, ``claims`` of its namespace by
-    name, and ``orphans``, pods without a controller that its selector matches."""
+    """The observed state of one StatefulSet.
+
+    ``pods`` and ``revisions`` are the objects that it controls. ``claims`` holds the claims in its namespace by name.
+    ``orphans`` are pods that match its selector but have no controller.
+    """
 
     set: Object
     pods: Sequence[Object]
@@ -67,20 +76,20 @@ class Observed:
 
 
 def ordinal_of(pod: Mapping[str, Any], set_name: str) -> int | None:
-    """The number in the pod's name, if it is one of ``set_name``'s names."""
+    """Returns the pod's ordinal, or None if its name is not of the form ``<set_name>-<ordinal>``."""
     match = _ORDINAL.fullmatch(pod["metadata"]["name"])
     return int(match[2]) if match and match[1] == set_name else None
 
 
 def claim_names(statefulset: Mapping[str, Any], ordinal: int) -> dict[str, str]:
-    """The claim of each volumeClaimTemplate, by volume name: ``<template>-<set>-<ordinal>``."""
+    """Maps the name of each volumeClaimTemplate to its claim's name, which is ``<template>-<set>-<ordinal>``."""
     set_name = statefulset["metadata"]["name"]
     templates = statefulset["spec"].get("volumeClaimTemplates") or []
     return {t["metadata"]["name"]: f"{t['metadata']['name']}-{set_name}-{ordinal}" for t in templates}
 
 
 def build_pod(statefulset: Mapping[str, Any], template: Mapping[str, Any], ordinal: int, revision: str) -> Object:
-    """The pod of an ordinal, with its identity: name, labels, host name, subdomain, claims, owner."""
+    """Returns the pod for an ordinal, with its name, labels, hostname, subdomain, claims and owner reference."""
     name = f"{statefulset['metadata']['name']}-{ordinal}"
     source = template.get("metadata") or {}
     spec = edited(template["spec"])
@@ -132,7 +141,7 @@ def build_claim(statefulset: Mapping[str, Any], template: Mapping[str, Any], ord
 
 
 def retention(statefulset: Mapping[str, Any]) -> tuple[str, str]:
-    """(whenDeleted, whenScaled), each ``Retain`` or ``Delete``."""
+    """Returns the claim retention policy as (whenDeleted, whenScaled). Each is ``Retain`` or ``Delete``."""
     policy = statefulset["spec"].get("persistentVolumeClaimRetentionPolicy") or {}
     return policy.get("whenDeleted", "Retain"), policy.get("whenScaled", "Retain")
 
@@ -146,7 +155,7 @@ def _healthy(pod: Object) -> bool:
 
 
 class _Planner:
-    """One run of ``plan``; a class only so that its steps can share what was looked up once."""
+    """The state of one call to ``plan``. It is a class only so that the steps can share precomputed values."""
 
     def __init__(self, seen: Observed) -> None:
         self.seen = seen
@@ -176,7 +185,7 @@ class _Planner:
         if equal:
             self.update = equal[-1]
             if self.update is not known[-1]:
-                # An older template came back: its revision becomes the newest again.
+                # An older template was restored, so its revision is renumbered as the newest.
                 self.update = {**self.update, "revision": number}
                 self.plan.actions.append(Replace(api.CONTROLLER_REVISIONS, self.update))
         else:
@@ -192,7 +201,10 @@ class _Planner:
         self.current_name = self.current["metadata"]["name"]
 
     def _template_for(self, ordinal: int) -> tuple[Object, str]:
-        """A pod below the partition of a rolling update comes back as it was; every other one is made new."""
+        """Returns the template and revision name with which to create the pod.
+
+        Pods below the partition of a rolling update use the current revision. All others use the update revision.
+        """
         strategy = self.spec.get("updateStrategy") or {}
         rolling = strategy.get("rollingUpdate") or {}
         if strategy.get("type", "RollingUpdate") == "RollingUpdate":
@@ -230,7 +242,7 @@ class _Planner:
         ]
 
     def _fill(self) -> bool:
-        """Create what is missing. True if the next step must wait."""
+        """Creates missing pods and deletes finished ones. Returns True if the next step must wait."""
         for ordinal in range(self.first, self.first + self.replicas):
             pod = self.pods.get(ordinal)
             if pod is None:
@@ -257,7 +269,7 @@ class _Planner:
         return True
 
     def _shrink(self) -> bool:
-        """Remove what is outside the range, highest first. True if the next step must wait."""
+        """Deletes pods outside the ordinal range, highest first. Returns True if the next step must wait."""
         condemned = sorted((n for n in self.pods if not self.first <= n < self.first + self.replicas), reverse=True)
         for ordinal in condemned:
             pod = self.pods[ordinal]
@@ -273,7 +285,7 @@ class _Planner:
         return bool(condemned)
 
     def _hand_claims_to(self, pod: Object, ordinal: int) -> None:
-        """``whenScaled: Delete``: the claims go with the pod that is going."""
+        """Makes the pod the owner of its claims, so that they are deleted with it (``whenScaled: Delete``)."""
         for name in claim_names(self.set, ordinal).values():
             claim = self.seen.claims.get(name)
             if claim is not None and not any(r["uid"] == uid_of(pod) for r in _owners(claim)):
@@ -292,7 +304,7 @@ class _Planner:
         for ordinal in range(self.first + self.replicas - 1, self.first + partition - 1, -1):
             pod = self.pods.get(ordinal)
             if pod is None or pod_finished(pod):
-                return  # it is made anew first
+                return  # The pod must be re-created first.
             if history.pod_revision(pod) != self.update_name and not deleting(pod):
                 self._delete(pod)
                 return
@@ -300,7 +312,10 @@ class _Planner:
                 return
 
     def _keep_claims_owned(self) -> None:
-        """Owner references of the claims follow ``whenDeleted``; a claim whose pod is wanted again leaves its pod."""
+        """Updates the owner references of the claims within the ordinal range to match ``whenDeleted``.
+
+        Also removes references to the pod, so that a claim survives if the StatefulSet is scaled up again.
+        """
         wanted = retention(self.set)[0] == "Delete"
         for ordinal in range(self.first, self.first + self.replicas):
             for name in claim_names(self.set, ordinal).values():
@@ -345,12 +360,12 @@ class _Planner:
         strategy = (self.spec.get("updateStrategy") or {}).get("type", "RollingUpdate")
         rolled = status["updatedReplicas"] == status["replicas"] == status["readyReplicas"]
         if strategy == "RollingUpdate" and rolled:
-            # Only a rolling update ends by itself: with OnDelete the current revision stays as it was.
+            # Only a rolling update completes automatically. With OnDelete, the current revision is unchanged.
             status["currentRevision"] = self.update_name
             status["currentReplicas"] = status["updatedReplicas"]
         if old.get("conditions"):
             status["conditions"] = old["conditions"]
-        # As the real API leaves out what is zero, except the required and the pointer fields.
+        # Like the real API, omit zero values except in required fields and pointer fields.
         for name in ("readyReplicas", "currentReplicas", "updatedReplicas"):
             if not status[name]:
                 del status[name]
@@ -378,7 +393,7 @@ def _owners(item: Object) -> list[Object]:
 
 
 def plan(seen: Observed) -> Plan:
-    """What to do next for one StatefulSet. Pure."""
+    """Returns the next actions and the status of a StatefulSet. Has no side effects."""
     return _Planner(seen).run()
 
 

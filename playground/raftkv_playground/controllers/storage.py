@@ -1,13 +1,14 @@
-"""Claims and volumes: binding, the playground's "network disk", and protection of what is in use.
+"""Controllers that bind, provision, reclaim and protect PersistentVolumes and their claims.
 
-The default StorageClass ``standard`` gives network disks: a volume is a directory under the playground's state that
-every node reaches. That is the opposite of a ``hostPath``, which stays on its node; so a test can move a pod's disk to
-another node while its ring stays behind. The class ``local`` gives disks of the node that the pod was first put on: the
-node affinity of its volumes keeps them there. ``reclaimPolicy: Delete`` removes the directory.
+The default StorageClass ``standard`` simulates network disks. Each volume is a directory in the playground's state
+directory that every node can access, whereas a ``hostPath`` stays on its node. A test can therefore move a pod's disk
+to another node while its log buffer stays behind. The class ``local`` provides node-local disks, which node affinity
+pins to the node where the pod was first scheduled. ``reclaimPolicy: Delete`` removes the directory.
 
-Binding follows Kubernetes: a claim takes a volume that was made for it, else the smallest available one of its class
-that fits, else one is provisioned; with ``WaitForFirstConsumer`` only after the scheduler has named a node. A bound
-volume whose claim is gone is ``Released`` and, by its policy, deleted or kept.
+Binding follows Kubernetes. A claim binds to a volume that is reserved for it, or else to the smallest suitable
+available volume of its class. If there is none, a volume is provisioned. With ``WaitForFirstConsumer``, provisioning
+waits until the scheduler has selected a node. When a bound volume's claim is deleted, the volume becomes ``Released``
+and is deleted or retained according to its reclaim policy.
 """
 
 from __future__ import annotations
@@ -36,7 +37,7 @@ from raftkv_playground.objects import (
 )
 
 PROVISIONER = "disk.playground.raftkv.dev"
-"""Name of the provisioner and of the CSI driver of its volumes; the volume handle names the directory."""
+"""Name of the provisioner and of its volumes' CSI driver. The volume handle is the name of the volume's directory."""
 DEFAULT_CLASS = "standard"
 LOCAL_CLASS = "local"
 IS_DEFAULT = "storageclass.kubernetes.io/is-default-class"
@@ -59,7 +60,10 @@ def storage_classes() -> list[Object]:
 
 
 def class_of(claim: Mapping[str, Any], classes: Iterable[Object]) -> str:
-    """The claim's class; one that names none (not even the empty one) gets the newest default class."""
+    """Returns the name of the claim's StorageClass.
+
+    If ``storageClassName`` is unset (as opposed to empty), returns the newest default class, or "" if there is none.
+    """
     name = claim["spec"].get("storageClassName")
     if name is not None:
         return str(name)
@@ -73,7 +77,7 @@ def requested(claim: Mapping[str, Any]) -> str:
 
 
 def _claimed_by(volume: Object, claim: Object) -> bool:
-    """Whether the volume is bound to this claim, or was made for it and not taken yet."""
+    """Returns True if the volume is bound to this claim or reserved for it."""
     reference = volume["spec"].get("claimRef") or {}
     if (reference.get("namespace"), reference.get("name")) != key_of(claim):
         return False
@@ -81,7 +85,10 @@ def _claimed_by(volume: Object, claim: Object) -> bool:
 
 
 def find_volume(claim: Object, class_name: str, volumes: Iterable[Object]) -> Object | None:
-    """The volume for a claim: the one reserved for it, or the smallest free one that fits. Pure."""
+    """Returns the volume reserved for the claim, or else the smallest suitable free volume, or else None.
+
+    Has no side effects.
+    """
     fitting = []
     for volume in volumes:
         spec = volume["spec"]
@@ -108,7 +115,7 @@ def find_volume(claim: Object, class_name: str, volumes: Iterable[Object]) -> Ob
 
 
 def build_volume(claim: Object, storage_class: Object) -> Object:
-    """The disk for a claim: a network disk, or one of the node that the scheduler has chosen."""
+    """Returns a new PersistentVolume for the claim: a network disk, or a local disk on the selected node."""
     metadata = claim["metadata"]
     name = f"pvc-{metadata['uid']}"
     reach: Object = {}
@@ -141,7 +148,7 @@ def build_volume(claim: Object, storage_class: Object) -> Object:
 
 
 class ClaimBinder(Controller):
-    """Binds claims to volumes, and makes network disks."""
+    """Binds claims to volumes and provisions new volumes."""
 
     name = "persistentvolume-controller"
     primary = api.PERSISTENT_VOLUME_CLAIMS
@@ -199,7 +206,8 @@ class ClaimBinder(Controller):
     async def _provision(self, claim: Object, storage_class: Object) -> Object:
         body = build_volume(claim, storage_class)
         name = body["metadata"]["name"]
-        # The directory comes first: a volume that exists must be mountable. A left-over one is found again by name.
+        # Create the directory first, because a volume that exists must be mountable. A retry reuses a leftover
+        # directory, because the name is deterministic.
         (self._volumes_dir / name).mkdir(mode=0o777, parents=True, exist_ok=True)
         try:
             volume = await self.client.create(api.PERSISTENT_VOLUMES, body)
@@ -213,7 +221,7 @@ class ClaimBinder(Controller):
         return volume
 
     async def _bind(self, claim: Object, volume: Object, class_name: str) -> None:
-        """First the volume names the claim, then the claim the volume: the order in which a crash can be mended."""
+        """Binds a claim to a volume. The volume is updated before the claim, so a retry can finish after a crash."""
         metadata = claim["metadata"]
         reference = volume["spec"].get("claimRef") or {}
         if reference.get("uid") != metadata["uid"]:
@@ -240,7 +248,7 @@ class ClaimBinder(Controller):
         await self.client.replace(api.PERSISTENT_VOLUME_CLAIMS, {**claim, "status": status}, subresource="status")
 
     async def _grow(self, claim: Object, volume: Object) -> None:
-        """A directory has no size: it only says another one."""
+        """Expands a volume. A directory has no size limit, so only the reported capacity changes."""
         capacity = {"storage": requested(claim)}
         if volume["spec"]["capacity"] != capacity:
             spec = {**volume["spec"], "capacity": capacity}
@@ -256,7 +264,11 @@ class ClaimBinder(Controller):
 
 
 class VolumeReclaimer(Controller):
-    """What becomes of a volume: ``Available`` while free, ``Released`` when its claim is gone, then deleted or kept."""
+    """Updates the phase of volumes and reclaims them.
+
+    An unbound volume is ``Available``. When its claim is deleted, it becomes ``Released`` and is then deleted or
+    retained.
+    """
 
     name = "persistentvolume-reclaimer"
     primary = api.PERSISTENT_VOLUMES
@@ -291,7 +303,10 @@ class VolumeReclaimer(Controller):
         return None
 
     async def _claim_lives(self, reference: Object) -> bool:
-        """Asked of the API, not of the informer: a claim that only seems to be gone must not cost its data."""
+        """Returns True if the referenced claim still exists.
+
+        A cache miss is confirmed with the API server, because a stale cache must not cause data loss.
+        """
         claim = self.store(api.PERSISTENT_VOLUME_CLAIMS).get((reference["namespace"], reference["name"]))
         if claim is not None and uid_of(claim) == reference["uid"]:
             return True
@@ -308,7 +323,10 @@ class VolumeReclaimer(Controller):
         return await self.client.replace(api.PERSISTENT_VOLUMES, {**volume, "status": status}, subresource="status")
 
     async def _remove(self, volume: Object) -> None:
-        """The directory of a network disk (by its ``Delete`` policy only), then the protection, then the object."""
+        """Deletes a volume and removes its protection finalizer.
+
+        If the playground provisioned the volume and its reclaim policy is ``Delete``, its directory is deleted first.
+        """
         spec, metadata = volume["spec"], volume["metadata"]
         disk = spec.get("csi") or {}
         if disk.get("driver") == PROVISIONER and spec.get("persistentVolumeReclaimPolicy") == "Delete":
@@ -330,7 +348,7 @@ class VolumeReclaimer(Controller):
 
 
 def _remove_directory(path: Path) -> None:
-    """Rename first, so that no pod can find the data half deleted."""
+    """Deletes a directory. It is renamed first, so that no pod can see partially deleted data."""
     doomed = path.with_name(f".deleting-{path.name}")
     try:
         path.rename(doomed)
@@ -340,7 +358,7 @@ def _remove_directory(path: Path) -> None:
 
 
 class ClaimProtection(Controller):
-    """A claim that a pod uses stays until the pod has gone, though it was deleted."""
+    """Manages the finalizer that keeps a deleted claim until no pod uses it."""
 
     name = "pvc-protection-controller"
     primary = api.PERSISTENT_VOLUME_CLAIMS
@@ -366,7 +384,7 @@ class ClaimProtection(Controller):
         pods = self.store(api.PODS).values()
         if any(_uses(pod, key) for pod in pods):
             return True
-        # The informer may lag behind a pod that was just made; what is lost here is data, so ask.
+        # The informer may not have observed a new pod yet. A mistake would lose data, so confirm with the API server.
         live, _ = await self.client.list(api.PODS, key[0])
         return any(_uses(pod, key) for pod in live)
 
@@ -379,5 +397,5 @@ class ClaimProtection(Controller):
 def _uses(pod: Object, key: Key) -> bool:
     if pod["metadata"]["namespace"] != key[0] or key[1] not in claim_names(pod):
         return False
-    # A pod that never got to a node holds nothing; one that has ended holds nothing any more.
+    # Unscheduled and finished pods do not use their claims.
     return bool(pod["spec"].get("nodeName")) and not pod_finished(pod)

@@ -1,18 +1,25 @@
-"""Process kubelets: pods as local processes, several nodes in one process tree.
+"""Kubelets that run pods as local processes, with several nodes in one process tree.
 
 Theory of operation
 -------------------
-A pod bound to one of our nodes gets a loopback address of its own, directories for its volumes, and one operating
-system process per container, started in its own session with a parent-death signal. There is no container engine and
-no mount namespace, so a container *sees the host's file system*; ``rewrite`` replaces the mount paths that stand in
-its arguments and environment by the directories behind them. Only images on a white list run (``images``): whoever
-may create pods may otherwise start any program.
+A pod that is bound to a playground node gets its own loopback address, a directory for each volume, and one process per
+container. Each process runs in its own session and has a parent-death signal. There is no container runtime and no
+mount namespace, so a container *sees the host's file system*. ``rewrite`` replaces the mount paths in its arguments and
+environment with the corresponding host directories. Only images on an allowlist can run (``images``), because otherwise
+any user who can create pods could run any binary.
 
-``worker`` is the life of one pod; ``plan`` (pure) turns a pod's spec into argument vectors and environments;
-``status`` (pure) turns what happened into the pod's status; ``volumes`` provides directories, ``process`` starts and
-stops, ``probes`` probe, ``logs`` keeps what containers print, ``server`` serves it, ``resolve`` keeps the file by
-which pods find each other by name, ``proxy`` forwards Service addresses to ready endpoints, ``node`` is the node's
-own object.
+The modules are:
 
-Everything is an ordinary client of the API over HTTP; the same kubelet serves a real API server.
+* ``worker``: manages the lifecycle of one pod.
+* ``plan`` (pure): converts a pod spec to command lines and environments.
+* ``status`` (pure): computes the pod status from the container states.
+* ``volumes``: provides the volume directories.
+* ``process``: starts and stops processes.
+* ``probes``: runs probes.
+* ``logs`` and ``server``: store and serve container output.
+* ``resolve``: maintains the hosts files that pods use for name resolution.
+* ``proxy``: forwards connections from Service addresses to ready endpoints.
+* ``node``: maintains the Node object.
+
+The kubelet is an ordinary HTTP client of the API, so it also works with a real API server.
 """

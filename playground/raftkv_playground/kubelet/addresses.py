@@ -1,4 +1,4 @@
-"""Loopback addresses for pods (Linux answers on all of 127.0.0.0/8 without any set-up)."""
+"""Allocation of loopback addresses to pods. Linux routes all of 127.0.0.0/8 without any configuration."""
 
 from __future__ import annotations
 
@@ -6,11 +6,13 @@ import ipaddress
 
 
 class AddressPool:
-    """Addresses of one block, each given out once at a time. A freed address comes round again last, so that a pod that
-    comes back has a new one, as on a cluster."""
+    """Allocates the addresses of one block, each to at most one pod at a time.
+
+    Addresses are allocated round-robin, so a re-created pod gets a new address, as on a real cluster.
+    """
 
     RESERVED = 10
-    """The first addresses of a block are kept for nodes."""
+    """Number of addresses at the start of the block that are reserved for nodes."""
 
     def __init__(self, block: str) -> None:
         self._network = ipaddress.IPv4Network(block)
@@ -18,12 +20,15 @@ class AddressPool:
         self._next = self.RESERVED
 
     def host(self, number: int) -> str:
-        """One of the reserved addresses."""
+        """Returns the reserved node address with the given index."""
         return str(self._network[number])
 
     def take(self, uid: str, preferred: str | None = None) -> str:
-        """An address for ``uid``: the one it has, ``preferred`` if that is free, or the next. Raises RuntimeError if
-        none is left."""
+        """Returns the address of the pod ``uid``, and allocates one if the pod has none.
+
+        Allocates ``preferred`` if it is free, and otherwise the next free address. Raises RuntimeError if the pool is
+        exhausted.
+        """
         for address, holder in self._holders.items():
             if holder == uid:
                 return address

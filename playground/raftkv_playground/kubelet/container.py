@@ -1,8 +1,8 @@
-"""The life of one container: configured, started, probed, ended, and started again.
+"""The lifecycle of one container: configuration, start, probes, termination and restart.
 
-Restarts: the first one follows at once, later ones after a delay that doubles from ``Settings.backoff_first_seconds``
-to ``backoff_limit_seconds`` (the real kubelet's 10 s and 300 s would only make people wait here); a run of twice the
-limit resets it.
+The first restart is immediate. Later restarts follow after a delay that doubles from ``Settings.backoff_first_seconds``
+to ``backoff_limit_seconds``. The defaults are shorter than the real kubelet's 10 s and 300 s, to avoid needless
+waiting. The backoff is reset when a container has run for twice the limit.
 """
 
 from __future__ import annotations
@@ -34,32 +34,32 @@ log = logging.getLogger(__name__)
 CONFIG_RETRY_SECONDS = 2.0
 PULL_RETRY_SECONDS = 10.0
 UNHEALTHY_EVENT_SECONDS = 10.0
-"""The same failure of a probe is told at most this often."""
+"""Minimum interval between Events for the same probe failure."""
 EAGER_PERIOD_SECONDS = 0.5
-"""Readiness is probed at least this often until it is reached."""
+"""Maximum interval between readiness probes while a container is not ready."""
 FIRST_PROBE_SECONDS = 0.25
 START_ERROR_CODE = 128
-"""Exit code of a container whose program could not be started, as container runtimes report it."""
+"""Exit code that container runtimes report when a container's process could not be started."""
 DEFAULT_TERMINATION_PATH = "/dev/termination-log"
 
 
 @dataclass(frozen=True, slots=True)
 class Settings:
-    """How a kubelet treats its containers; times in seconds."""
+    """The kubelet's restart backoff settings, in seconds."""
 
     backoff_first_seconds: float = 1.0
     backoff_limit_seconds: float = 30.0
 
 
 def backoff_seconds(failures: int, settings: Settings) -> float:
-    """The delay before the restart after ``failures`` ends in a row: none for the first."""
+    """Returns the restart delay after ``failures`` consecutive exits. The first restart has no delay."""
     if failures <= 1:
         return 0.0
     return min(settings.backoff_first_seconds * float(2 ** min(failures - 2, 30)), settings.backoff_limit_seconds)
 
 
 class Container:
-    """Runs one container of a pod until it has ended for good or the pod stops."""
+    """Runs one container of a pod until it terminates without a restart or the pod is stopped."""
 
     def __init__(self, worker: PodWorker, spec: Object, state: ContainerState, policy: str) -> None:
         self.worker = worker
@@ -77,10 +77,13 @@ class Container:
     def name(self) -> str:
         return str(self.spec["name"])
 
-    # -- life
+    # -- lifecycle
 
     async def run(self) -> None:
-        """Until it has ended for good (``state`` then says ``terminated``) or ``stop`` was called."""
+        """Runs and restarts the container until ``stop`` is called or the restart policy allows no further restart.
+
+        On return, ``state`` is ``terminated``.
+        """
         while not self._stopping:
             await self._prepare()
             ended, reason = await self._run_once()
@@ -112,7 +115,7 @@ class Container:
         self.state.restarts += 1
 
     async def _prepare(self) -> None:
-        """Until image and configuration are there."""
+        """Resolves the container's image. Simulates pull errors and retries until the image is available."""
         while self.image is None:
             found, kubelet = find(self.worker.kubelet.images, self.spec["image"]), self.worker.kubelet
             refused = await refusal(kubelet.client, kubelet.registries, self.worker.pod, self.spec["image"])
@@ -140,7 +143,10 @@ class Container:
         self.worker.changed()
 
     async def _configure(self) -> ProcessPlan:
-        """Until what the container refers to exists. Raises LookupError for a command that the image lacks."""
+        """Returns the process plan, retrying until the objects that the container references exist.
+
+        Raises LookupError if the image does not contain the command.
+        """
         assert self.image is not None
         while True:
             try:
@@ -153,7 +159,7 @@ class Container:
             await asyncio.sleep(CONFIG_RETRY_SECONDS)
 
     async def _run_once(self) -> tuple[Exit, str]:
-        """One start to its end: how it ended, and why it did not start, if so."""
+        """Runs the container once. Returns its exit status and the start error, which is empty if it started."""
         self._log = self.worker.logs.begin(self.name, self.state.restarts)
         self.state.container_id = ""
         try:
@@ -206,7 +212,7 @@ class Container:
         return probes.Target(self.spec, self.worker.state.pod_ip, self.plan, self.image)
 
     async def _attend(self, process: Process) -> None:
-        """Hook and probes of one start."""
+        """Runs the postStart hook and the probes for one run of the container."""
         if hook := (self.spec.get("lifecycle") or {}).get("postStart"):
             passed, text = await probes.check(hook, self.target(), 300)
             if not passed:
@@ -249,7 +255,7 @@ class Container:
     async def _probe(self, kind: str, probe: Object, judge: Callable[[bool], Awaitable[None]]) -> None:
         threshold, period = probes.threshold_of(probe), probes.period_of(probe)
         clock, told_at, told = asyncio.get_running_loop().time, 0.0, ""
-        # A program that was started this moment cannot answer yet; to say so would only be noise.
+        # A process cannot respond immediately after it starts, so probing at once would only cause noisy Events.
         await asyncio.sleep(max(float(probe.get("initialDelaySeconds") or 0), FIRST_PROBE_SECONDS))
         while True:
             passed, text = await probes.check(probe, self.target(), probes.timeout_of(probe))
@@ -259,7 +265,7 @@ class Container:
             verdict = threshold.add(passed)
             if verdict is not None:
                 await judge(verdict)
-            # A container that is not ready yet is asked more often: someone waits for it.
+            # Probe a container that is not ready more often, because users or controllers are waiting for it.
             eager = kind == "Readiness" and not self.state.ready
             await asyncio.sleep(min(period, EAGER_PERIOD_SECONDS) if eager else period)
 
@@ -268,7 +274,7 @@ class Container:
         self.worker.changed()
 
     async def _kill(self, process: Process, why: str, probe: Object | None = None) -> None:
-        """Within the probe's own grace period, if it names one."""
+        """Stops a container that failed a probe or hook. The probe's grace period, if set, overrides the pod's."""
         self.worker.event("Normal", "Killing", f"Container {self.name} failed {why}, will be restarted")
         own = (probe or {}).get("terminationGracePeriodSeconds")
         await process.stop(self.worker.grace_seconds if own is None else float(own))
@@ -276,7 +282,7 @@ class Container:
     # -- stop
 
     async def stop(self, grace_seconds: float) -> None:
-        """preStop, SIGTERM, and SIGKILL when the grace is over; the container is not started again."""
+        """Stops the container permanently: runs preStop, sends SIGTERM, and sends SIGKILL after the grace period."""
         self._stopping = True
         process = self.process
         if process is None or not process.running:
@@ -289,7 +295,7 @@ class Container:
             if not passed:
                 self.worker.event("Warning", "FailedPreStopHook", f"PreStopHook failed: {text}")
         left = grace_seconds - (asyncio.get_running_loop().time() - begin)
-        # A hook that used up the grace leaves two seconds, as the real kubelet does.
+        # Like the real kubelet, allow two more seconds if the hook used up the grace period.
         await process.stop(max(left, 2.0) if hook and grace_seconds > 0 else left)
 
     def kill(self) -> None:

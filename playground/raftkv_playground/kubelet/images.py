@@ -1,9 +1,9 @@
-"""Images: the white list of what a pod may run.
+"""The allowlist of images that pods can run.
 
-There is no container engine. An image is known by the last part of its repository
-(``registry.example/team/raftkv:1.2`` is ``raftkv``) and stands for programs of this machine: an entrypoint, and the
-only commands that ``command:``, exec probes and hooks may name. Tag and digest do not matter, unless an image was given
-for one tag. An unknown image cannot be pulled; an unknown command cannot be started.
+There is no container runtime. An image is identified by the last component of its repository, so
+``registry.example/team/raftkv:1.2`` is ``raftkv``. It maps to binaries on this machine: an entrypoint, and the only
+commands that ``command:``, exec probes and hooks may use. The tag and digest are ignored, unless an image was
+registered for a specific tag. An unknown image fails to pull. An unknown command fails to start.
 """
 
 from __future__ import annotations
@@ -17,16 +17,16 @@ from pathlib import Path
 
 @dataclass(frozen=True, slots=True)
 class Image:
-    """``programs`` maps what a pod may name as a command (``raftkv``) to what is really run."""
+    """An allowed image. ``programs`` maps each command that a pod may use (``raftkv``) to its host command line."""
 
     entrypoint: tuple[str, ...]
     programs: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
     env: Mapping[str, str] = field(default_factory=dict)
 
     def command_line(self, command: Iterable[str], args: Iterable[str]) -> list[str]:
-        """What to execute for a container's ``command`` and ``args``, as Kubernetes combines them with the image.
+        """Returns the command line for a container's ``command`` and ``args``, using Kubernetes' rules.
 
-        Raises LookupError if the command is none of the image's programs.
+        Raises LookupError if the command is not in ``programs``.
         """
         words = list(command)
         if not words:
@@ -38,7 +38,7 @@ class Image:
 
 
 def repository_name(reference: str) -> str:
-    """``registry:5000/team/raftkv:1.2@sha256:...`` -> ``raftkv``."""
+    """Returns an image's short name, for example ``raftkv`` for ``registry:5000/team/raftkv:1.2@sha256:...``."""
     return _name_and_tag(reference).split(":", 1)[0]
 
 
@@ -47,12 +47,15 @@ def _name_and_tag(reference: str) -> str:
 
 
 def find(images: Mapping[str, Image], reference: str) -> Image | None:
-    """What a pod's image stands for: the one for its tag (``raftkv:1.2``) if there is one, else that of its name."""
+    """Returns the allowed image for a reference, or None if there is none.
+
+    An entry for the specific tag (``raftkv:1.2``) takes precedence over an entry for the name alone.
+    """
     return images.get(_name_and_tag(reference)) or images.get(repository_name(reference))
 
 
 def raftkv_image() -> Image:
-    """This environment's own ``raftkv``, next to the running interpreter."""
+    """Returns the built-in image, which runs the ``raftkv`` executable next to the current interpreter."""
     folder = Path(sys.executable).parent
     raftkv = (str(folder / "raftkv"),)
     return Image(
@@ -63,9 +66,9 @@ def raftkv_image() -> Image:
 
 
 def parse_rule(rule: str) -> tuple[str, Image]:
-    """``NAME[:TAG]=COMMAND LINE`` of the ``--image`` option; NAME is the command's name inside the image, too.
+    """Parses an ``--image`` option of the form ``NAME[:TAG]=COMMAND LINE``. Raises ValueError if it is malformed.
 
-    Raises ValueError.
+    NAME is also the name of the command inside the image.
     """
     name, separator, command = rule.partition("=")
     words = tuple(shlex.split(command))
@@ -75,5 +78,5 @@ def parse_rule(rule: str) -> tuple[str, Image]:
 
 
 def image_map(rules: Iterable[str] = ()) -> dict[str, Image]:
-    """``raftkv`` and what ``--image`` options add."""
+    """Returns the allowlist, which consists of ``raftkv`` and the images from the ``--image`` options."""
     return {"raftkv": raftkv_image(), **dict(map(parse_rule, rules))}

@@ -1,8 +1,8 @@
-"""Run as a script: ``launch.py PARENT_PID -- ARGV...``; becomes the container's process.
+"""Launcher script for container processes: ``launch.py PARENT_PID -- ARGV...``.
 
-It asks the kernel to be killed when the kubelet dies and then executes ARGV in its own place. A script of its own
-(started with ``-I -S``, so within a few milliseconds) because code between fork and exec in a process with threads is
-not safe. Exit code 127: not found, 126: cannot be executed.
+It asks the kernel to kill this process when the kubelet exits, and then execs ARGV. It is a separate script because
+running code between fork and exec is unsafe in a multithreaded process. It is started with ``-I -S``, so it takes only
+a few milliseconds. The exit code is 127 if the command is not found, and 126 if it cannot be executed.
 """
 
 import ctypes
@@ -16,7 +16,7 @@ def main() -> None:
     ctypes.CDLL(None).prctl(1, signal.SIGKILL, 0, 0, 0)  # PR_SET_PDEATHSIG
     if os.getppid() != parent:
         os.kill(os.getpid(), signal.SIGKILL)
-    # What the interpreter ignores must not stay ignored in the program.
+    # Ignored signals stay ignored across exec, so restore the defaults that the interpreter may have changed.
     for number in (signal.SIGPIPE, signal.SIGINT, signal.SIGTERM):
         signal.signal(number, signal.SIG_DFL)
     try:

@@ -1,10 +1,11 @@
-"""What containers print: a file per container and start, and an index of when.
+"""Container logs, stored as one file per container run with an index of timestamps.
 
-A process writes straight into its file, so that a slow kubelet never blocks a pod and nothing is lost when the
-kubelet dies. The kubelet notes once a second how long each growing file is; from these notes come ``--since`` and
-``--timestamps``, which are therefore exact to about ``NOTE_SECONDS``. A file that grows past ``LOG_LIMIT_BYTES`` has
-its older half cut off, in place (the program appends, so it goes on undisturbed; what is printed during the cut may
-be lost).
+A process writes directly to its log file. A slow kubelet therefore never blocks a pod, and no output is lost if the
+kubelet crashes. Once per second, the kubelet records the size of each active file. ``--since`` and ``--timestamps`` use
+these records, so they are accurate to about ``NOTE_SECONDS``.
+
+When a file exceeds ``LOG_LIMIT_BYTES``, its older half is discarded in place. The process is unaffected because it
+writes in append mode, but output written during the truncation may be lost.
 """
 
 from __future__ import annotations
@@ -25,21 +26,21 @@ FOLLOW_SECONDS = 0.2
 CHUNK_BYTES = 1 << 16
 TAIL_MESSAGE_LINES = 80
 TAIL_MESSAGE_BYTES = 2048
-"""Kubernetes' limits for a termination message that is taken from the log."""
+"""The Kubernetes limits on a termination message that is taken from the log."""
 KEPT_STARTS = 2
-"""Logs kept per container: the running start and the one before."""
+"""Number of log files kept per container: the current run and the previous one."""
 
 
 @dataclass(slots=True)
 class LogFile:
-    """One start's output. ``notes`` are (seconds since the epoch, length by then), both growing."""
+    """The output of one container run. ``notes`` holds (Unix time, file size) samples, increasing in both values."""
 
     path: Path
     notes: list[tuple[float, int]] = field(default_factory=list)
     closed: bool = False
 
     def note(self, moment: float) -> None:
-        """Remember the file's length now; cut the file if it is too long."""
+        """Records the file's size at ``moment``, after truncating the file if it exceeds the limit."""
         try:
             size = self.path.stat().st_size
         except FileNotFoundError:
@@ -61,19 +62,19 @@ class LogFile:
         return len(rest)
 
     def offset_since(self, moment: float) -> int:
-        """Where what was printed after ``moment`` begins."""
+        """Returns the offset at which the output written after ``moment`` starts."""
         index = bisect_right(self.notes, moment, key=lambda note: note[0])
         return self.notes[index - 1][1] if index else 0
 
     def time_at(self, offset: int) -> float:
-        """When the byte at ``offset`` was printed, about."""
+        """Returns the approximate time at which the byte at ``offset`` was written."""
         index = bisect_right(self.notes, offset, key=lambda note: note[1])
         if index < len(self.notes):
             return self.notes[index][0]
         return datetime.datetime.now(datetime.UTC).timestamp()
 
     def tail_offset(self, lines: int, start: int = 0) -> int:
-        """Where the last ``lines`` lines begin, not before ``start``."""
+        """Returns the offset at which the last ``lines`` lines start, but no less than ``start``."""
         if lines <= 0:
             return self.size()
         with self.path.open("rb") as file:
@@ -100,7 +101,7 @@ class LogFile:
             return 0
 
     def message(self) -> str:
-        """The end of the log as a termination message."""
+        """Returns the tail of the log for use as a termination message."""
         start = max(self.tail_offset(TAIL_MESSAGE_LINES), self.size() - TAIL_MESSAGE_BYTES) if self.size() else 0
         if not self.size():
             return ""
@@ -111,7 +112,7 @@ class LogFile:
 
 @dataclass(frozen=True, slots=True)
 class LogOptions:
-    """As ``kubectl logs`` asks: ``tail_lines`` None is all, ``since`` seconds since the epoch."""
+    """The options of ``kubectl logs``. A ``tail_lines`` of None means all lines. ``since`` is a Unix time."""
 
     follow: bool = False
     tail_lines: int | None = None
@@ -121,7 +122,7 @@ class LogOptions:
 
 
 async def read(log: LogFile, options: LogOptions) -> AsyncIterator[bytes]:
-    """The log's bytes; with ``follow`` until the container has ended and all is read."""
+    """Yields the log's content. With ``follow``, continues until the container has exited and all output is read."""
     start = log.offset_since(options.since) if options.since is not None else 0
     if options.tail_lines is not None and log.size():
         start = log.tail_offset(options.tail_lines, start)
@@ -137,13 +138,13 @@ async def read(log: LogFile, options: LogOptions) -> AsyncIterator[bytes]:
 
 
 async def _blocks(log: LogFile, start: int, follow: bool) -> AsyncIterator[tuple[int, bytes]]:
-    """(offset, whole lines), the last one perhaps without its end."""
+    """Yields (offset, data) chunks of complete lines. The last chunk may lack its trailing newline."""
     offset, rest = start, b""
     while True:
         ended = log.closed
         size = log.size()
         if size < offset:
-            offset, rest = size, b""  # it was cut
+            offset, rest = size, b""  # The file was truncated.
         if size > offset:
             with log.path.open("rb") as file:
                 file.seek(offset)
@@ -172,14 +173,14 @@ def _stamp(log: LogFile, offset: int, block: bytes) -> bytes:
 
 
 class LogKeeper:
-    """All logs of a pod: by container, the newest start last."""
+    """Manages the log files of a pod, grouped by container and ordered from oldest to newest run."""
 
     def __init__(self, directory: Path) -> None:
         self._directory = directory
         self._files: dict[str, list[LogFile]] = {}
 
     def begin(self, container: str, number: int) -> LogFile:
-        """The file for the container's start ``number``; older ones than the one before it are removed."""
+        """Creates the log file for the container's run ``number``. Deletes the logs older than the previous run."""
         path = self._directory / container / f"{number}.log"
         path.parent.mkdir(parents=True, exist_ok=True)
         path.touch()
@@ -190,7 +191,7 @@ class LogKeeper:
         return files[-1]
 
     def recover(self, container: str) -> None:
-        """Find the logs that a kubelet before this one kept."""
+        """Loads the container's log files that a previous kubelet process left."""
         found = sorted((self._directory / container).glob("*.log"), key=lambda path: int(path.stem))
         self._files[container] = [LogFile(path, closed=True) for path in found[-KEPT_STARTS:]]
 

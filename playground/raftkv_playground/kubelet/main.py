@@ -1,4 +1,4 @@
-"""The kubelets of several nodes in one process: ``python -m raftkv_playground.kubelet.main``."""
+"""Runs the kubelets of several nodes in one process: ``python -m raftkv_playground.kubelet.main``."""
 
 from __future__ import annotations
 
@@ -33,35 +33,35 @@ log = logging.getLogger(__name__)
 
 ZONES = "abc"
 SHUTDOWN_GRACE_SECONDS = 3.0
-"""How long pods have to end when the kubelet itself is told to."""
+"""Grace period for pods when the kubelet itself shuts down."""
 PMEM_MOUNT = Path("mnt/pmem0")
 PMEM_FOLDER = "raftkv"
 
 
 @dataclass(frozen=True, slots=True)
 class Layout:
-    """Where a playground keeps its files. ``memory`` is on tmpfs where the machine has one."""
+    """The directory layout of a playground. ``memory`` is on tmpfs if the machine has one."""
 
     state: Path
     memory: Path
 
     @property
     def volumes(self) -> Path:
-        """Network disks, one directory each."""
+        """Directory with one subdirectory per simulated network disk."""
         return self.state / "volumes"
 
     @property
     def names(self) -> Path:
-        """Hosts files, one per namespace."""
+        """Directory with one hosts file per namespace."""
         return self.state / "names"
 
     @property
     def registries(self) -> Path:
-        """Those that ask for a login, one file each."""
+        """Directory with one file per simulated image registry that requires a login."""
         return self.state / "registries"
 
     def root(self, node: str) -> Path:
-        """A node's file system root for hostPaths."""
+        """Returns the root directory under which a node's hostPath volumes are resolved."""
         return self.state / "nodes" / node / "rootfs"
 
     def pods(self, node: str) -> Path:
@@ -71,7 +71,10 @@ class Layout:
         return Switch(self.state / "nodes" / node / "off")
 
     def prepare_node(self, node: str) -> None:
-        """Make a node's root, with a folder for RaftKV on its "persistent memory" ``/mnt/pmem0`` (on tmpfs)."""
+        """Creates a node's directories, including one for RaftKV in ``/mnt/pmem0``.
+
+        ``/mnt/pmem0`` simulates persistent memory on tmpfs.
+        """
         pmem = self.memory / "nodes" / node / "pmem0"
         (pmem / PMEM_FOLDER).mkdir(parents=True, exist_ok=True)
         mount = self.root(node) / PMEM_MOUNT
@@ -114,7 +117,7 @@ class Kubelets:
         self._shared: dict[str, NodeServices] = {}
         self._workers: dict[str, tuple[PodWorker, asyncio.Task[None]]] = {}
         self._dark = set(nodes)
-        """Nodes without power."""
+        """Nodes that are powered off."""
 
     def _prepare(self) -> None:
         attachments = Attachments()
@@ -170,7 +173,7 @@ class Kubelets:
             return
         worker = PodWorker(self._shared[node], pod)
         if deleting(pod):
-            # It was going already when we came: nothing of it runs, only the object is left to be removed.
+            # The pod was already terminating. None of its processes run, so only its object must be removed.
             worker.update(pod)
         task = asyncio.create_task(worker.run(), name=f"pod {worker.label}")
         self._workers[uid] = (worker, task)
@@ -182,14 +185,17 @@ class Kubelets:
             log.error("pod %s: its worker failed", worker.label, exc_info=error)
 
     def _forget(self, node: str, uid: str) -> None:
-        """A pod that was removed by force while its node had no power: its disks may go elsewhere."""
+        """Releases the volumes and address of a pod that was force-deleted while its node was powered off.
+
+        Its disks can then be attached to another node.
+        """
         self._shared[node].mounter.release(uid, self.layout.pods(node) / uid)
         self._addresses.release(uid)
 
     # -- power
 
     async def _keep_node(self, agent: NodeAgent) -> None:
-        """A node from power-on to power-off, again and again."""
+        """Runs a node whenever its simulated power switch is on, across any number of power cycles."""
         switch = self.layout.switch(agent.name)
         while True:
             await switch.turned(off=False)
@@ -210,7 +216,7 @@ class Kubelets:
             await self._cut_power(agent.name)
 
     async def _cut_power(self, node: str) -> None:
-        """All that runs there is killed at once, and nobody is told."""
+        """Simulates a power failure by killing all of the node's pods immediately, without updating the API."""
         log.info("node %s has no power", node)
         self._dark.add(node)
         tasks = [task for worker, task in self._workers.values() if worker.kubelet.node == node]
@@ -219,7 +225,7 @@ class Kubelets:
         await asyncio.gather(*tasks, return_exceptions=True)
 
     def _sweep(self) -> None:
-        """Remove what pods that are no longer there left behind."""
+        """Deletes the directories of pods that no longer exist."""
         known = {uid_of(pod) for pod in self._pods.store.values()}
         for node in self.nodes:
             for directory in self.layout.pods(node).iterdir():
@@ -244,7 +250,7 @@ class Kubelets:
                 informer.start()
             await asyncio.gather(*(informer.synced.wait() for informer in informers))
             self._sweep()
-            # There from the start, for programs that are no pods (the playground's operator).
+            # Create this hosts file at startup for processes that are not pods, such as the playground's operator.
             self._resolver.path("default")
             self._pods.add_handler(self._pod_changed)
             proxy = ServiceProxy(self._services, self._slices, EventRecorder(self.client, "kube-proxy"))
@@ -268,7 +274,7 @@ class Kubelets:
             await server.stop()
 
     async def _shut_down(self) -> None:
-        """Pods get a short time to end by themselves, so that what they keep on disk is in order."""
+        """Stops all pods with a short grace period, so that they can leave their data on disk consistent."""
         stops = [worker.shut_down(SHUTDOWN_GRACE_SECONDS) for worker, _ in self._workers.values()]
         await asyncio.gather(*stops, return_exceptions=True)
 

@@ -1,4 +1,4 @@
-"""A node's own object: registered at the start, renewed by a Lease and now and then by its status."""
+"""Registers a Node object, and sends heartbeats through its Lease and, less often, its status."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ PODS_PER_NODE = 110
 
 
 def allocatable() -> dict[str, str]:
-    """What the machine has. Every node of the playground claims all of it: nothing is limited."""
+    """Returns the machine's resources. Every playground node reports all of them, because no limits are enforced."""
     memory = os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
     return {
         "cpu": str(os.cpu_count() or 1),
@@ -35,7 +35,7 @@ def allocatable() -> dict[str, str]:
 
 
 def build_status(name: str, host_ip: str, port: int, version: str, before: Mapping[str, Any]) -> Object:
-    """The node's status; conditions keep their transition times from ``before``."""
+    """Returns the node's status. Unchanged conditions keep their transition times from ``before``."""
     conditions = list(before.get("conditions") or [])
     for type, status, reason, message in (
         ("MemoryPressure", "False", "KubeletHasSufficientMemory", "kubelet has sufficient memory available"),
@@ -80,7 +80,7 @@ def build_labels(name: str, zone: str) -> dict[str, str]:
 
 
 class NodeAgent:
-    """Keeps one Node and its Lease."""
+    """Maintains one Node object and its Lease."""
 
     def __init__(self, client: ApiClient, name: str, zone: str, host_ip: str, port: int) -> None:
         self._client = client
@@ -91,7 +91,7 @@ class NodeAgent:
         self._version = "v1.36.2"
 
     async def register(self) -> None:
-        """Create the Node, or take over the one of that name. Raises ApiError."""
+        """Creates the Node, or adopts an existing Node with the same name. Raises ApiError."""
         labels = build_labels(self.name, self._zone)
         version = await self._client.request("GET", "/version")
         self._version = version.get("gitVersion", self._version) if isinstance(version, dict) else self._version
@@ -111,7 +111,7 @@ class NodeAgent:
         await self._client.patch(api.NODES, self.name, None, {"status": status}, "merge", subresource="status")
 
     async def run(self) -> None:
-        """Renew the Lease, and the status less often; a Node that was deleted is registered again."""
+        """Periodically renews the Lease and, less often, the status. Registers the Node again if it was deleted."""
         rounds = 0
         while True:
             try:

@@ -1,8 +1,8 @@
-"""From a pod's spec to the processes to start. Pure.
+"""Pure functions that convert a pod spec into the processes to start.
 
-What a container's environment may refer to (ConfigMaps, Secrets, the pod's fields) is fetched before and handed in as
-``Sources``; ``needed_sources`` says what that is. A reference that leads nowhere is a ``ConfigError``: the container
-waits as ``CreateContainerConfigError`` until it is there.
+The caller fetches the ConfigMaps and Secrets that ``needed_sources`` lists and passes them in as ``Sources``. The pod's
+own fields come from ``PodContext``. An unresolvable reference raises ``ConfigError``. The container then waits with the
+reason ``CreateContainerConfigError`` until the referenced object exists.
 """
 
 from __future__ import annotations
@@ -19,23 +19,23 @@ from raftkv_playground.kubelet.rewrite import Rewriter
 from raftkv_playground.objects import Object, annotations_of, labels_of, quantity
 
 SourceKey = tuple[str, str]
-"""("ConfigMap" or "Secret", name)"""
+"""Identifies a ConfigMap or Secret as (kind, name)."""
 
 
 class ConfigError(Exception):
-    """A container cannot be configured (yet); the message says what is missing."""
+    """Raised when a container cannot be configured yet. The message names the missing or invalid item."""
 
 
 @dataclass(frozen=True, slots=True)
 class Sources:
-    """Data of the ConfigMaps and Secrets that exist, as text or bytes by key."""
+    """The data, by key, of the referenced ConfigMaps and Secrets that exist."""
 
     data: Mapping[SourceKey, Mapping[str, bytes]] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)
 class PodContext:
-    """What the kubelet knows of a pod beyond its spec."""
+    """A pod together with the runtime information that is not in its spec."""
 
     pod: Object
     pod_ip: str
@@ -45,7 +45,10 @@ class PodContext:
 
 @dataclass(frozen=True, slots=True)
 class ProcessPlan:
-    """One process: what to execute, with which environment, and where. ``rewriter`` is for paths to come (probes)."""
+    """The command line, environment and working directory of a container's process.
+
+    ``rewriter`` translates the mount paths in later commands, such as exec probes.
+    """
 
     argv: list[str]
     env: dict[str, str]
@@ -54,7 +57,7 @@ class ProcessPlan:
 
 
 def source_data(item: Object) -> dict[str, bytes]:
-    """The keys of a ConfigMap (``data``, ``binaryData``) or a Secret (``data``), decoded."""
+    """Returns the decoded entries of a ConfigMap (``data`` and ``binaryData``) or a Secret (``data``)."""
     if item.get("kind") == "Secret":
         return {key: base64.b64decode(value) for key, value in (item.get("data") or {}).items()}
     plain = {key: value.encode() for key, value in (item.get("data") or {}).items()}
@@ -66,7 +69,7 @@ def all_containers(pod: Mapping[str, Any]) -> list[Object]:
 
 
 def needed_sources(pod: Mapping[str, Any]) -> set[SourceKey]:
-    """ConfigMaps and Secrets that the environments of the pod's containers refer to."""
+    """Returns the ConfigMaps and Secrets that the environments of the pod's containers reference."""
     found: set[SourceKey] = set()
     for container in all_containers(pod):
         for entry in container.get("envFrom") or []:
@@ -87,7 +90,10 @@ _REFERENCE = re.compile(r"\$\$|\$\(([A-Za-z_.-][A-Za-z0-9_.-]*)\)")
 
 
 def expand(text: str, env: Mapping[str, str]) -> str:
-    """``$(NAME)`` by the environment; an unknown one stays, ``$$`` is one dollar (as the API documents it)."""
+    """Expands ``$(NAME)`` references from ``env``, as the Kubernetes API documents.
+
+    An unknown reference is left unchanged. ``$$`` becomes a single ``$``.
+    """
 
     def replace(match: re.Match[str]) -> str:
         if match[1] is None:
@@ -101,7 +107,7 @@ _SUBSCRIPT = re.compile(r"metadata\.(labels|annotations)\['([^']+)'\]")
 
 
 def field_value(context: PodContext, path: str) -> str:
-    """A downward-API field of a pod. Raises ConfigError for one that is not supported."""
+    """Returns the value of a downward API field of the pod. Raises ConfigError if the field is not supported."""
     pod = context.pod
     metadata, spec = pod["metadata"], pod["spec"]
     plain = {
@@ -131,7 +137,10 @@ def _escape(value: str) -> str:
 
 
 def resource_value(context: PodContext, container: Object | None, reference: Object) -> str:
-    """``limits.cpu`` and the like in units of the divisor, rounded up; without a limit, what the node has."""
+    """Returns the value of a resourceFieldRef such as ``limits.cpu``, in units of its divisor and rounded up.
+
+    An unset limit defaults to the node's allocatable amount.
+    """
     if container is None:
         name = reference.get("containerName")
         container = next((c for c in all_containers(context.pod) if c["name"] == name), None)
@@ -158,7 +167,7 @@ def _from_source(sources: Sources, kind: str, reference: Object, namespace: str)
 
 
 def _variable(context: PodContext, container: Object, sources: Sources, variable: Object) -> str | None:
-    """The value of an ``env`` entry with ``valueFrom``; None leaves it out."""
+    """Returns the value of an ``env`` entry with ``valueFrom``, or None if the variable should be omitted."""
     source, namespace = variable["valueFrom"], context.pod["metadata"]["namespace"]
     if reference := source.get("fieldRef"):
         return field_value(context, reference["fieldPath"])
@@ -172,7 +181,10 @@ def _variable(context: PodContext, container: Object, sources: Sources, variable
 
 
 def build_env(context: PodContext, container: Object, sources: Sources, base: Mapping[str, str]) -> dict[str, str]:
-    """``base``, then ``envFrom`` in order, then ``env`` in order with ``$(NAME)`` of what came before."""
+    """Returns a container's environment, built from ``base``, then ``envFrom``, then ``env``, each in order.
+
+    ``$(NAME)`` in an ``env`` value can reference any variable that was defined earlier.
+    """
     env = dict(base)
     for entry in container.get("envFrom") or []:
         for field_name, kind in (("configMapRef", "ConfigMap"), ("secretRef", "Secret")):
@@ -199,7 +211,10 @@ def build_env(context: PodContext, container: Object, sources: Sources, base: Ma
 def mounts_of(
     context: PodContext, container: Object, volumes: Mapping[str, str], env: Mapping[str, str]
 ) -> dict[str, str]:
-    """Mount path -> host path of a container. Raises ConfigError for a mount without its volume or a sly subPath."""
+    """Returns a map from each of the container's mount paths to its host path.
+
+    Raises ConfigError if a mount references an unknown volume or its subPath escapes the volume.
+    """
     result: dict[str, str] = {}
     for mount in container.get("volumeMounts") or []:
         if mount["name"] not in volumes:
@@ -225,16 +240,18 @@ def plan_container(
     extra_mounts: Mapping[str, str],
     cwd: str,
 ) -> ProcessPlan:
-    """The process of a container. ``volumes`` maps volume names to host directories; ``extra_mounts`` are mount paths
-    that the kubelet provides itself (termination log, service account).
+    """Returns the process plan of a container.
 
-    Raises ConfigError (what it refers to is missing) and LookupError (its command is not in the image).
+    ``volumes`` maps volume names to host directories. ``extra_mounts`` are the mounts that the kubelet provides itself
+    (termination log and ServiceAccount credentials).
+
+    Raises ConfigError if a referenced object is missing, and LookupError if the command is not in the image.
     """
     env = build_env(context, container, sources, {**image.env, **base_env})
     rewriter = Rewriter({**extra_mounts, **mounts_of(context, container, volumes, env)}, context.pod_ip)
     command = [rewriter(expand(word, env)) for word in container.get("command") or []]
     args = [rewriter(expand(word, env)) for word in container.get("args") or []]
-    # What the kubelet itself put in already names host paths, which no mount path may match by chance.
+    # Variables that the kubelet set already contain host paths. Skip them, in case a mount path matches by accident.
     own = base_env.keys() - {variable["name"] for variable in container.get("env") or []}
     env = {name: value if name in own else rewriter(value) for name, value in env.items()}
     wished = container.get("workingDir")
@@ -243,5 +260,8 @@ def plan_container(
 
 
 def exec_argv(plan: ProcessPlan, image: Image, command: Iterable[str]) -> list[str]:
-    """The command of an exec probe or hook, with the container's mounts. Raises LookupError."""
+    """Returns the command line of an exec probe or hook, with the container's mount paths rewritten.
+
+    Raises LookupError if the command is not in the image.
+    """
     return image.command_line([plan.rewriter(word) for word in command], [])

@@ -1,7 +1,7 @@
-"""The switch of a host: while the file ``<state>/nodes/<node>/off`` is there, the host has no power.
+"""Simulated power switches. A node is powered off while the file ``<state>/nodes/<node>/off`` exists.
 
-A host that loses power says nothing any more: its processes are gone, and the API notices the silence only. What it has
-on its disks stays, and so do the network disks that are attached to it.
+When a node loses power, its processes are killed and it stops reporting. The control plane only notices the missing
+heartbeats. The node keeps the data on its disks, and its network disks stay attached.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ LOOK_SECONDS = 0.2
 
 
 class Switch:
-    """One host's."""
+    """The power switch of one node."""
 
     def __init__(self, file: Path) -> None:
         self._file = file
@@ -23,6 +23,6 @@ class Switch:
         return self._file.exists()
 
     async def turned(self, *, off: bool) -> None:
-        """Until it stands so."""
+        """Waits until the switch is in the given state."""
         while self.off is not off:
             await asyncio.sleep(LOOK_SECONDS)

@@ -1,7 +1,7 @@
-"""Probes and lifecycle hooks: http, tcp, grpc and exec.
+"""Probes and lifecycle hooks of type HTTP, TCP, gRPC and exec.
 
-A probe's thresholds are Kubernetes': ``failureThreshold`` failures or ``successThreshold`` successes in a row change
-its verdict.
+As in Kubernetes, a probe's result changes after ``failureThreshold`` consecutive failures or ``successThreshold``
+consecutive successes.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ _SERVING = 1
 
 @dataclass(frozen=True, slots=True)
 class Target:
-    """The container that a probe is about."""
+    """The container that a probe or hook runs against."""
 
     container: Object
     pod_ip: str
@@ -36,7 +36,7 @@ class Target:
     image: Image
 
     def port(self, value: int | str) -> int:
-        """A port number, or the container's port of that name. Raises ValueError."""
+        """Resolves a port number or the name of a container port to a number. Raises ValueError for an unknown name."""
         if isinstance(value, int):
             return value
         for port in self.container.get("ports") or []:
@@ -46,7 +46,7 @@ class Target:
 
 
 async def check(action: Mapping[str, Any], target: Target, timeout_seconds: float) -> tuple[bool, str]:
-    """Run one probe or hook: (passed, what happened). Never raises but for cancellation."""
+    """Runs one probe or hook and returns (passed, message). Raises only on cancellation."""
     try:
         async with asyncio.timeout(timeout_seconds):
             if action.get("exec"):
@@ -84,7 +84,7 @@ async def _http(action: Mapping[str, Any], target: Target) -> tuple[bool, str]:
     url = f"{scheme}://{address}/{path.lstrip('/')}"
     headers = {entry["name"]: entry["value"] for entry in action.get("httpHeaders") or []}
     headers.setdefault("User-Agent", "kube-probe/raftkv-playground")
-    # As the real kubelet: a probe does not verify certificates.
+    # Like the real kubelet, HTTP probes do not verify certificates.
     async with (
         aiohttp.ClientSession(connector=aiohttp.TCPConnector(ssl=False, force_close=True)) as session,
         session.get(url, headers=headers, allow_redirects=False) as answer,
@@ -108,7 +108,8 @@ async def _grpc(action: Mapping[str, Any], target: Target) -> tuple[bool, str]:
     import grpc
 
     service = (action.get("service") or "").encode()
-    # HealthCheckRequest{service = 1} and HealthCheckResponse{status = 1}, by hand: two fields need no generated code.
+    # HealthCheckRequest{service = 1} and HealthCheckResponse{status = 1} are encoded and decoded manually, because two
+    # fields do not justify generated code.
     request = b"\x0a" + bytes([len(service)]) + service if service else b""
     async with grpc.aio.insecure_channel(host_port(target.pod_ip, action["port"])) as channel:
         call = channel.unary_unary(_HEALTH_CHECK, request_serializer=bytes, response_deserializer=bytes)
@@ -122,7 +123,7 @@ async def _grpc(action: Mapping[str, Any], target: Target) -> tuple[bool, str]:
 
 @dataclass(slots=True)
 class Threshold:
-    """Counts results in a row; ``verdict`` is None until a threshold is reached for the first time."""
+    """Counts consecutive probe results. ``verdict`` is None until a threshold is first reached."""
 
     success: int
     failure: int
@@ -131,7 +132,7 @@ class Threshold:
     _last: bool | None = None
 
     def add(self, passed: bool) -> bool | None:
-        """Take one result; returns the new verdict if it changed, else None."""
+        """Records one result. Returns the new verdict if it changed, and otherwise None."""
         self._streak = self._streak + 1 if passed is self._last else 1
         self._last = passed
         if self._streak >= (self.success if passed else self.failure) and self.verdict is not passed:

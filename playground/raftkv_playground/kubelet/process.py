@@ -1,4 +1,4 @@
-"""Starting and stopping the processes of containers (Linux: sessions, pidfds, parent-death signals)."""
+"""Starts and stops container processes, using Linux sessions, pidfds and parent-death signals."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ from pathlib import Path
 
 _LAUNCH = Path(__file__).with_name("launch.py")
 KILL_WAIT_SECONDS = 5.0
-"""How long a group that was sent SIGKILL is waited for."""
+"""Maximum time to wait for a process to exit after its group was sent SIGKILL."""
 
 
 @dataclass(frozen=True, slots=True)
 class Exit:
-    """How a process ended. ``code`` is 128 + signal for one that was killed, as container runtimes report it."""
+    """A process's exit status. As in container runtimes, ``code`` is 128 + the signal number if it was killed."""
 
     code: int
     signal: int | None
@@ -33,7 +33,7 @@ def launch_argv(argv: Sequence[str]) -> list[str]:
 
 
 class Process:
-    """One running program in a session of its own, so that signals reach all that it started."""
+    """A running process. It has its own session and process group, so signals can also reach its descendants."""
 
     def __init__(self, popen: subprocess.Popen[bytes]) -> None:
         self._popen = popen
@@ -47,7 +47,7 @@ class Process:
     def start(
         cls, argv: Sequence[str], env: Mapping[str, str], cwd: str, output: Path, input: int = subprocess.DEVNULL
     ) -> Process:
-        """Standard output and error are appended to ``output``. Raises OSError."""
+        """Starts a process whose stdout and stderr are appended to ``output``. Raises OSError."""
         with output.open("ab", buffering=0) as log:
             popen = subprocess.Popen(
                 launch_argv(argv),
@@ -63,8 +63,8 @@ class Process:
     def _ended(self) -> None:
         asyncio.get_running_loop().remove_reader(self._pidfd)
         os.close(self._pidfd)
-        # What the program left behind in its session ends with it, as in a container. Before it is reaped, so that
-        # its number cannot belong to another group yet.
+        # As in a container, kill the remaining processes when the main process exits. Do so before reaping it, so that
+        # its PID cannot yet have been reused for another process group.
         self.signal_group(signal.SIGKILL)
         status = self._popen.wait()
         number = -status if status < 0 else None
@@ -89,10 +89,10 @@ class Process:
             os.killpg(self.pid, number)
 
     async def stop(self, grace_seconds: float) -> Exit:
-        """SIGTERM to the program; SIGKILL to its whole session after ``grace_seconds``."""
+        """Sends SIGTERM to the process, and SIGKILL to its process group if it still runs after ``grace_seconds``."""
         self.signal(signal.SIGTERM)
-        # Not asyncio.wait_for: before Python 3.12 it swallows a cancellation that comes in the moment of success, and
-        # a probe that kills its container is cancelled in just that moment.
+        # Avoid asyncio.wait_for. Before Python 3.12, it swallows a cancellation that coincides with completion. A probe
+        # task that kills its container is cancelled at exactly that moment.
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(max(grace_seconds, 0)):
                 return await self.wait()
@@ -104,8 +104,10 @@ class Process:
 async def run_once(
     argv: Sequence[str], env: Mapping[str, str], cwd: str, timeout_seconds: float, output_limit_bytes: int = 10_240
 ) -> tuple[int, str]:
-    """Run a probe's or hook's program to its end; its exit code and the start of its output. Raises TimeoutError
-    (the program is killed then) and OSError."""
+    """Runs the command of a probe or hook to completion. Returns its exit code and the beginning of its output.
+
+    On timeout, kills the process and raises TimeoutError. Also raises OSError.
+    """
     child = await asyncio.create_subprocess_exec(
         *launch_argv(argv),
         stdin=subprocess.DEVNULL,

@@ -1,9 +1,11 @@
-"""Service addresses: a TCP listener per ClusterIP and port, forwarding to ready endpoints in turn.
+"""The Service proxy, which listens on each ClusterIP and TCP port and forwards round-robin to ready endpoints.
 
-What kube-proxy does in the kernel is done here by copying bytes. New connections go to the endpoints that are ready
-at that moment; a connection that is open stays where it is. Without any ready endpoint a connection is reset, as a
-cluster refuses it. UDP is not forwarded. A port that cannot be bound (below 1024 without privileges; taken by a
-process that listens on 0.0.0.0) is retried and reported by an Event on the Service.
+This is a userspace replacement for kube-proxy. A new connection is forwarded to an endpoint that is ready at that time.
+An established connection stays with its endpoint. If no endpoint is ready, the connection is reset, which corresponds
+to a refused connection on a real cluster. UDP is not forwarded.
+
+Binding can fail, for example for a port below 1024 without privileges, or if another process listens on 0.0.0.0. The
+failure is reported as an Event on the Service, and the bind is retried.
 """
 
 from __future__ import annotations
@@ -27,12 +29,12 @@ COPY_BYTES = 1 << 16
 CONNECT_SECONDS = 3.0
 BIND_RETRY_SECONDS = 5.0
 CONNECTIONS_PER_PORT = 4096
-"""Connections at a time through one Service port; more are reset."""
+"""Maximum number of concurrent connections per Service port. Further connections are reset."""
 
 
 @dataclass(frozen=True, slots=True)
 class Frontend:
-    """Where to listen, and for whom."""
+    """A listening address and the Service port that it belongs to."""
 
     address: str
     port: int
@@ -42,7 +44,7 @@ class Frontend:
 
 
 def frontends(services: Iterable[Object]) -> set[Frontend]:
-    """All TCP ports of all cluster addresses. Pure."""
+    """Returns a frontend for each TCP port of each Service with a loopback cluster IP. Has no side effects."""
     found = set()
     for service in services:
         metadata, spec = service["metadata"], service["spec"]
@@ -57,7 +59,7 @@ def frontends(services: Iterable[Object]) -> set[Frontend]:
 
 
 def backends(frontend: Frontend, slices: Iterable[Object]) -> list[tuple[str, int]]:
-    """The ready endpoints behind a Service port. Pure."""
+    """Returns the (address, port) pairs of a Service port's ready endpoints. Has no side effects."""
     found = []
     for item in slices:
         if item["metadata"]["namespace"] != frontend.namespace:
@@ -72,7 +74,7 @@ def backends(frontend: Frontend, slices: Iterable[Object]) -> list[tuple[str, in
 
 
 class ServiceProxy:
-    """Listens for all Services while it runs."""
+    """Proxies connections for all Services while ``run`` is active."""
 
     def __init__(self, services: Informer, slices: Informer, events: EventRecorder) -> None:
         self._services, self._slices, self.events = services, slices, events
@@ -119,7 +121,7 @@ class ServiceProxy:
             return False
 
     def _choose(self, frontend: Frontend) -> list[tuple[str, int]]:
-        """All ready endpoints, the one whose turn it is first."""
+        """Returns all ready endpoints, rotated so that the next one in round-robin order is first."""
         found = backends(frontend, self._slices.store.values())
         if not found:
             return []
@@ -156,7 +158,7 @@ class ServiceProxy:
 
 
 async def _copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-    """Until the end, which is passed on; a broken side breaks the other."""
+    """Copies data until EOF, and then forwards the EOF. On an error, resets the writer's connection."""
     try:
         while data := await reader.read(COPY_BYTES):
             writer.write(data)
@@ -168,7 +170,7 @@ async def _copy(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> N
 
 
 def _reset(writer: asyncio.StreamWriter) -> None:
-    """Close with a TCP reset, so that the peer learns that this was no orderly end."""
+    """Closes the connection with a TCP reset, so that the peer can distinguish the failure from a normal close."""
     peer: socket.socket | None = writer.get_extra_info("socket")
     with contextlib.suppress(OSError):
         if peer is not None:

@@ -1,6 +1,7 @@
-"""Registries that ask for a login, for pods with ``imagePullSecrets``.
+"""Simulated image registries that require a login, for pods with ``imagePullSecrets``.
 
-Images come from nowhere here (``images``), so a registry is a file: named as its host, with ``USER:PASSWORD`` in it.
+The playground never pulls images (see ``images``). A registry is therefore only a file that is named after the
+registry's host and contains ``USER:PASSWORD``.
 """
 
 from __future__ import annotations
@@ -19,14 +20,14 @@ KEY = ".dockerconfigjson"
 
 
 def _login(entry: Mapping[str, Any]) -> str:
-    """``USER:PASSWORD``, which may be there in one piece or in two."""
+    """Returns ``USER:PASSWORD`` from a Docker config entry's ``auth``, or from its ``username`` and ``password``."""
     if "auth" in entry:
         return base64.b64decode(entry["auth"], validate=True).decode()
     return f"{entry.get('username', '')}:{entry.get('password', '')}"
 
 
 def logins(secret: Object, host: str) -> Iterator[str]:
-    """What a Secret of type ``kubernetes.io/dockerconfigjson`` has for a registry. One that cannot be read has none."""
+    """Yields the login for ``host`` in a ``kubernetes.io/dockerconfigjson`` Secret, unless it is malformed."""
     try:
         known = json.loads(base64.b64decode((secret.get("data") or {}).get(KEY, "")))["auths"]
         if host in known:
@@ -36,7 +37,7 @@ def logins(secret: Object, host: str) -> Iterator[str]:
 
 
 async def refusal(client: ApiClient, registries: Path, pod: Object, image: str) -> str:
-    """Why a pod cannot pull its image; empty if it can."""
+    """Returns the error message if the registry denies the pod's image pull, and an empty string otherwise."""
     host = image.partition("/")[0]
     registry = registries / host
     if not registry.is_file():
@@ -46,7 +47,7 @@ async def refusal(client: ApiClient, registries: Path, pod: Object, image: str) 
         try:
             secret = await client.get(api.SECRETS, one["name"], pod["metadata"]["namespace"])
         except ApiError:
-            continue  # a kubelet does without one that is not there
+            continue  # Like the real kubelet, skip a missing Secret.
         if wanted in logins(secret, host):
             return ""
     return f"pull access denied by {host}: authorization failed: 401 Unauthorized"

@@ -1,14 +1,15 @@
-"""Names of pods and Services, in a file per namespace that programs are pointed to.
+"""Name resolution for pods and Services, through one hosts file per namespace.
 
-Without a name server of its own (port 53 needs privileges, and ``/etc/hosts`` is the host's) the kubelet writes what
-cluster DNS would answer as ``address name name...`` lines, in the format of ``/etc/hosts``, and puts
-``RAFTKV_RESOLVER=hosts-file:<path>`` into every container's environment. This variable is the only thing a program
-must understand to run here. A file is replaced as a whole (rename), so that a reader never sees half of it.
+The playground cannot run a DNS server, because port 53 requires privileges, and ``/etc/hosts`` belongs to the host.
+Instead, the kubelet writes the cluster DNS records to files in the ``/etc/hosts`` format (``address name name...``). It
+sets ``RAFTKV_RESOLVER=hosts-file:<path>`` in every container's environment. Support for this variable is the only
+requirement for running in the playground. Files are replaced atomically by a rename, so readers never see a partial
+file.
 
-Records are those of Kubernetes' DNS specification: a ClusterIP Service has its address, a headless one the addresses
-of its ready endpoints, and an endpoint with a host name its own name below the Service. Names are given with and
-without ``.cluster.local``, as ``name.namespace.svc`` and ``name.namespace``; in the file of their own namespace also
-as ``name``.
+The records follow the Kubernetes DNS specification. A ClusterIP Service resolves to its cluster IP. A headless Service
+resolves to the addresses of its ready endpoints. An endpoint with a hostname also has its own name below the Service.
+Each name is listed as ``name.namespace.svc.cluster.local``, ``name.namespace.svc`` and ``name.namespace``. The file of
+the Service's own namespace also lists plain ``name``.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ from raftkv_playground.objects import Object, labels_of
 log = logging.getLogger(__name__)
 
 SETTLE_SECONDS = 0.02
-"""Changes that come together are written together."""
+"""Delay before the hosts files are rewritten, so that a burst of changes causes only one write."""
 
 
 def _names(first: str, namespace: str, own: bool) -> list[str]:
@@ -34,7 +35,7 @@ def _names(first: str, namespace: str, own: bool) -> list[str]:
 
 
 def build_hosts(namespace: str, services: Iterable[Object], slices: Iterable[Object]) -> str:
-    """The file's text for pods of ``namespace``. Pure."""
+    """Returns the content of the hosts file for pods in ``namespace``. Has no side effects."""
     lines = ["127.0.0.1 localhost"]
     by_service: dict[tuple[str, str], list[Object]] = {}
     for item in slices:
@@ -65,7 +66,7 @@ def _ready(slices: Iterable[Object]) -> list[tuple[str, str]]:
 
 
 class Resolver:
-    """Keeps the files up to date from informers of Services, EndpointSlices and namespaces."""
+    """Keeps the hosts files up to date, using the Service and EndpointSlice informers."""
 
     def __init__(self, directory: Path, services: Informer, slices: Informer) -> None:
         self._directory = directory
@@ -77,7 +78,7 @@ class Resolver:
             informer.add_handler(lambda _type, _item: self._changed.set())
 
     def path(self, namespace: str) -> Path:
-        """The file for pods of a namespace; it exists when this returns."""
+        """Returns the path of the namespace's hosts file, and creates the file on first use."""
         if namespace not in self._asked:
             self._asked.add(namespace)
             self._write(namespace)
@@ -107,7 +108,7 @@ class Resolver:
 
 
 def addresses_of(hosts: str) -> Mapping[str, list[str]]:
-    """The file read back: name -> addresses."""
+    """Parses the content of a hosts file into a map from name to addresses."""
     found: dict[str, list[str]] = {}
     for line in hosts.splitlines():
         address, *names = line.split()

@@ -1,13 +1,13 @@
-"""Mount paths in arguments and environment, replaced by the directories behind them.
+"""Rewrites mount paths in a container's arguments and environment to the corresponding host directories.
 
-Without a mount namespace a container's ``/data`` would be the host's ``/data``. So a mount path is replaced where it
-stands as a whole path (followed by the end, ``/`` or a separator) at the start of a value or after one of ``= , :
-;``, white space or a quote: ``--data-dir=/data/x``, ``a=/data,b=/log``, ``hosts-file:/etc/x``. ``http://host/data``
-and ``/database`` are left alone. The longest mount path wins. Paths that a program has built in cannot be caught:
-that is this kubelet's limit.
+Without a mount namespace, a container's ``/data`` would be the host's ``/data``. A mount path is replaced if it is at
+the start of a value or follows one of ``= , : ;``, whitespace or a quote. It must also be followed by the end of the
+value, ``/`` or a separator. Examples are ``--data-dir=/data/x``, ``a=/data,b=/log`` and ``hosts-file:/etc/x``.
+``http://host/data`` and ``/database`` are unchanged. The longest matching mount path is used. Paths that are hard-coded
+in a binary cannot be rewritten, which is a limitation of this kubelet.
 
-Pods also share the host's loopback address. A URL list that names the same port on the pod's address and then on
-127.0.0.1 loses the second URL, because only one pod could bind it.
+Pods also share the host's loopback address. If a URL list has the same port on the pod's address and then on 127.0.0.1,
+the second URL is removed, because only one pod could bind it.
 """
 
 from __future__ import annotations
@@ -22,7 +22,10 @@ _ALSO_ON_LOOPBACK = re.compile(r"(?P<url>https?://(?P<host>[\d.]+):(?P<port>\d+)
 
 
 class Rewriter:
-    """``mounts`` maps mount paths to host paths, both absolute; ``pod_ip`` replaces the unspecified address."""
+    """Rewrites the mount paths and wildcard addresses in a string.
+
+    ``mounts`` maps absolute mount paths to absolute host paths. ``pod_ip`` replaces ``0.0.0.0`` and ``[::]``.
+    """
 
     def __init__(self, mounts: Mapping[str, str], pod_ip: str = "") -> None:
         self._pod_ip = pod_ip
@@ -40,7 +43,7 @@ class Rewriter:
         return self._pattern.sub(lambda match: self._mounts[match[0]], value)
 
     def host_path(self, path: str) -> str | None:
-        """The host path of a path inside the container; None if no mount covers it."""
+        """Returns the host path for a path inside the container, or None if no mount contains it."""
         best = max(
             (mount for mount in self._mounts if path == mount or path.startswith(mount + "/")), key=len, default=None
         )

@@ -1,10 +1,10 @@
-"""The kubelet's own HTTP endpoint, which the API server asks for logs.
+"""The kubelet's HTTP endpoint, from which the API server fetches container logs.
 
-``GET /containerLogs/<namespace>/<pod>/<container>`` with the query of ``kubectl logs`` (``follow``, ``previous``,
-``tailLines``, ``sinceSeconds``, ``sinceTime``, ``timestamps``, ``limitBytes``) at the node's InternalIP and the port
-in ``status.daemonEndpoints.kubeletEndpoint.Port`` of the Node, as with a real kubelet. Every node of this process has
-an address of its own. Requests must carry the bearer token that was given at the start; without one given, none is
-asked for.
+It serves ``GET /containerLogs/<namespace>/<pod>/<container>`` with the query parameters of ``kubectl logs``
+(``follow``, ``previous``, ``tailLines``, ``sinceSeconds``, ``sinceTime``, ``timestamps``, ``limitBytes``). Like a real
+kubelet, it listens on the node's InternalIP and on the port in the Node's
+``status.daemonEndpoints.kubeletEndpoint.Port``. Each node in this process has its own address. If a bearer token was
+configured at startup, every request must present it.
 """
 
 from __future__ import annotations
@@ -26,12 +26,12 @@ from raftkv_playground.objects import parse_time
 log = logging.getLogger(__name__)
 
 PORT = 10250
-"""The usual kubelet port; another one is taken when it is not free."""
+"""The standard kubelet port. If it is in use, a free port is chosen instead."""
 Find = Callable[[str, str], PodWorker | None]
 
 
 def log_options(query: Mapping[str, str]) -> LogOptions:
-    """Raises ValueError for what is no number or no time."""
+    """Parses the query parameters of a log request. Raises ValueError for an invalid number or time."""
     since: float | None = None
     if "sinceSeconds" in query:
         since = datetime.datetime.now(datetime.UTC).timestamp() - int(query["sinceSeconds"])
@@ -47,7 +47,7 @@ def log_options(query: Mapping[str, str]) -> LogOptions:
 
 
 class KubeletServer:
-    """Serves on the given addresses; ``find(namespace, pod)`` gives a pod's worker."""
+    """The HTTP server of all nodes in this process. ``find(namespace, pod)`` returns a pod's worker."""
 
     def __init__(self, find: Find, token: str | None, tls: ssl.SSLContext | None = None) -> None:
         self._find = find
@@ -56,7 +56,7 @@ class KubeletServer:
         self._runner: web.AppRunner | None = None
 
     async def start(self, hosts: list[str]) -> dict[str, int]:
-        """Listen; the port by host."""
+        """Listens on each host address. Returns a map from host to port."""
         app = web.Application(middlewares=[self._authenticate])
         app.router.add_get("/healthz", _healthy)
         app.router.add_get("/containerLogs/{namespace}/{pod}/{container}", self._logs)

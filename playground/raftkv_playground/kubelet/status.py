@@ -1,4 +1,4 @@
-"""A pod's status from what happened to its containers. Pure."""
+"""Pure functions that compute a pod's status from the states of its containers."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ from raftkv_playground.kubelet.process import Exit
 from raftkv_playground.objects import Object, format_time, now, with_condition
 
 MESSAGE_LIMIT_BYTES = 4096
-"""Kubernetes' limit for a termination message."""
+"""The Kubernetes limit on the size of a termination message."""
 
 
 @dataclass(slots=True)
 class ContainerState:
-    """What a container's worker knows. ``state`` and ``last`` are the API's own shapes."""
+    """The kubelet's record of one container. ``state`` and ``last`` are ContainerState objects in API format."""
 
     name: str
     image: str
@@ -32,7 +32,7 @@ class ContainerState:
 
     @property
     def exit_code(self) -> int | None:
-        """Of a container that has ended for good."""
+        """The exit code if the container is in the terminated state, and otherwise None."""
         ended = self.state.get("terminated")
         return None if ended is None else int(ended["exitCode"])
 
@@ -74,7 +74,7 @@ def terminated(ended: Exit, message: str, container_id: str, reason: str = "") -
 
 
 def restarts(policy: str, exit_code: int) -> bool:
-    """Whether a container that ended with ``exit_code`` is started again under the pod's restartPolicy."""
+    """Returns True if the restartPolicy requires restarting a container that exited with ``exit_code``."""
     return policy == "Always" or (policy == "OnFailure" and exit_code != 0)
 
 
@@ -82,7 +82,11 @@ Phase = Literal["Pending", "Running", "Succeeded", "Failed"]
 
 
 def phase_of(policy: str, initialized: bool, containers: Sequence[ContainerState]) -> Phase:
-    """Kubernetes' rules: Running from the first start on, ended when every container has ended for good."""
+    """Returns the pod phase according to the Kubernetes rules.
+
+    A pod is Running once a container has started. It is Succeeded or Failed once all containers have terminated and
+    none will be restarted.
+    """
     if not initialized:
         return "Pending"
     codes = [container.exit_code for container in containers]
@@ -95,7 +99,7 @@ def phase_of(policy: str, initialized: bool, containers: Sequence[ContainerState
 
 @dataclass(slots=True)
 class PodState:
-    """All that a pod's worker knows."""
+    """The kubelet's record of one pod and its containers."""
 
     init: list[ContainerState]
     containers: list[ContainerState]
@@ -103,7 +107,7 @@ class PodState:
     started: str = ""
     initialized: bool = False
     failed: tuple[str, str] | None = None
-    """(reason, message) of a pod that was given up as a whole."""
+    """The (reason, message) of a failure of the whole pod, or None."""
 
 
 def _not_ready_names(containers: Sequence[ContainerState]) -> str:
@@ -141,7 +145,7 @@ def _conditions(pod: Mapping[str, Any], state: PodState, phase: Phase, before: S
 
 
 def build_status(pod: Mapping[str, Any], state: PodState, host_ip: str) -> Object:
-    """The pod's whole status; conditions of others are kept from ``pod``."""
+    """Returns the pod's complete status. Conditions that other components set in ``pod`` are preserved."""
     before = pod.get("status") or {}
     policy = pod["spec"].get("restartPolicy", "Always")
     phase = phase_of(policy, state.initialized, state.containers)

@@ -1,9 +1,11 @@
-"""Volumes as directories.
+"""Pod volumes, implemented as host directories.
 
-Every node has a root of its own for hostPaths (``<state>/nodes/<node>/rootfs``), so that ``/mnt/pmem0/raftkv`` of two
-nodes are two places; the network disks of claims lie beside the nodes (``<state>/volumes``) and can be reached from
-each. ConfigMap, Secret and projected volumes are written the way the real kubelet does: all files in a fresh
-directory, then one symbolic link moved, so that a reader sees the old set or the new one, never a mixture.
+Each node has its own root for hostPath volumes (``<state>/nodes/<node>/rootfs``), so ``/mnt/pmem0/raftkv`` is a
+different directory on each node. The network disks that back claims are in ``<state>/volumes`` and are accessible from
+every node.
+
+ConfigMap, Secret and projected volumes are updated atomically, as by the real kubelet. All files are written to a new
+directory and then one symlink is switched, so a reader sees either the old or the new files.
 """
 
 from __future__ import annotations
@@ -27,24 +29,24 @@ TOKEN_SECONDS = 3600
 
 
 class MountError(Exception):
-    """A volume cannot be mounted now. The kubelet says so in a FailedMount Event and tries again."""
+    """Raised when a volume cannot be mounted. The kubelet records a FailedMount Event and retries."""
 
 
 class NodeRoot:
-    """A node's own file system tree for hostPaths."""
+    """The directory tree under which one node's hostPath volumes are resolved."""
 
     def __init__(self, root: Path) -> None:
         self.root = root.resolve()
 
     def path(self, host_path: str) -> Path:
-        """Where a hostPath lies. Raises MountError for one that leaves the root."""
+        """Returns the real location of a hostPath. Raises MountError if it is relative or contains ``..``."""
         pure = PurePosixPath(host_path)
         if not pure.is_absolute() or ".." in pure.parts:
             raise MountError(f"hostPath {host_path!r} must be absolute and free of '..'")
         return self.root.joinpath(*pure.parts[1:])
 
     def mount(self, host_path: str, kind: str) -> Path:
-        """Check or create by the hostPath's type. Raises MountError."""
+        """Checks or creates a hostPath according to its type, and returns its real location. Raises MountError."""
         path = self.path(host_path)
         if kind in ("", "DirectoryOrCreate"):
             path.mkdir(mode=0o755, parents=True, exist_ok=True)
@@ -67,12 +69,16 @@ class NodeRoot:
 
 @dataclass(slots=True)
 class Attachments:
-    """Which node a ReadWriteOnce disk is attached to: to one at a time, for all pods there."""
+    """Tracks the node to which each ReadWriteOnce disk is attached. All pods on that node can use the disk."""
 
     holders: dict[str, tuple[str, set[str]]] = field(default_factory=dict)
 
     def attach(self, volume: str, node: str, pod_uid: str, modes: list[str]) -> None:
-        """Raises MountError if another node has it, or another pod what is for one pod only."""
+        """Attaches a volume to a node on behalf of a pod.
+
+        Raises MountError if the volume is attached to another node, or if it is ReadWriteOncePod and another pod uses
+        it.
+        """
         if "ReadWriteMany" in modes or "ReadOnlyMany" in modes:
             return
         held = self.holders.get(volume)
@@ -92,7 +98,7 @@ class Attachments:
 
 
 def write_files(directory: Path, files: Mapping[str, tuple[bytes, int]]) -> None:
-    """Make ``directory`` show exactly these files (relative path -> content and mode), changing all at one moment."""
+    """Atomically replaces the content of ``directory`` with ``files``, a map from relative path to (content, mode)."""
     directory.mkdir(parents=True, exist_ok=True)
     current = directory / "..data"
     if current.exists() and _same(current, files):
@@ -133,7 +139,10 @@ def _same(current: Path, files: Mapping[str, tuple[bytes, int]]) -> bool:
 def pick_items(
     data: Mapping[str, bytes], source: Mapping[str, Any], default_mode: int, what: str
 ) -> dict[str, tuple[bytes, int]]:
-    """All keys as files, or those that ``items`` names. Raises MountError for a key that is not there."""
+    """Returns the files to project: the keys listed in ``items``, or all keys if ``items`` is unset.
+
+    Raises MountError if a listed key is missing and the source is not optional.
+    """
     items = source.get("items")
     if not items:
         return {key: (content, default_mode) for key, content in data.items()}
@@ -148,7 +157,7 @@ def pick_items(
 
 
 class VolumeMounter:
-    """Provides the directories of one node's pods."""
+    """Provides the volume directories for the pods of one node."""
 
     def __init__(
         self,
@@ -168,7 +177,10 @@ class VolumeMounter:
         self._memory = memory
 
     async def mount(self, context: PodContext, directory: Path) -> dict[str, str]:
-        """Host paths by volume name; ``directory`` is the pod's own. Raises MountError, ApiError."""
+        """Sets up the pod's volumes and returns their host paths by volume name.
+
+        ``directory`` is the pod's directory. Raises MountError or ApiError.
+        """
         result = {}
         for volume in context.pod["spec"].get("volumes") or []:
             try:
@@ -178,13 +190,13 @@ class VolumeMounter:
         return result
 
     async def refresh(self, context: PodContext, directory: Path) -> None:
-        """Write anew what changes while a pod runs: ConfigMaps, Secrets, tokens, labels."""
+        """Updates the volumes whose content can change while a pod runs: ConfigMaps, Secrets, tokens and labels."""
         for volume in context.pod["spec"].get("volumes") or []:
             if {"configMap", "secret", "projected", "downwardAPI"} & volume.keys():
                 await self._mount(context, volume, directory / "volumes" / volume["name"])
 
     def release(self, pod_uid: str, directory: Path) -> None:
-        """Remove what was the pod's alone, and let go of its disks."""
+        """Deletes the pod's own directories and detaches its disks."""
         shutil.rmtree(directory, ignore_errors=True)
         shutil.rmtree(self._memory / "pods" / pod_uid, ignore_errors=True)
         self._attachments.release(pod_uid)
@@ -269,7 +281,7 @@ class VolumeMounter:
     async def service_account_token(
         self, pod: Object, seconds: int = TOKEN_SECONDS, audience: str | None = None
     ) -> str:
-        """A token of the pod's service account, by the TokenRequest API. Raises ApiError."""
+        """Requests a token for the pod's ServiceAccount from the TokenRequest API. Raises ApiError."""
         metadata = pod["metadata"]
         spec: Object = {
             "expirationSeconds": seconds,
@@ -294,7 +306,10 @@ def _downward(context: PodContext, entry: Object) -> bytes:
 
 
 def _empty_dir(place: Path, memory: Path | None) -> Path:
-    """A directory that lives as long as the pod; with ``medium: Memory`` it is ``memory``, on tmpfs."""
+    """Creates and returns the directory of an emptyDir volume.
+
+    For ``medium: Memory``, the caller passes ``memory``, which is on tmpfs and is used instead of ``place``.
+    """
     path = memory or place
     path.mkdir(parents=True, exist_ok=True)
     return path

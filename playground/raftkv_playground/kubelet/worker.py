@@ -1,9 +1,11 @@
-"""The life of one pod on its node.
+"""The lifecycle of one pod on its node.
 
-Volumes, address, init containers one after the other (those with ``restartPolicy: Always`` stay as sidecars), then
-all containers side by side. When the pod is deleted, every container is stopped within the grace period, its last
-status is written, and the object is removed from the API, which is the sign that nothing of it runs any more. Status
-is written by one task per pod from the state of the moment, so that writes cannot overtake each other.
+The worker mounts the volumes, allocates an address, and runs the init containers in sequence. Init containers with
+``restartPolicy: Always`` keep running as sidecars. It then runs all regular containers concurrently.
+
+When the pod is deleted, the worker stops every container within the grace period, writes the final status, and removes
+the Pod object. The removal signals that none of the pod's processes is still running. A single task per pod writes the
+status from the latest state, so status writes cannot be reordered.
 """
 
 from __future__ import annotations
@@ -44,21 +46,21 @@ log = logging.getLogger(__name__)
 
 MOUNT_RETRY_SECONDS = 1.0
 REFRESH_SECONDS = 20.0
-"""How often ConfigMap, Secret and projected volumes of running pods are written anew."""
+"""Interval between updates of the ConfigMap, Secret and projected volumes of running pods."""
 DEFAULT_GRACE_SECONDS = 30.0
 FORCED_GRACE_SECONDS = 2.0
-"""Time to end for a pod whose object is gone already."""
+"""Grace period for a pod whose object was already removed from the API."""
 TOKEN_SECONDS = 30 * 24 * 3600
 SERVICE_ACCOUNT_PATH = "/var/run/secrets/kubernetes.io/serviceaccount"
 LOST_EXIT_CODE = 137
 PASSED_ON = ("PYTHONPATH", "PLAYGROUND_DISK_STALL")
-"""Variables of the playground that its pods get: modules from elsewhere, and the sign that holds up their disks."""
+"""Environment variables that pods inherit: the Python module path and the flag file for simulated disk stalls."""
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
 
 @dataclass(slots=True)
 class NodeServices:
-    """What the pods of one node share."""
+    """The clients, helpers and settings that all pods of one node share."""
 
     client: ApiClient
     events: EventRecorder
@@ -77,7 +79,7 @@ class NodeServices:
 
 
 class PodWorker:
-    """One pod. ``update`` tells it of changes, ``run`` is its life."""
+    """Manages one pod. ``run`` drives its lifecycle, and ``update`` receives changes to the Pod object."""
 
     def __init__(self, kubelet: NodeServices, pod: Object) -> None:
         self.kubelet = kubelet
@@ -101,7 +103,7 @@ class PodWorker:
         self._stop = asyncio.Event()
         self._gone = asyncio.Event()
 
-    # -- what others ask
+    # -- interface for containers and the kubelet
 
     @property
     def grace_seconds(self) -> float:
@@ -112,7 +114,7 @@ class PodWorker:
         self.kubelet.events.record(self.pod, type, reason, message)
 
     def changed(self) -> None:
-        """The state is not what was written last."""
+        """Marks the pod's state as changed, which schedules a status write."""
         self._dirty.set()
 
     def update(self, pod: Object) -> None:
@@ -120,26 +122,27 @@ class PodWorker:
         if deleting(pod):
             self._stop.set()
         elif self._written is not None and pod_ready(pod) != pod_ready({"status": self._written}):
-            # Somebody else wrote it (the node seemed silent), or it is an old copy: then the write changes nothing.
+            # Readiness differs from the last written status, so write the status again. Either the node controller
+            # changed it because the node seemed unreachable, or this copy is stale and the write is a no-op.
             self._written = None
             self.changed()
 
     def removed(self) -> None:
-        """The pod's object is gone."""
+        """Notifies the worker that the Pod object was removed from the API."""
         self._gone.set()
         self._stop.set()
 
     async def shut_down(self, grace_seconds: float) -> None:
-        """The node goes down: end the processes in an orderly way, and leave the object as it is."""
+        """Stops the containers gracefully for a node shutdown, without deleting the Pod object."""
         await asyncio.gather(*(container.stop(grace_seconds) for container in [*self._running, *self._sidecars]))
 
     def termination_file(self, container: Object) -> Path:
         return self.directory / "termination" / str(container["name"])
 
-    # -- life
+    # -- lifecycle
 
     async def run(self) -> None:
-        """Until the pod is gone. Cancelled (the kubelet ends), its processes are killed."""
+        """Runs the pod until it is deleted. Cancellation, for example when the kubelet exits, kills its processes."""
         self.directory.mkdir(parents=True, exist_ok=True)
         helpers = [
             asyncio.create_task(self._write_statuses(), name=f"status {self.label}"),
@@ -150,7 +153,8 @@ class PodWorker:
         try:
             await asyncio.wait({life, stop}, return_when=asyncio.FIRST_COMPLETED)
             if life.done() and not life.cancelled() and (error := life.exception()):
-                # A bug of ours, or a spec of unexpected shape: say so on the pod instead of losing it.
+                # The cause is a kubelet bug or an unexpected spec. Report it in the pod's status so that it is not
+                # lost.
                 log.error("pod %s", self.label, exc_info=error)
                 self.state.failed = ("KubeletError", f"{type(error).__name__}: {error}")
                 self.changed()
@@ -188,7 +192,10 @@ class PodWorker:
             await asyncio.gather(refresh, return_exceptions=True)
 
     def _recall(self) -> None:
-        """What the pod's status tells of the time before this kubelet: its processes died with the last one."""
+        """Restores container states from the pod's status after a kubelet restart.
+
+        The processes of the previous kubelet died with it, so running containers are recorded as terminated.
+        """
         status = status_of(self.pod)
         known = {entry["name"]: entry for entry in (status.get("containerStatuses") or [])}
         known |= {entry["name"]: entry for entry in (status.get("initContainerStatuses") or [])}
@@ -239,8 +246,11 @@ class PodWorker:
         return PodContext(self.pod, self.state.pod_ip, self.kubelet.host_ip, self.kubelet.allocatable)
 
     async def _provide_service_account(self) -> None:
-        """Token, certificate and namespace where a pod expects them, and a kubeconfig for programs that cannot be told
-        another place than the built-in one."""
+        """Writes the ServiceAccount token, CA certificate and namespace files for the pod.
+
+        Also writes a kubeconfig for clients that hard-code the in-cluster path of those files, because this kubelet
+        cannot redirect hard-coded paths.
+        """
         spec = self.pod["spec"]
         automount = spec.get("automountServiceAccountToken")
         if automount is None:
@@ -269,7 +279,7 @@ class PodWorker:
         (directory / "kubeconfig").write_text(yaml.safe_dump(config))
 
     async def plan_container(self, container: Object, image: Image) -> ProcessPlan:
-        """The process of a container. Raises ConfigError, LookupError, ApiError."""
+        """Returns the process plan of a container. Raises ConfigError, LookupError or ApiError."""
         data = {}
         for kind, name in needed_sources({"spec": {"containers": [container]}}):
             resource = api.CONFIG_MAPS if kind == "ConfigMap" else api.SECRETS
@@ -286,7 +296,7 @@ class PodWorker:
             "TMPDIR": str(work),
             "HOSTNAME": str(self.pod["spec"].get("hostname") or self.name),
             MARKER: self.kubelet.marker,
-            # The image is this environment: what the playground itself was started with.
+            # The playground's own environment acts as the image, so pods inherit these variables from it.
             **{name: os.environ[name] for name in PASSED_ON if name in os.environ},
             "RAFTKV_RESOLVER": f"hosts-file:{self.kubelet.resolver.path(self.namespace)}",
         }
@@ -307,7 +317,7 @@ class PodWorker:
         )
 
     async def _initialize(self) -> bool:
-        """Run the init containers. False if one failed for good."""
+        """Runs the init containers. Returns False if one failed and will not be restarted."""
         policy = self.pod["spec"].get("restartPolicy", "Always")
         once = "Never" if policy == "Never" else "OnFailure"
         for spec, state in zip(self.pod["spec"].get("initContainers") or [], self.state.init, strict=True):
@@ -365,7 +375,7 @@ class PodWorker:
             await asyncio.sleep(NOTE_SECONDS)
             self.logs.note()
 
-    # -- end
+    # -- termination
 
     async def _end(self, life: asyncio.Task[None]) -> None:
         grace = self.pod["metadata"].get("deletionGracePeriodSeconds")
@@ -375,7 +385,7 @@ class PodWorker:
         stops = asyncio.gather(*(container.stop(seconds) for container in self._running))
         gone = asyncio.create_task(self._gone.wait())
         try:
-            # Removed by force while it is being stopped: no more grace.
+            # If the pod is force-deleted during the grace period, kill its containers immediately.
             if not self._gone.is_set():
                 either: set[asyncio.Future[Any]] = {stops, gone}
                 await asyncio.wait(either, return_when=asyncio.FIRST_COMPLETED)
@@ -385,7 +395,7 @@ class PodWorker:
             await stops
         finally:
             gone.cancel()
-        # The containers' own loops still have to take note of their ends.
+        # Wait for the container tasks to record the exits.
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(5):
                 await self._settled()
@@ -400,7 +410,7 @@ class PodWorker:
             await asyncio.sleep(0.01)
 
     async def _remove(self) -> None:
-        """Write the last status, then remove the object: its uid makes sure that it is ours."""
+        """Writes the final status and removes the Pod object. The uid precondition protects a re-created pod."""
         backoff = Backoff()
         while not self._gone.is_set():
             try:
@@ -439,7 +449,7 @@ class PodWorker:
             api.PODS, self.name, self.namespace, patch, "merge", subresource="status"
         )
         self._written = status
-        # The next status builds on these conditions, whether the informer has shown them or not.
+        # The next status must build on these conditions, even if the informer has not delivered them yet.
         self.pod = {**self.pod, "status": answer.get("status") or status}
 
 

@@ -1,5 +1,6 @@
-"""The playground's page: a cluster to look at, and to hurt, in a browser.
+"""The playground's web dashboard, which shows a cluster and injects faults into it.
 
-``server`` answers the browser, ``picture`` finds out how the members are, ``load`` writes and checks what was
-acknowledged while somebody looks, ``faults`` kills processes and holds up disks. Nothing runs while the page is closed.
+``server`` serves the browser. ``picture`` collects the state of the members. ``load`` generates writes and verifies the
+acknowledged ones. ``faults`` kills processes and stalls disks. None of this work runs unless the dashboard is open in a
+browser.
 """

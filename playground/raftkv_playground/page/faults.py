@@ -1,4 +1,4 @@
-"""What the page's buttons do to a cluster: processes of its pods are killed, their disks held up."""
+"""Fault injection for the dashboard's buttons: killing member processes and stalling their disks."""
 
 from __future__ import annotations
 
@@ -15,7 +15,10 @@ _STALLING = Path(__file__).parent / "stalling"
 
 
 class Disks:
-    """Those of all pods at once; held up while a file is there (``stalling/sitecustomize.py``)."""
+    """Controls a simulated disk stall for all pods.
+
+    Disks stall while a flag file exists. ``stalling/sitecustomize.py`` implements the stall inside the pods.
+    """
 
     def __init__(self, state: Path) -> None:
         self._sign = state / "disks-stalled"
@@ -23,24 +26,24 @@ class Disks:
 
     @property
     def stalled(self) -> bool:
-        """Whether they are held up."""
+        """True while the disks are stalled."""
         return self._sign.exists()
 
     def stall(self, *, on: bool) -> None:
-        """Holds them up, or lets them go on."""
+        """Starts or stops the disk stall."""
         if on:
             self._sign.touch()
         else:
             self._sign.unlink(missing_ok=True)
 
     def variables(self, environment: Mapping[str, str]) -> dict[str, str]:
-        """What the kubelet needs, so that its pods' disks can be held up."""
+        """Returns the environment variables that the kubelet needs to enable disk stalls in its pods."""
         paths = [str(_STALLING), *filter(None, [environment.get("PYTHONPATH")])]
         return {VARIABLE: str(self._sign), "PYTHONPATH": os.pathsep.join(paths)}
 
 
 def kill(members: Iterable[Member]) -> None:
-    """Ends their processes at once, as a crash does. The kubelet starts them again."""
+    """Kills the members' processes with SIGKILL to simulate a crash. The kubelet restarts them."""
     for member in members:
         if member.process:
             with contextlib.suppress(ProcessLookupError):

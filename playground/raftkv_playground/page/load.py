@@ -1,8 +1,8 @@
-"""Clients that write while somebody looks, and one that counts what was acknowledged and is gone.
+"""The dashboard's load generator, with a checker that counts acknowledged writes that were lost.
 
-A key has one writer, which writes growing numbers. So a linearizable read must find at least the number that was
-acknowledged before it began. After a write whose fate is unknown its key is given up: it may still arrive, and would
-put an older number in the place of a newer one.
+Each key has a single writer, which writes increasing numbers. A linearizable read must therefore return at least the
+number that was acknowledged before the read started. If a write's outcome is unknown, its key is abandoned, because the
+write could still be applied and overwrite a newer number.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ PAUSE_SECONDS = 0.03
 CHECK_SECONDS = 1.0
 ANSWER_SECONDS = 3.0
 REMEMBERED = 2000
-"""Of so many writes the latest latencies are known."""
+"""Number of most recent writes whose latency is retained."""
 
 
 def _text(raw: bytes) -> str:
@@ -33,14 +33,14 @@ def _text(raw: bytes) -> str:
 
 @dataclass
 class Load:
-    """Writes to one cluster, whose address may change, between ``start`` and ``stop``."""
+    """Writes to one cluster between ``start`` and ``stop``. The cluster's address may change meanwhile."""
 
     cluster: str
-    """Its uid."""
+    """The uid of the RaftKVCluster."""
     acknowledged: int = 0
     lost: int = 0
     checked: int = 0
-    """How often all keys were compared."""
+    """Number of completed verifications of all keys."""
     _session: aiohttp.ClientSession = field(init=False)
     _address: str = ""
     _latest: dict[bytes, int] = field(default_factory=dict)
@@ -51,21 +51,21 @@ class Load:
     _run: str = field(default_factory=lambda: f"{time.time():.0f}")
 
     def start(self, session: aiohttp.ClientSession, address: str) -> None:
-        """Begins to write, if it does not already."""
+        """Sets the cluster's address, and starts the writers and the checker unless they are already running."""
         self._session, self._address = session, address
         if not self._tasks:
             self._tasks = [asyncio.create_task(self._write()) for _ in range(WRITERS)]
             self._tasks.append(asyncio.create_task(self._check()))
 
     async def stop(self) -> None:
-        """Ends all clients."""
+        """Stops the writers and the checker."""
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
         self._tasks.clear()
 
     def shown(self) -> dict[str, Any]:
-        """For the browser; latencies in milliseconds over the last second."""
+        """Returns the statistics for the dashboard. Latencies are in milliseconds and cover the last second."""
         since = time.monotonic() - 1
         latest = sorted(took for at, took in self._latencies if at >= since)
         return {
@@ -78,7 +78,7 @@ class Load:
         }
 
     async def _ask(self, call: str, body: dict[str, Any]) -> dict[str, Any] | None:
-        """The answer; None if there is none, or an error."""
+        """Calls a KV method over the JSON gateway. Returns the response, or None after an error or a timeout."""
         try:
             async with self._session.post(f"http://{self._address}/v3/kv/{call}", json=body) as answer:
                 found: dict[str, Any] = await answer.json()

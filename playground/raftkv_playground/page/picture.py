@@ -1,4 +1,4 @@
-"""How a cluster's members are: from its custom resource, its pods, and the metrics of each."""
+"""Collects the observed state of a cluster from its custom resource, its pods and each member's metrics."""
 
 from __future__ import annotations
 
@@ -29,12 +29,12 @@ _GAUGES = {
 
 @dataclass(slots=True)
 class Member:
-    """One pod of the cluster."""
+    """The observed state of one member's pod."""
 
     pod: str
     node: str
     process: int
-    """0: it does not run."""
+    """PID of the member's process, or 0 if it is not running."""
     ready: bool
     role: str = ""
     leads: float = 0
@@ -44,7 +44,7 @@ class Member:
 
 @dataclass(slots=True)
 class Cluster:
-    """A cluster, and where its clients go."""
+    """The observed state of a cluster. ``address`` is its client endpoint."""
 
     uid: str
     namespace: str
@@ -54,7 +54,7 @@ class Cluster:
     members: list[Member]
 
     def shown(self) -> dict[str, Any]:
-        """For the browser."""
+        """Returns the state as a JSON-serializable dict for the dashboard."""
         return asdict(self)
 
 
@@ -71,7 +71,7 @@ def _member(pod: Mapping[str, Any]) -> Member:
 
 
 async def _ask(session: aiohttp.ClientSession, member: Member, address: str) -> None:
-    """Adds what the member's metrics say; one that does not answer has none."""
+    """Scrapes the member's metrics into ``member``. Leaves it unchanged if the member does not respond."""
     try:
         async with session.get(f"http://{host_port(address, METRICS_PORT)}/metrics") as answer:
             text = await answer.text()
@@ -86,7 +86,7 @@ async def _ask(session: aiohttp.ClientSession, member: Member, address: str) -> 
 
 
 async def look(client: ApiClient, session: aiohttp.ClientSession) -> Cluster | None:
-    """The first cluster that there is, by its age. Raises ApiError."""
+    """Returns the state of the oldest RaftKVCluster, or None if there is no cluster. Raises ApiError."""
     clusters, _ = await client.list(CLUSTERS)
     if not clusters:
         return None

@@ -1,7 +1,7 @@
-"""The page's web server, on this machine only.
+"""The dashboard's web server, which listens only on the loopback interface.
 
-Whoever opens the page gets a secret with it, and the buttons send it back: no page of another site can press them. The
-host name is compared, too, since other names may be made to lead here.
+The page embeds a secret that the buttons send with each request, which prevents cross-site request forgery. The server
+also checks the Host header, because other DNS names could be pointed at this address (DNS rebinding).
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ _HTML = Path(__file__).parent / "index.html"
 
 
 class Page:
-    """``start`` serves it, ``stop`` ends it."""
+    """The dashboard server. Call ``start`` to serve and ``stop`` to shut down."""
 
     def __init__(self, kubeconfig: Path, disks: Disks) -> None:
         self._kubeconfig = kubeconfig
@@ -44,7 +44,7 @@ class Page:
         self._port = 0
 
     async def start(self, port: int) -> str:
-        """Its address. OSError: the port is taken."""
+        """Starts the server and returns its URL. Raises OSError if the port is in use."""
         app = web.Application(middlewares=[self._guard])
         app.add_routes([web.get("/", self._page), web.get("/live", self._live), web.post("/do/{what}", self._do)])
         runner = web.AppRunner(app, access_log=None, shutdown_timeout=0.1)
@@ -56,7 +56,7 @@ class Page:
         return f"http://{HOST}:{self._port}/"
 
     async def stop(self) -> None:
-        """Ends the load and the server."""
+        """Stops the load generator and the server."""
         await self._rest()
         await self._stack.aclose()
 
@@ -77,7 +77,7 @@ class Page:
         return web.Response(text=text, content_type="text/html", headers=headers)
 
     async def _live(self, request: web.Request) -> web.StreamResponse:
-        """States as server-sent events, for as long as the browser listens."""
+        """Streams the state as server-sent events until the browser disconnects."""
         if self._viewers >= MOST_VIEWERS:
             raise web.HTTPServiceUnavailable(text=f"{MOST_VIEWERS} pages are open already\n")
         answer = web.StreamResponse(headers={"Content-Type": "text/event-stream", "Cache-Control": "no-store"})
@@ -137,16 +137,17 @@ class Page:
         self._load.start(writing, cluster.address)
 
     async def _rest(self) -> None:
-        """Nobody looks: nothing is written, and no disk stays held up."""
+        """Stops polling and load generation and clears any disk stall. Called when no viewer remains."""
         self._disks.stall(on=False)
-        # Taken out first: who comes while it ends gets another one. And processes that were seen may be others' now.
+        # Clear the task before awaiting it, so that a viewer who connects meanwhile starts a new one. Also drop the
+        # observed state, because its PIDs may be reused by other processes.
         looking, self._looking, self._cluster = self._looking, None, None
         if looking is not None:
             looking.cancel()
             await asyncio.gather(looking, return_exceptions=True)
 
     async def _do(self, request: web.Request) -> web.Response:
-        if not self._viewers:  # else a disk would stay held up
+        if not self._viewers:  # Without a viewer, nothing would clear a disk stall.
             raise web.HTTPConflict(text="nobody looks at the page\n")
         what, members = request.match_info["what"], self._cluster.members if self._cluster else []
         if what == "kill":

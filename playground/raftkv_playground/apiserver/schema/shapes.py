@@ -44,8 +44,7 @@ class Shape:
     preserve: bool = False
     """Whether unknown keys are preserved instead of pruned."""
     present: dict[str, Any] = field(default_factory=dict)
-    """Fields that are always serialized, with their zero values. These are Go struct values and lists without
-    omitempty."""
+    """Fields that are always serialized (Go struct values and lists without omitempty), with their zero values."""
 
     def child(self, key: str) -> Shape | None:
         """Returns the shape of the map entry ``key``, or None if the key is unknown."""

@@ -1,6 +1,7 @@
-"""Python imports this by its name at the start of each pod's process: a disk that can be held up.
+"""Simulates a stalled disk. Python imports this ``sitecustomize`` module at the start of each pod's process.
 
-While the file that PLAYGROUND_DISK_STALL names is there, no flush of the log's files returns, as on a disk that hangs.
+While the file named by PLAYGROUND_DISK_STALL exists, ``os.fsync`` and ``os.fdatasync`` block. Syncs of the log files
+therefore hang, as they would on a stalled disk.
 """
 
 import os
@@ -13,7 +14,7 @@ _LOOK_SECONDS = 0.02
 
 def _held_up(flush: Callable[[Any], None], sign: str) -> Callable[[Any], None]:
     def wait_and_flush(descriptor: Any) -> None:
-        while os.path.exists(sign):  # noqa: PTH110  # every process of a pod imports this: pathlib would cost each 5 ms
+        while os.path.exists(sign):  # noqa: PTH110  # Importing pathlib would add 5 ms to every pod process start.
             time.sleep(_LOOK_SECONDS)
         flush(descriptor)
 
