@@ -1,7 +1,8 @@
-"""``parts.py FILE LAYER...``: writes an image's bill of materials in the CycloneDX format, which scanners read.
+"""``parts.py FILE LAYER...`` writes an image's software bill of materials in CycloneDX format, for scanners.
 
-It lists RaftKV, the Python packages in the layers, and the engine's crates. Debian's packages are in the image's own
-database, where scanners find them. ``pyproject.toml`` and ``Cargo.lock`` must be in the working directory.
+The file lists RaftKV, the Python packages in the layers, and the engine's crates. Debian packages are omitted, because
+scanners find them in the image's package database. ``pyproject.toml`` and ``Cargo.lock`` must be in the working
+directory.
 """
 
 from __future__ import annotations
@@ -28,18 +29,18 @@ def _part(kind: str, name: str, version: str) -> Component:
 
 
 def parts(layers: Sequence[str]) -> Iterator[Component]:
-    """RaftKV, the installed packages and the engine's crates."""
+    """Yields a component for RaftKV, for each installed Python package and for each third-party crate of the engine."""
     yield _part("pypi", "raftkv", tomllib.loads(PROJECT.read_text())["project"]["version"])
     folders = [str(found) for layer in layers for found in Path(layer).glob("opt/raftkv/lib/python3*/site-packages")]
     for found in distributions(path=folders):
         yield _part("pypi", found.metadata["Name"].lower().replace("_", "-"), found.version)
     for crate in tomllib.loads(CRATES.read_text())["package"]:
-        if "source" in crate:  # the others are our own
+        if "source" in crate:  # crates without a source belong to this repository
             yield _part("cargo", crate["name"], crate["version"])
 
 
 def main(target: str, *layers: str) -> None:
-    """Writes the list."""
+    """Writes the bill of materials to the file `target`."""
     whole = Component(type=ComponentType.APPLICATION, name="raftkv", bom_ref="raftkv")
     bom = Bom(components=parts(layers))
     bom.metadata.component = whole
