@@ -1,8 +1,8 @@
-"""Raft consensus as a pure state machine: no clock, no socket, no thread, no randomness that is not handed in.
+"""Raft consensus as a pure state machine, with no clock, socket or thread, and only injected randomness.
 
-`Raft` is the whole of it; `docs/internals/raft.md` is its manual: the contract with the caller step by step, the roles,
-the messages and the invariants. The sources are the Raft paper (Ongaro and Ousterhout 2014, "the paper" in comments),
-the dissertation (Ongaro 2014, "thesis"), and the project's durability (D) and membership (M) contracts.
+`Raft` is the entry point. `docs/internals/raft.md` describes the contract with the caller, the roles, the messages and
+the invariants. Comments cite the Raft paper (Ongaro and Ousterhout 2014, "the paper"), the dissertation (Ongaro 2014,
+"thesis"), and the project's durability (D) and membership (M) rules.
 """
 
 from .configuration import Configuration, ConfigurationChange, initial_configuration

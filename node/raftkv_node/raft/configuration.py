@@ -1,12 +1,12 @@
-"""Who takes part: the configuration, its encoding, and what a change makes of it (M7-M10).
+"""The cluster's membership configuration, its encoding, and the rules for changing it (M7-M10).
 
-A configuration is an immutable value and always complete: a CONFIG entry carries the whole result of a change, not the
-change. Replay, truncation and a member that starts in the middle of the log therefore never depend on what came before.
+A configuration is immutable and always complete. A CONFIG entry carries the full result of a change, not a delta.
+Replay, truncation and a member that starts in the middle of the log therefore never depend on earlier entries.
 
-Voter sets change by joint consensus (Raft, section 6): `enter` gives a joint configuration, whose decisions need
-majorities of `voters` (the new set) and of `voters_outgoing` (the old one); once that is committed the leader appends
-what `leave` gives. Members that lose their vote stay members until then; at `leave` they become learners or standbys if
-the change said so, or go to the removed set.
+Voter sets change by joint consensus (Raft, section 6). `Configuration.change` returns a joint configuration, in which
+decisions need a majority of both `voters` (the new set) and `voters_outgoing` (the old set). Once that is committed,
+the leader appends the result of `leave`. Members that lose their vote remain members until then. At `leave` they become
+learners or standbys, or move to the removed set, as the change specified.
 """
 
 from __future__ import annotations
@@ -40,14 +40,15 @@ def _no_members() -> Mapping[int, bytes]:
 
 @dataclass(frozen=True, slots=True)
 class ConfigurationChange:
-    """A wish, as one value. Whatever changes the voter set becomes a joint step, the rest a simple entry.
+    """A requested membership change. Changing the voter set uses joint consensus. Anything else takes one entry.
 
-    `voters`: the complete new voter set; all of them must be members already (M7: members come in as learners).
-    `demote_to_standby`: voters that lose their vote without being in `remove` become standbys, else learners.
-    `standbys`: learners for which there is no vacancy: they become standbys (M7).
+    `voters`: the complete new voter set. All must already be members, because members join as learners (M7).
+    `demote_to_standby`: if true, voters that lose their vote and are not in `remove` become standbys, not learners.
+    `standbys`: learners that become standbys because no voter position is free for them (M7).
     `add_learners`, `add_standbys`: new members and their attributes.
-    `remove`: ids to remove for ever; an id that was never a member is burned (M10).
-    `attributes`: new attributes of existing members. `settings`: new replicated consensus settings.
+    `remove`: ids to remove permanently. An id that was never a member also becomes unusable (M10).
+    `attributes`: new attributes of existing members.
+    `settings`: new replicated consensus settings.
     """
 
     voters: frozenset[int] | None = None
@@ -62,9 +63,12 @@ class ConfigurationChange:
 
 @dataclass(frozen=True, slots=True)
 class Configuration:
-    """The members and their roles. Every id with a role is a key of `members`, whose values (address, disk uuid, ...)
-    belong to the server. `removed` is never trimmed (M4). `settings` is opaque. The empty configuration is that of a
-    node that has not been contacted yet."""
+    """The cluster's members and their roles.
+
+    Every id with a role is a key of `members`. Its values (address, disk uuid, ...) are defined by the server.
+    `removed` is never trimmed (M4). `settings` is opaque to the core. A member that the cluster has not contacted yet
+    has the empty configuration.
+    """
 
     voters: frozenset[int] = _EMPTY
     voters_outgoing: frozenset[int] = _EMPTY
@@ -104,27 +108,27 @@ class Configuration:
 
     @property
     def joint(self) -> bool:
-        """Whether decisions need two majorities."""
+        """Whether this is a joint configuration, in which decisions need a majority of both voter sets."""
         return bool(self.voters_outgoing)
 
     @property
     def all_voters(self) -> frozenset[int]:
-        """Everyone whose vote counts in one of the sets."""
+        """The union of the new and the outgoing voters."""
         return self.voters | self.voters_outgoing if self.voters_outgoing else self.voters
 
     @property
     def ids(self) -> frozenset[int]:
-        """Everyone who receives the log."""
+        """The ids of all members that receive the log: voters, learners and standbys."""
         return self.all_voters | self.learners | self.standbys
 
     def is_voter(self, member: int) -> bool:
-        """Whether the member's vote counts."""
+        """Returns whether `member` is in the new or the outgoing voter set."""
         return member in self.voters or member in self.voters_outgoing
 
     def change(self, change: ConfigurationChange) -> Configuration:
-        """Return the configuration to append for a wish: the joint one if the voter set changes.
+        """Returns the configuration that results from `change`. The result is joint if the voter set changes.
 
-        Raises `ConfigurationError` if the wish is impossible or changes nothing.
+        Raises `ConfigurationError` if the change is invalid or has no effect.
         """
         if self.joint:
             raise ConfigurationError("a joint configuration is left before the next change")
@@ -179,7 +183,7 @@ class Configuration:
                 raise ConfigurationError("an id is made a voter and removed at once")
 
     def leave(self) -> Configuration:
-        """Return what follows a joint configuration: the new voters alone, the leaving ones demoted or removed."""
+        """Returns the configuration that ends joint consensus, with the outgoing voters demoted or removed."""
         if not self.joint:
             raise ConfigurationError("the configuration is not joint")
         gone = self.voters_outgoing - self.voters - self.learners_next - self.standbys_next
@@ -193,9 +197,9 @@ class Configuration:
         )
 
     def encode(self) -> bytes:
-        """Return the canonical bytes: version, the seven id sets sorted, members sorted by id, settings.
+        """Returns the canonical encoding: version, the seven sorted id sets, members sorted by id, settings.
 
-        All integers little-endian; sets and settings are prefixed by a 32-bit count, ids are 64-bit.
+        Integers are little-endian. Sets and settings are prefixed with a 32-bit count. Ids are 64-bit.
         """
         parts = [bytes((CONFIGURATION_VERSION,))]
         for name in _SETS:
@@ -210,9 +214,9 @@ class Configuration:
 
     @classmethod
     def decode(cls, data: bytes) -> Configuration:
-        """Parse what `encode` gave. Raises `ConfigurationError` for anything else.
+        """Parses the output of `encode`.
 
-        `ConfigurationTooNew`: it is of a later version.
+        Raises `ConfigurationTooNew` for a later format version, and `ConfigurationError` for any other invalid input.
         """
         reader = _Reader(data)
         version = reader.take(1)[0]
@@ -235,7 +239,7 @@ class Configuration:
 
 
 class _Reader:
-    """Bounds-checked reading of little-endian fields."""
+    """A bounds-checked reader of little-endian fields."""
 
     __slots__ = ("_data", "_offset")
 
@@ -270,6 +274,6 @@ class _Reader:
 
 
 def initial_configuration(members: Mapping[int, bytes] | Iterable[int], settings: bytes = b"") -> Configuration:
-    """Return the configuration of a new cluster in which every given member votes."""
+    """Returns the configuration of a new cluster in which every given member is a voter."""
     attributes = dict(members) if isinstance(members, Mapping) else dict.fromkeys(members, b"")
     return Configuration(voters=frozenset(attributes), members=attributes, settings=settings)

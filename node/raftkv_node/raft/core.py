@@ -1,19 +1,19 @@
-"""The state of one member, and the transitions that every part of the protocol shares.
+"""The Raft state of one member, and the transitions that all parts of the protocol share.
 
-`Raft` is built in layers, each a class of its own file that adds one concern to the one below:
+`Raft` is built in layers. Each layer is a class in its own file that adds one concern to the previous one:
 
     Core         state, log, configurations in the log, roles            core.py
     Replication  appends, heartbeats, acknowledgements, commit           replication.py
-    Snapshots    members that are too far behind, and installing          snapshots.py
+    Snapshots    sending snapshots to lagging members, installing them   snapshots.py
     Reading      ReadIndex and forwarding of reads                       reading.py
     Membership   configuration changes                                   membership.py
     Elections    pre-votes, votes, ticks, leadership transfer            elections.py
-    Raft         the public face: step, propose, ready, persisted        raft.py
+    Raft         the public API: step, propose, ready, persisted         raft.py
 
 A lower layer calls a higher one only through the methods that `Core` declares abstract.
 
-Decisions on which safety hangs are small methods (`_log_is_up_to_date`, `_may_commit`, `_own_match`, ...), so that each
-can be read, and broken on purpose in a test, by itself.
+Safety-critical decisions are small methods (`_log_is_up_to_date`, `_may_commit`, `_own_match`, ...), so that each can
+be reviewed on its own and a test can inject a bug into it.
 """
 
 from __future__ import annotations
@@ -34,13 +34,14 @@ from .types import CONFIG, LEADER, NO_MEMBER, Config, Entry, HardState, Role
 
 @dataclass(frozen=True, slots=True)
 class InitialState:
-    """What a member starts from: what its log and backend hold after recovery, all of it durable.
+    """The state that a member starts from: the durable contents of its log and backend after recovery.
 
-    `base_index`, `base_term`: the entry before the first of `entries`; (0, 0) at the log's start. Entries at or below
-    the base need not be in memory, but must be applied. `base_configuration` is the last at or below the base,
-    appended at `base_configuration_index`; CONFIG entries above are found in `entries`. A node that is to be a
-    cluster's first member starts with itself as the voter of `base_configuration` at index 0, one that joins with the
-    empty one.
+    `base_index` and `base_term` identify the entry before the first of `entries`. They are (0, 0) at the start of the
+    log. Entries at or below the base need not be in memory, but must be applied.
+
+    `base_configuration` is the last configuration at or below the base, and was appended at `base_configuration_index`.
+    Later CONFIG entries are in `entries`. The first member of a new cluster starts as the only voter of a
+    `base_configuration` at index 0. A joining member starts with the empty configuration.
     """
 
     hard_state: HardState = field(default_factory=HardState)
@@ -53,7 +54,7 @@ class InitialState:
 
 
 class Core(ABC):
-    """State and shared transitions; see the module's text."""
+    """The base layer of `Raft`: term, vote, role, log and configurations, and the transitions between roles."""
 
     def __init__(self, config: Config, initial: InitialState) -> None:
         hard_state = initial.hard_state
@@ -77,7 +78,7 @@ class Core(ABC):
         ]
         self._durable_term = self.term
         self._durable_vote = self.vote
-        # leader's
+        # State used only by a leader.
         self._progress: dict[int, Progress] = {}
         self._sent_to: list[int] = []
         self._tick = 0
@@ -87,7 +88,7 @@ class Core(ABC):
         self._transferee = NO_MEMBER
         self._transfer_elapsed = 0
         self._reads = LeaderReads()
-        # everyone's
+        # State used in every role.
         self._forwards_seen: dict[tuple[int, int], int] = {}
         self._forwards_term = 0
         self._last_led_term = self.term
@@ -98,7 +99,7 @@ class Core(ABC):
         self._incarnation = config.random(1, (1 << 63) - 1)
         self._forward_sequence = 0
         self._forwarded_reads = ForwardedReads(config.random(1, (1 << 63) - 1))
-        # output of the turn
+        # Output collected for the next Ready.
         self._messages: list[Message] = []
         self._messages_after: list[Message] = []
         self._read_states: list[ReadState] = []
@@ -111,7 +112,7 @@ class Core(ABC):
         self._flush_needed = False
         self._telling_commit = False
         self.eager = False
-        """Whether somebody waits here for what is committed (a client, a watcher); the caller sets it at any time."""
+        """Whether a client or watcher on this member is waiting for commits. The caller may set it at any time."""
         for entry in initial.entries:
             if entry.type == CONFIG and entry.index > initial.base_configuration_index:
                 self._configurations.append((entry.index, Configuration.decode(entry.data)))
@@ -123,27 +124,28 @@ class Core(ABC):
 
     @abstractmethod
     def _after_commit(self) -> None:
-        """The commit index of this leader has advanced."""
+        """Called on the leader after its commit index has advanced."""
 
     @abstractmethod
     def _after_match(self, member: int, progress: Progress) -> None:
-        """A member has acknowledged more."""
+        """Called on the leader after a member's match index has advanced."""
 
     # -- what the outside may see ----------------------------------------------------------------------------
 
     @property
     def configuration(self) -> Configuration:
-        """The configuration in force: the last in the log (M8)."""
+        """The active configuration, which is the last one in the log, committed or not (M8)."""
         return self._configurations[-1][1]
 
     @property
     def configuration_index(self) -> int:
-        """Index at which the configuration in force was appended."""
+        """The index at which the active configuration was appended."""
         return self._configurations[-1][0]
 
     @property
     def committed_configuration(self) -> tuple[int, Configuration]:
-        """(index, configuration) of the last one that is known to be committed: what M9's decisions are based on."""
+        """The (index, configuration) of the last configuration known to be committed. M9's decisions are based on
+        it."""
         return self._configurations[0]
 
     @property
@@ -163,7 +165,7 @@ class Core(ABC):
 
     @property
     def durable_index(self) -> int:
-        """Last index that no crash can take away here (D4). Backend commits never pass it (D14)."""
+        """The highest index that is durable on this member (D4). Backend commits never exceed it (D14)."""
         return self._log.durable
 
     @property
@@ -173,42 +175,42 @@ class Core(ABC):
 
     @property
     def window_bytes(self) -> int:
-        """Bytes of entries in memory; `compact` brings it down."""
+        """The size in bytes of the entries held in memory. `compact` reduces it."""
         return self._log.window_bytes
 
     @property
     def window_base_index(self) -> int:
-        """Entries up to here left the memory."""
+        """The highest index that is no longer held in memory."""
         return self._log.base_index
 
     @property
     def is_leader(self) -> bool:
-        """Whether this member leads, as far as it knows."""
+        """Whether this member believes that it is the leader."""
         return self.role is LEADER
 
     @property
     def transferee(self) -> int:
-        """The member that the lead is being handed to; 0 when no transfer runs."""
+        """The target of the leadership transfer in progress, or 0 if there is none."""
         return self._transferee
 
     def term_at(self, index: int) -> int:
-        """Term of an entry in memory or of the base; -1 when it is not there."""
+        """Returns the term at `index`, or -1 if the index is neither in memory nor the base of the window."""
         return self._log.term_at(index)
 
     # -- sending ---------------------------------------------------------------------------------------------
 
     def _send(self, message: Message) -> None:
-        """Send what promises nothing that is not durable."""
+        """Queues a message that can be sent immediately, because it does not depend on a pending write."""
         self._messages.append(message)
 
     def _send_after_persist(self, message: Message) -> None:
-        """Send once all that this member has decided so far is durable: votes, vote requests, acknowledgements."""
+        """Queues a message that is held until all earlier state is durable: a vote, vote request or acknowledgement."""
         self._messages_after.append(message)
 
     # -- roles -----------------------------------------------------------------------------------------------
 
     def _set_term(self, term: int) -> None:
-        """Enter a later term, in which no vote is given yet."""
+        """Advances to `term` and clears the vote. Does nothing if `term` is the current term."""
         if term < self.term:
             raise InvariantViolation(Invariant.TERM_MONOTONIC, f"from {self.term} to {term}")
         if term > self.term:
@@ -216,13 +218,13 @@ class Core(ABC):
             self.vote = NO_MEMBER
 
     def _set_vote(self, candidate: int) -> None:
-        """Give this term's vote."""
+        """Records this member's vote in the current term."""
         if self.vote not in (NO_MEMBER, candidate):
             raise InvariantViolation(Invariant.VOTE_ONCE, f"term {self.term}: {self.vote:x}, then {candidate:x}")
         self.vote = candidate
 
     def _set_leader(self, leader: int) -> None:
-        """Follow a leader of this term, or (0) know of none. Forwarded reads of another leader fail."""
+        """Records the leader of this term (0 if unknown). If the leader changes, pending forwarded reads fail."""
         if leader and self.leader_id and leader != self.leader_id:
             detail = f"term {self.term}: {self.leader_id:x} and {leader:x}"
             raise InvariantViolation(Invariant.ELECTION_SAFETY, detail)
@@ -234,7 +236,7 @@ class Core(ABC):
         self._read_failures.extend([ReadFailure(context, reason) for context in contexts])
 
     def _leave_role(self) -> None:
-        """Drop what belongs to the role that ends."""
+        """Resets all state that belongs to the current role, before a role change."""
         self._reset_election_timer()
         self._votes = {}
         self._transferee = NO_MEMBER
@@ -246,7 +248,7 @@ class Core(ABC):
         self._uncommitted_bytes = 0
 
     def _become_follower(self, term: int, leader: int) -> None:
-        """Follow `leader` (0: unknown) in `term`."""
+        """Becomes a follower of `leader` (0 if unknown) in `term`."""
         if term > self.term or self.role is LEADER:
             self._set_leader(NO_MEMBER)
         self._set_term(term)
@@ -255,25 +257,27 @@ class Core(ABC):
         self._set_leader(leader)
 
     def _reset_election_timer(self) -> None:
-        """Start waiting again, for a new random time."""
+        """Restarts the election timer with a new random timeout."""
         self._election_elapsed = 0
         ticks = self.config.election_ticks
         self._election_timeout = ticks + self.config.random(0, ticks - 1)
 
     def _promotable(self) -> bool:
-        """Whether this member may campaign: it votes in the configuration in force, or did in one since the last that
-        it knows to be committed.
+        """Returns whether this member may campaign.
 
-        The latter is for members that lose their vote by an entry which the remaining voters may lack: those cannot
-        win against the longer log, so somebody who has the entry must bring it to them. (Say 1, 2, 3 become 1, and 2
-        and 3 have the last entry: 1 needs a vote of theirs.) Votes count by the newest configuration all the same.
+        It may if it is a voter in the last configuration known to be committed, or in any later one.
+
+        The older configurations matter when a member loses its vote through an entry that the remaining voters may
+        lack. Those voters cannot win against its longer log, so a member that has the entry must replicate it to them.
+        For example, voters {1, 2, 3} change to {1} and only 2 and 3 have the last entry. Member 1 still needs a vote
+        from one of them. Votes are nevertheless counted against the newest configuration.
         """
         return any(configuration.is_voter(self.id) for _, configuration in self._configurations)
 
     # -- the log and the configurations in it ----------------------------------------------------------------
 
     def _append_to_log(self, entries: Sequence[Entry]) -> None:
-        """Append; a configuration among the entries is in force from now on (M8)."""
+        """Appends entries to the log. A configuration among them takes effect immediately (M8)."""
         self._log.append(entries)
         found = False
         for entry in entries:
@@ -290,7 +294,7 @@ class Core(ABC):
         self._configurations.append((index, configuration))
 
     def _truncate_log(self, first: int) -> None:
-        """Drop entries from `first` on; a configuration among them gives way to the one before it (M8)."""
+        """Deletes entries from `first` on. If that deletes a configuration, the previous one is active again (M8)."""
         if self.role is LEADER:
             raise InvariantViolation(Invariant.LEADER_APPEND_ONLY, f"truncation at {first} in term {self.term}")
         self._log.truncate(first)
@@ -299,13 +303,13 @@ class Core(ABC):
             self._set_members()
 
     def _trim_configurations(self) -> None:
-        """Forget configurations before the last committed one: no truncation can bring them back."""
+        """Drops configurations older than the last committed one, since no truncation can reactivate them."""
         committed = self._log.committed
         while len(self._configurations) > 1 and self._configurations[1][0] <= committed:
             del self._configurations[0]
 
     def _set_members(self) -> None:
-        """Adapt to the configuration in force: a leader follows the progress of exactly its members."""
+        """On a leader, updates progress tracking to cover exactly the members of the active configuration."""
         if self.role is not LEADER:
             return
         ids = self.configuration.ids | {self.id}
@@ -319,7 +323,7 @@ class Core(ABC):
             self._transferee = NO_MEMBER
 
     def _advance_commit(self, index: int) -> None:
-        """Move the commit index and what hangs on it at every member."""
+        """Advances the commit index and updates the state that depends on it, in any role."""
         log = self._log
         if self.role is LEADER:
             size = sum(entry.size_bytes for entry in log.slice(log.committed + 1, index, 1 << 62))
@@ -329,11 +333,14 @@ class Core(ABC):
             self._trim_configurations()
 
     def _own_term_committed(self) -> bool:
-        """Whether an entry of this leader's term is committed: only then it knows the commit index (section 8)."""
+        """Returns whether an entry of this leader's term is committed.
+
+        A new leader does not know the true commit index before then (section 8).
+        """
         return self._log.term_at(self._log.committed) == self.term
 
     def _refused(
         self, message: Message, kind: MessageType, index: int = 0, log_term: int = 0, match: int = 0
     ) -> Message:
-        """A negative answer in the own term."""
+        """Builds a rejection of `message` that carries this member's term."""
         return Message(kind, self.id, message.sender, self.term, index, log_term, match=match, flags=Flag.REJECT)

@@ -1,4 +1,7 @@
-"""Elections: time, pre-votes, votes, leases, transfer (Raft, 5.2 and 5.4.1; thesis 3.10, 4.2.3, 9.6)."""
+"""Elections: ticks, pre-votes, votes, leader leases and leadership transfer.
+
+See Raft, sections 5.2 and 5.4.1, and the thesis, sections 3.10, 4.2.3 and 9.6.
+"""
 
 from __future__ import annotations
 
@@ -11,12 +14,12 @@ from .types import LEADER, NO_MEMBER, EntryType, Role
 
 
 class Elections(Membership):
-    """Who leads."""
+    """The layer of `Raft` that implements leader election and leadership transfer."""
 
     # -- time ------------------------------------------------------------------------------------------------
 
     def tick(self) -> None:
-        """One unit of time has passed."""
+        """Advances the logical clock by one tick, which drives heartbeats and election timeouts."""
         self._tick += 1
         if self.role is LEADER:
             self._tick_leader()
@@ -39,7 +42,10 @@ class Elections(Membership):
             self._send_heartbeats()
 
     def _quorum_answers(self) -> bool:
-        """Whether a quorum has answered within an election timeout (a new leader gets one to be answered)."""
+        """Returns whether a quorum has responded within the last election timeout.
+
+        Always returns True during a new leader's first election timeout.
+        """
         if self._tick - self._leading_since < self.config.election_ticks:
             return True
         live = self._live_members()
@@ -47,7 +53,7 @@ class Elections(Membership):
         return has_majority(configuration.voters, live) and has_majority(configuration.voters_outgoing, live)
 
     def _in_lease(self) -> bool:
-        """Whether this member heard a leader so recently that nobody should be elected (thesis 4.2.3)."""
+        """Returns whether a leader was heard so recently that vote requests should be ignored (thesis 4.2.3)."""
         if not self.config.check_quorum or self.leader_id == NO_MEMBER:
             return False
         return self.role is LEADER or self._election_elapsed < self.config.election_ticks
@@ -55,7 +61,10 @@ class Elections(Membership):
     # -- campaigning -----------------------------------------------------------------------------------------
 
     def campaign(self) -> None:
-        """Try to become leader now, as after an election timeout. Nothing happens if this member may not, or leads."""
+        """Starts an election now, as if the election timeout had expired.
+
+        Does nothing if this member is the leader or may not campaign.
+        """
         if self.role is not LEADER and self._promotable():
             self._campaign_first()
 
@@ -66,7 +75,7 @@ class Elections(Membership):
             self._campaign_vote(force=False)
 
     def _campaign_pre_vote(self) -> None:
-        """Ask who would vote for this member. Promises nothing and changes no term."""
+        """Starts a pre-vote, which asks the voters whether they would elect this member. No term or vote changes."""
         self._set_leader(NO_MEMBER)
         self._leave_role()
         self.role = Role.PRE_CANDIDATE
@@ -74,7 +83,7 @@ class Elections(Membership):
         self._record_vote(self.id, True)
 
     def _campaign_vote(self, force: bool) -> None:
-        """Stand for the next term. The own vote counts when it is durable (`_vote_durable`)."""
+        """Becomes a candidate in the next term. Its own vote counts only once it is durable (`_vote_durable`)."""
         self._set_leader(NO_MEMBER)
         self._leave_role()
         self.role = Role.CANDIDATE
@@ -89,13 +98,13 @@ class Elections(Membership):
             send(Message(kind, self.id, member, term, index, log_term, flags=flags))
 
     def _vote_durable(self, term: int, vote: int) -> None:
-        """(term, vote) is durable: a candidate's own vote counts from now on."""
+        """Records that (term, vote) is durable, and counts a candidate's vote for itself."""
         self._durable_term, self._durable_vote = term, vote
         if self.role is Role.CANDIDATE and term == self.term and vote == self.id and self.id not in self._votes:
             self._record_vote(self.id, True)
 
     def _record_vote(self, voter: int, granted: bool) -> None:
-        """Count a vote and act on the result."""
+        """Counts a vote, and changes role if the election is now won or lost."""
         self._votes.setdefault(voter, granted)
         configuration = self.configuration
         result = joint_count_votes(configuration.voters, configuration.voters_outgoing, self._votes)
@@ -107,7 +116,10 @@ class Elections(Membership):
             self._become_follower(self.term, NO_MEMBER)
 
     def _become_leader(self) -> None:
-        """Lead this term: nothing is known of the others, and an empty entry makes the commit index known."""
+        """Becomes the leader of this term, resets all progress, and appends an empty entry.
+
+        Committing the empty entry establishes the commit index.
+        """
         won = self.role is Role.CANDIDATE and (self._durable_term, self._durable_vote) == (self.term, self.id)
         invariant(
             Invariant.ELECTION_SAFETY, won, f"leader of term {self.term} as {self.role.name} without a durable vote"
@@ -131,10 +143,11 @@ class Elections(Membership):
     # -- voting ----------------------------------------------------------------------------------------------
 
     def _handle_vote_request(self, message: Message) -> None:
-        """Answer a vote or pre-vote of this term (a pre-vote's: of a later one, which is not entered).
+        """Responds to a vote request for this term, or to a pre-vote request for a later term without entering it.
 
-        Learners and standbys answer, too: one that was made a voter may not know it yet, and must not block the quorum.
-        The candidate counts voters only. For the same reason an unknown candidate is judged like any other (M4).
+        Learners and standbys also respond. A member may have been promoted without knowing it yet, and must not block
+        the quorum. The candidate counts only the votes of voters. For the same reason, an unknown candidate is treated
+        like any other (M4).
         """
         pre = message.type == MessageType.PRE_VOTE
         kind = MessageType.PRE_VOTE_RESPONSE if pre else MessageType.VOTE_RESPONSE
@@ -148,13 +161,13 @@ class Elections(Membership):
             self._send_after_persist(Message(kind, self.id, message.sender, message.term))
 
     def _may_vote_for(self, message: Message) -> bool:
-        """Whether this term's vote is free for the candidate, or is its already."""
+        """Returns whether this member can still vote for the sender in the requested term, or already has."""
         if message.type == MessageType.PRE_VOTE and message.term > self.term:
             return True
         return self.vote == message.sender or (self.vote == NO_MEMBER and self.leader_id == NO_MEMBER)
 
     def _log_is_up_to_date(self, log_term: int, index: int) -> bool:
-        """Whether a log that ends at (log_term, index) is at least as complete as this one (section 5.4.1)."""
+        """Returns whether a log ending at (log_term, index) is at least as up to date as the local log (5.4.1)."""
         return (log_term, index) >= (self._log.last_term, self._log.last_index)
 
     def _handle_vote_response(self, message: Message) -> None:
@@ -165,10 +178,11 @@ class Elections(Membership):
     # -- leadership transfer ---------------------------------------------------------------------------------
 
     def transfer_leader(self, target: int) -> bool:
-        """Start to move the lead to a voter: proposals wait until it leads, or an election timeout has passed.
+        """Starts a leadership transfer to the voter `target`.
 
-        Returns whether a transfer to the target is under way (False: this member does not lead, or the target is
-        itself or no voter).
+        Proposals are paused until the target is the leader or an election timeout has passed. Returns True if a
+        transfer to the target is in progress. Returns False if this member is not the leader, or if the target is this
+        member or is not a voter.
         """
         if self.role is not LEADER or target == self.id or target not in self.configuration.voters:
             return False
@@ -182,7 +196,7 @@ class Elections(Membership):
         return True
 
     def _finish_transfer(self, member: int, progress: Progress) -> bool:
-        """Tell the target to campaign as soon as it has the whole log."""
+        """Sends TIMEOUT_NOW if `member` is the transfer target and has the whole log. Returns whether it was sent."""
         if member != self._transferee or progress.match < self._log.last_index:
             return False
         self._send(Message(MessageType.TIMEOUT_NOW, self.id, member, self.term))
@@ -192,6 +206,6 @@ class Elections(Membership):
         self._finish_transfer(member, progress)
 
     def _handle_timeout_now(self, _message: Message) -> None:
-        """The leader wants this member to take over: no pre-vote, and others' leases do not count."""
+        """Campaigns immediately at the leader's request, skipping the pre-vote and overriding leader leases."""
         if self._promotable():
             self._campaign_vote(force=True)

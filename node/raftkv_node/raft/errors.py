@@ -6,11 +6,11 @@ from enum import IntEnum
 
 
 class RaftError(Exception):
-    """Base of the errors below (an `InvariantViolation` is not one: nothing can handle it)."""
+    """Base class of the core's recoverable errors. `InvariantViolation` is fatal and is not a subclass."""
 
 
 class ProposalReason(IntEnum):
-    """Why a proposal was refused. The numbers travel in PROPOSE_REJECTED messages: append, never renumber."""
+    """The reason why a proposal was rejected. The values are sent in PROPOSE_REJECTED: never renumber them."""
 
     NOT_LEADER = 1
     NO_LEADER = 2
@@ -25,7 +25,7 @@ class ProposalReason(IntEnum):
 
 
 class ProposalError(RaftError):
-    """A proposal was refused and is certainly not in the log: the client may retry it safely."""
+    """A proposal was rejected and is definitely not in the log, so the client can safely retry it."""
 
     def __init__(self, reason: ProposalReason, detail: str) -> None:
         super().__init__(detail)
@@ -34,7 +34,7 @@ class ProposalError(RaftError):
 
 
 class NotLeaderError(ProposalError):
-    """This member does not lead. `leader_id` is the one that does, or 0 when none is known."""
+    """This member is not the leader. `leader_id` is the current leader, or 0 if unknown."""
 
     def __init__(self, leader_id: int) -> None:
         known = f"member {leader_id:x} leads" if leader_id else "no leader is known"
@@ -43,11 +43,11 @@ class NotLeaderError(ProposalError):
 
 
 class ProposalPausedError(ProposalError):
-    """The leader takes no proposal at the moment: a transfer runs, or too much is uncommitted."""
+    """The leader temporarily rejects proposals: a leadership transfer is running, or too many bytes are uncommitted."""
 
 
 class ChangeRefusedError(ProposalError):
-    """A configuration change was refused by M8 or M9, or makes no sense; `reason` says which."""
+    """A configuration change violates M8 or M9, or is invalid. `reason` identifies the cause."""
 
 
 class ConfigurationError(RaftError):
@@ -55,17 +55,17 @@ class ConfigurationError(RaftError):
 
 
 class ConfigurationTooNew(ConfigurationError):
-    """A configuration is of a later version: a newer release wrote it, and can read it."""
+    """A configuration has a later format version, which only a newer release can read."""
 
 
 class MessageError(RaftError):
-    """Bytes are not a message of this protocol version."""
+    """The input is not a valid message of this protocol version."""
 
 
 class LostLogError(RaftError):
-    """M15, *proven lost*: the leader holds a durable acknowledgement of this member for entries it does not have.
+    """This member has lost entries that it acknowledged to the leader as durable (M15, *proven lost*).
 
-    The member must never vote or acknowledge again; the node exits with the code of *proven lost*.
+    The member must never vote or acknowledge again. The process exits with the *proven lost* exit code.
     """
 
     def __init__(self, leader_id: int, term: int, match: int, durable_index: int) -> None:

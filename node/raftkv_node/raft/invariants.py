@@ -1,9 +1,10 @@
-"""The invariants of the consensus core, by name, and the one function that asserts them.
+"""The named invariants of the consensus core, and the function that checks them.
 
-The names are those of the Raft paper (figure 3 and section 5) and of this project's durability and membership
-contracts; `docs/internals/raft.md` explains each, the simulator checks the global ones under the same names. An
-invariant that does not hold means a bug or lost data: the node must stop before it tells anyone anything, so the check
-is an ordinary `if` (python -O strips `assert`, and these must never be stripped).
+The names come from the Raft paper (figure 3 and section 5) and from this project's durability and membership rules.
+`docs/internals/raft.md` explains each one. The simulator checks the cluster-wide invariants under the same names.
+
+A violation means a bug or data loss, and the member must stop before it sends anything else. The check is therefore an
+ordinary `if`, because `python -O` strips `assert`.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from enum import Enum
 
 
 class Invariant(Enum):
-    """Names of what must always hold; the value is the sentence that a person reads when it does not."""
+    """The invariants by name. Each value is the description that is reported on a violation."""
 
     ELECTION_SAFETY = "at most one leader is elected in a term"
     TERM_MONOTONIC = "the term of a member never goes back"
@@ -38,7 +39,7 @@ class Invariant(Enum):
 
 
 class InvariantViolation(Exception):
-    """An invariant does not hold. The node must stop: what it would say next cannot be trusted."""
+    """An invariant is violated. The member must stop, because its further output cannot be trusted."""
 
     def __init__(self, name: Invariant, detail: str) -> None:
         super().__init__(f"{name.name}: {name.value} ({detail})")
@@ -47,6 +48,6 @@ class InvariantViolation(Exception):
 
 
 def invariant(name: Invariant, condition: bool, detail: str = "") -> None:
-    """Raise `InvariantViolation` unless the condition holds. Hot paths test first and call only to raise."""
+    """Raises `InvariantViolation` unless `condition` is true. Hot paths test inline to avoid the call."""
     if not condition:
         raise InvariantViolation(name, detail)

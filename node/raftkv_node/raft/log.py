@@ -1,16 +1,17 @@
-"""The log as the core sees it: a window of entries in memory above a base, and four marks that only the core moves.
+"""The core's view of the log: an in-memory window of entries above a base, and the indexes that track progress.
 
-    base            emitted   last         committed: known to be on a quorum
-      |  e  e  e  e  e  |  e  e  |         applying:  handed out to be applied, applied: reported back
-      (index, term)   handed to be persisted; durable <= emitted
+    base            emitted   last         committed: known to be stored on a quorum
+      |  e  e  e  e  e  |  e  e  |         applying:  passed to the caller to apply; applied: reported as applied
+      (index, term)   passed to the caller to persist; durable <= emitted
 
-Entries at or below the base are on disk; what a slow member needs of them is fetched by the caller.
+Only the core advances these indexes. Entries at or below the base are on disk. The caller fetches them when a slow
+member needs them.
 
-`durable` is the own match index of D4 and needs care when a suffix is overwritten while writes are under way (the
-append-ABA case: an entry that was written, overwritten and written again with the same term and index; when the first
-write completes, the second has yet to take it away). The rule here: an index counts as durable only if no write that is
-still under way, or yet to be handed out, starts at or below it. Then whatever prefix of the writes a crash leaves, the
-entry is there.
+`durable` is the leader's own match index (D4). It needs care when a suffix is overwritten while writes are in flight.
+In the append-ABA case an entry is written, overwritten, and written again with the same term and index. When the first
+write completes, the second is still going to remove the entry. An index therefore counts as durable only if no write
+that is in flight, or not yet emitted, starts at or below it. The entry then survives a crash after any prefix of the
+writes.
 """
 
 from __future__ import annotations
@@ -26,13 +27,13 @@ from .messages import EntryBlock
 from .types import Entry
 
 UNKNOWN_TERM: Final = -1
-"""The term of an index that is outside the window: equal to no term."""
+"""The term reported for an index outside the window. It never equals a real term."""
 
 
 @final
 @mypyc_attr(acyclic=True)
 class PendingWrite:
-    """A Ready whose persistence has not been reported. first = 0: it had no entries."""
+    """The write of a Ready that has not been reported as durable yet. `first` is 0 if it has no entries."""
 
     __slots__ = ("first", "last", "last_term", "number", "term", "vote")
 
@@ -45,12 +46,12 @@ class PendingWrite:
         self.vote: Final = vote
 
     def without_entries(self) -> PendingWrite:
-        """Of what it asked for, term and vote alone."""
+        """Returns a copy that keeps only the number, term and vote."""
         return PendingWrite(self.number, 0, 0, 0, self.term, self.vote)
 
 
 class EntryLog:
-    """Entries (base_index, last_index] in memory; see the module's text."""
+    """The in-memory entries (base_index, last_index], with the committed, applied, emitted and durable indexes."""
 
     __slots__ = (
         "_block",
@@ -92,21 +93,21 @@ class EntryLog:
         return self._entries[-1].term if self._entries else self.base_term
 
     def term_at(self, index: int) -> int:
-        """Term of the entry at `index`, or UNKNOWN_TERM outside the window (the base's term is known)."""
+        """Returns the term at `index`, or UNKNOWN_TERM outside the window. The term of the base is known."""
         position = index - self.base_index - 1
         if 0 <= position < len(self._entries):
             return self._entries[position].term
         return self.base_term if position == -1 else UNKNOWN_TERM
 
     def entry(self, index: int) -> Entry:
-        """The entry at an index inside the window."""
+        """Returns the entry at `index`, which must be inside the window."""
         position = index - self.base_index - 1
         if position < 0:
             raise IndexError(f"index {index} is below the window")
         return self._entries[position]
 
     def append(self, entries: Sequence[Entry]) -> None:
-        """Add entries after the last one."""
+        """Appends entries, which must directly follow the last entry."""
         index, term = self.last_index, self.last_term
         size = 0
         for entry in entries:
@@ -122,7 +123,7 @@ class EntryLog:
         self.window_bytes += size
 
     def truncate(self, first: int) -> None:
-        """Drop the entries from `first` on."""
+        """Deletes the entries from `first` on."""
         if first <= self.committed:
             raise InvariantViolation(Invariant.LEADER_COMPLETENESS, f"truncation at {first}, commit {self.committed}")
         position = first - self.base_index - 1
@@ -134,7 +135,7 @@ class EntryLog:
         self._block = None
 
     def compact(self, index: int) -> int:
-        """Forget entries up to `index`, which must be applied and durable; returns the new base index."""
+        """Drops entries up to `index` from memory and returns the new base index. They must be applied and durable."""
         if index <= self.base_index:
             return self.base_index
         detail = f"compact({index}) with applied {self.applied}, durable {self.durable}"
@@ -147,10 +148,11 @@ class EntryLog:
         return index
 
     def restore(self, index: int, term: int) -> None:
-        """Replace the whole log by a snapshot of all up to (term, index), which lies above the commit index.
+        """Replaces the whole log with a snapshot at (term, index), which must be above the commit index.
 
-        What was durable stays so: until the replacement is written a crash finds the old entries, afterwards the
-        snapshot. Writes under way say nothing about the new log.
+        Indexes that were durable remain durable: a crash recovers the old entries until the replacement is written, and
+        the snapshot afterwards. Writes that are still in flight no longer advance `durable`, since they belong to the
+        old log.
         """
         if index <= self.committed:
             raise InvariantViolation(Invariant.SNAPSHOT_ABOVE_COMMIT, f"{index}, commit {self.committed}")
@@ -164,7 +166,10 @@ class EntryLog:
         self.durable = min(self.durable, index)
 
     def block(self, first: int, max_bytes: int) -> EntryBlock:
-        """Entries from `first` on up to `max_bytes` (at least one); the same object when asked for the same again."""
+        """Returns the entries from `first` on, limited to `max_bytes` but at least one.
+
+        The last result is cached, so a repeated request returns the same object.
+        """
         last = self.last_index
         if self._block is not None and self._block_key == (first, last):
             return self._block
@@ -173,7 +178,7 @@ class EntryLog:
         return block
 
     def slice(self, first: int, last: int, max_bytes: int) -> list[Entry]:
-        """Entries first..last, cut off at `max_bytes`, but not before the first entry."""
+        """Returns entries `first` to `last` inclusive, limited to `max_bytes`. The first entry is always included."""
         start = first - self.base_index - 1
         if start < 0:
             raise IndexError(f"index {first} is below the window")
@@ -188,14 +193,14 @@ class EntryLog:
         return entries
 
     def commit_to(self, index: int) -> None:
-        """Advance the commit index."""
+        """Advances the commit index."""
         if not self.committed <= index <= self.last_index:
             detail = f"from {self.committed} to {index}, last {self.last_index}"
             raise InvariantViolation(Invariant.COMMIT_MONOTONIC, detail)
         self.committed = index
 
     def find_conflict(self, entries: Sequence[Entry]) -> int:
-        """Position of the first of `entries` that is not in the log; len(entries) if all are."""
+        """Returns the position in `entries` of the first entry that is not in the log, or len(entries) if all are."""
         if entries and entries[0].index > self.last_index:
             return 0
         for position, entry in enumerate(entries):
@@ -204,8 +209,11 @@ class EntryLog:
         return len(entries)
 
     def last_at_or_below(self, index: int, term: int) -> tuple[int, int]:
-        """The last (index, term) of this log at or below `index` whose term is at most `term`: two logs that differ
-        above may agree there, and cannot agree between. A term below the window is UNKNOWN_TERM."""
+        """Returns the last (index, term) in this log with an index at most `index` and a term at most `term`.
+
+        This is the highest position at which the log can match another log that has `term` at `index`. The returned
+        term is UNKNOWN_TERM if the position is below the window.
+        """
         index = min(index, self.last_index)
         while (known := self.term_at(index)) != UNKNOWN_TERM and known > term:
             index -= 1
@@ -214,7 +222,7 @@ class EntryLog:
     # -- persistence -----------------------------------------------------------------------------------------
 
     def take_unemitted(self) -> list[Entry]:
-        """Entries that were not handed out yet; they count as handed out from now on."""
+        """Returns the entries not yet passed to the caller for persistence, and marks them as emitted."""
         entries = self._entries[self.emitted - self.base_index :]
         self.emitted = self.last_index
         return entries
@@ -222,7 +230,10 @@ class EntryLog:
     def write_started(
         self, number: int, entries: Sequence[Entry], term: int, vote: int, restored: tuple[int, int] | None = None
     ) -> None:
-        """Remember what the Ready `number` asked to persist; `restored`: (index, term) of a snapshot before that."""
+        """Records the write that Ready `number` requests.
+
+        `restored` is the (index, term) of a snapshot that is written before the entries.
+        """
         first, last, last_term = (entries[0].index, entries[-1].index, entries[-1].term) if entries else (0, 0, 0)
         if restored is not None:
             first, last, last_term = (restored[0], last, last_term) if entries else (restored[0], *restored)
@@ -230,11 +241,14 @@ class EntryLog:
 
     @property
     def writes_pending(self) -> bool:
-        """Whether something handed out is not known to be durable."""
+        """Whether any emitted write has not yet been reported as durable."""
         return bool(self._pending)
 
     def writes_completed(self, number: int) -> PendingWrite | None:
-        """Everything up to the Ready `number` is durable. Moves `durable`; returns the last write that completed."""
+        """Marks the writes of all Readys up to `number` as complete, and advances `durable`.
+
+        Returns the last write that completed, or None if there was none.
+        """
         completed: PendingWrite | None = None
         with_entries: PendingWrite | None = None
         while self._pending and self._pending[0].number <= number:
@@ -245,7 +259,7 @@ class EntryLog:
         return completed
 
     def _advance_durable(self, write: PendingWrite) -> None:
-        """Count a completed write as far as nothing still under way, or yet to be handed out, can take it back."""
+        """Advances `durable` over the part of a completed write that no pending or future write will overwrite."""
         reach = min(write.last, self.emitted)
         for pending in self._pending:
             if pending.first:
@@ -259,7 +273,7 @@ class EntryLog:
     # -- application -----------------------------------------------------------------------------------------
 
     def take_committed(self, limit: int, max_bytes: int) -> list[Entry]:
-        """Committed entries to apply next, up to index `limit` and `max_bytes`."""
+        """Returns the next committed entries to apply, up to index `limit` and `max_bytes`, and marks them as taken."""
         last = min(self.committed, limit)
         if last <= self.applying:
             return []
@@ -268,7 +282,7 @@ class EntryLog:
         return entries
 
     def applied_to(self, index: int) -> None:
-        """The caller has applied everything up to `index`."""
+        """Records that the caller has applied all entries up to `index`."""
         if not self.applied <= index <= self.applying:
             detail = f"applied {index} after {self.applied}, handed out {self.applying}"
             raise InvariantViolation(Invariant.STATE_MACHINE_SAFETY, detail)

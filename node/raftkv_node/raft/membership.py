@@ -1,4 +1,4 @@
-"""Configuration changes by M8 and M9: joint consensus for voters, simple entries for the rest, one at a time."""
+"""Configuration changes, one at a time (M8, M9). Voter changes use joint consensus, and others a single entry."""
 
 from __future__ import annotations
 
@@ -14,14 +14,15 @@ from .types import LEADER, NO_MEMBER, EntryType, ProposalRef
 
 
 class Membership(Reading):
-    """Changing who takes part."""
+    """The layer of `Raft` that implements configuration changes."""
 
     def propose_configuration(self, change: ConfigurationChange, decided_at_index: int) -> ProposalRef:
-        """Append a configuration change that was decided on the committed configuration at `decided_at_index`.
+        """Appends a configuration change that the caller based on the committed configuration at `decided_at_index`.
 
-        A change of the voter set enters a joint configuration; this leader leaves it by itself once it is committed.
-        Raises `NotLeaderError`, `ProposalPausedError` (a transfer runs) or `ChangeRefusedError`: CHANGE_IN_FLIGHT,
-        NO_OWN_TERM_COMMIT, STALE_CONFIGURATION, DEAD_QUORUM, INVALID_CHANGE.
+        A change of the voter set enters a joint configuration. The leader leaves it automatically once it is committed.
+
+        Raises `NotLeaderError`, `ProposalPausedError` (during a leadership transfer), or `ChangeRefusedError` with the
+        reason CHANGE_IN_FLIGHT, NO_OWN_TERM_COMMIT, STALE_CONFIGURATION, DEAD_QUORUM or INVALID_CHANGE.
         """
         if self.role is not LEADER:
             raise NotLeaderError(self.leader_id)
@@ -51,19 +52,22 @@ class Membership(Reading):
         return self._append_change(target)
 
     def _change_has_own_term(self) -> bool:
-        """M8: no change before an entry of the leader's own term is committed."""
+        """Returns whether an entry of the leader's term is committed, which M8 requires before any change."""
         return self._own_term_committed()
 
     def _change_in_flight(self) -> bool:
-        """M8: whether the last change is not committed, or half done."""
+        """Returns whether the last configuration is uncommitted or still joint (M8)."""
         return self.configuration_index > self._log.committed or self.configuration.joint
 
     def _new_quorum_lives(self, voters: Collection[int]) -> bool:
-        """M9: whether a quorum of the new voters has answered within the last election timeout (the leader has)."""
+        """Returns whether a quorum of the new voters has responded within the last election timeout (M9).
+
+        The leader counts as having responded.
+        """
         return has_majority(voters, self._live_members())
 
     def _live_members(self) -> set[int]:
-        """Members that have answered within the last election timeout, and the leader itself."""
+        """Returns the leader itself and the members that have responded within the last election timeout."""
         since = self._tick - self.config.election_ticks
         live = {member for member, progress in self._progress.items() if progress.answered_tick >= since}
         live.add(self.id)
@@ -76,7 +80,10 @@ class Membership(Reading):
         return self._append_as_leader(EntryType.CONFIG, target.encode())
 
     def _after_commit(self) -> None:
-        """A leader's commit has advanced: reads may go, a joint configuration is left, a removed leader steps down."""
+        """Handles a commit on the leader: releases waiting reads, leaves a joint configuration, or steps down.
+
+        The leader steps down if the committed configuration no longer lists it as a voter.
+        """
         if self._reads.unsealed:
             self._flush_needed = True
         if not self._own_term_committed() or self.configuration_index > self._log.committed:
@@ -87,7 +94,7 @@ class Membership(Reading):
             self._resign()
 
     def _resign(self) -> None:
-        """The removal of this leader is committed: hand the lead to the member that has most, and step down."""
+        """Transfers leadership to the most up-to-date voter and steps down, once this leader's removal is committed."""
         heirs = [
             (self._progress[member].match, -member) for member in self.configuration.voters if member in self._progress
         ]

@@ -1,10 +1,10 @@
-"""Messages between members, and their bytes.
+"""Raft messages between members, and their wire encoding.
 
-One message type carries every field; the table in `docs/internals/raft.md` says what each type uses them for. The
-encoding is a fixed header followed by opaque data and the entries, little-endian, with a version (D16). Decoding checks
-every length and relation before it trusts it and raises `MessageError` only.
+One `Message` class has the fields of all message types. The table in `docs/internals/raft.md` lists how each type uses
+them. The encoding is little-endian and versioned (D16): a fixed header, opaque data, then the entries. Decoding
+validates every length and relation before using it, and raises only `MessageError`.
 
-The entries of an append are an `EntryBlock`: several peers mostly get the same range, so its bytes are made once.
+The entries of an append are an `EntryBlock`. Peers usually receive the same range, so it is encoded only once.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ MESSAGE_VERSION: Final = 1
 
 
 class MessageType(IntEnum):
-    """Message types. The numbers travel: append, never renumber."""
+    """Message types. The values are part of the wire format: add new ones at the end and never renumber."""
 
     PRE_VOTE = 1
     PRE_VOTE_RESPONSE = 2
@@ -46,16 +46,16 @@ class Flag(IntEnum):
     """Bits of `Message.flags`."""
 
     REJECT = 1
-    """A response says no."""
+    """The response is a rejection."""
     QUIET = 2
-    """An append that only carries the commit index: success needs no answer, a gap does."""
+    """The append carries only the commit index. The receiver responds only if it detects a gap."""
     FORCE = 4
-    """A vote request of a leadership transfer: the receiver's leader knows, so the lease does not count."""
+    """The vote request is part of a leadership transfer. The leader initiated it, so its lease is ignored."""
     EAGER = 8
-    """An acknowledgement of a member at which somebody waits for what is committed."""
+    """The acknowledging member has a client or watcher that is waiting for commits."""
 
 
-# For comparisons, as in types.py.
+# Plain constants, because looking up an enum member on every comparison is slow.
 APPEND: Final = int(MessageType.APPEND)
 APPEND_RESPONSE: Final = int(MessageType.APPEND_RESPONSE)
 VOTE_RESPONSE: Final = int(MessageType.VOTE_RESPONSE)
@@ -68,7 +68,7 @@ _KNOWN_FLAGS: Final = int(Flag.REJECT | Flag.QUIET | Flag.FORCE | Flag.EAGER)
 @final
 @mypyc_attr(acyclic=True)
 class EntryBlock:
-    """A contiguous run of entries, and their encoding, made at the first need and shared by all that send it."""
+    """A contiguous range of entries. Its encoding is computed on first use and shared by all messages that carry it."""
 
     __slots__ = ("_encoded", "items", "size_bytes")
 
@@ -79,7 +79,7 @@ class EntryBlock:
 
     @property
     def encoded(self) -> bytes:
-        """The entries' bytes: for each a header (term, type, length) and its data; indexes follow from the message."""
+        """The encoded entries, each a header (term, type, length) and its data. Indexes are implied by the message."""
         if self._encoded is None:
             parts: list[bytes] = []
             for entry in self.items:
@@ -110,13 +110,17 @@ NO_ENTRIES: Final = EntryBlock()
 @final
 @mypyc_attr(acyclic=True)
 class Message(Value):
-    """A message. `term` is the sender's term (for pre-votes the term it would campaign in).
+    """A Raft message. The meaning of most fields depends on the message type.
 
-    `index`, `log_term`: an append's previous entry, a vote request's last entry, an acknowledged or rejected index.
-    `match`: M15 in appends and heartbeats; the hint of a rejected append. `sequence`: number of a read round, a read,
-    or a forwarded proposal (`log_term` is then the sender's incarnation).
-    `reason`: a `ProposalReason`. `data`: a forwarded proposal, or a piece of a snapshot (`index`, `log_term`: the last
-    entry in it; `sequence`: the transfer). `context`: the caller's: for a rejection, or where the piece belongs.
+    - `term`: the sender's term. In a pre-vote, the term in which the sender would campaign.
+    - `index`, `log_term`: the entry before an append, a candidate's last entry, a snapshot's last entry, or the
+      acknowledged or rejected index. In a forwarded proposal, `log_term` is the sender's incarnation.
+    - `match`: in appends and heartbeats, the leader's match index for the receiver (M15). In a rejected append, the
+      hint.
+    - `sequence`: the number of a read round, a forwarded read, a forwarded proposal or a snapshot transfer.
+    - `reason`: a `ProposalReason`.
+    - `data`: a forwarded proposal, or a chunk of a snapshot.
+    - `context`: defined by the caller. It identifies a rejected proposal, or the position of a snapshot chunk.
     """
 
     __slots__ = (
@@ -170,7 +174,7 @@ class Message(Value):
 
     @property
     def reject(self) -> bool:
-        """Whether the response says no."""
+        """Whether this response is a rejection."""
         return bool(self.flags & REJECT)
 
     def fields(self) -> tuple[object, ...]:
@@ -205,15 +209,17 @@ _MAX_INDEX: Final = (1 << 64) - 1
 
 
 def encode_message(message: Message) -> bytes:
-    """Return the message's bytes: header (version, type, flags, reason, eight 64-bit fields, three lengths), context,
-    data, entries."""
+    """Returns the encoded message: header, context, data, entries.
+
+    The header holds the version, type, flags, reason, eight 64-bit fields and three lengths.
+    """
     parts: list[bytes] = []
     frame_message(message, parts)
     return b"".join(parts)[LENGTH_BYTES:]
 
 
 def frame_message(message: Message, parts: list[bytes]) -> None:
-    """Append the message's bytes to the parts of a frame, behind their number (u32)."""
+    """Appends the encoded message to a frame's `parts`, prefixed with its length in bytes (u32)."""
     context, data, entries = message.context, message.data, message.entries
     encoded = entries.encoded if entries.items else b""
     parts.append(
@@ -245,7 +251,7 @@ def frame_message(message: Message, parts: list[bytes]) -> None:
 
 
 def messages_of_frame(frame: bytes, offset: int) -> list[Message]:
-    """Parse what `frame_message` put together, from `offset` to the frame's end. Raises `MessageError`."""
+    """Parses the length-prefixed messages from `offset` to the end of `frame`. Raises `MessageError` if invalid."""
     messages: list[Message] = []
     end = len(frame)
     while offset < end:
@@ -261,10 +267,10 @@ def messages_of_frame(frame: bytes, offset: int) -> list[Message]:
 
 
 def decode_message(data: bytes) -> Message:
-    """Parse what `encode_message` gave. Raises `MessageError` for any other bytes."""
+    """Parses the output of `encode_message`. Raises `MessageError` for any other input."""
     if len(data) < _HEADER_BYTES:
         raise MessageError("message is shorter than its header")
-    # Taken one by one, each with its type: to unpack them all at once goes through an iterator where this is compiled.
+    # Index each field with its type, because in compiled code tuple unpacking would go through an iterator.
     header = _HEADER.unpack_from(data)
     version: int = header[0]
     kind: int = header[1]
@@ -315,7 +321,10 @@ def decode_message(data: bytes) -> Message:
 def _decode_entries(
     data: bytes, offset: int, count: int, index: int, previous_term: int, term: int
 ) -> tuple[EntryBlock, int]:
-    """Parse `count` entries that follow (index, previous_term) and were sent in `term`."""
+    """Parses `count` entries that follow (index, previous_term) in a message of `term`.
+
+    Returns the entries and the offset after them.
+    """
     if count * _ENTRY_BYTES > len(data) - offset or index + count > _MAX_INDEX:
         raise MessageError("message ends early")
     entries: list[Entry] = []

@@ -1,8 +1,11 @@
-"""What a leader knows about each member: how far its log agrees, and what is on the way to it.
+"""The leader's replication progress for each member: how far its log matches, and which appends are in flight.
 
-PROBE      one append (or none) under way at a time, `next` is a guess      <- start, a gap, an unreachable peer
-REPLICATE  appends are pipelined, `next` runs ahead of `match` by what is in flight   <- after an acknowledgement
-SNAPSHOT   no appends; the caller transfers a snapshot   <- what the member needs next is released from the log
+PROBE      At most one append is in flight, and `next` is a guess.
+           Entered initially, after a gap, and when the peer is unreachable.
+REPLICATE  Appends are pipelined, and `next` is ahead of `match` by the entries in flight.
+           Entered after an acknowledgement.
+SNAPSHOT   No appends are sent while the caller transfers a snapshot.
+           Entered when the next entry that the member needs has been released from the log.
 """
 
 from __future__ import annotations
@@ -14,7 +17,7 @@ from typing import Final
 from .invariants import Invariant, InvariantViolation
 
 NEVER: Final = -(1 << 62)
-"""A tick before all others."""
+"""A tick value earlier than any real tick."""
 
 
 class ProgressState(IntEnum):
@@ -25,7 +28,7 @@ class ProgressState(IntEnum):
     SNAPSHOT = 2
 
 
-# For comparisons, as in types.py.
+# Plain constants, because looking up an enum member on every comparison is slow.
 PROBE: Final = ProgressState.PROBE
 REPLICATE: Final = ProgressState.REPLICATE
 SNAPSHOT: Final = ProgressState.SNAPSHOT
@@ -61,31 +64,32 @@ class Progress:
         """Index of the next entry to send."""
         self.state: ProgressState = PROBE
         self.probe_sent = False
-        """In PROBE: an append is under way. In REPLICATE with full limits: the one empty append was sent."""
+        """In PROBE, whether an append is in flight, which pauses further appends."""
         self.inflight: deque[tuple[int, int]] = deque()
-        """(last index, bytes) of each append with entries that is under way."""
+        """The (last index, size in bytes) of each non-empty append in flight."""
         self.inflight_bytes = 0
         self.sent_commit = 0
         """Highest commit index sent in an append."""
         self.eager = False
-        """Somebody waits there for what is committed."""
+        """Whether a client or watcher on the member is waiting for commits."""
         self.sent_index = self.sent_term = 0
-        """Last entry sent, so that its term is known when it has left the leader's memory."""
+        """The last entry sent. Its term is kept here because the entry may be dropped from the leader's memory."""
         self.answered_tick = NEVER
-        """Tick of the last answer of any kind."""
+        """The tick of the member's last response of any type."""
         self.acked_sequence = 0
         """Highest read round that the member has confirmed."""
         self.pending_snapshot = 0
-        """In SNAPSHOT: index of the snapshot on its way; 0 while none is."""
+        """In SNAPSHOT, the index of the snapshot being sent, or 0 if none is."""
         self.fetching = 0
-        """First index of the fetch of old entries under way; 0 when none is."""
+        """The first index of the pending fetch of old entries from disk, or 0 if there is none."""
         self.mark_index = next_index - 1
         self.mark_tick = NEVER
         self.caught_up_tick = NEVER
-        """Latest tick of which it is known that the member now has all that the leader had then (M12, in time)."""
+        """The latest tick at which the leader had only entries that the member is now known to have. This measures lag
+        in time (M12)."""
 
     def advance_match(self, index: int) -> bool:
-        """Record a durable acknowledgement; whether it was news."""
+        """Records a durable acknowledgement up to `index`. Returns whether `match` advanced."""
         while self.inflight and self.inflight[0][0] <= index:
             self.inflight_bytes -= self.inflight.popleft()[1]
         self.next = max(self.next, index + 1)
@@ -96,14 +100,14 @@ class Progress:
         return True
 
     def set_own_match(self, index: int) -> None:
-        """Move the leader's own match."""
+        """Advances the leader's own match index."""
         if index < self.match:
             raise InvariantViolation(Invariant.MATCH_NEVER_LOWERED, f"own match {self.match} to {index}")
         self.match = index
         self.next = max(self.next, index + 1)
 
     def become_probe(self) -> None:
-        """Forget what is under way and look for the point of agreement again."""
+        """Enters PROBE: discards the in-flight state and searches again for the point where the logs match."""
         self.state = PROBE
         self.pending_snapshot = 0
         self.next = self.match + 1
@@ -112,13 +116,13 @@ class Progress:
         self.inflight_bytes = 0
 
     def become_snapshot(self) -> None:
-        """What the member needs next is not in the log any more."""
+        """Enters SNAPSHOT, because the next entry that the member needs is no longer in the log."""
         self.become_probe()
         self.state = SNAPSHOT
         self.pending_snapshot = 0
 
     def become_replicate(self) -> None:
-        """The logs agree up to `match`: send ahead from there."""
+        """Enters REPLICATE: the logs agree up to `match`, and appends are pipelined from there."""
         self.state = REPLICATE
         self.pending_snapshot = 0
         self.next = self.match + 1
@@ -127,7 +131,10 @@ class Progress:
         self.inflight_bytes = 0
 
     def rejected(self, index: int, hint: int) -> bool:
-        """The member lacks the entry before an append, at `index`, and might agree at `hint`. False: old news."""
+        """Handles a rejected append whose previous entry was at `index`. The logs may match at `hint`.
+
+        Returns False if the rejection is stale and was ignored.
+        """
         if self.state is REPLICATE:
             if index <= self.match:
                 return False
@@ -140,7 +147,7 @@ class Progress:
         return True
 
     def sent(self, last_index: int, last_term: int, size_bytes: int) -> None:
-        """An append with entries up to (last_term, last_index) is on its way."""
+        """Records that an append with entries up to (last_term, last_index) was sent."""
         self.sent_index, self.sent_term = last_index, last_term
         if self.state is REPLICATE:
             self.next = last_index + 1
@@ -150,11 +157,15 @@ class Progress:
             self.probe_sent = True
 
     def full(self, max_messages: int, max_bytes: int) -> bool:
-        """Whether the limits of what may be under way are reached."""
+        """Returns whether the limit on in-flight messages or bytes is reached."""
         return len(self.inflight) >= max_messages or self.inflight_bytes >= max_bytes
 
     def note_caught_up(self, last_index: int, tick: int) -> None:
-        """Keep `caught_up_tick`: reaching the mark shows that the member has all that there was at the mark's tick."""
+        """Updates `caught_up_tick`.
+
+        `mark_index` was the leader's last index at `mark_tick`. Once `match` reaches it, the member is caught up as of
+        that tick, and a new mark is set.
+        """
         if self.match >= self.mark_index:
             self.caught_up_tick = self.mark_tick
             self.mark_index = last_index

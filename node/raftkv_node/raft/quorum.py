@@ -1,7 +1,7 @@
 """Quorum arithmetic: pure functions over voter sets (Raft, sections 5.2, 5.3 and 6).
 
-A joint configuration has two voter sets, and whatever needs agreement needs a majority of each. An empty set agrees
-with everything, so that a plain configuration is the joint one whose outgoing set is empty.
+A joint configuration has two voter sets, and every decision needs a majority of each. An empty set agrees with
+everything, so a plain configuration is treated as a joint one with an empty outgoing set.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from enum import Enum
 from typing import Final
 
 NO_LIMIT: Final = (1 << 64) - 1
-"""What an empty voter set has agreed on: everything."""
+"""The value agreed by an empty voter set. It is the maximum, so it never limits the result."""
 
 
 class VoteResult(Enum):
@@ -23,12 +23,12 @@ class VoteResult(Enum):
 
 
 def majority(size: int) -> int:
-    """Members needed out of `size`; 0 for an empty set."""
+    """Returns the size of a majority of `size` members, or 0 for an empty set."""
     return size // 2 + 1 if size else 0
 
 
 def agreed_value(voters: Collection[int], values: dict[int, int]) -> int:
-    """Return the largest value that a majority of `voters` has reached; a voter without a value stands at 0."""
+    """Returns the largest value that a majority of `voters` has reached. A voter without a value counts as 0."""
     if not voters:
         return NO_LIMIT
     if len(voters) == 1:
@@ -40,7 +40,7 @@ def agreed_value(voters: Collection[int], values: dict[int, int]) -> int:
 
 
 def joint_agreed_value(voters: Collection[int], outgoing: Collection[int], values: dict[int, int]) -> int:
-    """Return the largest value that majorities of both sets have reached; 0 when there is no voter at all."""
+    """Returns the largest value that a majority of each set has reached, or 0 if `voters` is empty."""
     if not voters:
         return 0
     agreed = agreed_value(voters, values)
@@ -48,7 +48,7 @@ def joint_agreed_value(voters: Collection[int], outgoing: Collection[int], value
 
 
 def count_votes(voters: Collection[int], votes: Mapping[int, bool]) -> VoteResult:
-    """Count the votes of one set; votes of others are not looked at."""
+    """Counts the votes of one voter set. Votes from other members are ignored."""
     needed = majority(len(voters))
     granted = sum(1 for voter in voters if votes.get(voter) is True)
     if granted >= needed:
@@ -58,7 +58,7 @@ def count_votes(voters: Collection[int], votes: Mapping[int, bool]) -> VoteResul
 
 
 def joint_count_votes(voters: Collection[int], outgoing: Collection[int], votes: Mapping[int, bool]) -> VoteResult:
-    """Count votes under a joint configuration: won when both are won, lost when either is."""
+    """Counts votes in a joint configuration. The result is WON if both sets are won, and LOST if either is lost."""
     if not voters:
         return VoteResult.LOST
     results = (count_votes(voters, votes), count_votes(outgoing, votes))
@@ -68,5 +68,5 @@ def joint_count_votes(voters: Collection[int], outgoing: Collection[int], votes:
 
 
 def has_majority(voters: Collection[int], present: Collection[int]) -> bool:
-    """Whether a majority of `voters` is in `present`."""
+    """Returns whether a majority of `voters` is in `present`."""
     return sum(1 for voter in voters if voter in present) >= majority(len(voters))

@@ -1,19 +1,19 @@
-"""The public face of the consensus core: input by `step`, `tick`, `propose`, ...; output by `ready`.
+"""The public API of the consensus core. `step`, `tick`, `propose` and others take input, and `ready` returns output.
 
-The caller's turn, in short (`docs/internals/raft.md` has it step by step):
+One turn (an iteration of the caller's event loop) looks like this. `docs/internals/raft.md` has the details.
 
     for message in arrived: raft.step(message)
     raft.propose(batch)
     while raft.has_ready():
         ready = raft.ready()
         send(ready.messages)
-        persist(ready.hard_state, ready.entries)         # ring: now. disk: started here, finished turns later
+        persist(ready.hard_state, ready.entries)         # log buffer: synchronous. disk: completes in a later turn
         raft.persisted(ready.number)                     # when it is durable
         send(ready.messages_after_persist)
         apply(ready.committed_entries); raft.applied(...)
 
-Nothing here blocks, reads a clock, or draws randomness that was not handed in; iteration is in sorted order. The same
-calls give the same output.
+The core never blocks or reads a clock, uses only injected randomness, and iterates in sorted order. The same calls
+always produce the same output.
 """
 
 from __future__ import annotations
@@ -37,7 +37,10 @@ _VOTE_REQUESTS: Final = frozenset((MessageType.PRE_VOTE, MessageType.VOTE))
 
 
 class MemberStatus(NamedTuple):
-    """A leader's view of one member. Lags are M12's: in entries, and in ticks (None: never known to be caught up)."""
+    """The leader's view of one member.
+
+    Lag (M12) is given in entries and in ticks. `ticks_behind` is None if the member was never known to be caught up.
+    """
 
     match: int
     next: int
@@ -50,7 +53,7 @@ class MemberStatus(NamedTuple):
 
 
 class Status(NamedTuple):
-    """A member's state at one moment."""
+    """A point-in-time report of this member's Raft state."""
 
     id: int
     role: Role
@@ -97,10 +100,10 @@ class Raft(Elections):
     # -- input: messages -------------------------------------------------------------------------------------
 
     def step(self, message: Message) -> None:
-        """Take a message from a peer. Wrong, late or doubled ones do no harm.
+        """Processes a message from a peer. Misdirected, late and duplicate messages are harmless.
 
-        Raises `LostLogError` (M15) when the message proves that this member has lost entries that it acknowledged, and
-        `InvariantViolation`; after either the node must stop.
+        Raises `LostLogError` (M15) if the message proves that this member has lost entries that it acknowledged. May
+        also raise `InvariantViolation`. After either error the member must stop.
         """
         if message.to != self.id or self._is_removed(message):
             return
@@ -111,14 +114,17 @@ class Raft(Elections):
         self._handlers[message.type](message)
 
     def _is_removed(self, message: Message) -> bool:
-        """M4: whether the sender's removal is committed here. The leader that was removed is heard to its last word."""
+        """Returns whether the message must be dropped because its sender's removal is committed here (M4).
+
+        Messages from a removed leader are still accepted while it is the leader of the current term.
+        """
         removed = self._configurations[0][1].removed
         if not removed:
             return False
         return message.sender in removed and not (message.sender == self.leader_id and message.term == self.term)
 
     def _settle_term(self, message: Message) -> bool:
-        """Bring the terms together; whether the message is then to be handled."""
+        """Handles a message whose term differs from the local term. Returns whether to process the message further."""
         kind = message.type
         if message.term < self.term:
             self._answer_older_term(message)
@@ -133,9 +139,9 @@ class Raft(Elections):
         return True
 
     def _answer_older_term(self, message: Message) -> None:
-        """Let a sender know that its term is over, where that helps it on."""
+        """Notifies the sender of a message from an older term, for the message types where that helps it proceed."""
         if message.type in _FROM_LEADER:
-            # a leader that never hears of the higher term would keep this member out for ever
+            # A leader that never learned of the higher term would exclude this member forever.
             self._send(self._refused(message, MessageType.APPEND_RESPONSE, index=message.index))
         elif message.type == MessageType.PRE_VOTE:
             self._send(self._refused(message, MessageType.PRE_VOTE_RESPONSE))
@@ -143,7 +149,8 @@ class Raft(Elections):
             self._reject_proposal(message, ProposalReason.NOT_LEADER)
 
     def _hear_leader(self, message: Message) -> None:
-        """An append or heartbeat of this term: its sender leads."""
+        """Records the sender of a current-term append, heartbeat or snapshot as leader, and resets the election
+        timer."""
         if self.role is LEADER:
             detail = f"term {self.term}: {self.id:x} and {message.sender:x}"
             raise InvariantViolation(Invariant.ELECTION_SAFETY, detail)
@@ -164,10 +171,10 @@ class Raft(Elections):
     # -- input: proposals ------------------------------------------------------------------------------------
 
     def propose(self, data: bytes) -> ProposalRef:
-        """Append an entry (a whole batch of requests) at the leader; returns where it stands.
+        """Appends an entry (a whole batch of requests) on the leader and returns its position in the log.
 
-        It is not committed yet, and may be lost with the lead. Raises `NotLeaderError` or `ProposalPausedError`
-        (TRANSFERRING, UNCOMMITTED_LIMIT); then nothing was appended.
+        The entry is not committed yet, and may be lost if leadership changes. Raises `NotLeaderError` or
+        `ProposalPausedError` (TRANSFERRING, UNCOMMITTED_LIMIT), in which case nothing was appended.
         """
         if self.role is not LEADER:
             raise NotLeaderError(self.leader_id)
@@ -182,11 +189,11 @@ class Raft(Elections):
         return self._append_as_leader(EntryType.NORMAL, data)
 
     def forward(self, data: bytes, context: bytes) -> None:
-        """Send a proposal to the leader, once and never again (M16).
+        """Forwards a proposal to the leader. It is sent once and never retransmitted (M16).
 
-        If the leader refuses it, a later Ready has a `RejectedProposal` with `context`; otherwise its fate shows only
-        in what is applied. Raises `NotLeaderError` when no leader is known. If this member leads by now, it proposes
-        (and raises what `propose` raises).
+        If the leader rejects it, a later Ready has a `RejectedProposal` with `context`. Otherwise the outcome is
+        visible only in the applied entries. Raises `NotLeaderError` if no leader is known. If this member has become
+        the leader, it calls `propose` and raises the same errors.
         """
         if self.role is LEADER:
             self.propose(data)
@@ -208,7 +215,7 @@ class Raft(Elections):
         )
 
     def _handle_propose(self, message: Message) -> None:
-        """A forwarded proposal: append it, at most once, or say why not."""
+        """Appends a forwarded proposal at most once, or sends a rejection with the reason."""
         if self._seen_forward(message):
             return
         try:
@@ -217,13 +224,13 @@ class Raft(Elections):
             self._reject_proposal(message, error.reason)
 
     def _seen_forward(self, message: Message) -> bool:
-        """Whether a copy of a proposal may have been handled here before: then nothing must be done, nor said.
+        """Returns whether this forwarded proposal may be a duplicate, which must be dropped without a response.
 
-        Copies come from a network that doubles. Of the last term that this member has led it remembers the highest
-        number of each incarnation of each sender (a lower one that arrives late is taken for a copy, too). Of terms
-        that it led earlier, or may have led before it was started, it remembers nothing and drops all. Only where it
-        cannot have taken the proposal does it say no. The fate of what is dropped is unknown to the client, as after
-        any loss.
+        The network can duplicate messages. For the last term in which this member was leader, it tracks the highest
+        sequence number per sender and incarnation. A lower number that arrives late also counts as a duplicate. It has
+        no record of earlier terms that it led, or may have led before it restarted, so it drops all proposals of those
+        terms. It rejects a proposal only if it cannot have accepted it before. The client sees a dropped proposal as an
+        unknown outcome, like any lost message.
         """
         if message.term != self._forwards_term:
             return message.term <= self._last_led_term
@@ -249,16 +256,17 @@ class Raft(Elections):
         )
 
     def _handle_propose_rejected(self, message: Message) -> None:
-        """The leader refused; an answer to an earlier incarnation of this member is nobody's."""
+        """Reports the leader's rejection to the caller, unless it is for an earlier incarnation of this member."""
         if message.log_term == self._incarnation:
             self._rejected_proposals.append(RejectedProposal(message.context, ProposalReason(message.reason)))
 
     # -- input: what the caller has done ---------------------------------------------------------------------
 
     def persisted(self, number: int) -> None:
-        """Everything that Readys up to `number` asked to persist is durable here.
+        """Records that the writes of all Readys up to `number` are durable on this member.
 
-        Moves `durable_index`, the leader's own match (D4) and a candidate's own vote, and nothing else does.
+        Only this method advances `durable_index` and the leader's own match index (D4), and counts a candidate's own
+        vote.
         """
         invariant(Invariant.PERSISTENCE_IN_ORDER, number <= self._number, f"{number} of {self._number}")
         before = self._log.durable
@@ -270,20 +278,20 @@ class Raft(Elections):
             self._update_own_match()
 
     def applied(self, index: int) -> None:
-        """Committed entries up to `index` are applied."""
+        """Records that the committed entries up to `index` are applied."""
         self._log.applied_to(index)
 
     def compact(self, index: int) -> int:
-        """Forget entries up to `index` in memory, as far as they are applied and durable; returns the new base index.
+        """Drops applied and durable entries up to `index` from memory. Returns the new base index.
 
-        The caller keeps them on disk as long as a member may need them (`FetchRequest`).
+        The caller keeps them on disk for as long as a member may need them (`FetchRequest`).
         """
         return self._log.compact(min(index, self._log.applied, self._log.durable))
 
     # -- output ----------------------------------------------------------------------------------------------
 
     def has_ready(self) -> bool:
-        """Whether `ready` would give anything."""
+        """Returns whether `ready` has any output."""
         if self._flush_needed:
             self._flush()
         log = self._log
@@ -297,7 +305,7 @@ class Raft(Elections):
         return self._has_news()
 
     def _has_news(self) -> bool:
-        """Whether there is anything to tell but messages, entries and a hard state: mostly not."""
+        """Returns whether there is output other than messages, entries and hard state. Usually there is none."""
         return bool(
             self._read_states
             or self._read_failures
@@ -312,7 +320,7 @@ class Raft(Elections):
         )
 
     def ready(self) -> Ready:
-        """End the turn: take all there is to do and to tell. `Ready` says what to do with it, and in which order."""
+        """Returns all pending output and clears it. `Ready` documents how to process it, and in which order."""
         if self._flush_needed:
             self._flush()
         log = self._log
@@ -350,7 +358,7 @@ class Raft(Elections):
         return ready
 
     def _tell_news(self, ready: Ready) -> None:
-        """Hand over what is seldom there."""
+        """Moves the infrequent kinds of output into `ready`."""
         ready.soft_state, ready.configuration = self._take_soft_state(), self._take_configuration()
         ready.read_states, self._read_states = self._read_states, []
         ready.read_failures, self._read_failures = self._read_failures, []
@@ -360,7 +368,7 @@ class Raft(Elections):
         ready.snapshot_messages, self._snapshot_messages = self._snapshot_messages, []
 
     def _flush(self) -> None:
-        """End of a turn: turn what was marked into messages."""
+        """Generates the messages that were deferred to the end of the turn."""
         self._flush_needed = False
         self._flush_reads()
         if self.role is LEADER:
@@ -368,7 +376,7 @@ class Raft(Elections):
         self._telling_commit = False
 
     def _apply_limit(self) -> int:
-        """Highest index that may be applied now."""
+        """Returns the highest index that may be applied now."""
         log = self._log
         if self.config.apply_before_durable or log.durable > log.committed:
             return log.committed
@@ -399,7 +407,7 @@ class Raft(Elections):
     # -- looking ---------------------------------------------------------------------------------------------
 
     def status(self) -> Status:
-        """Return the state; `members` is empty unless this member leads."""
+        """Returns this member's status. `members` is empty unless this member is the leader."""
         log = self._log
         return Status(
             self.id,

@@ -1,4 +1,4 @@
-"""ReadIndex at the leader and its forwarding elsewhere; `reads.py` has the idea and the bookkeeping."""
+"""The ReadIndex protocol on the leader, and read forwarding on other members. `reads.py` explains the design."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ from .types import LEADER, NO_MEMBER
 
 
 class Reading(Snapshots):
-    """Linearizable reads."""
+    """The layer of `Raft` that implements linearizable reads."""
 
     def read_index(self, context: bytes) -> None:
-        """Ask for an index from which a linearizable read may be served.
+        """Requests an index at which a linearizable read may be served.
 
-        The answer is a `ReadState` with this context in a later Ready, or a `ReadFailure`; exactly one of them. A
-        leader that commits nothing of its own term yet keeps the read until it does. Use a new context for each try.
+        A later Ready has exactly one `ReadState` or `ReadFailure` with this context. A leader holds the read until it
+        has committed an entry of its own term. Use a new context for each attempt.
         """
         waiting = self._reads.count if self.role is LEADER else self._forwarded_reads.count
         if self.role is not LEADER and self.leader_id == NO_MEMBER:
@@ -31,7 +31,7 @@ class Reading(Snapshots):
             self._flush_needed = True
 
     def _flush_reads(self) -> None:
-        """End of a turn: start a round for the turn's reads, or forward them."""
+        """Starts a confirmation round for the reads of this turn, or forwards them to the leader."""
         if self.role is LEADER:
             if self._reads.unsealed and self._may_serve_reads():
                 self._reads.seal(self._next_read_round(), self._log.committed)
@@ -43,22 +43,25 @@ class Reading(Snapshots):
             self._send(Message(MessageType.READ_INDEX, self.id, self.leader_id, self.term, sequence=number))
 
     def _may_serve_reads(self) -> bool:
-        """Before an entry of the own term is committed, a leader's commit index may be behind what was acknowledged."""
+        """Returns whether the leader has committed an entry of its own term.
+
+        Until then, its commit index may be behind writes that were already acknowledged to clients.
+        """
         return self._own_term_committed()
 
     def _next_read_round(self) -> int:
-        """A round that no heartbeat of this term has named before."""
+        """Returns a round number that no heartbeat of this term has carried yet."""
         return self._reads.sequence + 1
 
     def _confirmed_round(self) -> int:
-        """The latest round that a quorum has echoed."""
+        """Returns the latest read round that a quorum has echoed."""
         rounds = {member: progress.acked_sequence for member, progress in self._progress.items()}
         rounds[self.id] = self._reads.sequence
         configuration = self.configuration
         return joint_agreed_value(configuration.voters, configuration.voters_outgoing, rounds)
 
     def _confirm_reads(self) -> None:
-        """Answer the reads whose round a quorum has echoed."""
+        """Answers the reads whose round a quorum has echoed."""
         if self._reads.count:
             for batch in self._reads.confirmed(self._confirmed_round()):
                 self._answer_reads(batch)
@@ -78,19 +81,19 @@ class Reading(Snapshots):
         self._confirm_reads()
 
     def _handle_read_index(self, message: Message) -> None:
-        """A member forwards reads. A leader that cannot take them says nothing: they time out there."""
+        """Queues a forwarded read request. If it cannot be accepted, it is dropped and times out at the sender."""
         if self.role is LEADER and self._reads.count < self.config.max_pending_reads:
             self._reads.unsealed.append(ReadRequest(message.sender, message.sequence, b""))
             self._flush_needed = True
             progress = self._progress.get(message.sender)
             if progress is not None:
-                progress.eager = True  # the read waits there until its index is applied
+                progress.eager = True  # The sender holds the read until it has applied the read index.
 
     def _handle_read_index_response(self, message: Message) -> None:
         for context in self._forwarded_reads.answered(message.sequence):
             self._read_states.append(ReadState(message.index, context))
 
     def _expire_reads(self) -> None:
-        """Give up forwarded reads that no answer came for."""
+        """Fails forwarded reads whose deadline has passed without a response."""
         if self._forwarded_reads.count:
             self._fail_reads(self._forwarded_reads.expired(self._tick), ReadFailureReason.TIMED_OUT)

@@ -1,14 +1,15 @@
-"""Linearizable reads without log entries (thesis 6.4): bookkeeping of ReadIndex on leaders and on those that forward.
+"""Bookkeeping for ReadIndex, which provides linearizable reads without log entries (thesis 6.4).
 
-A leader keeps a round number. The reads of one turn form a batch with the next round and the commit index at that
-moment; every heartbeat from then on names the round, every answer echoes it. Once a quorum has echoed round r or a
-later one, no other leader can have been elected before r began, so all batches up to r may be answered. A lost
-heartbeat costs nothing: the next one names the same or a later round. Rounds only grow within a term and messages name
-the term, so no echo can be mistaken for another's (the reused context of raft issue 397).
+The leader keeps a round number. The reads of one turn form a batch, which records the next round number and the current
+commit index. Every later heartbeat carries the round number, and every response echoes it. Once a quorum has echoed
+round r or later, no other leader can have been elected before r began, so all batches up to r can be answered. A lost
+heartbeat is harmless, because the next one carries the same or a later round. Rounds only increase within a term and
+messages carry the term, so an echo cannot be attributed to the wrong round (compare the reused context in raft issue
+397).
 
-A member that does not lead forwards a turn's reads as one request with a number of its own. Numbers start at a random
-64-bit value after each start, so that an answer to an earlier incarnation finds nobody. The caller's contexts never
-travel.
+A member that is not the leader forwards the reads of a turn as one request with its own sequence number. These numbers
+start at a random 64-bit value after each restart, so that a response to an earlier incarnation matches no request. The
+caller's contexts are never sent.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from typing import NamedTuple
 
 
 class ReadFailureReason(IntEnum):
-    """Why a read got no index. It was not executed: the caller may try again under a new context."""
+    """The reason why a read index request failed. The read was not executed and can be retried with a new context."""
 
     NO_LEADER = 1
     LEADER_CHANGED = 2
@@ -29,21 +30,22 @@ class ReadFailureReason(IntEnum):
 
 
 class ReadState(NamedTuple):
-    """A read may be served from any state that has applied `index`."""
+    """The result of a read index request. The read may be served from any state that has applied `index`."""
 
     index: int  # type: ignore[assignment]  # the field hides tuple.index
     context: bytes
 
 
 class ReadFailure(NamedTuple):
-    """A read that will get no answer."""
+    """A read index request that failed."""
 
     context: bytes
     reason: ReadFailureReason
 
 
 class ReadRequest(NamedTuple):
-    """A read at the leader: its own (origin 0, context) or another member's (origin, number)."""
+    """A read queued on the leader. A local read has origin 0 and a context. A forwarded read has an origin and
+    number."""
 
     origin: int
     number: int
@@ -65,26 +67,27 @@ class LeaderReads:
 
     def __init__(self) -> None:
         self.sequence = 0
-        """The latest round."""
+        """The number of the latest round."""
         self.unsealed: list[ReadRequest] = []
-        """Reads of no round yet: those of this turn, or all while no entry of the own term is committed."""
+        """Reads not yet assigned to a round. They stay here until the end of the turn, or until an entry of the
+        leader's term is committed."""
         self._batches: deque[ReadBatch] = deque()
         self._count = 0
 
     @property
     def count(self) -> int:
-        """Reads that wait."""
+        """The number of pending reads."""
         return self._count + len(self.unsealed)
 
     def seal(self, sequence: int, commit: int) -> None:
-        """Make the unsealed reads the batch of round `sequence`."""
+        """Moves the unassigned reads into the batch for round `sequence`, with `commit` as their read index."""
         self.sequence = sequence
         self._batches.append(ReadBatch(sequence, commit, self.unsealed))
         self._count += len(self.unsealed)
         self.unsealed = []
 
     def confirmed(self, sequence: int) -> list[ReadBatch]:
-        """Take the batches up to a round that a quorum has echoed."""
+        """Removes and returns the batches up to round `sequence`, which a quorum has echoed."""
         done: list[ReadBatch] = []
         while self._batches and self._batches[0].sequence <= sequence:
             done.append(self._batches.popleft())
@@ -92,7 +95,7 @@ class LeaderReads:
         return done
 
     def drain_own(self) -> list[bytes]:
-        """Take the contexts of this member's own reads; forget the rest (their origins find out by themselves)."""
+        """Clears all reads and returns the contexts of the local ones. Senders of forwarded reads detect the loss."""
         requests = [request for batch in self._batches for request in batch.requests] + self.unsealed
         self._batches.clear()
         self.unsealed = []
@@ -112,12 +115,12 @@ class ForwardedReads:
         self.count = 0
 
     def add(self, context: bytes) -> None:
-        """Queue a read."""
+        """Queues a read for forwarding."""
         self.unsent.append(context)
         self.count += 1
 
     def send(self, deadline_tick: int) -> int:
-        """Turn the queued reads into one request; returns its number."""
+        """Combines the queued reads into one request and returns its number."""
         number = self._next_number
         self._next_number = (number + 1) & ((1 << 64) - 1)
         self._waiting[number] = (deadline_tick, self.unsent)
@@ -125,13 +128,13 @@ class ForwardedReads:
         return number
 
     def answered(self, number: int) -> Sequence[bytes]:
-        """Take the contexts of a request; empty when it is not known (any more)."""
+        """Removes request `number` and returns its contexts. The result is empty if the request is unknown."""
         _, contexts = self._waiting.pop(number, (0, ()))
         self.count -= len(contexts)
         return contexts
 
     def expired(self, tick: int) -> list[bytes]:
-        """Take the contexts of requests whose deadline has passed. Deadlines grow with the numbers."""
+        """Removes the expired requests and returns their contexts. Requests are stored in deadline order."""
         contexts: list[bytes] = []
         while self._waiting:
             number = next(iter(self._waiting))
@@ -141,7 +144,7 @@ class ForwardedReads:
         return contexts
 
     def drain(self) -> list[bytes]:
-        """Take all contexts."""
+        """Removes all reads and returns their contexts."""
         contexts = [context for _, waiting in self._waiting.values() for context in waiting] + self.unsent
         self._waiting.clear()
         self.unsent = []

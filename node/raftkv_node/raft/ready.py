@@ -1,4 +1,4 @@
-"""What the core asks of its caller, and what it tells: the output of a turn."""
+"""The core's output for one turn: work for the caller to do, and state changes for it to observe."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from .types import Entry, HardState, Role
 
 
 class SoftState(NamedTuple):
-    """What is worth telling but not worth keeping."""
+    """Volatile state that is reported to the caller but not persisted."""
 
     role: Role
     leader_id: int
@@ -24,9 +24,10 @@ class SoftState(NamedTuple):
 
 
 class FetchRequest(NamedTuple):
-    """The leader needs entries from `first` on, at most `max_bytes` but at least one, that left its memory.
+    """A request to read entries from disk that the leader no longer has in memory.
 
-    Answer with `Raft.provide_entries(peer, first, term of entry first - 1, entries)`, or `Raft.fetch_failed(peer)`.
+    The leader needs entries from `first` on, limited to `max_bytes` but at least one. Respond with
+    `Raft.provide_entries(peer, first, term of entry first - 1, entries)`, or with `Raft.fetch_failed(peer)`.
     """
 
     peer: int
@@ -35,8 +36,11 @@ class FetchRequest(NamedTuple):
 
 
 class Snapshot(NamedTuple):
-    """A state of the whole group after the entry (term, index), and the configuration in force there: complete, with
-    every id that was ever removed (M4). What the state machine holds travels beside the core."""
+    """The metadata of a snapshot: its last entry (term, index) and the configuration active at that entry.
+
+    The configuration is complete and includes every id that was ever removed (M4). The state machine's data is
+    transferred outside the core.
+    """
 
     index: int  # type: ignore[assignment]  # the field hides tuple.index
     term: int
@@ -45,14 +49,14 @@ class Snapshot(NamedTuple):
 
 
 class RejectedProposal(NamedTuple):
-    """A forwarded proposal that the leader refused; it is certainly not in the log."""
+    """A forwarded proposal that the leader rejected. It is definitely not in the log."""
 
     context: bytes
     reason: ProposalReason
 
 
 class ConfigurationInForce(NamedTuple):
-    """The configuration that decisions use from now on: the last in the log, committed or not (M8)."""
+    """The newly active configuration, which is the last one in the log, committed or not (M8)."""
 
     index: int  # type: ignore[assignment]  # the field hides tuple.index
     configuration: Configuration
@@ -61,23 +65,26 @@ class ConfigurationInForce(NamedTuple):
 @final
 @mypyc_attr(acyclic=True)
 class Ready:
-    """One turn's output. Readys are worked off in order; `docs/internals/raft.md` has the contract step by step.
+    """The output of one turn. Readys must be processed in order. `docs/internals/raft.md` has the full contract.
 
-    1. Persist `hard_state` and `entries`, in one batch; entries replace whatever stands at their first index and above.
-       Of a batch that a crash cuts off the front may survive alone: the commit index that stands there must not reach
-       into what the rest replaces (`commit_in_front`). The whole one is for the next batch.
-       `must_sync` says whether anything here must be durable (a hard state that differs only in `commit` may be written
-       lazily, and needs no flush).
-    2. Send `messages` at any time, best before the flush.
-    3. When this and all earlier Readys are durable: call `Raft.persisted(number)`, send `messages_after_persist`.
-       (Nothing is to be waited for if nothing is outstanding and `must_sync` is false; then that list is empty.)
-    4. Apply `committed_entries` in order, call `Raft.applied(last index)`.
+    1. Persist `hard_state` and `entries` in one batch. The entries replace any existing ones from their first index on.
+       A crash may leave only the start of the batch, so the commit index written there must not cover entries that the
+       rest replaces (`commit_in_front`). The full commit index is written with the next batch. `must_sync` is true if
+       the batch must be durable. A hard state that differs only in `commit` may be written lazily and needs no flush.
+    2. Send `messages` at any time, preferably before the flush.
+    3. When this and all earlier Readys are durable, call `Raft.persisted(number)` and send `messages_after_persist`. If
+       no write is pending and `must_sync` is false, that list is empty and there is nothing to wait for.
+    4. Apply `committed_entries` in order, then call `Raft.applied(last index)`.
 
-    `snapshot`: the log is replaced by it. In step 1 it goes into the same batch, behind the hard state and before
-    `entries`; once that is durable the caller puts the snapshot's state in the place of its own, and calls
-    `Raft.applied(snapshot.index)` before it applies anything else.
-    `snapshot_requests`: members that need what is no longer in the log (`Raft.snapshot_started`, `snapshot_failed`).
-    `snapshot_messages`: SNAPSHOT and SNAPSHOT_RESPONSE messages that the core lets through, for the caller's transfers.
+    `snapshot` replaces the log. In step 1 it is written in the same batch, after the hard state and before `entries`.
+    Once that is durable, the caller replaces its state with the snapshot's, and calls `Raft.applied(snapshot.index)`
+    before it applies anything else.
+
+    `snapshot_requests` lists members that need entries which are no longer in the log. Respond with
+    `Raft.snapshot_started` or `snapshot_failed`.
+
+    `snapshot_messages` holds the SNAPSHOT and SNAPSHOT_RESPONSE messages that the core has accepted, for the caller's
+    transfer logic.
     """
 
     __slots__ = (
@@ -116,7 +123,7 @@ class Ready:
         self.messages = messages
         self.messages_after_persist = messages_after_persist
         self.committed_entries = committed_entries
-        # what most turns have nothing of; the core sets it before it hands the Ready out
+        # These fields are empty in most turns. The core sets them before it returns the Ready.
         self.read_states: Sequence[ReadState] = ()
         self.read_failures: Sequence[ReadFailure] = ()
         self.rejected_proposals: Sequence[RejectedProposal] = ()
@@ -128,10 +135,10 @@ class Ready:
         self.snapshot_messages: Sequence[Message] = ()
 
     def commit_in_front(self, commit: int, written: int) -> int:
-        """The highest commit index, up to `commit`, that may stand in front of this batch's entries or snapshot.
+        """Returns the highest commit index, at most `commit`, that is safe to write before this batch's contents.
 
-        Without them the log may hold entries of an older term at their places, which `commit` would declare committed.
-        `written`: what stands in the log already.
+        If a crash loses the batch's entries or snapshot, the log may still hold entries of an older term at those
+        indexes, and `commit` would mark them as committed. `written` is the commit index already stored in the log.
         """
         if self.snapshot is not None:
             return min(commit, written)

@@ -1,7 +1,7 @@
-"""Replication: a leader's appends and heartbeats, a follower's answers, and what is committed (Raft, section 5.3).
+"""Log replication: the leader's appends and heartbeats, the followers' responses, and commit (Raft, section 5.3).
 
-Sending is lazy: what a turn appends or learns only marks the leader as having something to send, and the end of the
-turn (`Raft.ready`) sends each member one message with all of it.
+Sending is deferred. Input during a turn only marks the leader as having something to send. At the end of the turn,
+`Raft.ready` sends each member one combined message.
 """
 
 from __future__ import annotations
@@ -20,12 +20,12 @@ from .types import LEADER, Entry, EntryType, ProposalRef
 
 
 class Replication(Core):
-    """Appends, heartbeats, acknowledgements, commit."""
+    """The layer of `Raft` that implements appends, heartbeats, acknowledgements and commit."""
 
     # -- leader: appending -----------------------------------------------------------------------------------
 
     def _append_as_leader(self, kind: EntryType, data: bytes) -> ProposalRef:
-        """Append an entry of the own term and see that it is sent."""
+        """Appends an entry in the current term and schedules its replication."""
         entry = Entry(self.term, self._log.last_index + 1, int(kind), data)
         self._uncommitted_bytes += entry.size_bytes
         self._append_to_log((entry,))
@@ -35,19 +35,20 @@ class Replication(Core):
     # -- leader: sending -------------------------------------------------------------------------------------
 
     def _send_appends(self) -> None:
-        """Send each member what it lacks, as far as its limits allow."""
+        """Sends each member the entries that it lacks, within its in-flight limits."""
         last_index = self._log.last_index
         for member in self._sent_to:
             progress = self._progress[member]
-            # mostly a member in step has all, and a turn in which others answered must not cost more for it
+            # A replicating member is usually up to date. Skip it cheaply in turns where only others responded.
             if progress.next <= last_index or progress.state is not REPLICATE or self._commit_is_news(progress):
                 while self._send_append(member, progress):
                     pass
 
     def _send_append(self, member: int, progress: Progress, force: bool = False) -> bool:
-        """Send one append if there is reason to; whether more may follow at once.
+        """Sends one append to `member` if needed. Returns whether another append may follow immediately.
 
-        `force` sends an empty append even if nothing is new and even past the limits: its answer shows what is lost.
+        `force` sends an empty append even if nothing is new or the in-flight limits are reached. The response reveals
+        lost messages.
         """
         log = self._log
         if progress.state is SNAPSHOT or (progress.state is PROBE and progress.probe_sent and not force):
@@ -69,29 +70,35 @@ class Replication(Core):
         return bool(block) and progress.state is REPLICATE and progress.next <= log.last_index
 
     def _unreachable_index(self) -> int:
-        """Entries up to here are not in the caller's log any more.
+        """Returns the highest index that has been released from the caller's log. Sending it requires a snapshot.
 
-        Some of them may still be in memory, and are not sent all the same: how far memory reaches back is a matter of
-        bytes and of what was read lately, and a member would go back and forth between entries and a snapshot
-        (`_follows_log` asks the same). How far the log reaches back is what was configured (`--log-retention-entries`),
-        and a member that is no further behind never gets here.
+        Released entries are not sent even if they are still in memory. The extent of the memory window depends on sizes
+        and recent reads, so a member would alternate between entries and a snapshot (`_follows_log` uses the same
+        bound). The extent of the log is configured (`--log-retention-entries`), and a member that lags by less never
+        needs a snapshot.
         """
         return self._released_index
 
     def _need_snapshot(self, member: int, progress: Progress) -> None:
-        """The next entry is released. A member that has not answered lately would only hold a snapshot up; it is looked
-        at again when it answers."""
+        """Requests a snapshot for a member whose next entry has been released.
+
+        A member that has not responded recently is skipped, because it would only stall the transfer. It is checked
+        again when it responds.
+        """
         if self._tick - progress.answered_tick <= self.config.election_ticks:
             progress.become_snapshot()
             self._snapshot_requests.append(member)
 
     def _previous_term(self, progress: Progress) -> int:
-        """Term of the entry before the next one to send: in memory, or sent just before; else UNKNOWN_TERM."""
+        """Returns the term of the entry before `progress.next`.
+
+        Returns UNKNOWN_TERM if that entry is neither in memory nor the last one sent.
+        """
         previous = progress.next - 1
         return progress.sent_term if progress.sent_index == previous > 0 else self._log.term_at(previous)
 
     def _commit_is_news(self, progress: Progress) -> bool:
-        """Whether a member in step has not been told the commit index."""
+        """Returns whether the current commit index should be sent now to a member in REPLICATE that lacks it."""
         return (
             progress.sent_commit < self._log.committed
             and progress.state is REPLICATE
@@ -100,7 +107,7 @@ class Replication(Core):
 
     @property
     def commit_untold(self) -> bool:
-        """Whether members in step have not been told the commit index of this leader (`Config.lazy_commit`)."""
+        """Whether any member in REPLICATE has not been sent the current commit index (`Config.lazy_commit`)."""
         if self.role is not LEADER or not self.config.lazy_commit:
             return False
         committed, known = self._log.committed, self._progress
@@ -109,13 +116,13 @@ class Replication(Core):
         )
 
     def tell_commit(self) -> None:
-        """Tell the commit index to all that do not know it, with the next Ready."""
+        """Sends the commit index with the next Ready to all members that lack it."""
         self._telling_commit = self._flush_needed = True
 
     def _send_block(
         self, member: int, progress: Progress, previous_term: int, block: EntryBlock, quiet: bool = True
     ) -> None:
-        """Send entries `progress.next`.. (or none) and count them as under way."""
+        """Sends `block`, which starts at `progress.next` or is empty, and records it as in flight."""
         previous = progress.next - 1
         empty = not block.items
         flags = QUIET if empty and quiet and progress.state is REPLICATE else 0
@@ -141,15 +148,15 @@ class Replication(Core):
             progress.probe_sent = True
 
     def _fetch(self, member: int, progress: Progress) -> None:
-        """Ask the caller for entries that left the memory; at most one such request per member."""
+        """Asks the caller for entries that are no longer in memory. Each member has at most one pending request."""
         if not progress.fetching:
             progress.fetching = progress.next
             self._fetch_requests.append(FetchRequest(member, progress.next, self.config.max_append_bytes))
 
     def provide_entries(self, peer: int, first: int, previous_term: int, entries: Sequence[Entry]) -> None:
-        """Hand in what a `FetchRequest` asked for: entries from `first` on and the term of the entry before.
+        """Supplies the result of a `FetchRequest`: the entries from `first` on, and the term of the preceding entry.
 
-        An answer that is not waited for any more (another term, the member moved on) is dropped.
+        A stale result is dropped, for example if the term has changed or the member has advanced.
         """
         progress = self._progress.get(peer)
         if self.role is not LEADER or progress is None or progress.fetching != first:
@@ -164,7 +171,7 @@ class Replication(Core):
         self._send_block(peer, progress, previous_term, block)
 
     def _check_fetched(self, first: int, previous_term: int, block: EntryBlock) -> None:
-        """Fetched entries must be a run of this very log."""
+        """Raises `InvariantViolation` unless the fetched entries are a contiguous range of this log."""
         index, term, log = first - 1, previous_term, self._log
         good = bool(block.items) and log.term_at(index) in (term, UNKNOWN_TERM)
         for entry in block.items:
@@ -180,9 +187,10 @@ class Replication(Core):
         invariant(Invariant.LOG_MATCHING, good and index <= log.last_index, detail)
 
     def entries_released(self, index: int) -> None:
-        """Entries up to `index` are gone from the caller's log, too: who needs one gets a snapshot.
+        """Records that the caller has deleted entries up to `index` from its log.
 
-        They must be in a synced state of the state machine (D14).
+        A member that needs one of them receives a snapshot. The entries must be covered by a synced state of the state
+        machine (D14).
         """
         bound = min(self._log.committed, self._log.durable)
         if index > bound:
@@ -190,13 +198,13 @@ class Replication(Core):
         self._released_index = max(self._released_index, index)
 
     def fetch_failed(self, peer: int) -> None:
-        """A fetch gave nothing; it is tried again when the member answers the next heartbeat."""
+        """Records that a fetch failed. It is retried when the member responds to the next heartbeat."""
         progress = self._progress.get(peer)
         if progress is not None:
             progress.fetching = 0
 
     def _send_heartbeats(self) -> None:
-        """Tell every member that this leader lives, what it may commit, and the latest read round."""
+        """Sends every member a heartbeat with the index that it may commit and the latest read round."""
         self._heartbeat_elapsed = 0
         for member in self._sent_to:
             progress = self._progress[member]
@@ -216,7 +224,10 @@ class Replication(Core):
             )
 
     def _heartbeat_commit(self, progress: Progress) -> int:
-        """A heartbeat verifies nothing, so it commits only what the member has acknowledged (M15)."""
+        """Returns the commit index for a heartbeat, capped at the member's match index (M15).
+
+        The cap is needed because a heartbeat does not verify that the logs match.
+        """
         return min(progress.match, self._log.committed)
 
     # -- leader: answers -------------------------------------------------------------------------------------
@@ -239,25 +250,25 @@ class Replication(Core):
             progress.become_replicate()
         progress.note_caught_up(self._log.last_index, self._tick)
         if advanced:
-            if message.index > self._log.committed:  # otherwise a quorum has more already
+            if message.index > self._log.committed:  # Otherwise a quorum already has this index.
                 self._maybe_commit()
             if self.role is LEADER:
                 self._after_match(message.sender, progress)
         self._flush_needed = True
 
     def _follows_log(self, progress: Progress) -> bool:
-        """Whether a member that waits for a snapshot has it, or enough to go on from the log without."""
+        """Returns whether a member in SNAPSHOT has installed the snapshot, or can continue from the log without it."""
         return 0 < progress.pending_snapshot <= progress.match or progress.match >= self._unreachable_index()
 
     def _heard(self, message: Message) -> Progress | None:
-        """Note that a member has answered."""
+        """Records that the sender has responded. Returns its progress, or None if it is not tracked."""
         progress = self._progress.get(message.sender)
         if progress is not None:
             progress.answered_tick = self._tick
         return progress
 
     def _handle_rejection(self, message: Message, progress: Progress) -> None:
-        """Step back to where the logs may agree: at or below the hint, at or below its term in the own log."""
+        """Moves `next` back to the last local entry whose index and term do not exceed the follower's hint."""
         hint, hint_term = message.match, message.log_term
         index, _ = self._log.last_at_or_below(hint, hint_term)
         if progress.rejected(message.index, min(hint, index)):
@@ -273,11 +284,11 @@ class Replication(Core):
             progress.probe_sent = False
             self._flush_needed = True
         elif progress.state is REPLICATE and progress.match < self._log.last_index:
-            # an append or its answer may be lost: an empty one shows it
+            # An append or its response may have been lost. An empty append detects that.
             self._send_append(message.sender, progress, force=True)
 
     def report_unreachable(self, peer: int) -> None:
-        """Messages to a peer were dropped: what is in flight to it may be lost."""
+        """Records that messages to `peer` were dropped, so its in-flight appends may be lost."""
         progress = self._progress.get(peer)
         if progress is not None and progress.state is REPLICATE:
             progress.become_probe()
@@ -286,25 +297,27 @@ class Replication(Core):
     # -- leader: commit --------------------------------------------------------------------------------------
 
     def _own_match(self) -> int:
-        """How far the leader counts itself: only what is durable here (D4)."""
+        """Returns the leader's own match index, which covers only locally durable entries (D4)."""
         return self._log.durable
 
     def _update_own_match(self) -> None:
-        """Durability has advanced."""
+        """Updates the leader's own match index after a write became durable, and commits if possible."""
         match = self._own_match()
         invariant(Invariant.OWN_MATCH_DURABLE, match <= self._log.durable, f"{match} > {self._log.durable}")
         self._progress[self.id].set_own_match(match)
         self._maybe_commit()
 
     def _agreed_index(self) -> int:
-        """Highest index on a quorum of the configuration in force."""
+        """Returns the highest index stored on a quorum of the active configuration."""
         configuration = self.configuration
         matches: dict[int, int] = {member: progress.match for member, progress in self._progress.items()}
         return joint_agreed_value(configuration.voters, configuration.voters_outgoing, matches)
 
     def missing_acknowledgements(self) -> int:
-        """How many members at least must acknowledge more before this leader can commit anything: whoever looks at
-        fewer answers of members looks in vain. NO_LIMIT while nothing waits for them; 0 where no such number is known.
+        """Returns the minimum number of members that must still acknowledge before the leader can commit anything.
+
+        Processing fewer responses than this cannot advance the commit index. Returns NO_LIMIT if no entry is
+        uncommitted, and 0 if no bound is known.
         """
         if self.role is not LEADER:
             return 0
@@ -314,12 +327,16 @@ class Replication(Core):
         return self._missing_of_both()
 
     def _missing_of_both(self) -> int:
-        """Acknowledgements that the next entry needs at least, of the set that needs more."""
+        """Returns how many more acknowledgements the first uncommitted entry needs, as the maximum over both voter
+        sets."""
         configuration = self.configuration
         return max(self._missing(configuration.voters), self._missing(configuration.voters_outgoing))
 
     def _missing(self, voters: Collection[int]) -> int:
-        """Of one set. That this leader itself has the entry is taken for granted: it may be durable by then."""
+        """Returns how many more of `voters` must acknowledge the first uncommitted entry.
+
+        The leader is counted as having the entry, because its own write may be durable by then.
+        """
         first, progress, own = self._log.committed + 1, self._progress, self.id
         missing = majority(len(voters))
         for one in voters:
@@ -329,13 +346,16 @@ class Replication(Core):
         return missing
 
     def _may_commit(self, index: int) -> bool:
-        """Only an entry of the own term is committed by counting; earlier ones with it (figure 8)."""
+        """Returns whether the entry at `index` is of the current term, and so can be committed by counting replicas.
+
+        Entries of earlier terms are only committed together with such an entry (figure 8).
+        """
         return self._log.term_at(index) == self.term
 
     def _maybe_commit(self) -> None:
-        """Commit what a quorum has."""
+        """Advances the commit index to the highest entry of this term that a quorum has stored."""
         if self._missing_of_both() > 0:
-            return  # mostly: the first of the acknowledgements that an entry needs
+            return  # Common case: this was only the first of the required acknowledgements.
         index = self._agreed_index()
         if index > self._log.committed and self._may_commit(index):
             if self._log.term_at(index) != self.term:
@@ -349,10 +369,11 @@ class Replication(Core):
     # -- follower --------------------------------------------------------------------------------------------
 
     def _check_own_log(self, message: Message) -> None:
-        """M15: what this leader holds as acknowledged by this member must be durable here.
+        """Raises `LostLogError` if the leader's match index for this member exceeds the locally durable index (M15).
 
-        Between a snapshot that takes the log's place and its mark on disk nobody can tell: what was acknowledged is in
-        the old log, of which no writes are counted any more. `durable` is below the base only then.
+        The check is skipped after a snapshot has replaced the log and before its marker is on disk. The acknowledged
+        entries are then in the old log, whose writes are no longer counted. Only in that interval is `durable` below
+        the base.
         """
         if message.match > self._log.durable >= self._log.base_index:
             raise LostLogError(message.sender, message.term, message.match, self._log.durable)
@@ -380,12 +401,12 @@ class Replication(Core):
             self._acknowledge(message, verified)
 
     def _acknowledge(self, message: Message, index: int) -> None:
-        """Say that the log agrees with the leader's up to `index`, once it is durable."""
+        """Acknowledges that the log matches the leader's up to `index`. The response is sent once that is durable."""
         flags = EAGER if self.eager else 0
         self._send_after_persist(Message(APPEND_RESPONSE, self.id, message.sender, self.term, index=index, flags=flags))
 
     def _reject_append(self, message: Message) -> None:
-        """Say that the entry before the append is missing, and where the logs may agree."""
+        """Rejects an append whose previous entry is missing, with a hint at where the logs may match."""
         hint, hint_term = self._log.last_at_or_below(message.index, message.log_term)
         self._send(
             self._refused(

@@ -1,11 +1,12 @@
-"""Snapshots (Raft, section 7): members that need what is no longer in the log, and replacing a log by a snapshot.
+"""Sending snapshots to members that need released entries, and replacing the log with a snapshot (Raft, section 7).
 
-The core decides who needs a snapshot, judges each of its pieces by term, sender and log, and replaces the log. Making,
-cutting, sending again, checking and keeping the pieces is the caller's: they are opaque here. So a transfer never holds
-up anything: a member in SNAPSHOT state gets heartbeats and no appends, all others go on.
+The core decides which members need a snapshot, validates each chunk against its term, sender and the log, and replaces
+the log. Chunks are opaque to the core. The caller creates, splits, retransmits, verifies and stores them. A transfer
+therefore blocks nothing: a member in SNAPSHOT state receives heartbeats but no appends, and the other members continue
+normally.
 
-A snapshot succeeds by an ordinary acknowledgement: the member has installed it durably, or has meanwhile got further by
-other ways. It needs no leader that stays: what is complete is a committed state, whoever sent it.
+A transfer ends with an ordinary acknowledgement, when the member has installed the snapshot durably or has caught up in
+another way. The leader may change meanwhile, because a complete snapshot is a committed state regardless of its sender.
 """
 
 from __future__ import annotations
@@ -19,17 +20,17 @@ from .types import LEADER, NO_MEMBER, Role
 
 
 class Snapshots(Replication):
-    """Who gets a snapshot, and what becomes of one."""
+    """The layer of `Raft` that implements sending and installing snapshots."""
 
     # -- leader ----------------------------------------------------------------------------------------------
 
     def awaits_snapshot(self, peer: int) -> bool:
-        """Whether this leader still wants a snapshot to be sent to the member."""
+        """Returns whether this leader still needs a snapshot to be sent to `peer`."""
         progress = self._progress.get(peer)
         return progress is not None and progress.state is SNAPSHOT
 
     def snapshot_started(self, peer: int, index: int) -> bool:
-        """The caller sends the member a snapshot of all up to `index`. False: it is not wanted any more."""
+        """Records that the caller is sending `peer` a snapshot at `index`. Returns False if it is no longer needed."""
         progress = self._progress.get(peer)
         if progress is None or progress.state is not SNAPSHOT:
             return False
@@ -37,14 +38,14 @@ class Snapshots(Replication):
         return True
 
     def snapshot_failed(self, peer: int) -> None:
-        """There is none, or it did not arrive: look again what the member has, after its next answer."""
+        """Records that a snapshot could not be created or delivered. The member is probed after its next response."""
         progress = self._progress.get(peer)
         if progress is not None and progress.state is SNAPSHOT:
             progress.become_probe()
             progress.probe_sent = True
 
     def send_snapshot(self, peer: int, index: int, term: int, transfer: int, context: bytes, data: bytes) -> None:
-        """Send a piece of a snapshot of all up to (term, index) to a member that waits for it."""
+        """Sends a chunk of the snapshot at (term, index), if `peer` is waiting for a snapshot."""
         progress = self._progress.get(peer)
         if progress is None or progress.state is not SNAPSHOT:
             return
@@ -65,14 +66,17 @@ class Snapshots(Replication):
         )
 
     def _handle_snapshot_response(self, message: Message) -> None:
-        """The member has taken a piece, or cannot use it: for the caller."""
+        """Passes a member's acceptance or rejection of a snapshot chunk to the caller."""
         if self.role is LEADER and self._heard(message) is not None:
             self._snapshot_messages.append(message)
 
     # -- follower --------------------------------------------------------------------------------------------
 
     def _handle_snapshot(self, message: Message) -> None:
-        """A piece of a snapshot. What the log holds already needs none: then only the commit index moves."""
+        """Passes a snapshot chunk to the caller, unless the log already covers the snapshot.
+
+        In that case the member only advances its commit index and acknowledges.
+        """
         self._check_own_log(message)
         if message.index <= self._log.committed:
             self._acknowledge(message, self._log.committed)
@@ -83,11 +87,12 @@ class Snapshots(Replication):
             self._snapshot_messages.append(message)
 
     def _has_committed(self, index: int, term: int) -> bool:
-        """Whether the log holds the entry (term, index), and so all of a snapshot up to it."""
+        """Returns whether the log contains the entry (term, index), and therefore everything in a snapshot at that
+        entry."""
         return self._log.term_at(index) == term
 
     def answer_snapshot(self, message: Message, context: bytes, reject: bool = False) -> None:
-        """Tell the sender of a piece how far its snapshot has come, or (`reject`) that this transfer has no future."""
+        """Responds to a snapshot chunk with the transfer's progress. With `reject`, aborts the transfer."""
         if message.term != self.term:
             return
         flags = Flag.REJECT if reject else 0
@@ -107,10 +112,10 @@ class Snapshots(Replication):
         )
 
     def restore(self, snapshot: Snapshot) -> bool:
-        """Replace the log by a snapshot that is complete and durable in a place beside the state machine's own.
+        """Replaces the log with a snapshot that is complete and durably staged next to the current state.
 
-        True: the next Ready has it, `Ready` says what is to be done. False: this member has got as far by other ways;
-        the snapshot is of no use. Neither term nor vote nor commit index goes back.
+        Returns True if the next Ready carries the snapshot (see `Ready` for the steps). Returns False if the member has
+        already reached that index, so the snapshot is not needed. The term, vote and commit index never regress.
         """
         log = self._log
         if self.role is LEADER or snapshot.index <= log.committed:

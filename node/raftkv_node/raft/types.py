@@ -1,4 +1,4 @@
-"""The small values that the core takes and gives: entries, hard state, roles, configuration of one member."""
+"""Value types of the core's API: entries, hard state, roles and per-member settings."""
 
 from __future__ import annotations
 
@@ -10,25 +10,25 @@ from typing import Final, final
 from mypy_extensions import mypyc_attr
 
 NO_MEMBER: Final = 0
-"""The id that no member has: no vote given, no leader known."""
+"""A reserved member id that means "no vote" or "no known leader"."""
 
 ENTRY_OVERHEAD_BYTES: Final = 16
-"""Counted for each entry beside its data, so that a flood of empty entries meets the limits, too."""
+"""Bytes added to each entry's data size, so that the limits also bound a flood of empty entries."""
 
 
 @mypyc_attr(acyclic=True)
 class Value:
-    """What is never changed once it is made: equal, and hashed, by its fields.
+    """Base class of immutable values that are compared and hashed by their fields.
 
-    A named tuple would say the same in a line, but is made by interpreted code and read through descriptors, also
-    where the module is compiled (`docs/decisions/0007-compiled-turn.md`). *Acyclic*: no field leads back to the value,
-    so that the garbage collector never looks at one.
+    A named tuple would be shorter, but it is constructed by interpreted code and read through descriptors, even in a
+    compiled module (`docs/decisions/0007-compiled-turn.md`). `acyclic` declares that no field refers back to the value,
+    so the garbage collector does not track it.
     """
 
     __slots__ = ()
 
     def fields(self) -> tuple[object, ...]:
-        """All fields, in the order in which the constructor takes them."""
+        """Returns all fields in constructor order."""
         raise NotImplementedError
 
     def __eq__(self, other: object) -> bool:
@@ -42,14 +42,14 @@ class Value:
 
 
 class EntryType(IntEnum):
-    """What an entry's data is. New types are proposed only from the feature level on that brings them (L5)."""
+    """The type of an entry's data. A new type is proposed only once its feature level is active (L5)."""
 
     NORMAL = 0
     CONFIG = 1
 
 
 CONFIG: Final = int(EntryType.CONFIG)
-"""`EntryType.CONFIG` for comparisons: the lookup of an enumeration's member costs more than the rest of them."""
+"""`EntryType.CONFIG` as a plain constant, because an enum member lookup costs more than the comparison itself."""
 
 
 @final
@@ -68,7 +68,7 @@ class Entry(Value):
         self.type: Final = type
         self.data: Final = data
         self.size_bytes: Final = len(data) + ENTRY_OVERHEAD_BYTES
-        """What the entry counts against limits."""
+        """The size that counts towards the byte limits."""
 
     def fields(self) -> tuple[object, ...]:
         return self.term, self.index, self.type, self.data
@@ -77,7 +77,7 @@ class Entry(Value):
 @final
 @mypyc_attr(acyclic=True)
 class HardState(Value):
-    """What must survive a crash (D5). `commit` saves work at restart; only term and vote carry safety."""
+    """The state that must survive a crash (D5). Safety depends on term and vote. `commit` only speeds up a restart."""
 
     __slots__ = ("commit", "term", "vote")
 
@@ -100,14 +100,17 @@ class Role(IntEnum):
 
 
 LEADER: Final = Role.LEADER
-"""For comparisons, as `CONFIG`."""
+"""`Role.LEADER` as a constant, which avoids an enum member lookup in comparisons."""
 
 
 @final
 @mypyc_attr(acyclic=True)
 class ProposalRef(Value):
-    """Where a proposal stands in the log. It is committed if an entry of this term is applied at this index, and lost
-    for ever if an entry of another term is."""
+    """The position of a proposal in the log.
+
+    The proposal is committed if an entry of this term is applied at this index. It is permanently lost if an entry of
+    another term is applied there.
+    """
 
     __slots__ = ("index", "term")
 
@@ -123,39 +126,42 @@ class ProposalRef(Value):
 class Config:
     """Settings of one member, fixed while it runs.
 
-    Ticks are the caller's unit of time (say 100 ms). `random(low, high)` returns an integer in [low, high]; it is the
-    only randomness of the core, so that one seed replays a whole cluster.
+    Ticks are the caller's unit of time, for example 100 ms. `random(low, high)` returns an integer in [low, high]. It
+    is the core's only source of randomness, so one seed can replay a whole cluster.
     """
 
     id: int
     random: Callable[[int, int], int]
     election_ticks: int = 10
-    """A follower that hears nothing for this long (plus a random part of up to as much again) campaigns."""
+    """Ticks without contact from a leader before a follower campaigns. A random delay of up to the same length is
+    added."""
     heartbeat_ticks: int = 1
-    """A leader sends heartbeats this often. At most a third of `election_ticks` is sensible."""
+    """Ticks between heartbeats. Should be at most a third of `election_ticks`."""
     max_append_bytes: int = 1 << 20
-    """Entries per append message; one entry that is larger goes alone."""
+    """Maximum bytes of entries per append message. A larger entry is sent on its own."""
     max_inflight_messages: int = 256
-    """Append messages on the way to one member before an answer; at the limit entries wait for an answer."""
+    """Maximum unacknowledged append messages per member. At the limit, entries wait for a response."""
     max_inflight_bytes: int = 32 << 20
-    """Bytes of entries on the way to one member; at the limit entries wait for an answer."""
+    """Maximum unacknowledged bytes of entries per member. At the limit, entries wait for a response."""
     max_uncommitted_bytes: int = 64 << 20
-    """Proposals beyond are refused with UNCOMMITTED_LIMIT (one always passes when nothing is uncommitted)."""
+    """Maximum uncommitted bytes. Further proposals are rejected with UNCOMMITTED_LIMIT. A proposal is always accepted
+    if nothing is uncommitted."""
     max_apply_bytes: int = 4 << 20
-    """Committed entries per Ready; the next Ready goes on. At least one entry is given."""
+    """Maximum bytes of committed entries per Ready, but at least one entry. The rest follows in the next Ready."""
     max_pending_reads: int = 65536
-    """Reads waiting for confirmation; beyond, a read fails at once with OVERLOADED."""
+    """Maximum reads awaiting confirmation. Further reads fail immediately with OVERLOADED."""
     pre_vote: bool = True
-    """Ask before raising the term, so that a member that was cut off does not depose a live leader (thesis 9.6)."""
+    """Whether to run a pre-vote before incrementing the term, so that a previously partitioned member does not depose a
+    healthy leader (thesis 9.6)."""
     check_quorum: bool = True
-    """A leader that a quorum has not answered for `election_ticks` steps down; members ignore vote requests while they
-    hear a leader (thesis 6.2, 4.2.3)."""
+    """Whether a leader steps down after `election_ticks` without responses from a quorum. Members then also ignore vote
+    requests while they hear from a leader (thesis 6.2, 4.2.3)."""
     apply_before_durable: bool = False
-    """Whether committed entries may be applied before they are durable *here* (they are durable on a quorum). If so,
-    the caller itself keeps backend commits at or below `Raft.durable_index` (D14)."""
+    """Whether committed entries may be applied before they are durable locally (they are durable on a quorum). If true,
+    the caller must keep backend commits at or below `Raft.durable_index` (D14)."""
     lazy_commit: bool = False
-    """Whether a commit index that no append carries anyway waits for the next one, or for `Raft.tell_commit`. Members
-    that want it at once (`Raft.eager`) get it at once; a commit of a configuration is always told."""
+    """Whether a new commit index waits for the next append or for `Raft.tell_commit`, instead of being sent on its own.
+    It is still sent immediately to members that set `Raft.eager`, and when a configuration is committed."""
 
     def __post_init__(self) -> None:
         if not 0 < self.id < 1 << 64:
