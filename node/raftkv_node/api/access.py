@@ -1,6 +1,6 @@
-"""Who may make which call once users have to log in.
+"""The access level that each RPC requires while authentication is enabled.
 
-A row that is not named here is for the role `root` alone.
+An RPC that is not listed here requires the `root` role.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from raftkv_node.store.permissions import permit_root, permits_of
 
 
 class Access(Enum):
-    """Who may make a call."""
+    """The access level of an RPC: which callers may invoke it."""
 
     ANYBODY = "without a login"
     USERS = "whoever has logged in"
@@ -38,7 +38,7 @@ ACCESS: Final[Mapping[int, Access]] = {
         Access.BY_RIGHTS,
     ),
 }
-"""By method; the others: `Access.ROOT`."""
+"""The access level by method. Unlisted methods default to `Access.ROOT`."""
 
 
 FOR_KEYS: Final = frozenset(
@@ -48,11 +48,14 @@ FOR_KEYS: Final = frozenset(
         *(Method.CAMPAIGN, Method.PROCLAIM, Method.LEADER, Method.OBSERVE, Method.RESIGN),
     )
 )
-"""Calls that concern keys, for which a token must be of the present revision of users and roles."""
+"""RPCs that access keys. Their auth token must have been issued at the current auth revision."""
 
 
 def permit_call(method: int, message: bytes, accounts: Accounts, user: str) -> None:
-    """Raises what is answered to a user (empty: nobody) who may not make a call."""
+    """Raises `EtcdError` if `user` (empty if unauthenticated) lacks the access level that `method` requires.
+
+    Permissions that depend on keys or names are checked later, when the call is served or applied.
+    """
     access = ACCESS.get(method, Access.ROOT)
     if access in (Access.ANYBODY, Access.BY_RIGHTS):
         return

@@ -1,4 +1,4 @@
-"""etcd's errors of membership and availability. Those of what the store keeps: `store/errors.py`."""
+"""etcd's membership and availability errors. Errors about stored data are in `store/errors.py`."""
 
 from __future__ import annotations
 
@@ -48,5 +48,8 @@ _LEARNER_UNAVAILABLE = _error(UNAVAILABLE, "rpc not supported for learner")
 
 
 def learner_refusal(client_api_version: bytes | None) -> EtcdError:
-    """The error on which this client tries its next endpoint. etcd 3.6 changed the code, and clients compare it."""
+    """Returns the "not supported for learner" error that makes this client version try its next endpoint.
+
+    etcd 3.6 changed the status code of this error, and clients compare the code.
+    """
     return _LEARNER_UNAVAILABLE if client_api_version in (b"3.4", b"3.5") else NOT_SUPPORTED_FOR_LEARNER

@@ -1,8 +1,7 @@
-"""The paths of etcd's JSON gateway, and the RPCs behind them.
+"""The HTTP paths of etcd's JSON gateway, and the RPC that each one maps to.
 
-The engine does the rest (``node/native/src/transport/gateway.rs``).
-
-All of etcd's are listed. The engine answers those whose RPC is not served as etcd does for UNIMPLEMENTED.
+The engine implements the gateway itself (``node/native/src/transport/gateway.rs``). All of etcd's paths are listed. If
+an RPC is not served, the engine responds as etcd does for UNIMPLEMENTED.
 """
 
 from __future__ import annotations
@@ -94,11 +93,11 @@ _FOLDERS: Final[Mapping[str, tuple[str, Mapping[str, str]]]] = {
         },
     ),
 }
-"""What each path of a folder stands for."""
+"""Maps each path prefix to its gRPC service, and each final path segment to an RPC name."""
 
 
 def routes() -> list[tuple[str, str]]:
-    """Each path with that of its RPC."""
+    """Returns (HTTP path, gRPC method path) for every gateway route."""
     return [
         (f"{root}{folder}{name}", f"/{service}/{rpc}")
         for root in _ROOTS
@@ -108,7 +107,7 @@ def routes() -> list[tuple[str, str]]:
 
 
 def descriptors() -> bytes:
-    """The protocol files of all these RPCs that are served."""
+    """Returns a serialized `FileDescriptorSet` of the proto files of all served gateway RPCs, with dependencies."""
     files: dict[str, Any] = {}
 
     def add(file: Any) -> None:

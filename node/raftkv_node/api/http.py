@@ -1,7 +1,8 @@
-"""The plain HTTP endpoints, as etcd has them: /health, /livez, /readyz, /version, /metrics.
+"""etcd's plain HTTP endpoints: /health, /livez, /readyz, /version and /metrics.
 
-Pure: :func:`parse` says what a request asks for, the ``render_*`` functions say how an answer looks; what is true is
-the server's to find out. ``/health`` and the ``linearizable_read`` check need a quorum and are answered later.
+The functions here are pure. :func:`parse` turns a request into a query, and the ``render_*`` functions format the
+response. The server runs the checks. ``/health`` and the ``linearizable_read`` check need a quorum and are answered
+asynchronously.
 """
 
 from __future__ import annotations
@@ -24,7 +25,7 @@ _NOSNIFF = (("X-Content-Type-Options", "nosniff"),)
 
 
 class HttpReply(NamedTuple):
-    """An answer as the engine takes it."""
+    """An HTTP response in the form that the engine accepts."""
 
     status: int
     content_type: str
@@ -34,34 +35,34 @@ class HttpReply(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class HealthQuery:
-    """``GET /health``."""
+    """A request for ``GET /health``."""
 
     serializable: bool
     exclude: frozenset[str]
-    """Alarms that do not count."""
+    """Names of alarms to ignore."""
 
 
 @dataclass(frozen=True, slots=True)
 class ProbeQuery:
-    """``GET /livez``, ``/readyz`` or one of their checks."""
+    """A request for ``GET /livez``, ``/readyz`` or one of their individual checks."""
 
     checks: tuple[str, ...]
     verbose: bool
 
 
 class VersionQuery(NamedTuple):
-    """``GET /version``."""
+    """A request for ``GET /version``."""
 
 
 class MetricsQuery(NamedTuple):
-    """``GET /metrics``."""
+    """A request for ``GET /metrics``."""
 
 
 HttpQuery = HealthQuery | ProbeQuery | VersionQuery | MetricsQuery
 
 
 def parse(method: str, target: str) -> HttpQuery | HttpReply:
-    """What a request asks for, or the answer to one that makes no sense."""
+    """Parses an HTTP request into a query. Returns a 404 or 405 response for an unknown path or method."""
     path, _, text = target.partition("#")[0].partition("?")
     # Only the absolute form has a scheme. The metrics port exempts probes from its certificate check by the start of
     # the target, so "/health/://host/metrics" must not be routed to /metrics.
@@ -96,18 +97,18 @@ def _route(segments: list[str], query: Mapping[str, list[str]]) -> HttpQuery | N
 
 
 def render_health(reason: str) -> HttpReply:
-    """``/health``: healthy when there is no reason against it."""
+    """Formats the ``/health`` response. An empty `reason` means healthy."""
     body = json.dumps({"health": "false" if reason else "true", "reason": reason}, separators=(",", ":"))
     return HttpReply(503 if reason else 200, JSON, body.encode())
 
 
 def alarm_reason(alarms: Collection[str], exclude: Collection[str]) -> str:
-    """etcd's reason for the first alarm that counts; empty if there is none."""
+    """Returns etcd's health reason for the first alarm that is not excluded, or "" if there is none."""
     return next((f"ALARM {alarm}" for alarm in sorted(alarms) if alarm not in exclude), "")
 
 
 def render_probe(query: ProbeQuery, failures: Mapping[str, str]) -> HttpReply:
-    """``/livez`` and ``/readyz``: ``failures`` has a reason for each check that failed."""
+    """Formats a ``/livez`` or ``/readyz`` response. ``failures`` maps each failed check to its reason."""
     lines = [
         f"[-]{check} failed: {failures[check]}\n" if check in failures else f"[+]{check} ok\n" for check in query.checks
     ]
@@ -117,7 +118,7 @@ def render_probe(query: ProbeQuery, failures: Mapping[str, str]) -> HttpReply:
 
 
 def render_version(server: str, cluster: str) -> HttpReply:
-    """``/version``: the versions of etcd that the API corresponds to."""
+    """Formats the ``/version`` response, which reports the etcd versions that this API corresponds to."""
     body = json.dumps(
         {"etcdserver": server, "etcdcluster": cluster, "storage": cluster.rpartition(".")[0] + ".0"},
         separators=(",", ":"),

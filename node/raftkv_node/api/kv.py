@@ -1,6 +1,7 @@
-"""What clients ask of the key space, from bytes to what can be proposed or read: decoding and etcd's static checks.
+"""Decodes KV requests and runs etcd's static checks, before the requests are proposed or served.
 
-Whole groups at a time: a group of plain puts is only looked at, never parsed.
+Each function processes all requests of one type that arrived in a turn (one iteration of the event loop). Plain puts
+are recognized by their byte layout and are never parsed.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ T = TypeVar("T")
 @final
 @mypyc_attr(acyclic=True)
 class Admitted:
-    """Writes that may be proposed, and the rest with its answers."""
+    """The result of validating writes: the calls that may be proposed, and an error for each rejected call."""
 
     __slots__ = ("call_ids", "errors", "payloads")
 
@@ -45,7 +46,7 @@ class Admitted:
 
 
 class Ranges(NamedTuple):
-    """Ranges to serve: at once from local state, or once the quorum has been asked."""
+    """Validated range requests. Serializable ones are served locally at once, linearizable ones after a ReadIndex."""
 
     serializable: list[tuple[int, rpc_pb2.RangeRequest]]
     linearizable: list[tuple[int, rpc_pb2.RangeRequest]]
@@ -53,7 +54,7 @@ class Ranges(NamedTuple):
 
 
 class Txns(NamedTuple):
-    """Transactions: those that write, and those that only read."""
+    """Validated transactions, split into writes, serializable reads and linearizable reads."""
 
     writes: Admitted
     serializable: list[tuple[int, rpc_pb2.TxnRequest]]
@@ -82,17 +83,17 @@ def _admit(call_ids: Sequence[int], payloads: Sequence[bytes], check: Callable[[
 
 
 def _is_plain(payload: bytes, limit_bytes: int) -> bool:
-    """Whether a put is only a key and a value, and no larger than it may be."""
+    """Returns whether a put has only a key and a value, and is within the size limit."""
     return simple_put(payload) > 0 and len(payload) <= limit_bytes
 
 
 def _is_swap(payload: bytes, limit_bytes: int) -> bool:
-    """Whether a transaction is a swap, and no larger than it may be."""
+    """Returns whether a transaction is a simple compare-and-put (`Swap`), and is within the size limit."""
     return len(payload) <= limit_bytes and read_swap(payload) is not None
 
 
 def admit_puts(call_ids: list[int], payloads: list[bytes], limit_bytes: int) -> Admitted:
-    """Puts of a turn. Plain ones (a key and a value) need no parser."""
+    """Validates a batch of Put requests. Plain puts (only a key and a value) are not parsed."""
     if all(_is_plain(payload, limit_bytes) for payload in payloads):
         return Admitted(call_ids, payloads, [])
 
@@ -106,7 +107,7 @@ def admit_puts(call_ids: list[int], payloads: list[bytes], limit_bytes: int) -> 
 
 
 def admit_deletes(call_ids: list[int], payloads: list[bytes], limit_bytes: int) -> Admitted:
-    """DeleteRanges of a turn."""
+    """Validates a batch of DeleteRange requests."""
 
     def check(payload: bytes) -> EtcdError | None:
         request = _parse(rpc_pb2.DeleteRangeRequest.FromString, payload, limit_bytes)
@@ -116,7 +117,7 @@ def admit_deletes(call_ids: list[int], payloads: list[bytes], limit_bytes: int) 
 
 
 def admit_compactions(call_ids: list[int], payloads: list[bytes], limit_bytes: int) -> Admitted:
-    """Compactions of a turn; what is wrong with a revision shows when they are applied."""
+    """Validates a batch of Compact requests. Their revisions are checked only when they are applied."""
 
     def check(payload: bytes) -> EtcdError | None:
         request = _parse(rpc_pb2.CompactionRequest.FromString, payload, limit_bytes)
@@ -126,8 +127,9 @@ def admit_compactions(call_ids: list[int], payloads: list[bytes], limit_bytes: i
 
 
 def within_quota(kind: int, admitted: Admitted, room_bytes: int = 0) -> Admitted:
-    """What may still be written when the backend has so much room, or none: what fits, and as with etcd what puts
-    nothing.
+    """Filters `admitted` by the backend's remaining quota `room_bytes`, rejecting the rest with NO_SPACE.
+
+    Requests that fit are kept. As in etcd, transactions without a put are always kept.
     """
     kept = Admitted([], [], [])
     for call_id, payload in zip(admitted.call_ids, admitted.payloads, strict=True):
@@ -143,7 +145,7 @@ def within_quota(kind: int, admitted: Admitted, room_bytes: int = 0) -> Admitted
 
 
 def sort_txns(call_ids: list[int], payloads: list[bytes], limit_bytes: int, max_txn_ops: int) -> Txns:
-    """Transactions of a turn. Swaps need no parser."""
+    """Validates a batch of Txn requests and splits them into writes and reads. Compare-and-puts are not parsed."""
     txns = Txns(Admitted([], [], []), [], [])
     for call_id, payload in zip(call_ids, payloads, strict=True):
         if max_txn_ops > 0 and _is_swap(payload, limit_bytes):
@@ -165,7 +167,7 @@ def sort_txns(call_ids: list[int], payloads: list[bytes], limit_bytes: int, max_
 
 
 def sort_ranges(call_ids: list[int], payloads: list[bytes], limit_bytes: int) -> Ranges:
-    """Ranges of a turn."""
+    """Validates a batch of Range requests and splits them into serializable and linearizable reads."""
     ranges = Ranges([], [], [])
     for call_id, payload in zip(call_ids, payloads, strict=True):
         request = _parse(rpc_pb2.RangeRequest.FromString, payload, limit_bytes)
@@ -180,6 +182,6 @@ def sort_ranges(call_ids: list[int], payloads: list[bytes], limit_bytes: int) ->
 
 
 def admit_range_stream(payload: bytes, limit_bytes: int) -> rpc_pb2.RangeRequest | EtcdError:
-    """The request of a RangeStream, or what is wrong with it."""
+    """Returns the parsed RangeStream request, or the error if it is invalid."""
     request = _parse(rpc_pb2.RangeRequest.FromString, payload, limit_bytes)
     return request if isinstance(request, EtcdError) else check_range_stream(request) or request

@@ -1,4 +1,4 @@
-"""What clients ask of leases, from bytes to what can be proposed."""
+"""Decodes and validates lease requests, and builds the payloads to propose."""
 
 from __future__ import annotations
 
@@ -15,7 +15,11 @@ from raftkv_node.store.leasing import MAX_TTL_SECONDS
 def admit_grants(
     call_ids: Sequence[int], payloads: Sequence[bytes], least_ttl_seconds: int, new_id: Callable[[], int]
 ) -> tuple[Admitted, Admitted]:
-    """LeaseGrants of a turn, with the time that will be granted: those that get an id here, those that bring one."""
+    """Validates a batch of LeaseGrant requests and raises each TTL to at least `least_ttl_seconds`.
+
+    Returns two groups: grants whose id was generated here, and grants whose id the client chose. All errors are in the
+    first group.
+    """
     made, chosen = Admitted([], [], []), Admitted([], [], [])
     for call_id, payload in zip(call_ids, payloads, strict=True):
         try:
@@ -34,7 +38,7 @@ def admit_grants(
 
 
 def admit_revocations(call_ids: Sequence[int], payloads: Sequence[bytes]) -> Admitted:
-    """LeaseRevokes of a turn; whether there is such a lease shows when they are applied."""
+    """Validates a batch of LeaseRevoke requests. Whether the lease exists is checked when they are applied."""
     admitted = Admitted([], [], [])
     for call_id, payload in zip(call_ids, payloads, strict=True):
         try:
@@ -43,6 +47,6 @@ def admit_revocations(call_ids: Sequence[int], payloads: Sequence[bytes]) -> Adm
             admitted.errors.append((call_id, MALFORMED_REQUEST))
             continue
         admitted.call_ids.append(call_id)
-        # without fields that nobody knows: they may be larger than what has room in the log buffer
+        # Re-encode to drop unknown fields, which could make the request too large for the log buffer.
         admitted.payloads.append(rpc_pb2.LeaseRevokeRequest(ID=request.ID).SerializeToString())
     return admitted

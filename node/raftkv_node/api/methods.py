@@ -1,9 +1,9 @@
-"""The registry of calls: one row for each RPC that is served.
+"""The RPC registry, with one row for each RPC that is served.
 
-Routing, metrics, the members' forwarding and the reference follow from it; the handler of a unary call is the method of
-its service that bears its name (`server/services/unary.py`).
+Routing, metrics, forwarding between members and the reference documentation are derived from it. A unary RPC is handled
+by the service method of the same name (`server/services/unary.py`).
 
-RPCs of the protocol files without a row are not registered, and the engine answers them with UNIMPLEMENTED.
+RPCs that are in the proto files but have no row are not registered. The engine answers them with UNIMPLEMENTED.
 """
 
 from __future__ import annotations
@@ -33,15 +33,17 @@ BIDI_STREAM: Final = "bidi_stream"
 
 READS: Final = False
 WRITES: Final = True
-"""It changes what the cluster or the node holds, or is."""
+"""Marks an RPC that changes the data or state of the cluster or the member."""
 
 SINCE_0_2: Final = 1
-"""The feature level of calls that release 0.2.0 brought."""
+"""The feature level of RPCs added in release 0.2.0."""
 
 
 class Method(IntEnum):
-    """The number of an RPC, by which the engine hands it over. Members send calls on to each other by these numbers: a
-    number never changes, and is never given again."""
+    """A served RPC. Its value is the number by which the engine identifies it.
+
+    Members also use these numbers to forward calls to each other, so a number is never changed or reused.
+    """
 
     RANGE = 1, KV, "Range", rpc_pb2.RangeRequest, READS
     PUT = 2, KV, "Put", rpc_pb2.PutRequest, WRITES
@@ -73,7 +75,7 @@ class Method(IntEnum):
     LEASE_GRANT = 28, LEASE, "LeaseGrant", rpc_pb2.LeaseGrantRequest, WRITES, UNARY, SINCE_0_2
     LEASE_REVOKE = 29, LEASE, "LeaseRevoke", rpc_pb2.LeaseRevokeRequest, WRITES, UNARY, SINCE_0_2
     LEASE_KEEP_ALIVE = 30, LEASE, "LeaseKeepAlive", rpc_pb2.LeaseKeepAliveRequest, WRITES, BIDI_STREAM, SINCE_0_2
-    """Between members: the leases that are to be kept alive, and the seconds that each was granted."""
+    """When forwarded between members, this carries the leases to renew and returns the granted TTL of each."""
     LEASE_TIME_TO_LIVE = 31, LEASE, "LeaseTimeToLive", rpc_pb2.LeaseTimeToLiveRequest, READS, UNARY, SINCE_0_2
     LEASE_LEASES = 32, LEASE, "LeaseLeases", rpc_pb2.LeaseLeasesRequest, READS, UNARY, SINCE_0_2
     MEMBER_UPDATE = 33, CLUSTER, "MemberUpdate", rpc_pb2.MemberUpdateRequest, WRITES, UNARY, SINCE_0_2
@@ -121,9 +123,10 @@ class Method(IntEnum):
     request: type[Message]
     writes: bool
     kind: str
-    """As metrics call it."""
+    """The RPC type (unary or streaming), spelled as in metric labels."""
     level: int
-    """The feature level from which on it is answered (L5): what it does, or its answer, is beyond older members."""
+    """The minimum feature level at which the RPC is served (L5). Older members do not support its effect or
+    response."""
 
     def __new__(
         cls,
@@ -143,17 +146,17 @@ class Method(IntEnum):
 
     @property
     def path(self) -> str:
-        """As it is called on the wire."""
+        """The gRPC method path, `/service/rpc`."""
         return f"/{self.service}/{self.rpc}"
 
 
 ADMIN_METHODS: Final = frozenset(int(method) for method in Method if method.service == ADMIN)
-"""RPCs of the operator; for an operated node they need the bearer token."""
+"""The operator's RPCs. A member that is managed by the operator requires the bearer token for them."""
 
 BY_NUMBER: Final[Mapping[int, Method]] = {int(method): method for method in Method}
 
 HIGHEST_LEVEL: Final = max(method.level for method in Method)
-"""A cluster that is there answers all calls."""
+"""The feature level at which a cluster serves all RPCs."""
 
 KEY_SPACE: Final = frozenset(
     (
@@ -161,12 +164,12 @@ KEY_SPACE: Final = frozenset(
         *(int(Method.LEASE_GRANT), int(Method.LEASE_REVOKE)),
     )
 )
-"""RPCs that are taken a whole turn's worth at a time."""
+"""RPCs that are processed in batches, with all calls of one turn together."""
 
 ALWAYS_SERVED: Final = ADMIN_METHODS | {int(Method.HEALTH_CHECK), int(Method.HEALTH_WATCH)}
-"""RPCs that are answered before the cluster is opened to clients (M2)."""
+"""RPCs that are served even before the cluster is opened to clients (M2)."""
 
 
 def registrations() -> list[tuple[str, int, bool]]:
-    """What ``Engine.register_methods`` takes."""
+    """Returns (path, number, is streaming) for each RPC, as the argument for ``Engine.register_methods``."""
     return [(method.path, int(method), method.kind != UNARY) for method in Method]
