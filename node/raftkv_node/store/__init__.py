@@ -1,11 +1,15 @@
-"""The store: etcd's multi-version key space on LMDB, without transport or consensus.
+"""The store: etcd's multi-version key space on LMDB, independent of transport and consensus.
 
-`store` applies entries and answers reads; `mvcc`, `index` and `keyorder` are its state in memory, `backend` its file,
-`recovery` the way back from it; `watch` tells clients of changes, with `watchers`, `watchcodec` and `intervals`, and of
-those before, when they are behind (`catchup`, `resync`) or a revision is long (`parcels`, `longrevision`);
-`leases` are those that exist, with their keys, and `leasing` what their commands do;
-`commands` is what an entry of the log holds; `txn`, `deletion`, `ranges`, `reads` and `rangestream` say what requests
-mean, `validate` what is refused before it is proposed, `errors` how; `encoding` is the protobuf written by hand.
+- `store` applies log entries and serves reads.
+- `mvcc`, `index` and `keyorder` hold the in-memory state. `backend` owns the LMDB file, and `recovery` rebuilds the
+  state from it.
+- `watch` sends changes to clients, using `watchers`, `watchcodec` and `intervals`. `catchup` and `resync` serve lagging
+  watchers from history. `parcels` and `longrevision` send very large revisions in pieces.
+- `leases` holds the leases and their keys, and `leasing` applies lease commands.
+- `commands` defines the contents of a log entry.
+- `txn`, `deletion`, `ranges`, `reads` and `rangestream` implement the requests. `validate` rejects invalid ones before
+  they are proposed, with the errors in `errors`.
+- `encoding` has the hand-written protobuf encoders.
 """
 
 from .commands import Batch, decode_batch, encode_batch

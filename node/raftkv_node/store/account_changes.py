@@ -1,7 +1,7 @@
-"""What the commands of users and roles do, with etcd's answers.
+"""Applies user, role and login commands, with etcd's errors.
 
-None of them hashes a password: that takes long on purpose, and gives something else each time. Whoever proposes a
-command has done it before.
+Passwords are never hashed here, because hashing is deliberately slow and is not deterministic. The proposing member
+hashes them beforehand.
 """
 
 from __future__ import annotations
@@ -37,19 +37,22 @@ from .errors import (
 )
 
 MAX_NAME_BYTES: Final = 255
-"""LMDB's keys have at most 511 bytes."""
+"""Maximum length of a user or role name. Names are stored in LMDB keys, which are limited to 511 bytes."""
 HASH_BYTES: Final = 32
 
 Change = Callable[[Any, Accounts, Chunk], EtcdError | None]
 
 
 def apply_account(kind: int, payload: bytes, accounts: Accounts, chunk: Chunk) -> EtcdError | None:
-    """Applies one command; what is answered instead of success. `DecodeError` when the payload is no such request."""
+    """Applies one user, role or login command. Returns the error for the client, or None on success.
+
+    Raises `DecodeError` if the payload is not a valid request of that kind.
+    """
     parse, change = _CHANGES[kind]
     return change(parse(payload), accounts, chunk)
 
 
-# Logging in.
+# Authentication.
 
 
 def _enable(_request: rpc_pb2.AuthEnableRequest, accounts: Accounts, chunk: Chunk) -> EtcdError | None:
@@ -72,16 +75,16 @@ def _disable(_request: rpc_pb2.AuthDisableRequest, accounts: Accounts, chunk: Ch
 
 
 class Login(NamedTuple):
-    """A password was right."""
+    """A decoded login command, proposed after a member has verified the user's password."""
 
     token_hash: bytes
     proof: bytes
-    """A hash of what the password was compared with: it counts only while that is still the user's."""
+    """SHA-256 of the password hash that was verified. The login fails if the password has changed since."""
     name: str
 
 
 def encode_login(token_hash: bytes, user: auth_pb2.User) -> bytes:
-    """The command of a login."""
+    """Encodes the payload of a LOG_IN command."""
     return token_hash + sha256(user.password).digest() + user.name
 
 
@@ -244,7 +247,7 @@ def _revoke_permission(
 
 
 def _is_interval(key: bytes, range_end: bytes) -> bool:
-    """Whether there can be a key in it."""
+    """Returns whether `key` and `range_end` describe a valid, non-empty key range."""
     return bool(key) and (not range_end or range_end == b"\0" or key < range_end)
 
 

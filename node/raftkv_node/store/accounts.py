@@ -1,7 +1,7 @@
-"""Users and roles: who there is, and what each may read and write.
+"""The auth state: users, roles and their permissions.
 
-A user or role is never changed, but replaced by another. All of it is stored (`docs/formats/backend.md`) and changes by
-commands of the log only (`account_changes`).
+User and role objects are never modified, only replaced. The state is persisted (`docs/formats/backend.md`) and changes
+only through log commands (`account_changes`).
 """
 
 from __future__ import annotations
@@ -16,38 +16,39 @@ from .permits import Permits
 from .sessions import Sessions
 
 ROOT: Final = "root"
-"""The role that may do everything, and the user that must have it."""
+"""The name of the role that has all permissions, and of the user that must have this role."""
 
 STATE_KEY: Final = b"s"
 ENABLED_KEY: Final = b"e"
-"""It is there while users have to log in."""
+"""The key of a record that exists only while authentication is enabled."""
 USER_TAG: Final = b"u"
 ROLE_TAG: Final = b"r"
-"""What stands before a name in the key of its record."""
+"""`USER_TAG` and `ROLE_TAG` are prefixed to a name to form the key of its record."""
 STATE: Final = Struct(">Q")
-"""The revision of users and roles."""
+"""The encoding of the auth revision."""
 
 
 @final
 class Accounts:
-    """See the module's text. Changed by the thread that applies."""
+    """All users, roles and login sessions. Only the apply thread modifies them."""
 
     __slots__ = ("enabled", "permits_known", "revision", "roles", "sessions", "users")
 
     def __init__(self) -> None:
         self.revision = 1
-        """Counts changes, as etcd's auth revision."""
+        """The auth revision, which is incremented on each change, as in etcd."""
         self.users: Final[dict[str, auth_pb2.User]] = {}
-        """With passwords as bcrypt hashes; an empty one lets nobody in."""
+        """Users by name. Passwords are bcrypt hashes. An empty hash never matches."""
         self.roles: Final[dict[str, auth_pb2.Role]] = {}
         self.enabled = False
-        """Whether users have to log in, and may do only what they are permitted."""
+        """Whether authentication is enabled, so that users must log in and permissions are enforced."""
         self.sessions: Final = Sessions()
         self.permits_known: dict[str, Permits] = {}
-        """Of users that somebody has asked for.  After any change there is another table: who keeps one sees that."""
+        """Cache of permissions by user name. Every change replaces the dict, so a holder can detect that it is
+        stale."""
 
     def permits(self, name: str) -> Permits | None:
-        """What a user may do; `None`: there is no such user."""
+        """Returns the combined permissions of a user's roles, or None if the user does not exist."""
         known = self.permits_known.get(name)
         if known is not None:
             return known
@@ -59,49 +60,49 @@ class Accounts:
         known = self.permits_known[name] = Permits(ROOT in user.roles, permissions)
         return known
 
-    # Changes. Each goes into the chunk; `bump` then counts what one command has changed.
+    # Mutations. Each is recorded in the chunk. The command then calls `bump` once to advance the auth revision.
 
     def put_user(self, user: auth_pb2.User, chunk: Chunk) -> None:
-        """There is this user now, in place of one of that name."""
+        """Creates or replaces a user."""
         self.users[user.name.decode()] = user
         _store(USER_TAG + user.name, user.SerializeToString(deterministic=True), chunk)
 
     def delete_user(self, name: str, chunk: Chunk) -> None:
-        """A user that there was is gone."""
+        """Deletes an existing user."""
         del self.users[name]
         _store(USER_TAG + name.encode(), None, chunk)
 
     def put_role(self, role: auth_pb2.Role, chunk: Chunk) -> None:
-        """There is this role now, in place of one of that name."""
+        """Creates or replaces a role."""
         self.roles[role.name.decode()] = role
         _store(ROLE_TAG + role.name, role.SerializeToString(deterministic=True), chunk)
 
     def delete_role(self, name: str, chunk: Chunk) -> None:
-        """A role that there was is gone."""
+        """Deletes an existing role."""
         del self.roles[name]
         _store(ROLE_TAG + name.encode(), None, chunk)
 
     def enable(self, enabled: bool, chunk: Chunk) -> None:
-        """Users have to log in from now on, or nobody has to any more."""
+        """Enables or disables authentication, and clears all login sessions."""
         self.enabled = enabled
         self.permits_known = {}
         self.sessions.clear()
         _store(ENABLED_KEY, b"\1" if enabled else None, chunk)
 
     def bump(self, chunk: Chunk) -> None:
-        """Something has changed."""
+        """Increments the auth revision and invalidates the cached permissions."""
         self.permits_known = {}
         self.revision += 1
         _store(STATE_KEY, STATE.pack(self.revision), chunk)
 
     def stored_keys(self) -> list[bytes]:
-        """The keys of all records."""
+        """Returns the backend keys of all auth records."""
         names = [USER_TAG + user.name for user in self.users.values()]
         names += [ROLE_TAG + role.name for role in self.roles.values()]
         return [STATE_KEY, ENABLED_KEY, *names]
 
     def restore(self, key: bytes, value: bytes) -> None:
-        """A record that was stored. `ValueError`, `struct.error` or `DecodeError` when it is none."""
+        """Loads one stored auth record. Raises `ValueError`, `struct.error` or `DecodeError` if it is malformed."""
         tag, name = key[:1], key[1:].decode()
         if key == STATE_KEY:
             (self.revision,) = STATE.unpack(value)
@@ -115,8 +116,9 @@ class Accounts:
             raise ValueError("it is of neither a user nor a role")
 
     def keep_sessions(self, before: Accounts) -> None:
-        """These have come in the place of others, by a snapshot: the same user with the same password need not log in
-        again.
+        """Copies login sessions from `before`, the auth state that this one replaces, for example after a snapshot.
+
+        A session is kept if its user still exists with the same password.
         """
         if self.enabled:
             for hashed, name in before.sessions.items():

@@ -1,14 +1,16 @@
-"""What applying an entry will read, found out before it is applied (D17).
+"""Prefetching: determines which records an entry will read, before the entry is applied (D17).
 
-Applying needs the record before a change (`prev_kv`, and watchers that asked for it), values that a transaction
-compares, values that a put keeps (`ignore_value`), and what a transaction's ranges return to a client that waits.  Most
-of that is in memory.  What is not is named here, by record id, so that a worker can read it before its turn comes.
+Applying an entry reads previous records (for `prev_kv` and for watchers that request them), values that a transaction
+compares, values that a put keeps (`ignore_value`), and the results of a transaction's ranges if a client is waiting.
+Most of these are in memory. This module lists the others by record id, so that a worker can read them in advance.
 
-**A record never changes**, and its id names it for ever.  What a worker has read is handed to apply as a table from id
-to record, beside the cache: apply looks up the id that the index names *then*.  A key that has changed in between has
-another id, so that an outdated value cannot be found; what is missing in the table is read on the spot, as without it.
-Hence nothing here can change a result, only who waits for the disk, and guesses are allowed: which way a transaction
-goes is guessed from its comparisons where they need no values, and both ways are named otherwise.
+**Records are immutable**, and an id always refers to the same record. The worker's results are passed to apply as a
+table from id to record, separate from the cache. Apply looks up the id that the index holds *at that time*. A key that
+has changed in the meantime has a different id, so a stale value is never found. A record that is missing from the table
+is read synchronously, as it would be without prefetching.
+
+Prefetching therefore cannot change a result. It only decides which thread waits for the disk, so it is allowed to
+guess. A transaction's branch is predicted if its comparisons need no values. Otherwise both branches are prefetched.
 """
 
 from __future__ import annotations
@@ -33,14 +35,14 @@ from .swaps import Swap, is_unchanged, read_swap, read_swap_within
 from .view import View
 
 AHEAD_ENTRY_RECORDS = 10_000
-"""Records that are named for one entry; what it needs beyond is read on the turn, and counted."""
+"""Maximum records prefetched for one entry. Any others are read synchronously and counted as cache misses."""
 AHEAD_ENTRY_BYTES = 16 << 20
-"""Bytes that one fetch reads, and the record that reaches it; beyond as above."""
+"""A prefetch stops after the record that reaches this many bytes. The remaining records are read synchronously."""
 _SLICE_RECORDS = 64
-"""Records that a worker reads before it looks at the bound and lets other threads run."""
+"""Records that a worker reads in one batch before it yields to other threads."""
 _PUT_FLAGS = (b"\x20\x01", b"\x28\x01", b"\x30\x01")
-"""How a PutRequest with `prev_kv`, `ignore_value` or `ignore_lease` ends when its fields are in order, as protobuf
-libraries write them.  One that ends otherwise is taken for a plain one: at worst its value is read on the spot."""
+"""The last bytes of a PutRequest that sets `prev_kv`, `ignore_value` or `ignore_lease`, if its fields are in the order
+that protobuf libraries use. Any other put is assumed to be plain. At worst, its value is then read synchronously."""
 
 _Compare = rpc_pb2.Compare
 _BY_NUMBERS = frozenset({_Compare.VERSION, _Compare.CREATE, _Compare.MOD})
@@ -53,22 +55,24 @@ class Needs:
 
     def __init__(self, want: bool, prev: bool) -> None:
         self.want = want
-        """Whether a client of this member waits for results."""
+        """Whether a client of this member is waiting for the results."""
         self.prev = prev
-        """Whether watchers want the record before each change."""
+        """Whether any watcher requested the previous record of each change."""
         self.keys: list[bytes] = []
         self.spans: list[tuple[bytes, bytes | None]] = []
         self.txns: list[rpc_pb2.TxnRequest] = []
         self.leases: list[int] = []
-        """Leases that end, with all their keys."""
+        """Leases that the entry revokes or expires, which deletes all their keys."""
         self.decoded: list[Message | None] | None = None
-        """Requests that had to be parsed, by position: `Store.apply` takes them."""
+        """The requests that had to be parsed, by position in the batch. `Store.apply` reuses them."""
 
 
 def is_plain(data: bytes) -> bool:
-    """Whether an entry has nothing but puts without flags, and swaps, as nearly all have.  It then reads only for
-    watchers of previous records, and for the client of a swap that fails.  To take it apart for that would cost a
-    tenth of applying it."""
+    """Returns whether an encoded entry contains only puts without flags and compare-and-puts, as nearly all do.
+
+    Such an entry reads records only for `prev_kv` watchers and for the client of a failed compare-and-put. The check
+    avoids decoding the entry, which would add a tenth to the cost of applying it.
+    """
     kinds_at, count = commands.tables_of(data)
     kind_at: i64 = kinds_at
     length_at: i64 = kinds_at + count
@@ -93,7 +97,7 @@ def _length_at(data: bytes, at: i64) -> i64:
 
 
 def needs_of(batch: Batch, want: bool, mvcc: Mvcc) -> Needs | None:
-    """What the batch may read; `None` when nothing."""
+    """Returns the keys, ranges, transactions and leases that the batch may read, or None if there are none."""
     payloads, kinds = batch.payloads, batch.kinds
     prev = mvcc.collect_prev
     needs = Needs(want, prev)
@@ -116,7 +120,7 @@ def _ends_in_flag(data: bytes, start: i64, end: i64) -> bool:
 
 
 def _look(needs: Needs, kind: int, payload: bytes, mvcc: Mvcc) -> Message | None:
-    """Notes what one request may read; the request, if it was parsed."""
+    """Adds the potential reads of one request to `needs`. Returns the request if it had to be parsed."""
     if kind == commands.PUT:
         end = simple_put(payload)
         if end:
@@ -135,7 +139,7 @@ def _look(needs: Needs, kind: int, payload: bytes, mvcc: Mvcc) -> Message | None
     if kind == commands.TXN:
         swap = read_swap(payload)
         if swap is not None:
-            # What changes the key meanwhile leaves its newest record in memory.
+            # If the key changes before this is applied, that write leaves its newest record in memory.
             if needs.want and swap.read_at and not is_unchanged(swap, mvcc):
                 needs.keys.append(swap.read)
             elif needs.prev:
@@ -152,7 +156,7 @@ def _look(needs: Needs, kind: int, payload: bytes, mvcc: Mvcc) -> Message | None
 
 
 class _Cold:
-    """Gathers the ids of records that are not in memory, up to the bound."""
+    """Collects the ids of records that are not in memory, up to `AHEAD_ENTRY_RECORDS`."""
 
     __slots__ = ("_have", "_mvcc", "ids")
 
@@ -166,7 +170,7 @@ class _Cold:
         return AHEAD_ENTRY_RECORDS - len(self.ids) - len(self._have)
 
     def add(self, rid: bytes) -> None:
-        """One record that is not in the cache."""
+        """Adds one uncached record. If it is still in the commit queue, it is copied to `have` instead."""
         if rid in self._have or rid in self.ids or self.room <= 0:
             return
         queued = find(self._mvcc.backend.chunks, rid)
@@ -176,23 +180,23 @@ class _Cold:
             self.ids[rid] = None
 
     def key(self, key: bytes) -> None:
-        """The newest record of a key."""
+        """Adds the newest record of `key`, if the key exists and the record is not cached."""
         entry = self._mvcc.index.entries.get(key)
         if entry is not None and entry.version and entry.record is None:
             self.add(entry.rid)
 
     def span(self, key: bytes, end: bytes | None, limit: int = 0) -> None:
-        """The newest records of an interval, or the first `limit` (0: all) of them."""
+        """Adds the uncached newest records of the first `limit` keys (0 means all) in [key, end)."""
         if end == key + b"\0":
             self.key(key)
             return
-        # Keys that are cached count, too: looking for cold ones must not take long, either.
+        # Cached keys also count towards the bound, to limit the time spent searching for uncached ones.
         bound = max(1, min(limit or AHEAD_ENTRY_RECORDS, self.room))
         for one in self._mvcc.index.live.slice(key, end, bound):
             self.key(one)
 
     def past(self, key: bytes, end: bytes | None, revision: int, limit: int) -> None:
-        """The records of an interval at an earlier revision."""
+        """Adds the uncached records of [key, end) at an earlier revision."""
         mvcc = self._mvcc
         bound = max(1, self.room)
         keys = [key] if end == key + b"\0" else mvcc.index.candidates(key, end, bound)
@@ -203,10 +207,10 @@ class _Cold:
 
 
 def cold_records(needs: Needs, mvcc: Mvcc, view: View, have: dict[bytes, bytes]) -> list[bytes]:
-    """Ids of records that the batch would read from LMDB if it were applied now, without those in `have`.
+    """Returns the ids of the records that the batch would read from LMDB if applied now, except those in `have`.
 
-    Records that wait for their commit are put into `have`: they are in memory now, and may not be when it is applied.
-    For the thread that applies.
+    Records in the commit queue are added to `have`, because they may have left memory by the time the batch is applied.
+    Must be called on the apply thread.
     """
     cold = _Cold(mvcc, have)
     with mvcc.lock:
@@ -261,7 +265,7 @@ def _op(op: rpc_pb2.RequestOp, needs: Needs, cold: _Cold, mvcc: Mvcc, view: View
 
 
 def read_records(mvcc: Mvcc, ids: Sequence[bytes]) -> dict[bytes, bytes]:
-    """Reads records in a worker, up to `AHEAD_ENTRY_BYTES`.  What is gone was compacted away and is not missed."""
+    """Reads records by id on a worker, up to `AHEAD_ENTRY_BYTES`. Records removed by compaction are skipped."""
     found: dict[bytes, bytes] = {}
     size = 0
     for at in range(0, len(ids), _SLICE_RECORDS):

@@ -1,8 +1,8 @@
-"""Alarms: of which member which one stands, and what is refused meanwhile.
+"""The active alarms of each member, and the commands that they block.
 
-All of it is stored (`docs/formats/backend.md`) and changes by commands of the log only, so that an alarm means the same
-on every member, and for every entry behind it. One that a member raises by itself is withdrawn by itself; one that a
-client has raised, or confirmed, stands until a client disarms it, as with etcd.
+Alarms are persisted (`docs/formats/backend.md`) and change only through log commands. An alarm therefore affects the
+same entries on every member. A member automatically clears an alarm that it raised itself. An alarm that a client
+raised or confirmed stays active until a client disarms it, as in etcd.
 """
 
 from __future__ import annotations
@@ -22,14 +22,14 @@ from .validate import puts_keys
 
 _KNOWN: Final = (rpc_pb2.NOSPACE, rpc_pb2.CORRUPT)
 _RECORD: Final = Struct(">QBB")
-"""Member, alarm, whether it was raised by itself."""
+"""A stored alarm: member id, alarm type, and whether it was raised automatically."""
 FENCE: Final = 0x5241_4654_4B56
-"""CORRUPT stops writes. Who wants just that raises it in the name of this member, which there is not; `raftkv snapshot
-save` does."""
+"""A fictitious member id. Raising CORRUPT for it stops writes without implying corruption. `raftkv snapshot save` uses
+it."""
 OPERATOR_FENCE: Final = FENCE + 1
-"""The same, of the operator: each takes away its own only."""
+"""The operator's equivalent of `FENCE`. The ids differ so that each party clears only its own alarm."""
 MAX_RAISED: Final = 1000
-"""Alarms that stand at a time; one more is refused. As with etcd they need not be of members."""
+"""Maximum number of active alarms. Further ones are rejected. As in etcd, an alarm may name any member id."""
 _GROWING: Final = frozenset({commands.PUT, commands.LEASE_GRANT, commands.LEASE_GRANT_CHOSEN})
 _CHANGING: Final = _GROWING | {
     commands.DELETE_RANGE,
@@ -41,7 +41,7 @@ _CHANGING: Final = _GROWING | {
 
 
 def alarm_response(alarms: Collection[tuple[int, int]]) -> rpc_pb2.AlarmResponse:
-    """Pairs of alarm and member as etcd answers with them."""
+    """Builds an AlarmResponse from (alarm type, member id) pairs."""
     return rpc_pb2.AlarmResponse(
         alarms=[rpc_pb2.AlarmMember(memberID=member, alarm=alarm) for alarm, member in sorted(alarms)]  # type: ignore[arg-type]
     )
@@ -49,27 +49,29 @@ def alarm_response(alarms: Collection[tuple[int, int]]) -> rpc_pb2.AlarmResponse
 
 @final
 class Alarms:
-    """See the module's text. Changed by the thread that applies."""
+    """The cluster's active alarms. Only the apply thread modifies them."""
 
     def __init__(self, stored: bytes = b"") -> None:
-        """`struct.error` when what was stored is none."""
+        """Loads the alarms from their stored form. Raises `struct.error` if `stored` is malformed."""
         self.raised: Final[dict[tuple[int, int], bool]] = {
             (alarm, member): bool(by_itself) for member, alarm, by_itself in _RECORD.iter_unpack(stored)
         }
-        """Alarm and member to whether it was raised by itself."""
+        """Maps (alarm type, member id) to whether the alarm was raised automatically."""
 
     def stands(self, alarm: int) -> bool:
-        """Whether any member has this alarm."""
+        """Returns whether an alarm of this type is active for any member."""
         return any(one == alarm for one, _ in self.raised)
 
     @property
     def fenced(self) -> bool:
-        """Whether the operator has stopped writes: until it lets them go on nothing changes the revision but ends of
-        leases that were on their way."""
+        """Whether the operator has stopped writes.
+
+        Until it resumes them, only lease expiries that were already proposed can change the revision.
+        """
         return (rpc_pb2.CORRUPT, OPERATOR_FENCE) in self.raised
 
     def refusal(self, kind: int, payload: bytes) -> EtcdError | None:
-        """Why a command has no effect, while an alarm stands."""
+        """Returns the error with which an active alarm rejects this command, or None if the command is allowed."""
         if kind in _CHANGING and self.stands(rpc_pb2.CORRUPT):
             return CORRUPT
         if not self.stands(rpc_pb2.NOSPACE):
@@ -78,7 +80,10 @@ class Alarms:
         return NO_SPACE if grows or (kind == commands.FOLLOW and _has_records(payload)) else None
 
     def apply(self, kind: int, payload: bytes, chunk: Chunk) -> bytes:
-        """One command; the answer without its header. `EtcdError`: another answer; `DecodeError`: it is no request."""
+        """Applies one alarm command and returns the encoded response without its header.
+
+        Raises `EtcdError` if the command is rejected, and `DecodeError` if the payload is malformed.
+        """
         request = rpc_pb2.AlarmRequest.FromString(payload)
         named, by_itself = (int(request.alarm), request.memberID), kind == commands.ALARM_BY_ITSELF
         if request.alarm not in _KNOWN:
@@ -97,7 +102,7 @@ class Alarms:
         return alarm_response((named,)).SerializeToString()
 
     def forget(self, members: Collection[int], chunk: Chunk) -> None:
-        """These members are gone for good, and their alarms with them."""
+        """Deletes the alarms of permanently removed members."""
         gone = [one for one in self.raised if one[1] in members]
         for one in gone:
             del self.raised[one]

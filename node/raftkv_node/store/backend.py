@@ -1,32 +1,31 @@
-"""The LMDB side of the store: buffered writes, one synced transaction after another, in a thread of its own.
+"""The LMDB backend: buffers writes and commits them in synced transactions on a dedicated thread.
 
-Applying an entry of the log never waits for a disk.  What it changes is gathered in a `Chunk` (records, deletions,
-meta data, applied index) and queued.  The backend thread takes a prefix of the queue, writes it in one transaction
-and syncs it.
+Applying a log entry never waits for the disk. Its changes (records, deletions, metadata, applied index) are collected
+in a `Chunk` and queued. The backend thread takes a prefix of the queue, writes it in one transaction, and syncs it.
 
-**Nothing is ever invisible.**  A chunk leaves the queue only after its commit.  A reader looks at the queue first
-and opens its LMDB transaction afterwards: what was no longer queued is committed, and what is committed is seen.
+**Visibility.** A chunk leaves the queue only after it is committed. A reader checks the queue first and opens its LMDB
+transaction afterwards. Any chunk that was no longer queued is therefore visible in that transaction.
 
-**Order.**  Only chunks whose log entries are durable in the log (`set_durable_index`) are committed; a transaction
-holds whole chunks, so data, revision, applied index, term, configuration and members are always of the same entry.
-Deletions made by compaction travel behind the compaction's own chunk and can never be found without it.
+**Order.** A chunk is committed only once its log entry is durable (`set_durable_index`). A transaction contains whole
+chunks, so data, revision, applied index, term, configuration and members always belong to the same entry. A
+compaction's deletions are queued after the compaction's own chunk, and are never committed before it.
 
-**Python's interpreter lock.**  LMDB takes a slice of records (`SLICE_BYTES`, `SLICE_RECORDS`) in one call of well
-under a millisecond of work.  Its binding gives the lock up for each record and takes it back, so that other threads
-run, and may be held up.  The sync itself runs without the lock.
+**The GIL.** Records are passed to LMDB in slices (`SLICE_BYTES`, `SLICE_RECORDS`) that take well under a millisecond
+each. The binding releases and reacquires the GIL for each record, which lets other threads run but can also delay them.
+The sync runs without the GIL.
 
-**Pace.**  After a disk has stalled, all members have seconds of changes to commit at the same moment.  The thread is
-nicer than the others, works such a backlog off over seconds (`pace`), and rests between the slices of a commit, so that
-those who serve clients have the processor meanwhile.  A commit that is urgent (very much is buffered, or the store is
-closed) takes what it can and does not rest.
+**Pacing.** After a disk stall, all members have seconds of changes to commit at the same moment. To leave the CPU to
+the threads that serve clients, the backend thread runs at a lower priority, spreads a backlog over several seconds
+(`pace`), and pauses between the slices of a commit. A commit is urgent if the buffer is very full or the store is
+closing. An urgent commit takes as much as it can and does not pause.
 
-**Failure.**  A transaction or sync that fails is not retried: after a failed sync nobody knows what the page cache
-holds.  The error is latched, the queue grows no further use, and the node must stop.
+**Failure.** A failed transaction or sync is not retried, because the state of the page cache is unknown after a failed
+sync. The error is recorded permanently, nothing more is committed, and the member must stop.
 
-The address space for the file is reserved once, generously (it costs nothing), because growing the map later would
-have to stop every reader.  The file itself grows as it is written.
+A generous address range is reserved for the file once, at no cost, because growing the map later would require stopping
+every reader. The file itself grows as it is written.
 
-Never compiled (`docs/internals/map.md`): other threads than the turn's spend their time here, too.
+Never compiled (`docs/internals/map.md`): background threads run this code, and compiled code does not yield the GIL.
 """
 
 from __future__ import annotations
@@ -55,24 +54,24 @@ from .pace import Pace
 
 FIRST_VERSION = 1
 FORMAT_VERSION = 2
-"""That of a backend in which there have ever been leases, accounts or the like: release 0.1.0 would pass over them, and
-answer as if there were none. It refuses a backend of this version. Any other one stays at the first, and an upgrade can
-be taken back."""
+"""The format version of a backend that has ever held leases, users, roles or similar state. Release 0.1.0 would
+silently ignore that state, so this version makes it refuse the backend. All other backends stay at `FIRST_VERSION`,
+which allows an upgrade to be rolled back."""
 DEFAULT_QUOTA_BYTES = 2 << 30
 UNLIMITED_QUOTA_BYTES = 1 << 40
-"""What a negative quota, none, stands for: address space is reserved once, so that there must be some bound."""
+"""The effective quota when a negative value disables it. A bound is required because address space is reserved once."""
 SLICE_RECORDS = 1024
 SLICE_BYTES = 512 << 10
 REST_PER_WORK = 3.0
-"""For how long a commit rests before its next slice, as a multiple of what the last took."""
+"""The pause before a commit's next slice, as a multiple of the time that the previous slice took."""
 MAX_REST_SECONDS = 0.01
-"""A rest is never longer: that still commits some 40 MiB or 90,000 records a second."""
+"""Maximum pause between slices. At this limit, about 40 MiB or 90,000 records per second are still committed."""
 TRANSACTION_BYTES = 16 << 20
-"""A transaction takes no further chunk once it has so much."""
+"""No further chunk is added to a transaction once it has reached this size."""
 MAX_READERS = 512
 
 SCARCE_BYTES = 2 * TRANSACTION_BYTES
-"""Less room than this on the disk is told when a commit fails."""
+"""If a commit fails with less free disk space than this, the error message reports the free space."""
 
 VERSION_KEY = b"version"
 APPLIED_KEY = b"applied"
@@ -81,7 +80,7 @@ ALARMS_KEY = b"alarms"
 FOLLOWING_KEY = b"following"
 REVISION_KEY = b"revision"
 SNAPSHOT_KEY = b"snapshot"
-"""In a backend that was made of a snapshot: where that stood, as `APPLIED`."""
+"""The key of the snapshot's index and term (encoded as `APPLIED`), in a backend that was created from a snapshot."""
 
 APPLIED = struct.Struct(">QQ")
 REVISIONS = struct.Struct(">qq")
@@ -94,36 +93,42 @@ Chunks = list[Chunk]
 
 
 def find(chunks: Chunks, rid: bytes) -> bytes | None:
-    """The record with that id in a queue, or `None`."""
+    """Returns the record with id `rid` from a queue of chunks, or None if it is not there."""
     main = main_of(rid)
     at = bisect_right(chunks, main, key=_first) - 1
     found = chunks[at].records.get(rid) if at >= 0 else None
     while found is None and at > 0 and chunks[at].first == main:
-        at -= 1  # a revision of a cluster that is followed may have come in parts
+        at -= 1  # In a replica cluster, one revision may span several chunks.
         found = chunks[at].records.get(rid)
     return found
 
 
 def opening_failed(folder: Path, error: Exception) -> StoreError:
-    """What is to be said of an environment that could not be opened, where LMDB does not call its file damaged."""
+    """Returns the error to raise when opening the environment failed for a reason other than corruption.
+
+    The result is `StoreUnusable` if an administrator can fix the cause, and `StoreError` otherwise.
+    """
     number = error.errno if isinstance(error, OSError) else getattr(error, "code", 0)
     if number not in repairs.REPAIRABLE:
         return StoreError(f"the backend in {folder} cannot be opened: {error}")
-    # LMDB names the folder, whichever file it was.
+    # LMDB's error names only the directory, so find the file that is inaccessible.
     files = (folder, folder / "data.mdb", folder / "lock.mdb")
     path = next((path for path in files if path.exists() and not repairs.may_use(path)), folder)
     return StoreUnusable(repairs.sentence(OSError(number, os.strerror(number), str(path))))
 
 
 def reading_failed(folder: Path, error: lmdb.Error) -> StoreError:
-    """What is to be said of an open environment that cannot be read: damaged, unless the machine is to blame."""
+    """Returns the error to raise for a failed read: `StoreCorrupt`, unless the cause is a fixable host problem."""
     if getattr(error, "code", 0) in repairs.REPAIRABLE:
         return opening_failed(folder, error)
     return StoreCorrupt(f"the backend in {folder} cannot be read: {error}")
 
 
 def check_version(folder: Path, found: bytes) -> int:
-    """The format version that a backend has.  `StoreNewer`: a later one; `StoreCorrupt`: there never was one."""
+    """Decodes and returns a backend's stored format version.
+
+    Raises `StoreNewer` if the version is too new, and `StoreCorrupt` if it is invalid.
+    """
     version = VERSION.unpack(found)[0] if len(found) == VERSION.size else 0
     if version > FORMAT_VERSION:
         raise StoreNewer(f"the backend in {folder}", f"format version {version}")
@@ -145,19 +150,20 @@ class Backend:
         on_commit: Callable[[int], None] | None = None,
         listed: Listed | None = None,
     ) -> None:
-        """Opens or creates the environment in folder `path`; call `start` once recovery has read it.
+        """Opens or creates the environment in the directory `path`. Call `start` after recovery has read it.
 
-        A commit begins `commit_interval_seconds` after the last has ended, at once while `urgent_bytes` are buffered.
-        `quota_bytes` 0 means 2 GiB, negative none.  `StoreError`, or one of its kinds, when it cannot be used.
+        A commit starts `commit_interval_seconds` after the previous one ended, or immediately while at least
+        `urgent_bytes` are buffered. A `quota_bytes` of 0 means 2 GiB, and a negative value disables the quota. Raises
+        `StoreError` or a subclass if the backend cannot be used.
         """
         self.path = path
         self.quota_bytes = UNLIMITED_QUOTA_BYTES if quota_bytes < 0 else quota_bytes or DEFAULT_QUOTA_BYTES
         self.on_commit = on_commit
         self.room = None if listed is None else Room(listed)
-        """What the records of listed prefixes take; `None`: nobody wants to know."""
+        """Byte counts for the monitored key prefixes, or None if prefixes are not monitored."""
         self.failure: BaseException | None = None
         self.commit_seconds: list[float] = []
-        """Durations of commits without their rests, for a metrics exporter to drain."""
+        """Commit durations, excluding pauses. The metrics exporter drains this list."""
         self.commits_total = 0
         self.committed_index = 0
         self.chunks_committed = 0
@@ -173,13 +179,13 @@ class Backend:
         self._added_deletes = 0
         self._committed_deletes = 0
         self._measured = (0, 0)
-        """The file's bytes in use, and the record bytes that had been committed then."""
+        """The file's bytes in use at the last measurement, and the total record bytes committed at that time."""
         self._durable_index = 0
         self._lock = threading.Lock()
         self._chunks: Chunks = []
         self._wake = threading.Event()
         self._urgent = threading.Event()
-        """The next commit is not to wait for its time, and one that rests is to go on."""
+        """Set to start the next commit early, or to end the pause of a running commit."""
         self._stopping = False
         self._thread: threading.Thread | None = None
         try:
@@ -189,8 +195,8 @@ class Backend:
                 max_dbs=8,
                 max_readers=MAX_READERS,
                 mode=0o600,
-                # Starts, snapshots and compactions go through the file: page by page that takes four times as long
-                # where it is not in memory.  The kernel stops reading ahead by itself where that is in vain.
+                # Startup, snapshots and compaction scan the file. Without readahead, scanning uncached pages takes four
+                # times as long. The kernel turns readahead off by itself where it does not help.
                 readahead=True,
             )
             self.revisions = self.env.open_db(b"revisions")
@@ -210,7 +216,7 @@ class Backend:
 
     @property
     def map_bytes(self) -> int:
-        """Address space that is reserved for the file."""
+        """The size of the address range that is reserved for the file."""
         return 2 * self.quota_bytes + (1 << 30)
 
     def _check_version(self) -> None:
@@ -226,36 +232,36 @@ class Backend:
         except lmdb.Error as error:
             raise reading_failed(self.path, error) from error
 
-    # The turn's side.
+    # Called on the event loop thread.
 
     @property
     def buffered_bytes(self) -> int:
-        """Record bytes that wait for their commit."""
+        """The total size of the queued records that are not committed yet."""
         return self._added_bytes - self._committed_bytes
 
     @property
     def queued_records(self) -> int:
-        """Records that wait for their commit."""
+        """The number of queued records that are not committed yet."""
         return self._added_records - self._committed_records
 
     @property
     def queued_deletes(self) -> int:
-        """Records whose deletion waits for its commit."""
+        """The number of queued record deletions that are not committed yet."""
         return self._added_deletes - self._committed_deletes
 
     @property
     def used_bytes(self) -> int:
-        """What the file has in use, and what waits to come into it: nothing twice while a commit ends."""
+        """The file's bytes in use plus the queued bytes. A commit that is just completing is not counted twice."""
         in_use, committed = self._measured
         return in_use + self._added_bytes - committed
 
     @property
     def chunks(self) -> Chunks:
-        """The queue as of now.  Take it before opening a transaction; it is only ever appended to."""
+        """The current commit queue. Read it before opening an LMDB transaction. The list is only ever appended to."""
         return self._chunks
 
     def add(self, chunk: Chunk) -> None:
-        """Queues a chunk behind those before it."""
+        """Appends a chunk to the commit queue."""
         with self._lock:
             self._chunks.append(chunk)
         self._added_records += len(chunk.records)
@@ -267,10 +273,10 @@ class Backend:
             self._urgent.set()
 
     def set_durable_index(self, index: int) -> None:
-        """Entries up to `index`, and none above, are durable in this member's log: their chunks may be committed.
+        """Sets the highest index that is durable in this member's log. Only chunks up to it may be committed.
 
-        It goes back when the log drops a tail that no quorum had: what then comes in its place has the same indexes,
-        and may be committed by the others, and applied here, before it is durable here.
+        The index decreases when the log truncates an uncommitted suffix. The replacement entries have the same indexes.
+        They can be committed by the other members, and applied here, before they are durable here.
         """
         self._durable_index = index
 
@@ -278,10 +284,10 @@ class Backend:
     def durable_index(self) -> int:
         return self._durable_index
 
-    # Readers, in any thread.
+    # Reads, safe on any thread.
 
     def read(self, rid: bytes) -> bytes | None:
-        """One record, from the queue or LMDB."""
+        """Returns a record by id from the commit queue or LMDB, or None if it does not exist."""
         found = find(self._chunks, rid)
         if found is not None:
             return found
@@ -290,15 +296,16 @@ class Backend:
             return value
 
     def read_many(self, rids: list[bytes]) -> list[bytes | None]:
-        """Many records with one transaction."""
+        """Reads several records in one transaction. A missing record is returned as None."""
         chunks = self._chunks
         with self.env.begin(db=self.revisions) as txn:
             get = txn.get
             return [find(chunks, rid) or get(rid) for rid in rids]
 
     def read_some(self, rids: list[bytes], room_bytes: int = sys.maxsize) -> list[bytes]:
-        """The first of these records: all, or as many as have `room_bytes` together, and one at least.  `StoreError`
-        when one is not there.
+        """Reads records in order until their total size reaches `room_bytes`, but at least one.
+
+        Raises `StoreError` if a record is missing.
         """
         if not rids:
             return []
@@ -316,8 +323,9 @@ class Backend:
         return found
 
     def scan(self, start: bytes, end: bytes, limit: int, limit_bytes: int = sys.maxsize) -> list[tuple[bytes, bytes]]:
-        """The first records with ids in [start, end), in order: `limit` at most.  Reading from the file ends with the
-        one that reaches `limit_bytes`.
+        """Returns up to `limit` (id, record) pairs with ids in [start, end), in id order.
+
+        Reading from the file stops after the record that reaches `limit_bytes`.
         """
         chunks = self._chunks[:]
         found: list[tuple[bytes, bytes]] = []
@@ -342,7 +350,7 @@ class Backend:
             del found[limit:]
         return found
 
-    # The thread.
+    # The backend thread.
 
     def start(self) -> None:
         """Starts the writing thread."""
@@ -350,7 +358,7 @@ class Backend:
         self._thread.start()
 
     def close(self, commit: bool = True) -> None:
-        """Stops the thread, by default after a last commit of all that may be committed, and closes the environment."""
+        """Stops the thread and closes the environment. With `commit`, first commits all eligible chunks."""
         self.retire()
         if commit and self.failure is None:
             while self._commit_once():
@@ -358,7 +366,8 @@ class Backend:
         self.env.close()
 
     def retire(self) -> None:
-        """Stops the thread for good.  Readers go on; the environment is closed when the last of them lets go of it."""
+        """Stops the thread permanently. Reads continue, and the environment closes when its last reference is
+        dropped."""
         self._stopping = True
         self._wake.set()
         self._urgent.set()
@@ -372,14 +381,18 @@ class Backend:
         return self._thread is not None
 
     def commit_now(self) -> bool:
-        """Commits one transaction in the calling thread, for tests and tools; never while the thread runs."""
+        """Commits one transaction on the calling thread, and returns whether anything was committed.
+
+        For tests and tools. The backend thread must not be running.
+        """
         assert self._thread is None
         return self._commit_once()
 
     def _run(self) -> None:
         be_nice()
         pace, committed = Pace(time.monotonic()), True
-        while not self._stopping:  # looked at after `_wake` was cleared: whoever stops the thread sets it afterwards
+        # Checked after `_wake` is cleared. `retire` sets `_wake` after `_stopping`, so a stop request is never missed.
+        while not self._stopping:
             self._wake.wait()
             self._wait(self._interval_seconds, although_urgent=not committed)
             if self._stopping:
@@ -396,16 +409,21 @@ class Backend:
         return self.buffered_bytes >= self._urgent_bytes
 
     def _wait(self, seconds: float, although_urgent: bool = False) -> None:
-        """Waits so long, or until a commit becomes urgent or the thread is to end; by default not if one is."""
-        self._urgent.clear()  # before looking: whoever sets it from now on ends this wait
+        """Waits for `seconds`, or until a commit becomes urgent or the thread is stopped.
+
+        Returns immediately if a commit is already urgent, unless `although_urgent` is set.
+        """
+        self._urgent.clear()  # Clear before checking, so that any later `set` ends this wait.
         if not self._stopping and (although_urgent or not self._is_urgent()):
             self._urgent.wait(seconds)
 
     def _commit_once(self, limit_bytes: int = TRANSACTION_BYTES) -> bool:
-        """Commits the next chunks that may be, and no further one from `limit_bytes` on; whether there were any.  A
-        failure is latched.
+        """Commits the next eligible chunks, stopping after the one that reaches `limit_bytes`.
+
+        Returns False if there was nothing to commit or on failure. A failure is recorded permanently in `failure`.
         """
-        # The index after the queue: where the log drops a tail it goes back before anything else is added in its place.
+        # Read the durable index after the queue. On a log truncation the index is lowered before replacement chunks are
+        # queued, so this order never pairs those chunks with the old index.
         queue = self._chunks[:]
         durable, limit_bytes = self._durable_index, min(limit_bytes, TRANSACTION_BYTES)
         taken: Chunks = []
@@ -444,13 +462,13 @@ class Backend:
             try:
                 self.on_commit(self.committed_index)
             except Exception as error:
-                # Whoever listens would wait for ever for what this thread no longer does.
+                # Record the failure, or the listener would wait forever for commits from this stopped thread.
                 self.failure = error
                 return False
         return True
 
     def _room(self) -> str:
-        """For a failure's text: LMDB calls a full disk an input/output error."""
+        """Returns a note on low disk space for an error message, or "". LMDB reports a full disk as an I/O error."""
         with contextlib.suppress(OSError):
             found = os.statvfs(self.path)
             if found.f_bavail * found.f_frsize < SCARCE_BYTES:
@@ -458,7 +476,7 @@ class Backend:
         return ""
 
     def _write(self, chunks: Chunks) -> float:
-        """One transaction, synced; for how long it rested meanwhile."""
+        """Writes `chunks` in one synced transaction. Returns the seconds spent pausing between slices."""
         meta: dict[bytes, bytes] = {}
         members: dict[int, bytes | None] = {}
         leases: dict[bytes, bytes | None] = {}
@@ -474,7 +492,7 @@ class Backend:
                 if self.room is not None:
                     self.room.added(piece)
                 worked_seconds = time.monotonic() - began
-                if added != len(piece):  # it passes over what is out of order
+                if added != len(piece):  # `putmulti` silently skips records that are out of order.
                     raise StoreError(f"LMDB took {added} of {len(piece)} records")
             for chunk in chunks:
                 if chunk.revision:
@@ -524,7 +542,7 @@ class Backend:
             self.room.dropped([(rid, bytes(data)) for rid, data in taken if data is not None])
 
     def _rest(self, worked_seconds: float) -> float:
-        """Leaves the processor to others for a while, unless somebody waits or may soon; for how long."""
+        """Pauses to leave the CPU to other threads, unless the commit is urgent. Returns the seconds paused."""
         if self._thread is None:
             return 0.0
         began = time.monotonic()
@@ -545,35 +563,38 @@ class Backend:
     # Recovery.
 
     def load_meta(self) -> dict[bytes, bytes]:
-        """All meta data."""
+        """Returns the contents of the `meta` database."""
         with self.env.begin(db=self.meta) as txn:
             return dict(txn.cursor())
 
     def load_members(self) -> dict[int, bytes]:
-        """Members' attributes by id."""
+        """Returns the stored member attributes by member id."""
         with self.env.begin(db=self.members) as txn:
             return {MEMBER_ID.unpack(key)[0]: value for key, value in txn.cursor()}
 
     def load_leases(self) -> list[tuple[bytes, bytes]]:
-        """All leases, key and value as they are stored."""
+        """Returns the stored (key, value) pairs of all leases."""
         with self.env.begin(db=self.leases) as txn:
             return list(txn.cursor())
 
     def load_accounts(self) -> list[tuple[bytes, bytes]]:
-        """All users and roles, as above."""
+        """Returns the stored (key, value) pairs of all auth records, including users and roles."""
         with self.env.begin(db=self.accounts) as txn:
             return list(txn.cursor())
 
     @contextlib.contextmanager
     def all_records(self) -> Iterator[Iterator[tuple[bytes, bytes]]]:
-        """An iterator over all committed records in revision order."""
+        """Provides an iterator over all committed records in revision order."""
         with self.env.begin(db=self.revisions) as txn:
             records = iter(txn.cursor())
             yield records if self.room is None else self.room.loaded(records)
 
 
 def _write_table(txn: lmdb.Transaction, changes: dict[bytes, bytes | None], db: lmdb._Database) -> None:
-    """Leases come and go by the thousand in a second; in order, those that lie together are written together."""
+    """Writes `changes` to `db` in key order. A value of None deletes the key.
+
+    Thousands of leases can change per second, and key order groups the writes of neighboring records.
+    """
     for at, (key, value) in enumerate(sorted(changes.items())):
         if value is None:
             txn.delete(key, db=db)
@@ -584,7 +605,7 @@ def _write_table(txn: lmdb.Transaction, changes: dict[bytes, bytes | None], db: 
 
 
 def _slices(chunks: Chunks) -> Iterator[list[tuple[bytes, bytes]]]:
-    """The records of `chunks`, in slices that LMDB takes in one short call."""
+    """Yields the records of `chunks` in slices that LMDB can write in one short call."""
     piece: list[tuple[bytes, bytes]] = []
     size = 0
     for chunk in chunks:

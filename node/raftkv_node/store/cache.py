@@ -1,7 +1,8 @@
-"""Which newest records stay in memory: those that came last.  They stand in their keys' entries.
+"""The value cache, which keeps the newest records of keys in memory and evicts in insertion order.
 
-The cache begins small, and grows by what is missed in it, up to its limit.  So a member keeps what is read or written
-again, and does not fill its memory with values that were written once.
+Cached records are stored in their keys' index entries. The cache starts small and grows with each miss, up to its
+limit. A member thus keeps values that are read or rewritten, and does not fill its memory with values that are written
+only once.
 """
 
 from __future__ import annotations
@@ -13,9 +14,9 @@ from mypy_extensions import mypyc_attr
 from .entry import Entry
 
 RECORD_OVERHEAD_BYTES: Final = 50
-"""What a cached record costs beside its bytes: the object's header, rounding, its place in the queue."""
+"""Memory cost of a cached record beyond its data: the object header, alignment, and its queue slot."""
 FIRST_ROOM_BYTES: Final = 8 << 20
-"""What is kept although nothing was ever missed."""
+"""The initial capacity, before any miss has grown the cache."""
 _SPARE_PLACES: Final = 1024
 _TIDIED_PER_NEW: Final = 4
 
@@ -23,26 +24,28 @@ _TIDIED_PER_NEW: Final = 4
 @final
 @mypyc_attr(acyclic=True)
 class ValueCache:
-    """For whoever holds `Mvcc.lock`.  Only the thread that applies takes anything out."""
+    """A FIFO cache of each key's newest record. Callers must hold `Mvcc.lock`. Only the apply thread removes
+    records."""
 
     __slots__ = ("_first", "_new", "evicted", "limit_bytes", "queue", "records", "room_bytes", "used_bytes")
 
     def __init__(self, limit_bytes: int) -> None:
         self.limit_bytes = limit_bytes
         self.room_bytes = min(FIRST_ROOM_BYTES, limit_bytes)
-        """How much of the limit it has grown to."""
+        """The current capacity, which grows towards `limit_bytes`."""
         self.used_bytes = 0
         self.records = 0
         self.evicted = False
-        """Whether it has ever been too small: before, every newest record is in it."""
+        """Whether a record was ever evicted. Until then, the newest record of every live key is cached."""
         self.queue: Final[list[Entry]] = []
-        """From `_first` on in the order of their coming, each once.  Who was forgotten keeps its place for a while."""
+        """Entries in insertion order from `_first` on, without duplicates. An entry whose record was removed keeps its
+        slot for a while."""
         self._first = 0
         self._new = 0
-        """Places that were taken since `evict`."""
+        """The number of entries queued since the last `evict`."""
 
     def keep(self, entry: Entry, record: bytes) -> None:
-        """The key has a new record."""
+        """Caches `record` as the newest record of the entry's key."""
         old = entry.record
         entry.record = record
         if old is not None:
@@ -56,8 +59,11 @@ class ValueCache:
             self._new += 1
 
     def written(self, entry: Entry, record: bytes) -> None:
-        """The same while the store serves.  A key that is written again has been missed, too: watchers want what
-        it was before, and it would go in and out with every write."""
+        """Caches a newly written record, and grows the cache if the key's previous record was not cached.
+
+        Such an overwrite counts as a miss. Watchers need the previous value, and the key would otherwise enter and
+        leave the cache on every write.
+        """
         if entry.record is None and entry.version > 1:
             self._grow(record)
         self.keep(entry, record)
@@ -66,19 +72,22 @@ class ValueCache:
         self.room_bytes = min(self.room_bytes + len(record) + RECORD_OVERHEAD_BYTES, self.limit_bytes)
 
     def has_space(self, record: bytes) -> bool:
-        """Whether the limit leaves space for it."""
+        """Returns whether `record` can be added without exceeding `limit_bytes`."""
         return self.used_bytes + len(record) + RECORD_OVERHEAD_BYTES <= self.limit_bytes
 
     def bring_back(self, entry: Entry, record: bytes) -> None:
-        """The newest record of a live key was missed.  It never displaces another: one list of many keys would drive
-        out all that writes are about to need."""
+        """Handles a read miss on a live key: grows the cache and adds the record if it fits within the limit.
+
+        The record never displaces another, because one large list request would otherwise evict all the records that
+        upcoming writes need.
+        """
         if entry.record is None:
             self._grow(record)
             if self.has_space(record):
                 self.keep(entry, record)
 
     def forget(self, entry: Entry) -> None:
-        """Takes a key's record out, if it is in."""
+        """Removes the entry's record from the cache, if it is cached."""
         old = entry.record
         if old is not None:
             entry.record = None
@@ -86,7 +95,7 @@ class ValueCache:
             self.used_bytes -= len(old) + RECORD_OVERHEAD_BYTES
 
     def evict(self) -> None:
-        """Comes back into its room."""
+        """Evicts the oldest records until the cache fits its current capacity, and trims the queue."""
         queue = self.queue
         while self.used_bytes > self.room_bytes:
             self.evicted = True
@@ -98,13 +107,15 @@ class ValueCache:
             self._drop_forgotten(_SPARE_PLACES + _TIDIED_PER_NEW * self._new)
         self._new = 0
         if self._first > len(queue) // 16 + _SPARE_PLACES:
-            # Often, and so a few at a time: each entry that is let go of is a miss of the processor's caches.
+            # Trim often and in small steps, because releasing each entry causes a CPU cache miss.
             del queue[: self._first]
             self._first = 0
 
     def _drop_forgotten(self, places: int) -> None:
-        """Among so many of the first; the others go to the end.  Else the queue would hold on to the entries of all
-        keys that ever came and went."""
+        """Drops entries without a cached record from the first `places` queue slots, and requeues the others.
+
+        Without this, the queue would keep the entries of all deleted keys alive.
+        """
         queue = self.queue
         for _ in range(min(places, len(queue) - self._first)):
             entry = queue[self._first]

@@ -1,8 +1,8 @@
-"""Watchers that are behind, and their way back to the others: slices of history, while their streams have room.
+"""Brings unsynced watchers up to date by sending slices of history while their streams have capacity.
 
-A watcher is behind because it asked to start in the past, or because its stream did not take what was sent: then
-nothing more is kept for it, since all of it can be read again.  A worker reads a slice for many watchers at once
-(`start`, `ResyncJob.run`, `finish`); who has got all joins the synced ones.
+A watcher is unsynced because it started at a past revision, or because its client did not keep up. No further events
+are buffered for it, since they can be read from history. A worker reads one slice for many watchers at once (`start`,
+`ResyncJob.run`, `finish`). A watcher that has caught up joins the synced watchers.
 """
 
 from __future__ import annotations
@@ -20,15 +20,16 @@ from .watchcodec import Encoded, Plan, plan_responses
 from .watchers import Output, Synced, Watcher
 
 RESYNC_WATCHERS: Final = 512
-"""Watchers that take part in one slice of catching up."""
+"""Maximum number of watchers served by one resync job."""
 RESYNC_LOOKED_AT: Final = 2048
 RETAINED_EVENTS: Final = 20_000
 RETAINED_BYTES: Final = 8 << 20
-"""Events published while a slice is being read are kept, up to this many, to bridge the gap at its end."""
+"""Limits on the events that are retained while a slice is read. They bridge the gap between the end of the slice and
+the current revision."""
 
 
 class CatchUp:
-    """Those of a hub."""
+    """Tracks the unsynced watchers of one `WatchHub` and schedules their resync jobs."""
 
     def __init__(
         self,
@@ -38,9 +39,9 @@ class CatchUp:
         sizes: Sizes,
         compacted: Callable[[Watcher, int], None],
     ) -> None:
-        """`compacted` is told of watchers whose next revision was compacted, and up to where."""
+        """`compacted` is called with each watcher whose next revision was compacted, and the compact revision."""
         self.unsynced: dict[Watcher, None] = {}
-        """All that are behind."""
+        """All unsynced watchers, as an ordered set."""
         self.parcels = Parcels(store, common)
         self._store = store
         self._common = common
@@ -55,24 +56,24 @@ class CatchUp:
         self._retained_bytes = 0
 
     def add(self, watcher: Watcher) -> None:
-        """It has been given nothing from its next revision on."""
+        """Registers a watcher as unsynced. It needs all events from its `next_revision` on."""
         self.unsynced[watcher] = None
         self._common.ready[watcher] = None
 
     def remove(self, watcher: Watcher) -> None:
-        """It is no more, or has got all."""
+        """Removes a watcher that was cancelled or has caught up."""
         self.unsynced.pop(watcher, None)
         self._common.ready.pop(watcher, None)
         watcher.stream.waiting.pop(watcher, None)
 
     def void(self) -> None:
-        """The store was replaced: what is being read is of no use."""
+        """Invalidates the running job, because the store's state was replaced."""
         if self._job is not None:
             self._job.void = True
         self._job, self._in_job, self._retained = None, [], None
 
     def retain(self, events: Sequence[RevisionEvents]) -> None:
-        """Keeps what is applied while a slice is read, or gives up keeping it."""
+        """Retains events that are applied while a job is running. Discards them all if the limits are exceeded."""
         if self._retained is None:
             return
         self._retained += events
@@ -85,7 +86,10 @@ class CatchUp:
             self._retained = None
 
     def start(self) -> ResyncJob | None:
-        """The next slice for a worker, or `None`: nobody is behind, no stream has room, or one is under way."""
+        """Returns the next resync job for a worker.
+
+        Returns None if a job is already running, or if no unsynced watcher has a stream with capacity.
+        """
         if self._job is not None or not self._common.ready:
             return None
         revision = self._store.revision
@@ -98,10 +102,10 @@ class CatchUp:
         return self._job
 
     def _choose(self, revision: int) -> list[Watcher]:
-        """Who takes part in the next slice.
+        """Selects the watchers for the next job, and handles those that are compacted or already caught up.
 
-        It begins with the one that is farthest behind.  So that the others need not wait until that one is up to date,
-        every second slice is for those who are nearly so.
+        A job starts at the revision of the watcher that is furthest behind. Jobs alternate between watchers that are
+        far behind and those that are nearly up to date, so that the latter do not wait for the former.
         """
         compacted = self._store.compact_revision
         ready = self._common.ready
@@ -125,9 +129,9 @@ class CatchUp:
         return near or far
 
     def finish(self, job: ResyncJob) -> None:
-        """Delivers what a job found (in the thread that applies), and lets those who are up to date join the others.
+        """Delivers a job's events and moves watchers that have caught up to the synced set. Runs on the apply thread.
 
-        `StoreError` when the history could not be read.
+        Raises `StoreError` if the history could not be read.
         """
         if job.void:
             job.close()
@@ -139,7 +143,7 @@ class CatchUp:
         job.close()
         if job.failed is not None:
             raise StoreError(f"history could not be read for a watch: {job.failed}") from job.failed
-        # Meanwhile some may have been cancelled; nothing else moves an unsynced watcher.
+        # Some watchers may have been cancelled meanwhile. Nothing else changes an unsynced watcher during a job.
         waiting = [watcher for watcher in waiting if watcher in self.unsynced]
         self._give([watcher for watcher in waiting if watcher not in job.long], job.found, job.through)
         for watcher in waiting:
@@ -156,7 +160,10 @@ class CatchUp:
             self._give(bridged, matcher.found(), retained[-1][0])
 
     def _give(self, watchers: Iterable[Watcher], found: dict[Hashable, Encoded], through: int) -> None:
-        """Gives unsynced watchers all they want up to `through`, unless there is no room.  The first always gets it."""
+        """Sends each watcher its events up to revision `through`, or requeues it if there is no capacity.
+
+        The first delivery ignores the hub's shared output budget, so that catching up always makes progress.
+        """
         common = self._common
         plans: dict[int, Plan] = {}
         given = False

@@ -1,6 +1,6 @@
-"""What waits for a commit of the backend: one step's changes, and how the turn fills them in.
+"""The unit of the backend's commit queue: the changes made by one applied entry or compaction step.
 
-Apart from `backend`, because this is the turn's: a chunk is made, filled and closed for each entry that is applied.
+This is separate from `backend` because the event loop creates, fills and closes a chunk for every entry it applies.
 """
 
 from __future__ import annotations
@@ -14,9 +14,7 @@ from mypy_extensions import mypyc_attr
 @final
 @mypyc_attr(acyclic=True)
 class Chunk:
-    """What one step (an entry of the log, or a slice of a compaction) changes in the backend.  Once queued it never
-    changes.
-    """
+    """The backend changes of one log entry or one compaction step. They are immutable once the chunk is queued."""
 
     __slots__ = (
         "accounts",
@@ -40,30 +38,31 @@ class Chunk:
         self.index: Final = index
         self.term: Final = term
         self.first: Final = first
-        """A bound: revisions of this chunk's records are not below it, those of earlier chunks are."""
+        """A lower bound on the revisions of this chunk's records. Records of earlier chunks are below it."""
         self.records: dict[bytes, bytes] = {}
         self.record_bytes = 0
         self.deletes: Sequence[bytes] = ()
         self.revision = 0
-        """The store's revision afterwards, and its compact revision; 0: neither has changed."""
+        """The store's revision after this chunk. If 0, both it and `compact_revision` are unchanged."""
         self.compact_revision = 0
         self.configuration = b""
-        """The membership configuration as it is stored; empty: unchanged."""
+        """The new membership configuration in stored form, or empty if unchanged."""
         self.members: dict[int, bytes | None] | None = None
-        """Attributes of members that have changed, by id; `None` for a member: it has gone."""
+        """Changed member attributes by member id. A value of None means that the member was removed."""
         self.leases: dict[bytes, bytes | None] | None = None
-        """Leases that have changed, key and value as they are stored; `None` for a lease: it has ended."""
+        """Changed leases as stored keys and values. A value of None means that the lease was deleted."""
         self.accounts: dict[bytes, bytes | None] | None = None
-        """Users and roles that have changed, as above."""
+        """Changed auth records (users and roles) as stored keys and values. A value of None deletes the record."""
 
         self.alarms: bytes | None = None
-        """All alarms as they are stored; `None`: unchanged."""
+        """All alarms in stored form, or None if unchanged."""
         self.following = b""
-        """Whom the cluster follows, as it is stored; empty: unchanged."""
+        """The replica cluster state (`Following`) in stored form, or empty if unchanged."""
         self.held = False
-        """Whether somebody may still read what it deletes: then it waits for its commit. Changed by the turn."""
+        """Whether the commit is delayed because a read may still need records that this chunk deletes. The event loop
+        may change this after the chunk is queued."""
 
     @property
     def is_empty(self) -> bool:
-        """Whether nothing is changed by it but the applied index."""
+        """Whether the chunk changes nothing except the applied index."""
         return not (self.record_bytes or self.deletes or self.revision or self.configuration or self.members)

@@ -1,6 +1,8 @@
-"""Reads of single keys whose records are not cached, many in one job: to hand a job over costs more than to read a key.
+"""Batched reads of single keys whose records are not cached.
 
-Never compiled (`docs/internals/map.md`): other threads than the turn's spend their time here, too.
+Many reads share one worker job, because dispatching a job costs more than reading a key.
+
+Never compiled (`docs/internals/map.md`): background threads run this code, and compiled code does not yield the GIL.
 """
 
 from __future__ import annotations
@@ -15,11 +17,11 @@ if TYPE_CHECKING:
     from .mvcc import Mvcc
 
 PART_BYTES = 1 << 20
-"""With so much read, the answers are handed over before more is."""
+"""After reading this many bytes, the responses are returned before more records are read."""
 
 
 class ColdKeys:
-    """The records that keys had at one revision, which is pinned until `close`."""
+    """A batch of single-key reads at one revision, which stays pinned until `close` is called."""
 
     __slots__ = ("_header", "_mvcc", "_rids", "close")
 
@@ -30,8 +32,10 @@ class ColdKeys:
         self.close = release
 
     def responses(self) -> Iterator[list[bytes]]:
-        """An encoded RangeResponse for each, in order, some at a time.  In any thread; `StoreError` when the store
-        failed."""
+        """Yields batches of encoded RangeResponses, one response per key, in order.
+
+        Safe on any thread. Raises `StoreError` if the store has failed.
+        """
         rids = self._rids
         while rids:
             records = read_missed(self._mvcc, rids, PART_BYTES)

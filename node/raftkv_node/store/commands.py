@@ -1,14 +1,14 @@
-"""The command batch: what one entry of the replicated log holds.
+"""The command batch, which is the payload of one Raft log entry.
 
-All requests that a member proposes in one turn travel as one entry.  The layout lets a member take the tables apart
-with one operation each; what a request says stays opaque until it is applied::
+All requests that a member proposes in one turn (event loop iteration) form one entry. Each table in the layout can be
+decoded in a single operation. The requests stay opaque until they are applied::
 
     version u8 = 1 | origin member id u64 | first sequence u64 | count u32       (big-endian)
     kinds     count * u8
     lengths   count * u32                                                        (big-endian)
     payloads  back to back: the serialised protobuf requests, as the client sent them
 
-The requests of a batch are numbered from `first_seq` by their origin, which finds its waiting callers by it.
+The origin member numbers the requests consecutively from `first_seq`, and uses the numbers to find the waiting calls.
 """
 
 from __future__ import annotations
@@ -31,21 +31,21 @@ MEMBER_ATTRIBUTES: Final = 5
 """Payload: an `etcdserverpb.Member` with ID, name and clientURLs."""
 
 LEASE_GRANT: Final = 16
-"""Payload: a LeaseGrantRequest with an id that was never granted before, and with the time that will be granted."""
+"""Payload: a LeaseGrantRequest with a generated id that was never used before, and the final TTL."""
 LEASE_GRANT_CHOSEN: Final = 17
-"""The same with an id that a client has chosen: there may have been a lease of that id."""
+"""Like LEASE_GRANT, but the client chose the id, so an earlier lease may have had the same id."""
 LEASE_REVOKE: Final = 18
 LEASE_EXPIRE: Final = 19
-"""Payload: `leasing.DECIDED`, and the lease."""
+"""Payload: `leasing.DECIDED`, followed by the lease id."""
 LEASE_REMAINING: Final = 20
-"""Payload: `leasing.DECIDED`, and any number of `leasing.REMAINING`."""
+"""A checkpoint of remaining TTLs. Payload: `leasing.DECIDED`, followed by any number of `leasing.REMAINING`."""
 LEASE_KINDS: Final = frozenset((LEASE_GRANT, LEASE_GRANT_CHOSEN, LEASE_REVOKE, LEASE_EXPIRE, LEASE_REMAINING))
 
 USER_ADD: Final = 36
 """Payload: an AuthUserAddRequest with the password's bcrypt hash, as text, in place of the password."""
 USER_DELETE: Final = 37
 USER_CHANGE_PASSWORD: Final = 38
-"""Payload: an AuthUserChangePasswordRequest, as above."""
+"""Payload: an AuthUserChangePasswordRequest with the password's bcrypt hash, as text, in place of the password."""
 USER_GRANT_ROLE: Final = 39
 USER_REVOKE_ROLE: Final = 40
 ROLE_ADD: Final = 41
@@ -59,52 +59,53 @@ LOG_IN: Final = 47
 ACCOUNT_KINDS: Final = frozenset(range(USER_ADD, LOG_IN + 1))
 
 CALLER: Final = 48
-"""Says whose requests follow in the batch, up to the next one.  Payload: `permissions.encode_caller`, or nothing:
-nobody's who has logged in."""
+"""Sets the caller for the following requests in the batch, up to the next CALLER. Payload: `permissions.encode_caller`,
+or empty for an unauthenticated caller."""
 ALARM: Final = 64
-"""Payload: an AlarmRequest of a client that raises or disarms one."""
+"""Payload: a client's AlarmRequest that raises or disarms an alarm."""
 ALARM_BY_ITSELF: Final = 65
-"""The same of a member; it leaves alone what a client has raised."""
+"""Like ALARM, but issued automatically by a member. It does not affect alarms that a client raised."""
 ALARM_KINDS: Final = frozenset((ALARM, ALARM_BY_ITSELF))
 
 FOLLOW: Final = 80
 """Payload: an `admin.FollowStep`."""
 TIME: Final = 90
-"""Payload: `MOMENT`. By the clock of the leader that has appended it, all that stands before it in the log was there by
-then. The moments rise along the log."""
+"""A timestamp. Payload: `MOMENT`. All earlier entries were in the log by that time, according to the clock of the
+leader that appended it. Timestamps increase along the log."""
 MOMENT: Final = struct.Struct(">Q")
-"""Unix milliseconds."""
+"""A Unix time in milliseconds."""
 
 OF_MEMBERS: Final = frozenset((MEMBER_ATTRIBUTES, LEASE_EXPIRE, LEASE_REMAINING, LOG_IN, ALARM_BY_ITSELF, FOLLOW, TIME))
-"""What members propose of themselves, or let pass after they have asked for a permission: nobody needs one for it."""
+"""Kinds that need no permission check when applied. Members either issue them on their own, or check the permission
+before proposing."""
 
 IN_THE_LOG: Final = "a command in the log"
-"""What `UnknownCommand` names."""
+"""The description of the unsupported item in an `UnknownCommand` error."""
 
-# Numbers kept free for what is to come: up to 31 leases, 32 to 63 authentication, 64 to 79 alarms and versions,
-# 80 to 89 clusters that follow another one, 90 to 95 time.
+# Reserved kind numbers: up to 31 for leases, 32 to 63 for authentication, 64 to 79 for alarms and versions, 80 to 89
+# for replica clusters, 90 to 95 for time.
 LEVELS: Final[Mapping[int, int]] = {
     **dict.fromkeys((PUT, DELETE_RANGE, TXN, COMPACT, MEMBER_ATTRIBUTES), 0),
     **dict.fromkeys(LEASE_KINDS | ACCOUNT_KINDS | ALARM_KINDS | {CALLER, FOLLOW, TIME}, 1),
 }
-"""Kind to the feature level from which on it is proposed (L5): a member that does not know a kind stops there."""
+"""The minimum feature level at which each kind may be proposed (L5). A member stops at a kind that it does not know."""
 HIGHEST_LEVEL: Final = max(LEVELS.values())
-"""In a cluster that is there every kind may be proposed."""
+"""The feature level at which every kind may be proposed."""
 _KNOWN: Final = bytes(sorted(LEVELS))
 
 _HEADER: Final = struct.Struct(">BQQI")
 _HEADER_BYTES: Final = _HEADER.size
 _LENGTH: Final = struct.Struct(">I")
 _HEADER_OF_ONE: Final = struct.Struct(">BQQIBI")
-"""Header and tables of a batch of one request, as a lone client's."""
+"""The header and tables of a batch with a single request, which is typical when only one client is writing."""
 MAX_BATCH_REQUESTS: Final = 1 << 20
-"""More requests in a batch are refused by encoder and decoder."""
+"""Maximum requests per batch. Both the encoder and the decoder enforce it."""
 
 
 @final
 @mypyc_attr(acyclic=True)
 class Batch:
-    """A decoded command batch.  `kinds[i]` says what `payloads[i]` is."""
+    """A decoded command batch. `kinds[i]` is the command kind of `payloads[i]`."""
 
     __slots__ = ("first_seq", "kinds", "origin", "payloads")
 
@@ -116,7 +117,7 @@ class Batch:
 
 
 def encode_batch(origin: int, first_seq: int, kinds: bytes | Sequence[int], payloads: Sequence[bytes]) -> bytes:
-    """The bytes of a batch.  `CommandError` when the tables differ in length or are too long."""
+    """Encodes a batch. Raises `CommandError` if `kinds` and `payloads` differ in length or are too long."""
     count = len(payloads)
     if len(kinds) != count or count > MAX_BATCH_REQUESTS:
         raise CommandError(f"a command batch of {len(kinds)} kinds and {count} payloads")
@@ -136,7 +137,7 @@ def encode_batch(origin: int, first_seq: int, kinds: bytes | Sequence[int], payl
 
 
 def origin_of(data: bytes) -> tuple[int, int]:
-    """(origin, first sequence) of a batch, without taking it apart.  `CommandError` as by `decode_batch`."""
+    """Returns a batch's (origin, first sequence) without decoding it. Raises `CommandError` for a bad header."""
     if len(data) < _HEADER_BYTES or data[0] != VERSION:
         raise _no_batch(data)
     header = _HEADER.unpack_from(data)
@@ -144,28 +145,33 @@ def origin_of(data: bytes) -> tuple[int, int]:
 
 
 def _no_batch(data: bytes) -> CommandError:
-    """Why these bytes are no batch of this version."""
+    """Returns the error for data that is not a batch of the supported version."""
     if data and data[0] > VERSION:
         return UnknownCommand(IN_THE_LOG, f"a batch of version {data[0]}")
     return CommandError(f"a command batch of {len(data)} bytes that begins with {data[:1].hex()}")
 
 
 def tables_of(data: bytes) -> tuple[int, int]:
-    """Where the kinds of a batch stand, and how many they are; lengths and payloads follow.  0, 0: it is no batch."""
+    """Returns the offset of a batch's kinds table and the request count, or (0, 0) if `data` is not a batch.
+
+    The lengths and payloads follow the kinds.
+    """
     if len(data) < _HEADER_BYTES or data[0] != VERSION:
         return 0, 0
     return _HEADER_BYTES, int.from_bytes(data[17:_HEADER_BYTES], "big")
 
 
 def holds(data: bytes, kind: int) -> bool:
-    """Whether a batch has a request of that kind, without taking it apart."""
+    """Returns whether an encoded batch contains a request of `kind`, without decoding the batch."""
     at, count = tables_of(data)
     return data.find(kind, at, at + count) >= 0
 
 
 def decode_batch(data: bytes) -> Batch:
-    """Takes a batch apart.  `CommandError` when the bytes are not one, to the last byte; `UnknownCommand` when it is of
-    a newer release."""
+    """Decodes a batch.
+
+    Raises `CommandError` unless `data` is exactly one valid batch, and `UnknownCommand` if its version is too new.
+    """
     if len(data) < _HEADER_BYTES or data[0] != VERSION:
         raise _no_batch(data)
     header = _HEADER.unpack_from(data)
@@ -190,12 +196,12 @@ def decode_batch(data: bytes) -> Batch:
 
 
 def level_of(kinds: bytes) -> int:
-    """The feature level that a batch of these kinds needs."""
+    """Returns the feature level that a batch with these kinds requires."""
     return max([LEVELS[kind] for kind in set(kinds)], default=0)
 
 
 def check_known(kinds: bytes) -> None:
-    """`UnknownCommand` when a kind is of a newer release: before the batch has any effect."""
+    """Raises `UnknownCommand` if any kind is from a newer release. Call it before the batch has any effect."""
     unknown = kinds.translate(None, _KNOWN)
     if unknown:
         raise UnknownCommand(IN_THE_LOG, f"kind {unknown[0]}")

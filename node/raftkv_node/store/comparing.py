@@ -1,7 +1,7 @@
-"""Comparisons of transactions.
+"""Evaluates the comparisons of transactions.
 
-Never compiled (`docs/internals/map.md`): one comparison may look at every key there is, on a worker, and only between
-interpreted instructions the turn can have the interpreter.
+Never compiled (`docs/internals/map.md`): one comparison on a worker may scan every key, and the event loop can only
+acquire the GIL between interpreted instructions.
 """
 
 from __future__ import annotations
@@ -16,9 +16,9 @@ Compare = rpc_pb2.Compare
 
 
 def compare_holds(compare: Compare, view: View) -> bool:
-    """Whether a comparison is true, for every key of its interval.
+    """Returns whether a comparison is true for every key in its range.
 
-    A missing key has no value (a VALUE comparison is false); its revisions, version and lease are 0.
+    A missing key has no value, so a VALUE comparison on it is false. Its revisions, version and lease are 0.
     """
     target = compare.target
     if not compare.range_end and target in (Compare.VERSION, Compare.CREATE, Compare.MOD):

@@ -1,4 +1,4 @@
-"""What fills a store: its records by prefixes of their keys, as they are now and as they came lately.
+"""Computes storage usage and recent write volume per key prefix.
 
 Never compiled (`docs/internals/map.md`): it runs on a worker, and takes seconds for each GiB.
 """
@@ -21,7 +21,10 @@ OTHERS: Final = b"(others)"
 
 
 def prefix_of(key: bytes, depth: int) -> bytes:
-    """So many parts of a key, with the "/" behind them; all but the last part where it has no more."""
+    """Returns the first `depth` "/"-separated segments of `key`, including the trailing "/".
+
+    If the key has no more than `depth` segments, returns all but the last one.
+    """
     end = 0
     for _ in range(depth):
         found = key.find(b"/", end + (key[end : end + 1] == b"/"))
@@ -33,7 +36,7 @@ def prefix_of(key: bytes, depth: int) -> bytes:
 
 @dataclass(slots=True)
 class Share:
-    """What one prefix has."""
+    """The usage of one prefix: live keys, historical records and recent writes, each as a count and in bytes."""
 
     keys: int = 0
     bytes: int = 0
@@ -45,13 +48,13 @@ class Share:
 
 @dataclass(slots=True)
 class Shares:
-    """All of them; beyond `MOST_PREFIXES` they are one."""
+    """Usage by prefix. Prefixes beyond the first `MOST_PREFIXES` are combined under `OTHERS`."""
 
     depth: int
     by_prefix: dict[bytes, Share] = field(default_factory=dict)
 
     def of(self, key: bytes) -> Share:
-        """Of a key's prefix."""
+        """Returns the counters for the prefix of `key`, creating them if needed."""
         prefix = prefix_of(key, self.depth)
         found = self.by_prefix.get(prefix)
         if found is None:
@@ -62,8 +65,10 @@ class Shares:
 
 
 def shares(mvcc: Mvcc, revision: int, depth: int, latest: int, rest: Callable[[float], object]) -> Shares:
-    """Of the records up to a revision; the last `latest` revisions are those that came lately. `rest` is called between
-    slices, with the seconds that one took."""
+    """Scans all records up to `revision` and returns the usage per prefix of `depth` segments.
+
+    The last `latest` revisions count as recent writes. `rest` is called after each slice with its duration in seconds.
+    """
     found = Shares(depth)
     start, end = record_id(0), record_id(revision + 1)
     while True:

@@ -1,12 +1,12 @@
-"""Deleting keys: worked out a slice at a time while none of it shows, and then shown at once.
+"""Range deletion, prepared invisibly in slices and then made visible at once.
 
-A deletion of very many keys is one revision, and what is applied behind it has to wait.  Nothing else has: while its
-entry is the next one to be applied, it is worked out between other work, and readers see the revision before.  What is
-left for its own turn are some numbers in each entry, and operations on whole tables.
+A large deletion is a single revision, so later entries must wait for it, but other work need not. While its entry is
+the next to be applied, the deletion is prepared between other work, and readers still see the previous revision.
+Applying the entry then only updates a few numbers per index entry and runs bulk operations on the tables.
 
-That may be so because nothing else changes the key space meanwhile: entries are applied in order, and a compaction's
-sweep waits (`Store.background`).  Only puts of the same entry may come first.  They are known; should it all the same
-not be the revision that was expected, the deletion is worked out anew on the spot.
+This is safe because nothing else changes the key space in the meantime. Entries are applied in order, and the
+compaction sweep waits (`Store.background`). Only puts in the same entry can come first, and those are known in advance.
+If the revision nevertheless differs from the expected one, the deletion is recomputed synchronously.
 """
 
 from __future__ import annotations
@@ -26,15 +26,15 @@ from .permissions import decode_caller, may_delete
 from .ranges import interval_end
 
 PREPARED_KEYS: Final = 2000
-"""A deletion of fewer is not worked out beforehand."""
+"""Deletions of fewer keys than this are not prepared in advance."""
 SLICE_KEYS: Final = 250
-"""What is worked out in one go: some tenths of a millisecond."""
+"""Keys prepared per slice, which takes a few tenths of a millisecond."""
 COPIED_HISTORY_BYTES: Final = 100 * RECORD_ID_BYTES
 
 
 @final
 class Deletion:
-    """Of all keys that live in an interval, at revision `main` from sub-revision `sub` on."""
+    """The deletion of all live keys in a range, at revision `main` and starting at sub-revision `sub`."""
 
     __slots__ = (
         "_collects",
@@ -56,33 +56,33 @@ class Deletion:
 
     def __init__(self, mvcc: Mvcc, span: tuple[bytes, bytes | None], main: int, sub: int, want_prev: bool) -> None:
         self.keys: Final[list[bytes]] = []
-        """Those that are worked out."""
+        """The keys prepared so far."""
         self.prev: Final[list[bytes]] = []
-        """The records that the keys had, if they are wanted."""
+        """The previous records of the keys, if they were requested."""
         self._mvcc = mvcc
         self._main = main
         self._collects = (mvcc.collect_events, mvcc.collect_prev)
         self._sub = sub
         self._want_prev = want_prev
         self._next: bytes | None = span[0]
-        """Where the next slice begins; `None`: all is worked out."""
+        """The start key of the next slice, or None when preparation is complete."""
         self._end = span[1]
         self._entries: list[Entry] = []
         self._histories: list[History] = []
-        """What theirs will be; `None` for long ones, which are not copied but grow where they are."""
+        """The new history of each entry. None marks a long history, which is extended in place instead of copied."""
         self._leased: list[bytes] = []
-        """Keys that live by leases."""
+        """The keys that are attached to a lease."""
         self._records: dict[bytes, bytes] = {}
         self._record_bytes = 0
         self._events: list[Event] = []
 
     @property
     def is_current(self) -> bool:
-        """Whether watchers still want to know what was looked for."""
+        """Whether the store still collects the same watch data (events, previous records) as when this was created."""
         return self._collects == (self._mvcc.collect_events, self._mvcc.collect_prev)
 
     def fits(self, want_prev: bool) -> bool:
-        """Whether it can be shown in the revision that is open."""
+        """Returns whether the deletion is fully prepared and can be applied as it is in the open revision."""
         mvcc = self._mvcc
         return (
             self._next is None
@@ -92,8 +92,10 @@ class Deletion:
         )
 
     def work(self) -> bool:
-        """Works out a slice; whether all is.  Needs the lock: what is to go leaves the cache already, and whoever reads
-        it meanwhile gets it from the backend.
+        """Prepares one slice of keys. Returns whether preparation is complete.
+
+        The caller must hold the store's lock. The records leave the cache at this point, so reads in the meantime get
+        them from the backend.
         """
         mvcc, main = self._mvcc, self._main
         first = self._sub + len(self.keys)
@@ -117,13 +119,14 @@ class Deletion:
             self._leased += [key for key in keys if key in lease_of]
         for entry in entries:
             self._histories.append(_copied_history(entry))
-            mvcc.index.await_compaction(entry)  # too early by a moment, in which nobody asks
+            # Slightly early, but harmless: no sweep runs before the deletion is applied.
+            mvcc.index.await_compaction(entry)
             mvcc.cache.forget(entry)
         self._entries += entries
         return self._next is None
 
     def _next_keys(self) -> list[bytes]:
-        """They are looked for a slice at a time, too: the index may have to sort them first."""
+        """Returns the next slice of keys to delete. The lookup is sliced too, because the index may need sorting."""
         if self._next is None:
             return []
         keys = self._mvcc.index.live.slice(self._next, self._end, SLICE_KEYS + 1)
@@ -134,7 +137,7 @@ class Deletion:
         return keys
 
     def show(self) -> None:
-        """The deletion takes place, in the open revision."""
+        """Applies the prepared deletion in the open revision, which makes it visible."""
         mvcc, index = self._mvcc, self._mvcc.index
         if not self.fits(self._want_prev):
             raise StoreError(f"a deletion that was worked out for revision {self._main} does not fit")
@@ -146,7 +149,7 @@ class Deletion:
             history = self._histories[at]
             entry.history = longer(entry.history, entry.rid) if history is None else history
             entry.main, entry.sub, entry.create, entry.version = self._main, self._sub + at, 0, 0
-            mvcc.cache.forget(entry)  # a read may have brought its record back since it was worked on
+            mvcc.cache.forget(entry)  # A read may have cached the record again since it was prepared.
         index.live.remove_run(self.keys)
         index.dead.add_run(self.keys)
         for key in self._leased:
@@ -161,7 +164,7 @@ class Deletion:
 
 
 def _copied_history(entry: Entry) -> History:
-    """With the record that is the newest now; `None` if that is long."""
+    """Returns a copy of the entry's history with its newest record id appended, or None if the history is long."""
     history = entry.history
     if history is None:
         return entry.rid
@@ -169,15 +172,17 @@ def _copied_history(entry: Entry) -> History:
 
 
 def foreseen(mvcc: Mvcc, data: bytes, want_results: bool) -> Deletion | None:
-    """The first deletion in the entry that is applied next, if it is one of very many keys and it is known at which
-    revision it will be: only plain puts of other keys come before it.
+    """Returns a `Deletion` to prepare for the first DeleteRange in the next entry, or None if it does not qualify.
+
+    It qualifies if it covers at least `PREPARED_KEYS` keys and its revision is predictable. That is the case if it is
+    preceded only by plain puts of keys outside its range.
     """
     try:
         batch = commands.decode_batch(data)
         at = batch.kinds.find(commands.DELETE_RANGE)
         request = rpc_pb2.DeleteRangeRequest.FromString(batch.payloads[at]) if at >= 0 else None
     except (CommandError, DecodeError):
-        return None  # applying it says so
+        return None  # The error is reported when the entry is applied.
     if request is None or not request.range_end:
         return None
     key, end = request.key, interval_end(request.range_end, request.key)

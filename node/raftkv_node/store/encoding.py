@@ -1,10 +1,10 @@
-"""Protobuf by hand, where a message object would cost more than the work around it.
+"""Hand-written protobuf encoding for hot paths, where a message object would cost more than the actual work.
 
-Everything that is stored or sent per key is spelled here byte by byte: the stored record (a `mvccpb.KeyValue`),
-response headers, the framing of a repeated field.  All output is canonical (fields in order, defaults left out), so
-that members agree on every stored byte and ordinary protobuf parsers read it.
+This module encodes everything that is stored or sent per key: the stored record (a `mvccpb.KeyValue`), response
+headers, and the framing of repeated fields. All output is canonical (fields in order, defaults omitted), so members
+store identical bytes and ordinary protobuf parsers can read them.
 
-A variable-length integer is assembled from tables of 14 bits at a time: two list lookups instead of a loop per 7 bits.
+Varints are built from lookup tables 14 bits at a time, which replaces a loop over 7-bit groups with two list lookups.
 """
 
 from __future__ import annotations
@@ -20,19 +20,19 @@ _MORE: Final = [bytes((n & 127 | 128, n >> 7 | 128)) for n in range(1 << 14)]
 _KEY_HEADS: Final = [bytes((0x0A, n)) for n in range(128)]
 
 RECORD_ID: Final = Struct(">QI")
-"""Main revision, then (sub-revision * 2 + tombstone): byte order is revision order."""
+"""A record id: the main revision, then (sub-revision * 2 + tombstone bit). Byte order equals revision order."""
 RECORD_ID_BYTES: Final = RECORD_ID.size
 TOMBSTONE: Final = 1
 MAX_SUB_REVISION: Final = (1 << 31) - 1
 
 LEASE_ID: Final = Struct(">Q")
 LEASE: Final = Struct(">qqQ")
-"""Seconds granted, seconds that were left when the leader told so (0: it has not), and where the id was chosen by a
-client the entry that granted the lease."""
+"""A stored lease: the granted TTL in seconds, the remaining seconds at the last checkpoint (0 if none), and, if a
+client chose the id, the index of the entry that granted it."""
 
 
 def varint(number: int) -> bytes:
-    """`number` (int64 or uint64) as protobuf's variable-length integer."""
+    """Encodes an int64 or uint64 as a protobuf varint."""
     if 0 <= number < 16384:
         return _LAST[number]
     if number < 0:
@@ -45,27 +45,27 @@ def varint(number: int) -> bytes:
 
 
 def record_id(main: int, sub: int = 0, tombstone: bool = False) -> bytes:
-    """The key of a revision record; orders as (main, sub)."""
+    """Returns the record id, which is a record's backend key. Ids sort by (main, sub)."""
     return RECORD_ID.pack(main, sub << 1 | tombstone)
 
 
 def main_of(rid: bytes) -> int:
-    """The main revision of a record id."""
+    """Returns the main revision of a record id."""
     return int.from_bytes(rid[:8], "big")
 
 
 def sub_of(rid: bytes) -> int:
-    """The sub-revision of a record id."""
+    """Returns the sub-revision of a record id."""
     return rid[8] << 23 | rid[9] << 15 | rid[10] << 7 | rid[11] >> 1
 
 
 def is_tombstone(rid: bytes) -> bool:
-    """Whether the record says that its key was deleted."""
+    """Returns whether the record id denotes a tombstone, which marks the deletion of a key."""
     return rid[11] & TOMBSTONE == TOMBSTONE
 
 
 def record(key: bytes, create: int, mod: int, version: int, *, value: bytes, lease: int) -> bytes:
-    """A `mvccpb.KeyValue`."""
+    """Encodes a `mvccpb.KeyValue`."""
     parts = [b"\x0a", varint(len(key)), key, b"\x10", varint(create), b"\x18", varint(mod), b"\x20", varint(version)]
     if value:
         parts += (b"\x2a", varint(len(value)), value)
@@ -75,18 +75,18 @@ def record(key: bytes, create: int, mod: int, version: int, *, value: bytes, lea
 
 
 def tombstone_record(key: bytes, mod: int) -> bytes:
-    """The `mvccpb.KeyValue` of a deletion: key and revision only, as watchers see it."""
+    """Encodes the `mvccpb.KeyValue` of a deletion. It has only the key and revision, as watchers see it."""
     return b"".join((b"\x0a", varint(len(key)), key, b"\x18", varint(mod)))
 
 
 def tombstone_records(keys: Sequence[bytes], mod: int) -> list[bytes]:
-    """The same for many keys."""
+    """Encodes a tombstone record at revision `mod` for each of `keys`."""
     heads, end = _KEY_HEADS, b"\x18" + varint(mod)
     return [heads[len(key)] + key + end if len(key) < 128 else b"\x0a" + varint(len(key)) + key + end for key in keys]
 
 
 def read_varint(data: bytes, at: int) -> tuple[int, int]:
-    """The integer at `at` and the position behind it; `IndexError` past the end."""
+    """Returns the varint at offset `at` and the offset after it. Raises `IndexError` if the data is truncated."""
     byte = data[at]
     at += 1
     if byte < 128:
@@ -102,7 +102,7 @@ def read_varint(data: bytes, at: int) -> tuple[int, int]:
 
 
 def record_key(data: bytes) -> bytes:
-    """The key of a stored record (its first field)."""
+    """Returns the key of a stored record, which is its first field."""
     length = data[1]
     if length < 128:
         return data[2 : 2 + length]
@@ -111,7 +111,10 @@ def record_key(data: bytes) -> bytes:
 
 
 def record_numbers(data: bytes) -> tuple[bytes, int, int, int]:
-    """(key, create, mod, version) of a stored record that is no tombstone; `ValueError` when it is something else."""
+    """Returns (key, create revision, mod revision, version) of a stored record.
+
+    Raises `ValueError` if the data is a tombstone or is malformed.
+    """
     try:
         if data[0] != 0x0A:
             raise ValueError("no key")
@@ -133,7 +136,7 @@ def record_numbers(data: bytes) -> tuple[bytes, int, int, int]:
 
 
 def record_lease(data: bytes) -> int:
-    """The lease of a stored record that is no tombstone, 0 without one: its last field."""
+    """Returns the lease id (the last field) of a stored record that is not a tombstone, or 0 if it has none."""
     length, at = read_varint(data, 1)
     at += length
     for _ in range(3):
@@ -148,21 +151,22 @@ def record_lease(data: bytes) -> int:
 
 
 def signed(number: int) -> int:
-    """An int64 that was read as a uint64."""
+    """Reinterprets a uint64 as an int64."""
     return number - (1 << 64) if number >> 63 else number
 
 
 def field(tag: bytes, data: bytes) -> bytes:
-    """A length-delimited field: one-byte `tag` (number * 8 + 2), length, content."""
+    """Encodes a length-delimited field: the one-byte `tag` (number * 8 + 2), the length, and the content."""
     return tag + varint(len(data)) + data
 
 
 def simple_put(payload: bytes) -> int:
-    """End of the key in a PutRequest that is only a key of 1 to 127 bytes and a value of 1 to 2 MiB - 1 bytes; else 0.
+    """Returns the end offset of the key if `payload` is a plain PutRequest, and 0 otherwise.
 
-    Such a request (nearly all of them) needs no parser: the key is `payload[2:end]`, and from `end + 1` on stand
-    the value's length and the value, as they will stand in the record.  Only minimally encoded lengths count, so
-    the stored bytes are the canonical ones.  A pure function of the payload: every member decides alike.
+    A plain put has only a key of 1 to 127 bytes and a value of 1 byte to 2 MiB - 1. Nearly all puts are plain, and they
+    need no parser. The key is `payload[2:end]`. The value's length and the value start at `end + 1`, already in the
+    form used in the record. Only minimally encoded lengths are accepted, so the stored bytes are canonical. The result
+    depends only on the payload, so every member decides the same way.
     """
     size = len(payload)
     if size < 6 or payload[0] != 0x0A:
@@ -187,7 +191,7 @@ def simple_put(payload: bytes) -> int:
 class HeaderEncoder:
     """Encodes `ResponseHeader` fields (field 1 of every response) for one member and term.
 
-    Only the revision differs between the responses of a batch, so all around it is made once per term.
+    Only the revision differs between responses, so the bytes around it are computed once per term.
     """
 
     __slots__ = ("_field_heads", "cluster_id", "field_suffix", "member_id", "term")
@@ -208,20 +212,20 @@ class HeaderEncoder:
 
     @property
     def field_heads(self) -> list[bytes]:
-        """What comes before a revision whose encoding has that many bytes."""
+        """The header bytes that precede the revision, indexed by the length of the encoded revision."""
         return self._field_heads
 
     def field(self, revision: int) -> bytes:
-        """The header as field 1 of a response."""
+        """Returns the header for `revision`, encoded as field 1 of a response."""
         encoded = varint(revision)
         return self._field_heads[len(encoded)] + encoded + self.field_suffix
 
 
 def inner_header(revision: int) -> bytes:
-    """The header of a response inside a txn's: it carries only the revision."""
+    """Encodes the header of a response nested in a TxnResponse. It carries only the revision."""
     return field(b"\x0a", b"\x18" + varint(revision))
 
 
 def one_record_response(header: bytes, record: bytes) -> bytes:
-    """The RangeResponse for one key that is there."""
+    """Encodes the RangeResponse for a single existing key."""
     return b"".join((header, b"\x12", varint(len(record)), record, b"\x20\x01"))

@@ -1,8 +1,8 @@
-"""All that memory holds of one key: which record is its newest, the ids of older ones, and the newest itself if cached.
+"""The index entry, which holds all in-memory state of one key.
 
-With a million keys each table that a write looks into is a miss of the processor's caches, and those are most of its
-time. So there is one table, and what it holds is changed in place. Compiled, an entry takes 80 bytes and the garbage
-collector does not know it; a further field would make that 96.
+With a million keys, every table lookup in a write is a CPU cache miss, and these misses dominate the write's cost.
+There is therefore only one table, and its entries are modified in place. When compiled, an entry takes 80 bytes and is
+not tracked by the garbage collector. One more field would make it 96 bytes.
 """
 
 from __future__ import annotations
@@ -14,14 +14,15 @@ from mypy_extensions import i32, mypyc_attr
 from .encoding import RECORD_ID, RECORD_ID_BYTES, TOMBSTONE, is_tombstone, main_of, record_id, sub_of
 
 History = bytes | bytearray | None
-"""Record ids, oldest first: one as it is, more in a byte array.  They order bytewise, so that they can be bisected."""
+"""Concatenated record ids, oldest first: `bytes` for a single id and `bytearray` for more. Ids sort bytewise, so they
+can be bisected."""
 
 _N: Final = RECORD_ID_BYTES
 _pack: Final = RECORD_ID.pack
 
 
 def visible(ids: bytes | bytearray, revision: int) -> int:
-    """How many of the ids have a main revision of at most `revision`."""
+    """Returns how many of the concatenated, sorted `ids` have a main revision of at most `revision`."""
     bound = record_id(revision + 1)
     low, high = 0, len(ids) // _N
     while low < high:
@@ -34,7 +35,7 @@ def visible(ids: bytes | bytearray, revision: int) -> int:
 
 
 def longer(history: History, old: bytes) -> bytes | bytearray:
-    """The history with one more id."""
+    """Returns `history` with the id `old` appended. A bytearray is extended in place."""
     if history is None:
         return old
     if isinstance(history, bytes):
@@ -46,7 +47,10 @@ def longer(history: History, old: bytes) -> bytes | bytearray:
 @final
 @mypyc_attr(acyclic=True)
 class Entry:
-    """See the module's text.  Workers touch one only while they hold `Mvcc.lock`: else it changes under them."""
+    """The in-memory state of one key: its newest revision, the ids of older records, and its cached record, if any.
+
+    Entries are modified in place, so workers must hold `Mvcc.lock` while they access one.
+    """
 
     __slots__ = ("create", "history", "key", "main", "queued", "record", "sub", "version", "versioned")
 
@@ -55,15 +59,15 @@ class Entry:
         self.main = main
         self.create = create
         self.version = version
-        """0: the key is deleted, and its newest record is a tombstone."""
+        """The key's version. 0 means that the key is deleted and its newest record is a tombstone."""
         self.history: History = None
         self.record: bytes | None = None
-        """The newest one, while the key lives and `ValueCache` keeps it."""
+        """The newest record, if the key is live and the record is in the `ValueCache`."""
         self.sub: i32 = sub
         self.queued = False
-        """Whether it has a place in the queue of `ValueCache`."""
+        """Whether the entry is in the queue of the `ValueCache`."""
         self.versioned = False
-        """Whether it waits for a compaction: in `Index.versioned`, or in a sweep that has taken that over."""
+        """Whether the entry is queued for compaction, either in `Index.versioned` or in a running sweep."""
 
     @property
     def rid(self) -> bytes:
@@ -71,11 +75,11 @@ class Entry:
         return _pack(self.main, int(self.sub) << 1 | (0 if self.version else TOMBSTONE))
 
     def is_newest(self, rid: bytes) -> bool:
-        """Whether that is the id of the newest record."""
+        """Returns whether `rid` is the id of the newest record."""
         return self.main == main_of(rid) and self.sub == sub_of(rid)
 
     def newest_at(self, revision: int) -> bytes | None:
-        """The id of the last record of at most that revision, which may be a tombstone."""
+        """Returns the id of the last record at or before `revision`, which may be a tombstone, or None."""
         if self.main <= revision:
             return self.rid
         history = self.history
@@ -85,11 +89,11 @@ class Entry:
         return bytes(history[(position - 1) * _N : position * _N]) if position else None
 
     def at(self, revision: int) -> bytes | None:
-        """The id of the record that the key has at a revision, or `None` when it is absent there."""
+        """Returns the id of the key's record at `revision`, or None if the key did not exist then."""
         rid = self.newest_at(revision)
         return None if rid is None or is_tombstone(rid) else rid
 
     def older_ids(self) -> bytes:
-        """The history, one id behind the other."""
+        """Returns the concatenated ids of all records except the newest."""
         history = self.history
         return b"" if history is None else bytes(history)

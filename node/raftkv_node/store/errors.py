@@ -1,8 +1,10 @@
-"""What the store can answer instead of a result; errors of membership and availability: `api/errors.py`.
+"""The store's errors. Membership and availability errors are in `api/errors.py`.
 
-Clients compare the text of etcd's errors, so each text is here exactly once, together with its gRPC status code (a
-plain integer: the store knows nothing of a transport).  `EtcdError` is an answer to one request and changes
-nothing; `StoreError` and its kin mean that this member's store cannot go on.
+Clients compare the text of etcd's errors, so each text is defined here exactly once, with its gRPC status code. The
+code is a plain integer because the store does not depend on a transport.
+
+`EtcdError` rejects one request and changes nothing. `StoreError` and its subclasses mean that this member's store
+cannot continue.
 """
 
 from __future__ import annotations
@@ -26,7 +28,7 @@ UNAUTHENTICATED = 16
 
 
 class EtcdError(Exception):
-    """An answer to a client: a gRPC status code and etcd's exact message."""
+    """An error response for a client: a gRPC status code and etcd's exact message."""
 
     def __init__(self, grpc_code: int, message: str) -> None:
         super().__init__(message)
@@ -34,8 +36,10 @@ class EtcdError(Exception):
         self.message = message
 
     def fresh(self) -> EtcdError:
-        """An equal one to raise. What has been raised keeps its traceback, and with it all that the frames held: the
-        constants below would gather requests and their values for ever.
+        """Returns a copy to raise.
+
+        A raised exception keeps its traceback, and everything that its frames reference. Raising the shared constants
+        would therefore leak requests and their values.
         """
         return EtcdError(self.grpc_code, self.message)
 
@@ -50,19 +54,19 @@ class EtcdError(Exception):
 
 
 class StoreError(Exception):
-    """The store cannot be opened or cannot go on; the text says why, for a person."""
+    """The store cannot be opened or cannot continue. The message explains the cause to an administrator."""
 
 
 class StoreUnusable(StoreError):
-    """The store cannot be used as things are, and nothing says that it is damaged: the text names what to repair."""
+    """The store cannot be used at present, but shows no sign of corruption. The message names the problem to fix."""
 
 
 class StoreCorrupt(StoreError):
-    """The store's files contradict themselves: never repaired by guess."""
+    """The store's files are inconsistent. No automatic repair is attempted."""
 
 
 class StoreNewer(Newer, StoreUnusable):
-    """A newer release wrote the store's files, or the snapshot that it is to be made of."""
+    """The store's files, or a snapshot to be installed, were written by a newer release."""
 
 
 class CommandError(StoreError):
@@ -100,7 +104,7 @@ TOO_MANY_REQUESTS = _error(RESOURCE_EXHAUSTED, "too many requests")
 # Alarms.
 CORRUPT = _error(DATA_LOSS, "corrupt cluster")
 
-# A cluster that follows another one.
+# Replica clusters.
 FOLLOWS = EtcdError(
     FAILED_PRECONDITION, "raftkv: this cluster follows another one, and takes no writes until it is opened"
 )
@@ -138,12 +142,12 @@ REQUEST_CANCELED = _error(CANCELLED, "request canceled")
 STREAM_WITH_SORT = EtcdError(UNIMPLEMENTED, "RangeStream does not support custom sort orders")
 STREAM_WITH_FILTER = EtcdError(UNIMPLEMENTED, "RangeStream does not support revision filters")
 MALFORMED_REQUEST = EtcdError(INTERNAL, "grpc: error unmarshalling request")
-"""The bytes are no message of the method's type: gRPC's own code for it, as any other server answers."""
+"""The payload is not a valid message of the method's type. This is the status that any gRPC server returns for that."""
 
 HISTORY_COMPACTED = EtcdError(UNAVAILABLE, "raftkv: what was being sent has been compacted, watch again")
-"""Ours: clients try again, and learn from which revision on there is history."""
+"""A RaftKV-specific error. Clients retry the watch and then learn the compact revision."""
 
-# Reasons of cancelled watches (texts of a response, not of a status).
+# Cancel reasons for watches. They are sent in a WatchResponse, not as a gRPC status.
 WATCH_DUPLICATE_ID = "mvcc: duplicate watch ID provided on the WatchStream"
 WATCH_EMPTY_RANGE = "mvcc: watcher range is empty"
 WATCH_COMPACTED = COMPACTED.message

@@ -1,15 +1,15 @@
-"""A cluster that follows another one: it takes the other's records as they are, and no writes of clients.
+"""The state machine of a replica cluster, which copies a source cluster's records and rejects client writes.
 
-`raftkv follow` reads the source and sends *steps*, commands of the log. Each names the record that it builds on: a step
-that comes twice, or after another one that was lost, changes nothing. First a snapshot is taken in, record by record,
-while nobody is served (*loading*); then one revision after the other, each whole and at once (*following*). Of one
-that is too long for one step the first parts are *staged*: stored, but in no index and seen by nobody.
+`raftkv follow` reads the source and sends *steps*, which are log commands. Each step names the record that it builds
+on, so a duplicate step, or one that follows a lost step, has no effect. In the *loading* phase, a snapshot is imported
+record by record and no client is served. In the *following* phase, revisions are applied in order, each atomically. If
+a revision is too large for one step, its first parts are *staged*: stored, but neither indexed nor visible.
 
-When the source has compacted what comes next here, another snapshot is taken in on top of what there is. Ids of records
-are the same in both clusters, so that the newer ones follow as ever, and `gone` names the keys that the source has no
-more.
+If the source has compacted the next revision that the replica needs, another snapshot is loaded on top of the existing
+data. Record ids are identical in both clusters, so newer records are appended as usual. `gone` lists the keys that no
+longer exist in the source.
 
-Never compiled (`docs/internals/map.md`): a cluster that follows nobody does not come here.
+Never compiled (`docs/internals/map.md`): only replica clusters run this code.
 """
 
 from __future__ import annotations
@@ -32,10 +32,10 @@ from .mvcc import Mvcc
 from .yielding import YIELD_EVERY, give_way
 
 _STORED: Final = Struct(">BQ12sqQ")
-"""Phase, the source's cluster id, the last record that was taken, the source's newest revision that is known, and how
-many claims were made."""
+"""The stored state: the phase, the source's cluster id, the id of the last imported record, the source's newest known
+revision, and the number of claims made."""
 UNKNOWN_LEASE_SECONDS: Final = 60
-"""Of a lease that a key names before it was told how long it is."""
+"""The TTL assumed for a lease that a key refers to before the lease's real TTL has been received."""
 NONE, LOADING, FOLLOWING, OPENED, TAKING_OVER = (
     admin_pb2.FOLLOW_PHASE_NONE,
     admin_pb2.FOLLOW_PHASE_LOADING,
@@ -46,7 +46,7 @@ NONE, LOADING, FOLLOWING, OPENED, TAKING_OVER = (
 _ALLOWED: Final = frozenset(
     (commands.MEMBER_ATTRIBUTES, commands.CALLER, commands.LOG_IN, commands.FOLLOW, *commands.ALARM_KINDS)
 )
-"""What concerns this cluster itself, and not what it has of the other."""
+"""The commands that a replica cluster accepts: steps, and commands that affect only its own state."""
 
 Record = tuple[bytes, bytes]
 
@@ -56,42 +56,46 @@ def _refused(text: str) -> EtcdError:
 
 
 class Following:
-    """See the module's text. Changed by the thread that applies."""
+    """The replication state of a replica cluster, and the logic that applies steps. Only the apply thread modifies
+    it."""
 
     def __init__(self, stored: bytes = b"") -> None:
-        """`struct.error` when what was stored is none."""
+        """Loads the state from its stored form. Raises `struct.error` if `stored` is malformed."""
         self.phase: int = NONE
         self.source, self.position, self.source_revision = 0, bytes(RECORD_ID_BYTES), 0
         self.claim = 0
-        """The number of the newest claim: nobody else can have the cluster take over."""
+        """The number of the latest claim. Only its holder can make the cluster take over from the source."""
         if stored:
             self.phase, self.source, self.position, self.source_revision, self.claim = _STORED.unpack(stored)
         self.heard_at = monotonic()
-        """When this member last applied a step, or began; only for those who watch over it."""
+        """The time at which this member last applied a step, or started. Used only for monitoring."""
         self.staged: list[Record] = []
-        """Parts of the next revision."""
+        """The records received so far of the next, incomplete revision."""
 
     @property
     def active(self) -> bool:
-        """Whether the cluster is not its own."""
+        """Whether this cluster is currently a replica of another cluster."""
         return self.phase in (LOADING, FOLLOWING)
 
     @property
     def holds_leases(self) -> bool:
-        """Whether leases are granted and kept alive, and none ends: clients may still keep them alive at the source."""
+        """Whether lease expiry is suspended, because clients may still be renewing their leases at the source.
+
+        Leases can still be granted and renewed.
+        """
         return self.phase == TAKING_OVER
 
     @property
     def loading(self) -> bool:
-        """Whether what there is was never a state of the source."""
+        """Whether a snapshot is partly loaded, so that the data does not match any state of the source."""
         return self.phase == LOADING
 
     def refusal(self, kind: int) -> EtcdError | None:
-        """Why a command has no effect."""
+        """Returns the error with which a replica cluster rejects this kind of command, or None if it is allowed."""
         return FOLLOWS if self.active and kind not in _ALLOWED else None
 
     def state(self, mvcc: Mvcc, taken: bool) -> bytes:
-        """What a step is answered with."""
+        """Returns the encoded `FollowState` response to a step. `taken` reports whether the step was applied."""
         return admin_pb2.FollowState(
             phase=self.phase,  # type: ignore[arg-type]
             source_cluster_id=self.source,
@@ -105,8 +109,11 @@ class Following:
         ).SerializeToString()
 
     def apply(self, payload: bytes, mvcc: Mvcc) -> tuple[bytes, int, list[bytes]]:
-        """One step: its answer, up to where is to be compacted (0: nothing), and the ids of records that go.
-        `EtcdError` or `DecodeError`, before anything has changed: it is refused."""
+        """Applies one step.
+
+        Returns the encoded response, the revision to compact to (0 for none), and the ids of records to delete. A
+        rejected step raises `EtcdError` or `DecodeError` before anything has changed.
+        """
         step = admin_pb2.FollowStep.FromString(payload)
         if not step.source_cluster_id or self._has_happened(step):
             return self.state(mvcc, False), 0, []
@@ -131,11 +138,11 @@ class Following:
     # -- what is refused ----------------------------------------------------------------------------------------------
 
     def _has_happened(self, step: admin_pb2.FollowStep) -> bool:
-        """Whether a step builds on another state of the way after this source."""
+        """Returns whether a step from the current source is stale or a duplicate, and must be ignored."""
         if step.source_cluster_id != self.source or self.phase == NONE:
             return False
         if self.phase == LOADING and step.phase == FOLLOWING and (step.ids or not step.revision):
-            return True  # of another command, which does not know of the snapshot: it has no end yet
+            return True  # Sent by another `raftkv follow` process that is unaware of the unfinished snapshot.
         return step.after != self.position or (step.phase == self.phase and self.phase in (OPENED, TAKING_OVER))
 
     def _check(self, step: admin_pb2.FollowStep, records: list[Record], mvcc: Mvcc) -> None:
@@ -165,7 +172,11 @@ class Following:
             raise _refused(f"the source is at revision {step.revision}, and this cluster beyond it")
 
     def _check_follows(self, revision: int, records: list[Record], present: int) -> None:
-        """No revision is left out, and no part of one: each has a change."""
+        """Raises `EtcdError` unless the records continue from revision `present` without a gap and end at `revision`.
+
+        Every revision has at least one record, so a gap means missing data. If `revision` is 0, the records may belong
+        only to the next revision.
+        """
         found = present
         for rid, _ in (*self.staged[:1], *records):
             if main_of(rid) not in (found, found + 1):
@@ -179,7 +190,7 @@ class Following:
     # -- what happens -------------------------------------------------------------------------------------------------
 
     def _take(self, step: admin_pb2.FollowStep, records: list[Record], mvcc: Mvcc) -> list[bytes]:
-        """Takes records, leases and accounts; the ids of records that go."""
+        """Imports the records and leases of a step. Returns the ids of records to delete."""
         chunk = mvcc.chunk
         chunk.records.update(records)
         chunk.record_bytes += sum(len(data) for _, data in records) + len(self.position)
@@ -201,7 +212,11 @@ class Following:
         return ids
 
     def _load(self, mvcc: Mvcc, revision: int) -> None:
-        """Nobody watches and nobody reads: what comes next may be of the last record's revision."""
+        """Indexes the staged snapshot records without generating watch events, and sets the store's revision.
+
+        No client reads or watches during loading. Until `revision` marks the end of the snapshot, the store stays below
+        the last record's revision, because the next step may continue that revision.
+        """
         before, collects = mvcc.revision, mvcc.collect_events
         mvcc.collect_events = False
         self._show(mvcc)
@@ -209,7 +224,7 @@ class Following:
         mvcc.revision = revision or max(before, main_of(self.position) - 1)
 
     def _show(self, mvcc: Mvcc) -> None:
-        """What was staged is seen from now on, revision by revision."""
+        """Indexes the staged records, which makes them visible, one revision at a time."""
         staged, self.staged = self.staged, []
         mvcc.sub = 0
         for at, (rid, data) in enumerate(staged):
@@ -226,8 +241,11 @@ class Following:
         mvcc.end()
 
     def _open(self, mvcc: Mvcc) -> list[bytes]:
-        """The cluster is its own. Of a revision that has not come as a whole nothing stays, and its number is not given
-        again: its records may still be in the backend when the next ones come."""
+        """Ends replication and discards an incomplete revision. Returns the ids of its records, which must be deleted.
+
+        The discarded revision number is not reused, because its records may still be in the backend when the next ones
+        are written.
+        """
         ids = [rid for rid, _ in self.staged]
         self.staged = []
         if ids:
@@ -237,7 +255,7 @@ class Following:
 
 
 def _records(step: admin_pb2.FollowStep) -> Iterator[Record]:
-    """The records of a step. `EtcdError` when they are none, or not in order."""
+    """Yields the (id, record) pairs of a step. Raises `EtcdError` if they are malformed or out of order."""
     before = step.after
     if len(step.ids) != len(step.records) * RECORD_ID_BYTES or len(before) != RECORD_ID_BYTES:
         raise MALFORMED_REQUEST.fresh()
@@ -256,7 +274,7 @@ def _records(step: admin_pb2.FollowStep) -> Iterator[Record]:
 
 
 def _accounts(told: admin_pb2.FollowedAccounts) -> Accounts:
-    """Users and roles that were told. `EtcdError`: they are none."""
+    """Decodes the source's users and roles. Raises `EtcdError` if they are malformed."""
     accounts = Accounts()
     try:
         for one in told.records:
@@ -267,7 +285,7 @@ def _accounts(told: admin_pb2.FollowedAccounts) -> Accounts:
 
 
 def _replace_accounts(told: admin_pb2.FollowedAccounts, now: Accounts, mvcc: Mvcc) -> None:
-    """There are these users and roles, and no others; who has logged in stays so while his password is the same."""
+    """Replaces all users and roles with the source's. Sessions survive if their user's password is unchanged."""
     before, chunk = mvcc.accounts, mvcc.chunk
     stored: dict[bytes, bytes | None] = dict.fromkeys(before.stored_keys())
     stored.update((one.key, one.value) for one in told.records)

@@ -1,7 +1,7 @@
-"""Frees a large state in small steps, on a thread of its own.
+"""Frees a large state in small steps on a separate thread.
 
-To free millions of keys at once would stop all threads for as long as that takes. This module is never compiled
-(`docs/internals/map.md`): only between interpreted instructions can another thread have the interpreter.
+Freeing millions of keys at once would block all threads until it finished. This module is never compiled
+(`docs/internals/map.md`), because other threads can only acquire the GIL between interpreted instructions.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from .keyorder import KeyOrder
 
 
 class Lifetime:
-    """Held by a state and by nothing else: gone as soon as the last reader of that state is."""
+    """A sentinel that only its owning state references, so it is finalized when that state's last reader is done."""
 
     __slots__ = ("__weakref__",)
 
@@ -24,7 +24,7 @@ class Lifetime:
 def free_after(
     lifetime: Lifetime, tables: Sequence[dict[bytes, Any]], orders: Sequence[KeyOrder], lists: Sequence[list[Any]]
 ) -> None:
-    """Have a thread take these apart once `lifetime` is over; at the end of the process nothing needs to be."""
+    """Empties the given containers on a separate thread once `lifetime` is finalized, except at process exit."""
     weakref.finalize(lifetime, _free_slowly, tables, orders, lists).atexit = False
 
 

@@ -1,10 +1,10 @@
-"""HashKV: a checksum over what a member holds, equal on all members.
+"""HashKV: a checksum of a member's key space that is equal on all members.
 
-It covers the records up to a revision, in revision order, without those that the compaction made unreachable.
-Whether a member has already purged those does not matter: each record below the compact revision is held against
-the index. Only agreement between members is required of the sum, so it is a CRC-32 of record ids and records.
+It covers the records up to a revision, in revision order, except those that compaction has made unreachable. Each
+record at or below the compact revision is checked against the index, so the result does not depend on whether the
+member has purged them yet. The checksum only has to agree between members, so it is a CRC-32 of record ids and records.
 
-Never compiled (`docs/internals/map.md`): other threads than the turn's spend their time here, too.
+Never compiled (`docs/internals/map.md`): background threads run this code, and compiled code does not yield the GIL.
 """
 
 from __future__ import annotations
@@ -23,17 +23,17 @@ SLICE_RECORDS = 500
 
 
 def no_rest(_seconds: float) -> None:
-    """Others may run first, and that is all."""
+    """Yields to other threads without pausing. This is the default `rest` callback."""
     time.sleep(0)
 
 
 def hash_records(
     mvcc: Mvcc, header: bytes, revision: int, compacted: int, rest: Callable[[float], object] = no_rest
 ) -> bytes:
-    """An encoded HashKVResponse for records up to `revision`, seen from the compact revision `compacted`.
+    """Returns an encoded HashKVResponse for the records up to `revision` that a compaction at `compacted` keeps.
 
-    Runs on a worker, `SLICE_RECORDS` at a time, while `compacted` is pinned.  After each `rest` gets the seconds
-    that it took.
+    Runs on a worker while `compacted` is pinned. After each slice of `SLICE_RECORDS` records, `rest` is called with the
+    slice's duration in seconds.
     """
     crc = 0
     start, end = record_id(0), record_id(revision + 1)

@@ -1,10 +1,10 @@
-"""The in-memory index: which record holds a key at a revision.
+"""The in-memory index, which maps a key and a revision to a record id.
 
-Each key has an `Entry`.  A deleted key keeps it until compaction drops it.
+Each key has an `Entry`. A deleted key keeps its entry until compaction drops it.
 
-Two ordered sets stand beside the table: `live` keys, which answer the present, and `dead` ones (deleted, not yet
-compacted), which history needs as well.  `versioned` holds the entries that compaction may have work with: those with
-history or a tombstone.
+Two ordered sets accompany the table. `live` holds the existing keys and serves reads at the current revision. `dead`
+holds keys that are deleted but not yet compacted, which historical reads also need. `versioned` lists the entries that
+compaction must visit: those with a history or a tombstone.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ _N: Final = RECORD_ID_BYTES
 
 
 class Index:
-    """See the module's text.  All methods belong to one thread at a time."""
+    """The `Entry` of every key, with ordered sets of live and deleted keys. Only one thread may use it at a time."""
 
     __slots__ = ("dead", "entries", "live", "versioned")
 
@@ -56,13 +56,13 @@ class Index:
         self.await_compaction(entry)
 
     def await_compaction(self, entry: Entry) -> None:
-        """The next one is to look at this key."""
+        """Queues the entry for the next compaction sweep."""
         if not entry.versioned:
             entry.versioned = True
             self.versioned.append(entry)
 
     def take(self, key: bytes, rid: bytes, create: int, version: int) -> Entry:
-        """Records what another cluster has made of `key` (version 0: deleted it)."""
+        """Indexes a record that was replicated from a source cluster. Version 0 means a deletion."""
         entry = self.entries.get(key)
         if entry is None:
             (self.live if version else self.dead).add(key)
@@ -72,17 +72,18 @@ class Index:
         return self.restore(key, rid, create, version)
 
     def drop(self, entry: Entry) -> list[bytes]:
-        """Forgets a key, and returns the ids of its records."""
+        """Removes a key from the index and returns the ids of all its records."""
         del self.entries[entry.key]
         (self.live if entry.version else self.dead).remove(entry.key)
-        entry.versioned = False  # where it still stands, a sweep passes over it
+        entry.versioned = False  # A sweep skips the entry if it is still queued.
         ids = entry.older_ids() + entry.rid
-        entry.history = None  # the cache's queue may hold on to the entry for a while
+        entry.history = None  # Free the history now, because the cache's queue may keep the entry alive for a while.
         return [ids[at : at + _N] for at in range(0, len(ids), _N)]
 
     def restore(self, key: bytes, rid: bytes, create: int, version: int) -> Entry:
-        """Adds a record in revision order while a store is opened (version 0: a tombstone).  The orders are made at
-        the end.
+        """Indexes a stored record during recovery. Version 0 means a tombstone.
+
+        Records must be added in revision order. This does not update `live` and `dead`, which are built afterwards.
         """
         entry = self.entries.get(key)
         if entry is not None:
@@ -94,22 +95,22 @@ class Index:
         return entry
 
     def at(self, key: bytes, revision: int) -> bytes | None:
-        """The id of the record that `key` has at `revision`, or `None` when it is absent there."""
+        """Returns the id of the record of `key` at `revision`, or None if the key did not exist then."""
         entry = self.entries.get(key)
         return None if entry is None else entry.at(revision)
 
     def before(self, key: bytes, main: int) -> bytes | None:
-        """The id of the record that `key` had before the changes of revision `main`, or `None`."""
+        """Returns the id of the record of `key` just before revision `main`, or None if the key did not exist then."""
         return self.at(key, main - 1)
 
     def kept_at(self, key: bytes, compact: int) -> bytes | None:
-        """The one record of at most revision `compact` that a compaction there keeps of `key`, or `None`."""
+        """Returns the id of the one record of `key` at or before `compact` that a compaction there keeps, or None."""
         entry = self.entries.get(key)
         rid = None if entry is None else entry.newest_at(compact)
         return None if rid is None or (is_tombstone(rid) and main_of(rid) < compact) else rid
 
     def candidates(self, start: bytes, end: bytes | None, limit: int) -> list[bytes]:
-        """The first `limit` (0: all) keys in [start, end), live or dead, in order."""
+        """Returns the first `limit` keys (0 means all) in [start, end), both live and deleted, in order."""
         live = self.live.slice(start, end, limit)
         dead = self.dead.slice(start, end, limit)
         if not dead:
@@ -118,7 +119,7 @@ class Index:
         return keys[:limit] if limit else keys
 
     def select(self, keys: list[bytes], revision: int) -> list[tuple[bytes, bytes]]:
-        """Key and record id of those of `keys` that exist at `revision`."""
+        """Returns (key, record id) for each of `keys` that exists at `revision`."""
         found = []
         for key in keys:
             rid = self.entries[key].at(revision)
@@ -127,7 +128,7 @@ class Index:
         return found
 
     def count(self, keys: list[bytes], revision: int) -> int:
-        """How many of `keys` exist at `revision`."""
+        """Returns how many of `keys` exist at `revision`."""
         found = 0
         for key in keys:
             entry = self.entries[key]
@@ -136,7 +137,10 @@ class Index:
         return found
 
     def rows(self, keys: list[bytes], revision: int) -> tuple[list[bytes], list[bytes | None], list[bytes]]:
-        """Those of `keys` that exist at `revision`; their records, `None` where not cached; and the ids of these."""
+        """Looks up `keys` at `revision`.
+
+        Returns the keys that exist, their records (None where not cached), and the ids of the uncached records.
+        """
         there: list[bytes] = []
         records: list[bytes | None] = []
         missing: list[bytes] = []
@@ -153,17 +157,17 @@ class Index:
         return there, records, missing
 
     def compact(self, entry: Entry, compact: int) -> bytes:
-        """Forgets those records of an entry out of `versioned` that a compaction at `compact` makes unreachable, and
-        returns their ids, one behind the other.
+        """Removes the records of a queued entry that a compaction at `compact` makes unreachable.
 
-        The newest record of at most `compact` stays, unless it is a tombstone older than `compact`.  A tombstone of
-        exactly that revision stays: a watch may still start there.
+        Returns their concatenated ids. The newest record at or before `compact` is kept, unless it is a tombstone older
+        than `compact`. A tombstone at exactly that revision is kept because a watch may still start there.
         """
         if not entry.versioned:
             return b""
         entry.versioned = False
         ids = entry.older_ids()
-        if entry.version and entry.main <= compact:  # it was not written since, as most
+        # Common case: the key has not been written since the compact revision.
+        if entry.version and entry.main <= compact:
             entry.history = None
             return ids
         ids += entry.rid
@@ -176,7 +180,7 @@ class Index:
         if kept * _N == len(ids):
             del self.entries[entry.key]
             self.dead.remove(entry.key)
-            entry.history = None  # as in `drop`
+            entry.history = None  # The cache's queue may keep the entry alive for a while.
         else:
             rest = ids[kept * _N : -_N] if len(ids) == (kept + 2) * _N else bytearray(ids[kept * _N : -_N])
             entry.history = rest or None

@@ -1,16 +1,22 @@
-"""Putting a snapshot in the place of the backend, so that a crash at any moment leaves the one or the other.
+"""Replaces the backend with a snapshot, so that a crash at any point leaves one of the two intact.
 
-    snapshot.partial/   a snapshot that is being received                        nothing depends on it
-    snapshot/           one that is whole and durable                            the log may be given its mark
-    backend/            the store's own
+    snapshot.partial/   a snapshot that is being received         nothing depends on it
+    snapshot/           a complete and durable snapshot           its marker may be written to the log
+    backend/            the store's current backend
 
-The order is the rule: `complete` (whole, synced, renamed, the folder synced), then the log's mark (term, index)
-durable, then `swap`.  At the next start `settle` looks at the mark that the log recovered.  If `snapshot` is the one
-that the mark names, the log has been replaced and only the snapshot explains it (D15): the swap is finished, whatever
-`backend` holds.  Where `backend` is missing a swap was begun, so the mark was durable, whatever is left of the log: it
-is finished, too.  Otherwise the log still has all that `backend` needs, and the snapshot goes.  A `backend` that took
-a snapshot's place is never beside one with the same mark, because a member takes no snapshot that is not above what it
-has committed.
+The order of steps is essential. First `complete` syncs and renames the snapshot and syncs the data directory. Then the
+snapshot marker (term, index) is made durable in the log. Then `swap` replaces the backend.
+
+At the next start, `settle` examines the marker that the log recovered:
+
+- If the marker names `snapshot`, the log has been replaced and depends on that snapshot (D15). The swap is finished
+  regardless of the contents of `backend`.
+- If `backend` is missing, a swap had started, so the marker was durable. The swap is finished regardless of what
+  remains of the log.
+- Otherwise the log still has everything that `backend` needs, and the snapshot is deleted.
+
+A `backend` that came from a snapshot never coexists with a `snapshot` that has the same marker, because a member
+accepts only snapshots above its commit index.
 """
 
 from __future__ import annotations
@@ -32,7 +38,7 @@ REPLACED = "backend.old"
 
 
 def complete(files: Files, data_dir: Path) -> Path:
-    """Gives a finished sink's folder its name, durably; returns it."""
+    """Durably renames the fully received `snapshot.partial` directory to `snapshot`, and returns the new path."""
     discard(files, data_dir)
     files.sync_folder(data_dir / PARTIAL)
     files.rename(data_dir / PARTIAL, data_dir / WHOLE)
@@ -41,7 +47,7 @@ def complete(files: Files, data_dir: Path) -> Path:
 
 
 def swap(files: Files, data_dir: Path) -> None:
-    """Puts `snapshot` in the place of `backend`: only when the log's mark is durable.  May be repeated."""
+    """Replaces `backend` with `snapshot`. Requires a durable marker in the log. Can be retried if interrupted."""
     shutil.rmtree(data_dir / REPLACED, ignore_errors=True)
     if (data_dir / BACKEND).is_dir():
         files.rename(data_dir / BACKEND, data_dir / REPLACED)
@@ -51,9 +57,9 @@ def swap(files: Files, data_dir: Path) -> None:
 
 
 def finish_begun(files: Files, data_dir: Path) -> bool:
-    """Finishes a swap that a crash has cut off between its two renames; whether there was one.
+    """Finishes a swap that a crash interrupted between its two renames. Returns whether there was one.
 
-    Only then is there a whole snapshot and no `backend`: who receives one has a backend.
+    Only then does `snapshot` exist without `backend`, because a member that receives a snapshot always has a backend.
     """
     if (data_dir / BACKEND).is_dir() or not (data_dir / WHOLE).is_dir():
         return False
@@ -62,9 +68,9 @@ def finish_begun(files: Files, data_dir: Path) -> bool:
 
 
 def discard(files: Files, data_dir: Path) -> None:
-    """Removes a whole snapshot that the log has no mark of, beside a `backend`.
+    """Deletes a complete snapshot that has no marker in the log. `backend` must exist.
 
-    It loses its name first: one that was removed in part would be taken for damaged at the next start.
+    The directory is renamed first, because a partly deleted snapshot would look corrupt at the next start.
     """
     if not (data_dir / WHOLE).is_dir():
         return
@@ -75,9 +81,10 @@ def discard(files: Files, data_dir: Path) -> None:
 
 
 def settle(files: Files, data_dir: Path, mark: tuple[int, int] | None) -> bool:
-    """At a start, before the store is opened: finishes a swap, or removes what came to nothing.  Whether it did finish.
+    """Finishes or discards an interrupted snapshot installation at startup, before the store is opened.
 
-    `mark`: (index, term) of the last snapshot that the log was replaced by, as far as it still knows of one.
+    `mark` is the (index, term) of the last snapshot that replaced the log, or None if the log has no such marker.
+    Returns whether a swap was finished.
     """
     shutil.rmtree(data_dir / PARTIAL, ignore_errors=True)
     finished = finish_begun(files, data_dir)
@@ -93,7 +100,7 @@ def settle(files: Files, data_dir: Path, mark: tuple[int, int] | None) -> bool:
 
 
 def snapshot_of(folder: Path) -> tuple[int, int] | None:
-    """(index, term) of the snapshot that a backend was made of; `None` when it was not made of one."""
+    """Returns the (index, term) of the snapshot that the backend in `folder` was created from, or None."""
     try:
         env = lmdb.open(str(folder), max_dbs=8, create=False, mode=0o600)
     except lmdb.Error as error:

@@ -1,11 +1,11 @@
-"""Which of many key intervals contain a key.
+"""Finds which of many key intervals contain a given key.
 
-All starts and ends cut the key space into pieces; where intervals overlap little (as prefixes do), a table says for
-each piece which intervals cover it, and a query is one bisection.  Where they overlap so much that the table would
-be large, a sorted array serves instead, seen as a balanced search tree by start, each node with the greatest end
-below it: a query visits only subtrees that can hold an answer.
+The interval bounds divide the key space into segments ("pieces"). If the intervals overlap little, as prefixes do, a
+table lists the intervals that cover each segment, and a query is one binary search. If that table would be too large, a
+sorted array is used as a balanced search tree ordered by start. Each node stores the greatest end in its subtree, so a
+query visits only subtrees that can contain a match.
 
-Either is made anew when asked after a change, since watches come and go far less often than keys change.
+Either structure is rebuilt on the first query after a change, because watches change far less often than keys.
 """
 
 from __future__ import annotations
@@ -19,12 +19,12 @@ V = TypeVar("V", bound=Hashable)
 _End = tuple[bool, bytes]
 
 PIECES_PER_INTERVAL = 8
-"""The table of pieces is given up when its entries are more than this many for each interval, and `PIECES_AT_LEAST`."""
+"""The segment table is abandoned if its size exceeds both this many entries per interval and `PIECES_AT_LEAST`."""
 PIECES_AT_LEAST = 1000
 
 
 class IntervalMap(Generic[V]):
-    """Distinct values by half-open key interval; an end of `None` is unbounded."""
+    """A map from half-open key intervals to distinct values. An end of `None` is unbounded."""
 
     __slots__ = ("_ends", "_items", "_max_ends", "_pieces", "_points", "_starts", "_values")
 
@@ -36,17 +36,17 @@ class IntervalMap(Generic[V]):
         self._values: list[V] = []
         self._points: list[bytes] = []
         self._pieces: list[tuple[V, ...]] | None = None
-        """What covers the keys from each point to the next; `None` where the tree serves."""
+        """The values that cover the segment from each point to the next, or None if the tree is used."""
 
     def __len__(self) -> int:
         return len(self._items)
 
     def get(self, start: bytes, end: bytes | None) -> V | None:
-        """The value of exactly this interval."""
+        """Returns the value of exactly this interval, or None."""
         return self._items.get((start, end))
 
     def values(self) -> list[V]:
-        """All values."""
+        """Returns all values."""
         return list(self._items.values())
 
     def set(self, start: bytes, end: bytes | None, value: V) -> None:
@@ -55,12 +55,12 @@ class IntervalMap(Generic[V]):
         self._starts = None
 
     def remove(self, start: bytes, end: bytes | None) -> None:
-        """Forgets an interval that is there."""
+        """Removes an interval, which must exist."""
         del self._items[start, end]
         self._starts = None
 
     def containing(self, key: bytes) -> list[V]:
-        """The values of all intervals that contain `key`, in no particular order."""
+        """Returns the values of all intervals that contain `key`, in no particular order."""
         if self._starts is None:
             self._build()
         if self._pieces is not None:
@@ -98,7 +98,7 @@ class IntervalMap(Generic[V]):
         self._raise_ends(0, len(ordered))
 
     def _cut(self) -> list[tuple[V, ...]] | None:
-        """The table of pieces, or `None` when it would be large."""
+        """Builds the segment table, or returns None if it would be too large."""
         opening: dict[bytes, list[V]] = {}
         closing: dict[bytes, list[V]] = {}
         for (start, end), value in self._items.items():
@@ -122,7 +122,7 @@ class IntervalMap(Generic[V]):
         return pieces
 
     def _raise_ends(self, low: int, high: int) -> _End:
-        """Sets the greatest end of each subtree; recursion is as deep as the tree is high."""
+        """Computes the greatest end of each subtree in [low, high). The recursion depth is the height of the tree."""
         if low >= high:
             return (False, b"")
         middle = (low + high) // 2

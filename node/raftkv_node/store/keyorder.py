@@ -1,15 +1,15 @@
-"""A sorted set of keys for many insertions and few, but large, range reads.
+"""A sorted set of keys, optimized for many insertions and few but large range reads.
 
-Keys are kept in chunks that follow each other, with the least key of each in a table beside them, so that a position is
-found by two bisections.  Ranks (how many keys lie in an interval) come from the running total of chunk lengths, which
-is rebuilt when asked for after a change: one addition for each chunk.
+Keys are stored in consecutive chunks, with a separate table of each chunk's first key, so two binary searches find a
+position. Range counts use the cumulative chunk lengths. These are recomputed on the first query after a change, at one
+addition per chunk.
 
-A new key finds its place in two steps, each shared with others.  It waits apart until somebody asks for an order, or
-until `MERGE_THRESHOLD_KEYS` have gathered (whoever adds them sees to that).  Then it is put at the end of its chunk,
-which is sorted when it is read or `UNSORTED_KEYS` stand there.  To bisect a chunk for each key instead would take
-more than twice as long: every key that is compared is a miss of the processor's caches.
+A new key is sorted in two batched steps. It stays in `fresh` until an ordered query arrives, or until
+`MERGE_THRESHOLD_KEYS` keys have accumulated and the caller merges them. It is then appended to its chunk, which is
+sorted when it is read or has `UNSORTED_KEYS` unsorted keys. A binary search per key would take more than twice as long,
+because every comparison is a CPU cache miss.
 
-Never compiled (`docs/internals/map.md`): other threads than the turn's spend their time here, too.
+Never compiled (`docs/internals/map.md`): background threads run this code, and compiled code does not yield the GIL.
 """
 
 from __future__ import annotations
@@ -25,18 +25,22 @@ CHUNK_KEYS: Final = 1024
 MERGE_THRESHOLD_KEYS: Final = 1024
 UNSORTED_KEYS: Final = 512
 _BISECTED_SHARE: Final = 48
-"""Keys that are fewer than one in so many of their chunk find their places one by one: a sort looks at all."""
+"""If fewer than one in this many keys of a chunk are unsorted, they are inserted individually. A full sort would touch
+every key."""
 SORTED_AT_ONCE_KEYS: Final = 20_000
-"""More keys are sorted in parts. A sort is one call that lets no other thread run, and the index of a snapshot that is
-being installed is built beside the turn."""
+"""Maximum keys to sort in one call. A sort holds the GIL throughout, and the index of an incoming snapshot is built
+while the event loop runs."""
 
 
 def parts_in_order(keys: Iterable[bytes]) -> list[list[bytes]]:
-    """The keys in parts that follow each other in byte order, none of them sorted yet; of many, each part is small."""
+    """Partitions `keys` into unsorted parts, where each part's keys sort before the next part's.
+
+    A small input is returned as one part. A large input is split so that each part can be sorted quickly.
+    """
     given = list(keys)
     if len(given) <= SORTED_AT_ONCE_KEYS:
         return [given]
-    # Keys between two of a sample belong together. Parts are half as large as they may be, for a sample errs.
+    # Sampled keys are the boundaries. The target size is half the maximum, to allow for sampling error.
     sample = sorted(given[:: max(1, len(given) // SORTED_AT_ONCE_KEYS)])
     borders = sample[:: max(1, len(sample) * SORTED_AT_ONCE_KEYS // (2 * len(given)))]
     parts: list[list[bytes]] = [[] for _ in range(len(borders) + 1)]
@@ -50,16 +54,19 @@ def _chunked(ordered: Iterator[bytes]) -> list[list[bytes]]:
 
 
 def _split(chunk: list[bytes]) -> list[list[bytes]]:
-    """Into equal pieces of at least `CHUNK_KEYS`: a small rest would be one more chunk for each that is full."""
+    """Splits a chunk into equal pieces of at least `CHUNK_KEYS` keys.
+
+    Equal pieces avoid leaving a small extra chunk after every full one.
+    """
     pieces = len(chunk) // CHUNK_KEYS
     return [chunk[len(chunk) * at // pieces : len(chunk) * (at + 1) // pieces] for at in range(pieces)]
 
 
 class KeyOrder:
-    """A set of keys in byte order.  An end of `None` means unbounded.
+    """A set of keys in byte order. An end of `None` means unbounded.
 
-    Who changes it must exclude all others.  Readers need not exclude each other, although they sort: that is seen to
-    here, since the turn reads without the store's lock while workers do with it.
+    A writer needs exclusive access. Readers may run concurrently, even though reading sorts keys. An internal lock
+    handles that, because the event loop reads without the store's lock while workers read with it.
     """
 
     __slots__ = ("_chunks", "_firsts", "_ranks", "_reading", "_unsorted", "fresh")
@@ -68,11 +75,10 @@ class KeyOrder:
         self._chunks: list[list[bytes]] = []
         self._firsts: list[bytes] = []
         self._unsorted: list[int] = []
-        """Of each chunk: so many keys at its end have not found their places."""
+        """For each chunk, the number of unsorted keys at its end."""
         self.fresh: dict[bytes, None] = {}
-        """Keys that wait to be merged, as they came: often nearly in order, and then quickly sorted.  The hot path adds
-        new keys here by itself; they must not be in the set already.
-        """
+        """New keys that await merging, in insertion order. They are often nearly sorted, which makes sorting fast. The
+        hot path inserts here directly. The keys must not already be in the set."""
         self._ranks: list[int] | None = None
         self._reading = threading.Lock()
 
@@ -102,7 +108,7 @@ class KeyOrder:
             self._firsts[at] = chunk[0]
 
     def remove_run(self, keys: list[bytes]) -> None:
-        """Removes keys, at least one, that follow each other in the set."""
+        """Removes a non-empty sorted list of keys that are consecutive in the set."""
         self.merge()
         begin = max(bisect_right(self._firsts, keys[0]) - 1, 0)
         end = bisect_right(self._firsts, keys[-1])
@@ -118,14 +124,14 @@ class KeyOrder:
         self.fresh.clear()
 
     def _replace(self, begin: int, end: int, pieces: list[list[bytes]]) -> None:
-        """Sorted chunks take the place of others."""
+        """Replaces the chunks [begin, end) with the sorted chunks `pieces`."""
         self._chunks[begin:end] = pieces
         self._firsts[begin:end] = [piece[0] for piece in pieces]
         self._unsorted[begin:end] = [0] * len(pieces)
         self._ranks = None
 
     def _sorted(self, at: int) -> list[bytes]:
-        """A chunk, with all its keys in their places."""
+        """Returns the chunk at position `at`, sorting it first if needed."""
         chunk, unsorted = self._chunks[at], self._unsorted[at]
         if unsorted:
             self._unsorted[at] = 0
@@ -139,13 +145,13 @@ class KeyOrder:
         return chunk
 
     def take_apart(self) -> None:
-        """Empty it a chunk at a time; it must not be in use any more."""
+        """Frees the set one chunk at a time. The set must no longer be in use."""
         while self._chunks:
             self._chunks.pop()
         self._firsts, self._unsorted = [], []
 
     def merge(self) -> None:
-        """Brings waiting keys into their chunks."""
+        """Moves the keys in `fresh` into their chunks."""
         if not self.fresh:
             return
         keys = sorted(self.fresh)
@@ -153,7 +159,7 @@ class KeyOrder:
         self.add_run(keys)
 
     def add_run(self, keys: list[bytes]) -> None:
-        """Adds keys that are in order and not in the set."""
+        """Adds a sorted list of keys that are not in the set."""
         self._ranks = None
         chunks, firsts, unsorted = self._chunks, self._firsts, self._unsorted
         if not chunks:
@@ -174,13 +180,13 @@ class KeyOrder:
             position = end
 
     def count(self, start: bytes, end: bytes | None) -> int:
-        """How many keys are in [start, end)."""
+        """Returns the number of keys in [start, end)."""
         with self._reading:
             self.merge()
             return max((self._totals()[-1] if end is None else self._rank(end)) - self._rank(start), 0)
 
     def slice(self, start: bytes, end: bytes | None, limit: int = 0) -> list[bytes]:
-        """The keys in [start, end), in order; the first `limit` of them when that is not 0."""
+        """Returns the first `limit` keys (0 means all) in [start, end), in order."""
         with self._reading:
             self.merge()
             return self._slice(start, end, limit)

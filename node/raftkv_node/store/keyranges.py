@@ -1,4 +1,4 @@
-"""A union of key intervals: half open, merged and in order; an end of `None` is unbounded."""
+"""A union of key intervals, for membership and coverage tests."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ Interval = tuple[bytes, bytes | None]
 
 @final
 class KeyRanges:
-    """See the module's text."""
+    """A union of half-open key intervals, stored merged and sorted. An end of `None` is unbounded."""
 
     __slots__ = ("_ends", "_starts")
 
     def __init__(self, intervals: Iterable[Interval]) -> None:
-        """Empty ones (whose end is not behind their start) are left out."""
+        """Merges `intervals`. Empty intervals, whose end is not after their start, are ignored."""
         self._starts: Final[list[bytes]] = []
         self._ends: Final[list[bytes | None]] = []
         for start, end in sorted(intervals, key=lambda one: one[0]):
@@ -37,7 +37,7 @@ class KeyRanges:
         return end is None or key < end
 
     def covers(self, start: bytes, end: bytes | None) -> bool:
-        """Whether all keys from `start` on and before `end` are in it."""
+        """Returns whether the union contains every key in [start, end)."""
         at = bisect_right(self._starts, start) - 1
         if at < 0:
             return False

@@ -1,10 +1,11 @@
-"""Leases: which there are, and which keys live by each.
+"""The replicated lease state: the existing leases and the keys attached to each.
 
-When a lease ends is decided by the leader, which has the time (`server/leases`), and arrives here as a command: the
-same on all members. There may be a million leases, so each has only its places in tables of plain numbers and bytes;
-a lease with one key has no set around it.
+Only the leader tracks time and decides when a lease expires (`server/leases`). The expiry arrives here as a log
+command, so it is identical on all members. There may be a million leases, so a lease is only a few entries in dicts of
+plain numbers and bytes. A lease with a single key does not allocate a set.
 
-The table of leases is stored (`docs/formats/backend.md`). That of keys is not: each record names its lease.
+The lease table is persisted (`docs/formats/backend.md`). The attached keys are not, because each record names its
+lease.
 """
 
 from __future__ import annotations
@@ -19,23 +20,23 @@ STORED_BYTES: Final = LEASE_ID.size + LEASE.size
 
 @final
 class Leases:
-    """See the module's text. Changed by the thread that applies."""
+    """All leases with their TTLs, checkpoints and attached keys. Only the apply thread modifies them."""
 
     __slots__ = ("_keys", "changed", "chosen", "ended_total", "granted_total", "lease_of", "remaining", "ttls")
 
     def __init__(self) -> None:
         self.ttls: Final[dict[int, int]] = {}
-        """The leases that exist: id to the seconds that were granted."""
+        """The granted TTL in seconds of each existing lease, by lease id."""
         self.remaining: Final[dict[int, int]] = {}
-        """Seconds that were left when the leader last told so, of leases of which it did (E6)."""
+        """The remaining seconds at the last checkpoint, for leases that have one (E6)."""
         self.chosen: Final[dict[int, int]] = {}
-        """Of leases whose ids were chosen by clients: the entries that granted them. There may have been others of the
-        same id before (E3)."""
+        """For leases with a client-chosen id, the index of the entry that granted them. This distinguishes a lease from
+        earlier ones with the same id (E3)."""
         self.lease_of: Final[dict[bytes, int]] = {}
-        """Keys that live by a lease."""
+        """The lease id of each key that is attached to a lease."""
         self._keys: Final[dict[int, bytes | set[bytes]]] = {}
         self.changed: list[int] | None = None
-        """Leases granted or ended since somebody has last looked; `None` while nobody looks."""
+        """Leases granted or deleted since the observer last read this list. None while there is no observer."""
 
         self.granted_total = 0
         self.ended_total = 0
@@ -47,7 +48,7 @@ class Leases:
         return lease in self.ttls
 
     def grant(self, lease: int, ttl: int, is_chosen: bool, chunk: Chunk) -> None:
-        """A lease that does not exist comes into being."""
+        """Creates a lease, which must not exist yet. `is_chosen` is true if a client chose its id."""
         self.ttls[lease] = ttl
         self.granted_total += 1
         if is_chosen:
@@ -57,7 +58,7 @@ class Leases:
         self._store(lease, chunk)
 
     def take(self, lease: int, ttl: int, chunk: Chunk) -> None:
-        """A lease of the cluster that this one follows, or another time of it."""
+        """Creates a lease that is replicated from a source cluster, or updates its TTL."""
         known = self.ttls.get(lease)
         if known is None:
             self.grant(lease, ttl, True, chunk)
@@ -66,7 +67,7 @@ class Leases:
             self._store(lease, chunk)
 
     def tell_remaining(self, lease: int, seconds: int, chunk: Chunk) -> None:
-        """So much is left of a lease that exists; 0: all that was granted."""
+        """Checkpoints the remaining TTL of an existing lease. 0 clears the checkpoint, restoring the full TTL."""
         if seconds:
             self.remaining[lease] = seconds
         else:
@@ -74,7 +75,7 @@ class Leases:
         self._store(lease, chunk)
 
     def end(self, lease: int, chunk: Chunk) -> None:
-        """A lease that has no keys any more is gone."""
+        """Deletes a lease, which must have no keys left."""
         del self.ttls[lease]
         self.ended_total += 1
         self.remaining.pop(lease, None)
@@ -84,7 +85,7 @@ class Leases:
         self._store(lease, chunk)
 
     def _store(self, lease: int, chunk: Chunk) -> None:
-        """What has become of a lease is to be committed."""
+        """Records the lease's current state, or its deletion, in `chunk` for the next backend commit."""
         ttl = self.ttls.get(lease)
         if chunk.leases is None:
             chunk.leases = {}
@@ -94,7 +95,7 @@ class Leases:
         chunk.record_bytes += STORED_BYTES
 
     def restore(self, lease: int, ttl: int, remaining: int, chosen: int) -> None:
-        """A lease that was stored."""
+        """Loads a stored lease during recovery."""
         self.ttls[lease] = ttl
         if remaining:
             self.remaining[lease] = remaining
@@ -102,11 +103,11 @@ class Leases:
             self.chosen[lease] = chosen
 
     def is_known(self, lease: int, index: int) -> bool:
-        """Whether a lease exists, and is the one that existed when that entry had been applied (E3)."""
+        """Returns whether the lease exists and is the same one that existed when entry `index` was applied (E3)."""
         return lease in self.ttls and self.chosen.get(lease, 0) <= index
 
     def attach(self, key: bytes, lease: int) -> None:
-        """The key lives by this lease from now on, and by no other."""
+        """Attaches `key` to `lease`, detaching it from any previous lease."""
         if self.lease_of.get(key) == lease:
             return
         self.detach(key)
@@ -120,7 +121,7 @@ class Leases:
             self._keys[lease] = {keys, key}
 
     def detach(self, key: bytes) -> None:
-        """The key lives by no lease any more, if it did."""
+        """Detaches `key` from its lease, if it has one."""
         lease = self.lease_of.pop(key, None)
         if lease is None:
             return
@@ -132,14 +133,14 @@ class Leases:
         del self._keys[lease]
 
     def keys(self, lease: int) -> list[bytes]:
-        """The keys of a lease, in order."""
+        """Returns the sorted keys that are attached to `lease`."""
         keys = self._keys.get(lease)
         if keys is None:
             return []
         return sorted(keys) if isinstance(keys, set) else [keys]
 
     def count_keys(self, lease: int) -> int:
-        """How many keys a lease has."""
+        """Returns the number of keys that are attached to `lease`."""
         keys = self._keys.get(lease)
         if keys is None:
             return 0

@@ -1,8 +1,8 @@
-"""What the commands of leases do: grant, revoke, end, and tell what is left.
+"""Applies lease commands: grant, revoke, expire and TTL checkpoint.
 
-A client revokes whenever it likes. That a lease's time is over is decided by a leader, and counts in that leader's term
-only, and for the lease that there was then (E3): behind it may stand keep-alives that another leader has acknowledged,
-or another lease of the same id.
+A client can revoke a lease at any time. An expiry is decided by a leader, and is valid only in that leader's term and
+for the lease that existed at the time (E3). Otherwise it could override keep-alives that another leader has
+acknowledged, or delete a newer lease with the same id.
 """
 
 from __future__ import annotations
@@ -26,17 +26,17 @@ from .mvcc import Mvcc
 from .yielding import YIELD_EVERY, give_way
 
 MAX_TTL_SECONDS: Final = 9_000_000_000
-"""etcd's bound."""
+"""The maximum lease TTL, as in etcd."""
 DECIDED: Final = Struct(">QQ")
-"""The term of the leader that says something of leases, and the entry up to which it had applied the log then."""
+"""The prefix of an expiry or checkpoint: the deciding leader's term, and its applied index at that time."""
 LEASE_NUMBER: Final = Struct(">q")
 EXPIRY_BYTES: Final = DECIDED.size + LEASE_NUMBER.size
 REMAINING: Final = Struct(">qq")
-"""A lease, and the seconds that are left of it. 0: it was kept alive since that was last told."""
+"""A checkpoint: a lease id and its remaining seconds. 0 means that the lease was renewed since the last checkpoint."""
 
 
 def apply_lease(kind: int, payload: bytes, term: int, mvcc: Mvcc, header: HeaderEncoder) -> bytes | EtcdError:
-    """Applies one command of an entry of that term; the encoded response, or what is answered instead."""
+    """Applies one lease command from an entry of `term`. Returns the encoded response, or the error for the client."""
     if kind in (commands.LEASE_GRANT, commands.LEASE_GRANT_CHOSEN):
         is_chosen = kind == commands.LEASE_GRANT_CHOSEN
         return _grant(rpc_pb2.LeaseGrantRequest.FromString(payload), is_chosen, mvcc, header)
@@ -55,7 +55,7 @@ def apply_lease(kind: int, payload: bytes, term: int, mvcc: Mvcc, header: Header
 
 
 def lease_that_expires(payload: bytes) -> int:
-    """The lease that a `LEASE_EXPIRE` is about."""
+    """Returns the lease id from a `LEASE_EXPIRE` payload."""
     lease: int = LEASE_NUMBER.unpack_from(payload, DECIDED.size)[0]
     return lease
 
@@ -73,7 +73,7 @@ def _grant(request: rpc_pb2.LeaseGrantRequest, is_chosen: bool, mvcc: Mvcc, head
 
 
 def _end(lease: int, mvcc: Mvcc, header: HeaderEncoder) -> bytes | EtcdError:
-    """The lease is gone, and all its keys in one revision."""
+    """Deletes a lease and all its keys in one revision. Returns the encoded response or LEASE_NOT_FOUND."""
     leases = mvcc.leases
     if lease not in leases.ttls:
         return LEASE_NOT_FOUND

@@ -1,10 +1,10 @@
-"""What the prefixes that an administrator has listed hold, and what becomes of them, for /metrics.
+"""Per-prefix usage and write metrics for the key prefixes that an administrator has configured.
 
-The thread that commits to the backend counts, a slice of records at a time, so that a write costs the turn nothing.
-What was there before comes with the scan that rebuilds the index. Each record counts for the longest listed prefix of
-its key alone; when somebody asks, those with a longer prefix are added to the wider ones.
+The backend thread counts records one slice at a time, so counting adds no cost to the event loop. Existing records are
+counted during the scan that rebuilds the index. Each record is counted only for the longest configured prefix of its
+key. The counts of longer prefixes are added to the enclosing prefixes when the metrics are read.
 
-Never compiled (`docs/internals/map.md`): other threads than the turn's spend their time here, too.
+Never compiled (`docs/internals/map.md`): background threads run this code, and compiled code does not yield the GIL.
 """
 
 from __future__ import annotations
@@ -22,43 +22,43 @@ if TYPE_CHECKING:
 
 Record = tuple[bytes, bytes]
 LOADED_RECORDS: Final = 256
-"""So many are counted together where a store is opened."""
+"""The number of records counted per batch while a store is opened."""
 
 
 @dataclass(slots=True)
 class Holding:
-    """What one prefix has. Records are keys with their values, old values and deletions, as they are stored."""
+    """The metrics of one prefix. Its records include current values, old values and tombstones, as stored."""
 
     keys: int = 0
     bytes: int = 0
-    """Of all its records."""
+    """The total size of the prefix's records."""
     writes: int = 0
-    """Records that were committed since the process began, and their bytes."""
+    """The number of records committed since the process started. `written_bytes` is their total size."""
     written_bytes: int = 0
     watches: int = 0
-    """Those whose first key has the prefix."""
+    """The number of watches whose start key has the prefix."""
 
 
 class Listed:
-    """The prefixes, and what is counted as long as the process lives, whatever becomes of the backend."""
+    """The monitored prefixes, with the counters that last for the whole process even if the backend is replaced."""
 
     def __init__(self, prefixes: Iterable[bytes]) -> None:
         self.prefixes: Final = Prefixes(prefixes)
         number = len(self.prefixes.all)
         self.lock: Final = threading.Lock()
-        """Of the counts: one backend may end while the next has begun."""
+        """Protects the counters, because an old backend may still be running when its replacement starts."""
         self.writes: Final = [0] * number
         self.written_bytes: Final = [0] * number
         self._watches: Final = [0] * number
 
     def watched(self, key: bytes, change: int) -> None:
-        """So many more watches begin at a key. For the turn."""
+        """Adds `change` to the watch count of the longest prefix of `key`. Called on the event loop thread."""
         at = self.prefixes.longest(key)
         if at >= 0:
             self._watches[at] += change
 
     def holdings(self, mvcc: Mvcc) -> dict[bytes, Holding]:
-        """All of them, in any thread."""
+        """Returns the metrics of every prefix, each including the longer prefixes under it. Safe on any thread."""
         room, prefixes = mvcc.backend.room, self.prefixes
         assert room is not None
         with self.lock:
@@ -77,7 +77,7 @@ class Listed:
 
 
 class Room:
-    """What the records of listed prefixes take in one backend."""
+    """The stored bytes per monitored prefix in one backend."""
 
     def __init__(self, listed: Listed) -> None:
         self._listed: Final = listed
@@ -85,13 +85,13 @@ class Room:
         self.bytes: Final = [0] * len(listed.prefixes.all)
 
     def loaded(self, records: Iterator[Record]) -> Iterator[Record]:
-        """The records that were there, counted as they are read."""
+        """Yields the existing records unchanged, and counts them as they are read."""
         while some := list(islice(records, LOADED_RECORDS)):
             self._change(self._prefixes.sizes(some)[1], 1)
             yield from some
 
     def added(self, records: list[Record]) -> None:
-        """They were written."""
+        """Counts records that were written to the backend."""
         listed, (numbers, sizes) = self._listed, self._prefixes.sizes(records)
         with listed.lock:
             self._change(sizes, 1)
@@ -100,7 +100,7 @@ class Room:
                 listed.written_bytes[at] += sizes[at]
 
     def dropped(self, records: list[Record]) -> None:
-        """They were taken away by a compaction."""
+        """Subtracts records that compaction deleted from the backend."""
         sizes = self._prefixes.sizes(records)[1]
         with self._listed.lock:
             self._change(sizes, -1)
@@ -111,6 +111,6 @@ class Room:
 
 
 def behind(prefix: bytes) -> bytes | None:
-    """The first key behind all that have a prefix; `None` where there is none."""
+    """Returns the smallest key that is greater than all keys with `prefix`, or None if there is no such key."""
     kept = prefix.rstrip(b"\xff")
     return kept[:-1] + bytes((kept[-1] + 1,)) if kept else None

@@ -1,10 +1,10 @@
-"""A revision of which a watcher wants more than is held for it: a deletion of 100,000 keys, with their values.
+"""Revisions that are too large to buffer for a watcher, for example a deletion of 100,000 keys with their values.
 
-Kept is only which records it consists of, 24 bytes for each event, and where it is cut.  Each piece is read when the
-client has taken the one before.  Records never change, so the pieces make up exactly the message that was announced;
-when compaction has taken one of them meanwhile, `HistoryGone` says so.
+Only the record ids (24 bytes per event) and the piece boundaries are kept in memory. Each piece is read once the client
+has received the previous one. Records are immutable, so the pieces add up to exactly the announced message length. If
+compaction removes a record in the meantime, `HistoryGone` is raised.
 
-Never compiled (`docs/architecture.md`): other threads than the turn's spend their time here, too.
+Never compiled (`docs/internals/map.md`): background threads run this code, and compiled code does not yield the GIL.
 """
 
 from __future__ import annotations
@@ -20,32 +20,33 @@ if TYPE_CHECKING:
 
 
 class HistoryGone(Exception):
-    """Compaction has taken what was to be read."""
+    """A record that was about to be read has been removed by compaction."""
 
 
 class LongRevision:
-    """What watchers of one kind want of it."""
+    """The events of one large revision for watchers with the same range and options, held as record ids in pieces."""
 
     __slots__ = ("_ends", "_ids", "_last", "_limit", "_open_bytes", "_variant", "events", "revision", "size_bytes")
 
     def __init__(self, revision: int, variant: Variant, piece_bytes: int) -> None:
-        """A piece is at most `piece_bytes` long, or one event."""
+        """Each piece holds at most `piece_bytes` of encoded events, or a single larger event."""
         self.revision = revision
         self.events = 0
         self.size_bytes = 0
-        """All of them, encoded."""
+        """The total encoded size of all events."""
         self._variant = variant
         self._limit = piece_bytes
         self._ids = bytearray()
-        """For each event its record's id, and that of the record before, or its own again if none is told."""
+        """Two ids per event: its record and the previous record. Its own id is repeated if no previous record is
+        sent."""
         self._ends: list[int] = []
-        """How many events there are up to the end of each piece but the last."""
+        """The cumulative event count at the end of each piece except the last."""
         self._open_bytes = 0
         self._last: tuple[int, list[bytes]] = -1, []
-        """The piece that was read last: others who watch the same are often as far."""
+        """The most recently read piece. Other watchers of the same range often need the same piece next."""
 
     def add(self, rid: bytes, event: Event, before: bytes | None) -> None:
-        """The next event; `before` is the id of the record before the change."""
+        """Appends an event unless the watchers' filters exclude it. `before` is the id of the previous record."""
         variant = self._variant
         if variant.no_delete if event.deleted else variant.no_put:
             return
@@ -61,11 +62,11 @@ class LongRevision:
 
     @property
     def pieces(self) -> int:
-        """How many there are."""
+        """The number of pieces."""
         return len(self._ends) + 1
 
     def piece(self, number: int, backend: Backend) -> list[bytes]:
-        """The encoded events of a piece, from 0 on.  In any thread."""
+        """Returns the encoded events of piece `number`, counted from 0. Safe on any thread."""
         last, data = self._last
         if last != number:
             data = self._read(number, backend)
@@ -87,10 +88,10 @@ class LongRevision:
 
 
 class PieceJob:
-    """Reads a piece for one watcher."""
+    """A worker job that reads one piece of a large revision for one watcher."""
 
     def __init__(self, long: LongRevision, number: int, front: bytes, fragment: bool, backend: Backend) -> None:
-        """`front`: the response's header and watch id.  `fragment`: each piece is a response of its own."""
+        """`front` is the encoded response header and watch id. With `fragment`, each piece is a separate response."""
         self._long = long
         self._number = number
         self._front = front
@@ -98,7 +99,10 @@ class PieceJob:
         self._backend = backend
 
     def run(self) -> tuple[int, bytes]:
-        """The piece, and how long the response is that begins with it; 0 if it goes on.  `HistoryGone`: see there."""
+        """Returns (length of the response that starts with this piece, bytes of the piece).
+
+        The length is 0 if the piece continues a response. Raises `HistoryGone` if a record was compacted.
+        """
         long, number = self._long, self._number
         events = long.piece(number, self._backend)
         if self._fragment:

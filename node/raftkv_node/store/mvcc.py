@@ -1,8 +1,8 @@
-"""The multi-version state machine: current revision, index, value cache, and the chunk that is being filled.
+"""The multi-version state machine: the current revision, the index, the value cache and the open chunk.
 
-`Mvcc` knows how one key changes; what a request means (checks, responses, transactions) is told in `apply` and
-`txn`. One revision is open at a time: `begin` names it, each change takes the next sub-revision, `end` closes it
-and hands its events to whoever watches.  A revision without a change is not consumed.
+`Mvcc` implements changes to single keys. Request semantics (checks, responses, transactions) are in `store` and `txn`.
+One revision is open at a time. `begin` opens it, each change takes the next sub-revision, and `end` closes it and
+queues its events for watchers. A revision without changes is not consumed.
 """
 
 from __future__ import annotations
@@ -49,11 +49,11 @@ class Event:
     def __init__(self, key: bytes, record: bytes, deleted: bool, created: bool, prev: bytes | None) -> None:
         self.key: Final = key
         self.record: Final = record
-        """The encoded `mvccpb.KeyValue`; of a deletion: key and revision only."""
+        """The encoded `mvccpb.KeyValue`. For a deletion it has only the key and revision."""
         self.deleted: Final = deleted
         self.created: Final = created
         self.prev: Final = prev
-        """The record before the change; `None` when there was none or nobody asked (see `Mvcc.collect_prev`)."""
+        """The previous record, or None if there was none or it was not requested (see `Mvcc.collect_prev`)."""
 
     def _said(self) -> tuple[object, ...]:
         return self.key, self.record, self.deleted, self.created, self.prev
@@ -69,11 +69,14 @@ RevisionEvents = tuple[int, list[Event]]
 
 
 SLOWLY_FREED_KEYS = 20_000
-"""A state of so many keys is not freed at once."""
+"""A replaced state with at least this many keys is freed incrementally."""
 
 
 class Mvcc:
-    """See the module's text.  Changed by one thread; `lock` excludes workers, which read and bring records back."""
+    """The multi-version key space in memory, with its leases and auth state.
+
+    Only the apply thread changes the key space. `lock` excludes workers, which read it and add records to the cache.
+    """
 
     def __init__(self, backend: Backend, value_cache_bytes: int) -> None:
         self.backend = backend
@@ -83,7 +86,7 @@ class Mvcc:
         self.lock = threading.Lock()
         self.cache = ValueCache(value_cache_bytes)
         self.no_chunk = Chunk(0, 0, 2)
-        """Stands where no entry is being applied: empty for ever."""
+        """The placeholder for `chunk` while no entry is being applied. It must always stay empty."""
         self.chunk = self.no_chunk
         self.main = 2
         self.sub = 0
@@ -95,9 +98,9 @@ class Mvcc:
         self.deletes_total = 0
         self.delete_ranges_total = 0
         self.cache_misses_total = 0
-        """Values that had to be read from LMDB by the thread that applies."""
+        """The number of records that the apply thread had to read from the backend."""
         self.fetched: dict[bytes, bytes] = {}
-        """Records by id that were read ahead for the entry being applied (see `ahead`)."""
+        """Records that were prefetched for the entry being applied, by id (see `ahead`)."""
         self.leases = Leases()
         self._lease_of = self.leases.lease_of
         self.accounts = Accounts()
@@ -105,16 +108,17 @@ class Mvcc:
         self._lifetime = Lifetime()
 
     def retire(self, sweep: list[Entry]) -> None:
-        """Another state takes this one's place; readers may go on in it. What was large in it is taken apart when the
-        last of them has let go, by a thread of its own and in small steps: to free millions of keys at once would stop
-        all threads for as long as that takes. `sweep`: what a compaction has yet to look at.
+        """Schedules this replaced state to be freed once its last reader is done.
+
+        A large state is freed in small steps on a separate thread, because freeing millions of keys at once would block
+        all threads. `sweep` holds the entries that a running compaction has not visited yet.
         """
         index = self.index
         if len(index.entries) >= SLOWLY_FREED_KEYS:
             tables = (index.entries, self._lease_of)
             free_after(self._lifetime, tables, (index.live, index.dead), (index.versioned, self.cache.queue, sweep))
 
-    # One revision.
+    # Writing a revision.
 
     def begin(self) -> None:
         """Opens the next revision."""
@@ -156,10 +160,11 @@ class Mvcc:
         self.puts_total += 1
 
     def put_alone(self, key: bytes, head: bytes, tail: bytes, lease: int = 0) -> bytes:
-        """A whole revision for one put; returns the encoded revision.  `head` is the key as the first field of its
-        record, `tail` the length and the value, which is not empty.
+        """Writes one put as a complete revision, and returns the revision as a varint.
 
-        The same as `begin`, `put`, `end`, without the detours: nearly every write goes this way.
+        This is a fast equivalent of `begin`, `put` and `end`, and nearly every write uses it. `head` is the key,
+        encoded as the record's first field. `tail` is the value's length followed by the value, which must not be
+        empty.
         """
         main = self.revision + 1
         encoded = varint(main)
@@ -189,13 +194,13 @@ class Mvcc:
         chunk.record_bytes += len(data)
 
     def _show(self, entry: Entry, data: bytes) -> None:
-        """A live record is the newest of its key."""
+        """Caches `data` as the newest record of a live key, and adds its watch event to the open revision."""
         if self.collect_events:
             self._open_events.append(self._event(entry, data))
         self.cache.written(entry, data)
 
     def _event(self, entry: Entry, data: bytes) -> Event:
-        """Of a put that the index knows already, and the cache not yet."""
+        """Builds the watch event for a put. Call it after updating the index and before updating the cache."""
         created, prev, history = entry.version == 1, None, entry.history
         if self.collect_prev and not created:
             prev = entry.record
@@ -204,8 +209,9 @@ class Mvcc:
         return Event(entry.key, data, False, created, prev)
 
     def take(self, rid: bytes, data: bytes) -> int:
-        """What another cluster has made of a key, in the open revision; the lease that it lives by from now on. A chunk
-        has the record already.
+        """Applies a record from a source cluster in the open revision. The record must already be in a chunk.
+
+        Detaches the key from its old lease and returns its new lease id, or 0 if it has none.
         """
         self.sub += 1
         if is_tombstone(rid):
@@ -224,7 +230,7 @@ class Mvcc:
         return record_lease(data)
 
     def delete(self, key: bytes) -> None:
-        """Deletes a live key in the open revision.  (Many at a time: see `deletion`.)"""
+        """Deletes a live key in the open revision. See `deletion` for ranges."""
         entry, sub = self.index.entries[key], self._next_sub()
         data = tombstone_record(key, self.main)
         if self.collect_events:
@@ -238,7 +244,7 @@ class Mvcc:
         self.deletes_total += 1
 
     def drop(self, key: bytes) -> list[bytes]:
-        """Forgets a key as if it had never been, if there is such a one; the ids of its records."""
+        """Removes a key and its history without writing a tombstone. Returns the ids of its records, if any."""
         entry = self.index.entries.get(key)
         if entry is None:
             return []
@@ -247,18 +253,18 @@ class Mvcc:
         return self.index.drop(entry)
 
     def add_events(self, events: list[Event]) -> None:
-        """Changes of the open revision that watchers are to be told."""
+        """Adds watch events to the open revision."""
         self._open_events += events
 
     def settle(self) -> None:
-        """After a batch: the cache is brought back into its room, and many new keys into order."""
+        """Does housekeeping after a batch: evicts from the cache, and merges new keys if enough have accumulated."""
         self.cache.evict()
         for order in (self.index.live, self.index.dead):
             if len(order.fresh) >= MERGE_THRESHOLD_KEYS:
                 order.merge()
 
     def restore(self, rid: bytes, data: bytes) -> Entry:
-        """Takes in the next record while the store is opened.  `ValueError` or `IndexError` when it is none."""
+        """Loads the next stored record during recovery. Raises `ValueError` or `IndexError` if it is malformed."""
         if is_tombstone(rid):
             entry = self.index.restore(record_key(data), rid, 0, 0)
             self.cache.forget(entry)
@@ -271,10 +277,10 @@ class Mvcc:
         self.cache.evict()
         return entry
 
-    # Reading, by the thread that applies.
+    # Reads on the apply thread.
 
     def newest(self, key: bytes) -> bytes | None:
-        """The current record of a key, or `None`."""
+        """Returns the current record of `key`, or None if the key does not exist."""
         entry = self.index.entries.get(key)
         if entry is None or not entry.version:
             return None
@@ -283,14 +289,14 @@ class Mvcc:
         return found
 
     def record_of(self, entry: Entry) -> bytes:
-        """The current record of a live key."""
+        """Returns the current record of a live key's entry, reading it from the backend if it is not cached."""
         found = entry.record
         return self.read(entry.rid) if found is None else found
 
     def read(self, rid: bytes) -> bytes:
-        """A record by id: from the chunk being filled, what was fetched ahead, the queue or LMDB.
+        """Returns a record by id from the open chunk, the prefetched records, the commit queue or LMDB.
 
-        `StoreError` when it is not there.
+        Raises `StoreError` if the record is missing.
         """
         found = self.chunk.records.get(rid) or self.fetched.get(rid)
         if found is None:
@@ -301,13 +307,15 @@ class Mvcc:
         return found
 
     def hot(self, key: bytes, rid: bytes) -> bytes | None:
-        """A record if it is in memory and newest; needs `lock` in a worker."""
+        """Returns record `rid` if it is the newest of `key` and is cached, otherwise None. Workers must hold `lock`."""
         entry = self.index.entries.get(key)
         return None if entry is None or entry.record is None or not entry.is_newest(rid) else entry.record
 
     def bring_back(self, rids: list[bytes], records: list[bytes]) -> None:
-        """Records of keys that lived, read from the backend: those that are still the newest come into the cache.
-        Needs `lock` in a worker."""
+        """Caches records that were read from the backend, if they are still the newest of their keys.
+
+        The records must not be tombstones. Workers must hold `lock`.
+        """
         cache, entries = self.cache, self.index.entries
         for at, data in enumerate(records):
             if not cache.has_space(data):

@@ -1,29 +1,30 @@
-"""How much of what waits is taken at a time, so that a backlog is worked off over seconds and not in one go.
+"""Rate control for a background thread, which spreads a backlog over several seconds.
 
-A thread that catches up works in passes.  In each it takes what has come since the pass before, and of what waited even
-then a share: so much as `CATCH_UP_SECONDS` contain of the time that has passed.  It keeps up with what comes, and a
-backlog becomes smaller; after `CATCH_UP_SECONDS` a third of it is left.  Taken in one go, the backlog of a disk that
-has stalled makes clients wait: everybody's disk comes back at the same moment, and each record that is committed gives
-up the interpreter's lock and takes it back, which holds up the turn (docs/internals/performance.md).
+The thread works in passes. Each pass takes the data that has arrived since the previous pass, plus a fraction of the
+older backlog: the elapsed time divided by `CATCH_UP_SECONDS`. The thread thus keeps up with new data while the backlog
+shrinks, to about a third after `CATCH_UP_SECONDS`.
 
-What came during one pass that took far longer than those before is a backlog, too.  Where passes go on taking long,
-that is how it is, and a pass takes all that came in the one before: what counts as one pass's time at most doubles from
-one to the next, and short passes in between are not taken for the end of it at once.
+Processing the backlog of a disk stall at once would delay clients. All members' disks recover at the same moment, and
+committing each record releases and reacquires the GIL, which slows the event loop (docs/internals/performance.md).
+
+Data that arrived during an unusually long pass also counts as backlog. If passes stay long, that duration becomes the
+norm, and each pass takes everything that arrived during the previous one. The normal duration at most doubles from one
+pass to the next, and decays only slowly after short passes.
 """
 
 from __future__ import annotations
 
 CATCH_UP_SECONDS = 4.0
 LEAST_BYTES = 512 << 10
-"""So much is always taken: a small backlog is not worth several passes."""
+"""The minimum per pass. A small backlog is not worth splitting into several passes."""
 USUAL_SECONDS = 0.2
-"""A pass that takes no longer is never held for a stall."""
+"""A pass of at most this duration is never treated as a stall."""
 FORGET = 0.95
-"""From pass to pass, of how long one may take: after 30 usual ones a fifth is left."""
+"""The decay per pass of the normal pass duration. A fifth of it remains after 30 short passes."""
 
 
 class Pace:
-    """The pace of one thread."""
+    """The rate control state of one background thread."""
 
     def __init__(self, now_seconds: float) -> None:
         self._added_bytes = 0
@@ -31,8 +32,9 @@ class Pace:
         self._step_seconds = USUAL_SECONDS
 
     def take_bytes(self, added_bytes: int, done_bytes: int, now_seconds: float) -> int:
-        """How much the pass that begins now is to take.  `added_bytes` and `done_bytes` are counted from the beginning:
-        the difference waits.  It may be more than waits.
+        """Returns the number of bytes that the pass starting now should process, which may exceed the pending bytes.
+
+        `added_bytes` and `done_bytes` are cumulative totals. Their difference is pending.
         """
         elapsed = max(now_seconds - self._at_seconds, 1e-6)
         step = min(elapsed, max(2 * self._step_seconds, USUAL_SECONDS))

@@ -1,7 +1,7 @@
-"""Long revisions on their way to watchers: a piece at a time, as fast as each client takes them.
+"""Sends large revisions to watchers one piece at a time, at the rate at which each client reads.
 
-The next piece for a stream is read when the transport has little left of the last one.  Until a revision is sent to
-its end nothing else goes out on its stream, since clients put together what follows each other.
+A stream's next piece is read when the transport has sent most of the previous one. Nothing else is sent on the stream
+until the revision is complete, because clients reassemble consecutive pieces.
 """
 
 from __future__ import annotations
@@ -12,21 +12,24 @@ from .watchers import Output, Parcel, Watcher, WatchStream
 
 
 class Parcels:
-    """Those of all streams."""
+    """Schedules the piecewise delivery of large revisions on all watch streams."""
 
     def __init__(self, store: Store, common: Output) -> None:
         self._store = store
         self._common = common
 
     def add(self, watcher: Watcher, long: LongRevision) -> None:
-        """Sends a revision to a watcher that has all before it."""
+        """Queues a large revision for a watcher that has received all earlier revisions."""
         self._common.ready.pop(watcher, None)
         self._common.sending[watcher.stream] = None
         watcher.stream.parcels.append(Parcel(watcher, long))
         watcher.stream.set_queued(watcher.stream.transport_bytes)
 
     def start(self) -> list[tuple[WatchStream, PieceJob]]:
-        """The pieces to read now.  Each `run` is for a worker; then its stream comes back through `sent` or `lost`."""
+        """Returns the jobs for the pieces that can be read now.
+
+        Run each job on a worker, then call `sent` or `lost` for its stream.
+        """
         jobs: list[tuple[WatchStream, PieceJob]] = []
         for stream in list(self._common.sending):
             if stream.reading or stream.transport_bytes or (stream.output and not stream.sending):
@@ -45,7 +48,7 @@ class Parcels:
         return PieceJob(long, parcel.next_piece, front, watcher.variant.fragment, self._store.backend)
 
     def sent(self, stream: WatchStream, queued_bytes: int) -> None:
-        """The transport has the piece, and so much in all for this stream."""
+        """Records that a piece was passed to the transport, which now holds `queued_bytes` for this stream."""
         stream.reading = False
         if stream.closed:
             return
@@ -60,7 +63,10 @@ class Parcels:
         stream.set_queued(0 if stream.drained else queued_bytes)
 
     def lost(self, stream: WatchStream) -> bool:
-        """Compaction has taken the piece.  Whether the stream has to end, since its client has a part already."""
+        """Handles a piece whose records were compacted.
+
+        Returns True if the stream must be closed, because its client has already received part of the revision.
+        """
         stream.reading = False
         if stream.closed:
             return False
@@ -70,7 +76,7 @@ class Parcels:
         return False
 
     def _next(self, stream: WatchStream) -> None:
-        """The first revision is done with; its watcher goes on from where it is."""
+        """Removes the stream's first large revision, and lets its watcher continue catching up."""
         parcel = stream.parcels.popleft()
         stream.sending = False
         if _wanted(parcel):
@@ -83,6 +89,6 @@ class Parcels:
 
 
 def _wanted(parcel: Parcel) -> bool:
-    """Whether its watcher has not been cancelled."""
+    """Returns whether the parcel's watcher is still active, that is, not cancelled."""
     watcher = parcel.watcher
     return watcher.stream.watchers.get(watcher.id) is watcher

@@ -1,10 +1,11 @@
-"""Whether a caller may do what he asks for, by etcd's rules.
+"""Permission checks, following etcd's rules.
 
-Reads are looked at when they are answered, writes when they are applied: with the users and roles that there are then,
-and equally on all members.  A transaction is looked at as a whole, with both branches of all that is nested in it,
-before any of it is evaluated: which way it goes tells something of the keys, too.
+Reads are checked when they are served, and writes when they are applied. The check uses the users and roles at that
+point, so a write has the same outcome on all members. A transaction is checked as a whole, including both branches at
+every nesting level, before any of it is evaluated. The branch taken would otherwise reveal information about keys.
 
-Each function raises what is answered to a caller who may not.  All are only asked while users have to log in.
+The `permit_*` functions raise the `EtcdError` to return to an unauthorized caller. They are called only while
+authentication is enabled.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ _BOUND_TO_THEIR_REVISION: Final = frozenset((commands.PUT, commands.DELETE_RANGE
 
 @final
 class Caller:
-    """Who has made a request, and the revision of users and roles that his member knew then."""
+    """The user who made a request, and the auth revision at the member that received it."""
 
     __slots__ = ("revision", "user")
 
@@ -40,12 +41,12 @@ class Caller:
 
 
 def encode_caller(accounts: Accounts, user: str) -> bytes:
-    """What a batch says of whose requests these are."""
+    """Encodes the payload of a CALLER command. It is empty if there is no user or authentication is disabled."""
     return _REVISION.pack(accounts.revision) + user.encode() if user and accounts.enabled else b""
 
 
 def decode_caller(payload: bytes) -> Caller | None:
-    """The same, taken apart; `None`: nobody who has logged in."""
+    """Decodes the payload of a CALLER command. Returns None for an unauthenticated caller."""
     if len(payload) <= _REVISION.size:
         return None
     revision: int = _REVISION.unpack_from(payload)[0]
@@ -53,7 +54,7 @@ def decode_caller(payload: bytes) -> Caller | None:
 
 
 def user_of(accounts: Accounts, token_hash: bytes) -> str:
-    """Whose token a request came with; empty: it came with none."""
+    """Returns the user of a request's token, or "" if it has no token. Raises `EtcdError` for an invalid token."""
     if not token_hash:
         return ""
     user = accounts.sessions.user_of(token_hash)
@@ -63,8 +64,10 @@ def user_of(accounts: Accounts, token_hash: bytes) -> str:
 
 
 def user_for_keys(accounts: Accounts, token_hash: bytes) -> str:
-    """The same, for a request that concerns keys: whose token says that users or roles have changed since must log in
-    again."""
+    """Returns the user of a token, like `user_of`, for a request that accesses keys.
+
+    Also raises `EtcdError` if the token carries an outdated auth revision, so that the client logs in again.
+    """
     user = user_of(accounts, token_hash)
     if 0 < revision_of(token_hash) < accounts.revision:
         raise AUTH_OLD_REVISION.fresh()
@@ -72,7 +75,7 @@ def user_for_keys(accounts: Accounts, token_hash: bytes) -> str:
 
 
 def permits_of(accounts: Accounts, user: str) -> Permits:
-    """What a user may do, who has to be one."""
+    """Returns the permissions of `user`. Raises `EtcdError` if the name is empty or the user does not exist."""
     if not user:
         raise USER_EMPTY.fresh()
     permits = accounts.permits(user)
@@ -82,13 +85,13 @@ def permits_of(accounts: Accounts, user: str) -> Permits:
 
 
 def permit_root(permits: Permits) -> None:
-    """What only the role `root` may do."""
+    """Requires the `root` role. Raises `EtcdError` otherwise."""
     if not permits.everything:
         raise PERMISSION.fresh()
 
 
 def permit_reading(permits: Permits, key: bytes, range_end: bytes) -> None:
-    """A range, a comparison, or what was there before a change."""
+    """Requires read permission on a key range, as for a range, a comparison or `prev_kv`. Raises `EtcdError`."""
     if not permits.may_read(key, range_end):
         raise PERMISSION.fresh()
 
@@ -99,14 +102,17 @@ def _permit_writing(permits: Permits, key: bytes, range_end: bytes) -> None:
 
 
 def permit_lease(permits: Permits, leases: Leases, lease: int) -> None:
-    """To end a lease, to keep it alive or to give it another key concerns all keys that it has."""
+    """Requires write permission on all keys of a lease. Raises `EtcdError` otherwise.
+
+    Revoking a lease, renewing it and attaching a key to it all need this permission.
+    """
     if not permits.everything and lease:
         for key in leases.keys(lease):
             _permit_writing(permits, key, b"")
 
 
 def permit_reading_lease(permits: Permits, leases: Leases, lease: int) -> None:
-    """To be told which keys a lease has."""
+    """Requires read permission on all keys of a lease, in order to list them. Raises `EtcdError` otherwise."""
     if not permits.everything:
         for key in leases.keys(lease):
             permit_reading(permits, key, b"")
@@ -126,7 +132,7 @@ def _permit_delete(permits: Permits, delete: rpc_pb2.DeleteRangeRequest) -> None
 
 
 def permit_txn(permits: Permits, leases: Leases, txn: rpc_pb2.TxnRequest) -> None:
-    """A transaction with all that is nested in it."""
+    """Requires permission for all comparisons and both branches of a transaction, recursively. Raises `EtcdError`."""
     if permits.everything:
         return
     for compare in txn.compare:
@@ -151,7 +157,7 @@ def _permit_operations(permits: Permits, leases: Leases, ops: Iterable[rpc_pb2.R
 def permit_read(
     accounts: Accounts, leases: Leases, user: str, request: rpc_pb2.RangeRequest | rpc_pb2.TxnRequest
 ) -> None:
-    """What is answered without the log."""
+    """Raises `EtcdError` unless `user` may run this range or read-only transaction, which bypasses the log."""
     permits = permits_of(accounts, user)
     if isinstance(request, rpc_pb2.RangeRequest):
         permit_reading(permits, request.key, request.range_end)
@@ -160,7 +166,7 @@ def permit_read(
 
 
 def may_put(accounts: Accounts, caller: Caller | None, key: bytes) -> bool:
-    """Whether a plain put, of a key and a value, may be applied."""
+    """Returns whether `caller` may put `key` with only a value, and has the current auth revision."""
     if caller is None or caller.revision < accounts.revision:
         return False
     permits = accounts.permits(caller.user)
@@ -168,7 +174,7 @@ def may_put(accounts: Accounts, caller: Caller | None, key: bytes) -> bool:
 
 
 def may_delete(accounts: Accounts, caller: Caller | None, delete: rpc_pb2.DeleteRangeRequest) -> bool:
-    """Whether it is worth while to prepare a deletion."""
+    """Returns whether `caller` may write the range. This only decides whether to prepare the deletion in advance."""
     permits = accounts.permits(caller.user) if caller is not None else None
     return permits is not None and permits.may_write(delete.key, delete.range_end)
 
@@ -176,8 +182,10 @@ def may_delete(accounts: Accounts, caller: Caller | None, delete: rpc_pb2.Delete
 def permit_command(
     kind: int, request: Message | None, payload: bytes, caller: Caller | None, accounts: Accounts, leases: Leases
 ) -> None:
-    """A command of the log; `request` is the payload of one that concerns keys.  What has no rule here needs the role
-    `root`.
+    """Raises `EtcdError` unless `caller` may run this log command.
+
+    `request` is the parsed payload of a command that accesses keys. A command without a specific rule requires the
+    `root` role.
     """
     if kind in commands.OF_MEMBERS:
         return

@@ -1,4 +1,4 @@
-"""What one user may read and write: the permissions of all his roles together."""
+"""The effective permissions of one user, combined from all of the user's roles."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ _WRITE: Final = auth_pb2.Permission.WRITE
 
 @final
 class Permits:
-    """See the module's text. It never changes: others take its place."""
+    """The key ranges that one user may read and write. It is immutable, and is replaced when the roles change."""
 
     __slots__ = ("everything", "reads", "writes")
 
     def __init__(self, everything: bool, permissions: Iterable[auth_pb2.Permission]) -> None:
         self.everything: Final = everything
-        """Whether he has the role `root`."""
+        """Whether the user has the `root` role."""
         reads: list[Interval] = []
         writes: list[Interval] = []
         for one in permissions:
@@ -35,13 +35,13 @@ class Permits:
         self.writes: Final = KeyRanges(writes)
 
     def may_read(self, key: bytes, range_end: bytes) -> bool:
-        """Whether he may read all keys of an interval, whose end is given as etcd's requests do."""
+        """Returns whether the user may read every key in a range, given as etcd's `key` and `range_end`."""
         return self.everything or self.reads.covers(key, interval_end(range_end, key))
 
     def may_watch(self, key: bytes, end: bytes | None) -> bool:
-        """The same of an interval whose end is exclusive, or none."""
+        """Returns whether the user may read every key in [key, end). An end of None is unbounded."""
         return self.everything or self.reads.covers(key, end)
 
     def may_write(self, key: bytes, range_end: bytes) -> bool:
-        """The same of writing."""
+        """Returns whether the user may write every key in a range, given as etcd's `key` and `range_end`."""
         return self.everything or self.writes.covers(key, interval_end(range_end, key))

@@ -1,7 +1,7 @@
-"""Which of some prefixes a key has: the longest one, and those that this begins with.
+"""Longest-prefix matching of keys against a fixed set of prefixes.
 
-Compiled though the thread that commits comes here, too: it hands over a slice of records at a time, and that takes a
-tenth of a millisecond.
+This module is compiled even though the backend thread also calls it. That thread passes one slice of records at a time,
+which takes a tenth of a millisecond.
 """
 
 from __future__ import annotations
@@ -15,12 +15,12 @@ from .encoding import RECORD_ID_BYTES, record_key
 
 @final
 class Prefixes:
-    """They stand in order, so that a longer one comes behind those that it begins with."""
+    """A sorted set of prefixes for longest-prefix matching. Each prefix comes after the prefixes that enclose it."""
 
     def __init__(self, prefixes: Iterable[bytes]) -> None:
         self.all: Final[list[bytes]] = sorted(set(prefixes))
         self.wider: Final[list[int]] = []
-        """For each the longest other one that it begins with, or -1."""
+        """For each prefix, the position of the longest other prefix that it starts with, or -1."""
         for at, prefix in enumerate(self.all):
             wider = at - 1
             while wider >= 0 and not prefix.startswith(self.all[wider]):
@@ -28,14 +28,17 @@ class Prefixes:
             self.wider.append(wider)
 
     def longest(self, key: bytes) -> int:
-        """The place of the longest prefix of a key, or -1."""
+        """Returns the position in `all` of the longest prefix of `key`, or -1 if none matches."""
         at = bisect_right(self.all, key) - 1
         while at >= 0 and not key.startswith(self.all[at]):
             at = self.wider[at]
         return at
 
     def sizes(self, records: list[tuple[bytes, bytes]]) -> tuple[list[int], list[int]]:
-        """Number and bytes of records by the longest prefix of their keys; last come those that have none."""
+        """Returns the record counts and byte totals per longest matching prefix.
+
+        The last element of each list covers the records that match no prefix.
+        """
         numbers = [0] * (len(self.all) + 1)
         sizes = [0] * (len(self.all) + 1)
         for _, data in records:

@@ -1,11 +1,11 @@
-"""Records that a compaction has made unreachable, in the order in which they are taken off the disk: by revision.
+"""The queue of records that compaction has made unreachable, which are deleted from disk in revision order.
 
-Records lie there by revision, some ten to a page, and a page is written anew for each transaction that takes something
-from it.  Key by key, the versions of one key that is written all the time lie on as many pages; in order, whole pages
-become free.
+LMDB stores records in revision order, about ten per page, and rewrites a page in every transaction that deletes from
+it. Deleting key by key would touch one page per version of a frequently written key. Deleting in revision order frees
+whole pages.
 
-The order also keeps a stop in between harmless.  Of each key the oldest records go first, a deletion after what it has
-deleted: else a start would find the key as it was before.
+This order also makes an interrupted purge safe. A key's oldest records are deleted first, and a tombstone only after
+the records that it hides. Otherwise a restart would resurrect the key's earlier state.
 """
 
 from __future__ import annotations
@@ -24,26 +24,26 @@ _pack: Final = RECORD_ID.pack
 @final
 @mypyc_attr(acyclic=True)
 class Purge:
-    """See the module's text.  For the turn.
+    """A priority queue of record ids to delete, ordered by revision. Used only on the event loop thread.
 
-    256 revisions are a *place*, and are kept together until their turn comes.  Nearly every record is a put that was
-    the first change of its revision: of such a one a byte is kept.  No page becomes free before all keys were looked
-    at, and the file grows meanwhile, so that `add` has to be quick.
+    Ids are grouped in buckets (`place`) of 256 revisions. Nearly every record is a put with sub-revision 0, and such an
+    id is stored as one byte. `add` must be fast, because no page is freed until all keys have been swept, and the file
+    grows in the meantime.
     """
 
     __slots__ = ("_firsts", "_lowest", "_others", "waiting")
 
     def __init__(self) -> None:
         self._firsts: dict[int, bytearray] = {}
-        """Of every place that waits: the last bytes of the revisions of such puts."""
+        """For each pending bucket, the low byte of the revision of each put with sub-revision 0."""
         self._others: dict[int, bytearray] = {}
-        """Whole ids."""
+        """For each bucket, the full ids of all other records."""
         self._lowest: list[int] = []
         self.waiting = 0
-        """So many records."""
+        """The number of queued records."""
 
     def add(self, ids: bytes) -> None:
-        """Some of one key, all that go."""
+        """Queues the concatenated ids of all unreachable records of one key."""
         at: i64 = 0
         while at < len(ids):
             place = _place(ids, at)
@@ -59,7 +59,7 @@ class Purge:
         self.waiting += len(ids) // _N
 
     def take(self, least: int) -> list[bytes]:
-        """The ids of the next ones, so many at least if there are."""
+        """Removes and returns the lowest ids in order, at least `least` of them if that many are queued."""
         found: list[bytes] = []
         while self._lowest and len(found) < least:
             place = heappop(self._lowest)

@@ -1,10 +1,9 @@
-"""Range: which records answer it, and how the answer is spelled.
+"""Range requests: filtering, sorting and limiting records, and encoding the response.
 
-What a range means is etcd's: `count` is the number of keys in the interval at the revision, whatever limit and
-filters say; a sort other than ascending by key, or a filter by revision, looks at all of them before the limit is
-applied.
+The semantics are etcd's. `count` is the number of keys in the range at the revision, regardless of the limit and
+filters. With a revision filter, or any sort other than ascending by key, all keys are read before the limit is applied.
 
-Never compiled (`docs/internals/map.md`): other threads than the turn's spend their time here, too.
+Never compiled (`docs/internals/map.md`): background threads run this code, and compiled code does not yield the GIL.
 """
 
 from __future__ import annotations
@@ -29,15 +28,16 @@ _DESCEND = RangeRequest.DESCEND
 
 
 def interval_end(range_end: bytes, key: bytes) -> bytes | None:
-    """The exclusive end of an etcd interval: empty is just `key`, a zero byte is unbounded (`None`)."""
+    """Converts etcd's `range_end` to an exclusive end. Empty means only `key`, and a zero byte unbounded (None)."""
     if not range_end:
         return key + b"\0"
     return None if range_end == b"\0" else range_end
 
 
 def resolve_revision(asked: int, current: int, compacted: int) -> int:
-    """The revision to read at.  Raises the answers for compacted and future ones; reading at the compacted one is
-    allowed.
+    """Returns the revision to read at, which is `current` if `asked` is 0 or negative.
+
+    Raises `EtcdError` for a future or compacted revision. Reading at exactly the compact revision is allowed.
     """
     if asked > current:
         raise FUTURE_REVISION.fresh()
@@ -49,7 +49,7 @@ def resolve_revision(asked: int, current: int, compacted: int) -> int:
 
 
 def has_filters(request: RangeRequest) -> bool:
-    """Whether keys are filtered by their revisions."""
+    """Returns whether the request filters keys by create or mod revision."""
     return bool(
         request.min_mod_revision
         or request.max_mod_revision
@@ -59,17 +59,17 @@ def has_filters(request: RangeRequest) -> bool:
 
 
 def needs_all(request: RangeRequest) -> bool:
-    """Whether the limit may be applied only to the sorted and filtered whole."""
+    """Returns whether the whole range must be read, because sorting or filtering precedes the limit."""
     return request.sort_target != _KEY or request.sort_order == _DESCEND or has_filters(request)
 
 
 def scan_limit(request: RangeRequest) -> int:
-    """How many keys have to be looked at (0: all)."""
+    """Returns the number of keys that must be read, or 0 for all."""
     return 0 if request.limit <= 0 or needs_all(request) else int(request.limit)
 
 
 def without_value(record: bytes) -> bytes:
-    """The record with its value left out."""
+    """Returns the encoded record without its value field."""
     length, at = read_varint(record, 1)
     at += length
     for _ in range(3):
@@ -96,7 +96,7 @@ def _filter(records: Sequence[bytes], request: RangeRequest) -> list[bytes]:
 
 
 def _sort(records: Sequence[bytes], request: RangeRequest) -> list[bytes]:
-    """Sorts records that come in key order; equal ones stay in key order."""
+    """Sorts records, given in key order, as the request specifies. Ties stay in key order."""
     descend = request.sort_order == _DESCEND
     target = request.sort_target
     if target == _KEY:
@@ -112,20 +112,20 @@ def _sort(records: Sequence[bytes], request: RangeRequest) -> list[bytes]:
 
 @lru_cache(maxsize=1 << 14)
 def _record_head(size_bytes: int) -> bytes:
-    """What stands before a record of that size in a RangeResponse."""
+    """Returns the tag and length that precede a record of this size in a RangeResponse."""
     return b"\x12" + varint(size_bytes)
 
 
 def count_response(header: bytes, total: int) -> bytes:
-    """The answer to a `count_only` range."""
+    """Encodes the response to a `count_only` range."""
     return header + b"\x20" + varint(total) if total else header
 
 
 def range_response(request: RangeRequest, header: bytes, records: Sequence[bytes], total: int) -> bytes:
-    """An encoded RangeResponse.
+    """Filters, sorts and limits `records` as requested, and encodes the RangeResponse.
 
-    `header` is the encoded field 1; `records` are in key order, cut to `scan_limit`; `total` counts all keys of the
-    interval.
+    `header` is the encoded field 1. `records` are in key order and truncated to `scan_limit`. `total` is the number of
+    keys in the range.
     """
     limit = int(request.limit)
     if needs_all(request):
@@ -144,13 +144,13 @@ def range_response(request: RangeRequest, header: bytes, records: Sequence[bytes
 
 
 def stream_piece(header: bytes, records: Sequence[bytes], *, more: bool, total: int) -> bytes:
-    """An encoded RangeStreamResponse: a piece of a RangeResponse in its only field."""
+    """Encodes a RangeStreamResponse, whose only field is a partial RangeResponse."""
     parts = _response_parts(header, records, more, total)
     return b"".join((b"\x0a", varint(sum(map(len, parts))), *parts))
 
 
 def range_piece(header: bytes, records: Sequence[bytes], *, more: bool, total: int) -> bytes:
-    """A piece of an encoded RangeResponse."""
+    """Encodes one piece of a RangeResponse. The concatenated pieces form the whole message."""
     return b"".join(_response_parts(header, records, more, total))
 
 

@@ -1,14 +1,14 @@
-"""RangeStream: a range of any size, read in pieces at one revision.
+"""RangeStream: reads a range of any size in pieces, at one revision.
 
-A piece is read by a worker, like any cold read, and between two pieces nothing is held: no revision is pinned, no
-transaction is open, however slowly the client takes what it gets.  When the history that a stream reads is compacted in
-the meantime, the next piece answers so, as etcd's does.
+A worker reads each piece, like any uncached read. Between pieces no revision is pinned and no transaction is open,
+however slowly the client reads. If the stream's revision is compacted in the meantime, the next piece fails with the
+compaction error, as in etcd.
 
-A piece ends where its records have `piece_bytes`; so it is never larger than that and one record.  The first has ten
-keys at most, as etcd's, so that the client has something to do.  Merged, the pieces are the RangeResponse that Range
-would have given: header, `more` and `count` come with the last.
+A piece ends once its records reach `piece_bytes`, so it exceeds that size by at most one record. As in etcd, the first
+piece has at most ten keys, so that the client can start early. The merged pieces equal the RangeResponse that Range
+would return. The header, `more` and `count` are in the last piece.
 
-Never compiled (`docs/internals/map.md`): other threads than the turn's spend their time here, too.
+Never compiled (`docs/internals/map.md`): background threads run this code, and compiled code does not yield the GIL.
 """
 
 from __future__ import annotations
@@ -28,11 +28,12 @@ if TYPE_CHECKING:
 
 FIRST_KEYS = 10
 READ_PER_PIECE = 8
-"""After so many times a piece's size was read for it, it ends, where only the keys are sent of large records."""
+"""A piece also ends after this multiple of its size has been read. This bounds `keys_only` reads of large records."""
 
 
 class RangeCursor:
-    """A stream's place in its range.  Made by `Store.open_range`; one thread at a time may use it."""
+    """The position of a piecewise read in its range. Created by `Store.open_range`, and used by one thread at a
+    time."""
 
     __slots__ = (
         "_count_only",
@@ -53,7 +54,7 @@ class RangeCursor:
     def __init__(
         self, request: rpc_pb2.RangeRequest, revision: int, header: bytes, total: int | None, answer: bool = False
     ) -> None:
-        """`answer`: the pieces make up one RangeResponse, and are no messages of their own."""
+        """With `answer`, the pieces concatenate to one RangeResponse instead of being separate stream messages."""
         self._piece = range_piece if answer else stream_piece
         self._start: bytes = request.key
         self._next = self._start
@@ -66,12 +67,12 @@ class RangeCursor:
         self._slice_keys = FIRST_KEYS
         self._sent = 0
         self.revision = revision
-        """What all pieces are read at."""
+        """The revision at which all pieces are read."""
         self.finished = False
         """Whether the last piece was read."""
 
     def measure(self, mvcc: Mvcc, piece_bytes: int) -> int:
-        """How long all pieces are together; then it is at the beginning again.  `revision` must be pinned."""
+        """Reads all pieces to return their total size, then resets the cursor. `revision` must be pinned."""
         size = 0
         while not self.finished:
             size += len(self.read(mvcc, piece_bytes))
@@ -79,7 +80,7 @@ class RangeCursor:
         return size
 
     def read(self, mvcc: Mvcc, piece_bytes: int) -> bytes:
-        """The next piece, an encoded RangeStreamResponse.  `revision` must be pinned (`Store.start_piece`)."""
+        """Returns the next encoded piece. `revision` must be pinned (`Store.start_piece`)."""
         if self._count_only:
             return self._last(mvcc, [], exhausted=False)
         records: list[bytes] = []
@@ -99,11 +100,12 @@ class RangeCursor:
                 return self._last(mvcc, records, exhausted=exhausted)
             if size_bytes >= piece_bytes or read_bytes >= READ_PER_PIECE * piece_bytes or (first and records):
                 return self._piece(b"", records, more=False, total=0)
-            time.sleep(0)  # other threads want the interpreter, too
+            time.sleep(0)  # Yield the GIL to other threads.
 
     def _slice(self, mvcc: Mvcc, most: int, room_bytes: int) -> tuple[list[bytes], int, bool]:
-        """Records of the next keys, `most` at most if that is not 0, as far as there is room (one always fits), their
-        size, and whether that was the range's end.
+        """Reads the records of the next keys, up to `most` (0 means no limit) and until they reach `room_bytes`.
+
+        One record is always allowed. Returns the records, their total size, and whether the range is exhausted.
         """
         asked = self._slice_keys
         with mvcc.lock:
@@ -124,7 +126,7 @@ class RangeCursor:
         return records, ends[kept - 1] if kept else 0, reached is None
 
     def _last(self, mvcc: Mvcc, records: list[bytes], *, exhausted: bool) -> bytes:
-        """The last piece: with the header, and how many keys the whole range has."""
+        """Encodes the last piece, which carries the header and the key count of the whole range."""
         self.finished = True
         total = self._total
         if total is None:

@@ -1,11 +1,11 @@
-"""Reads outside of apply, at a fixed revision: at once when all is in memory, else on a worker.
+"""Reads at a fixed revision, served immediately if all data is in memory and on a worker otherwise.
 
-The thread that applies answers small reads whose values are cached.  Everything else (values on disk, history,
-large results) becomes a `ColdRead`: its revision is pinned, so it may run at any time in any thread.  It takes the
-store's lock only to read the index, `SLICE_KEYS` keys at a time, and lets other threads run in between.  While a
-revision is pinned, compaction forgets nothing that a read at it needs.
+The apply thread serves small reads whose values are cached. Any other read (values on disk, history, large results)
+becomes a `ColdRead`. Its revision is pinned, so it can run at any time on any thread. It holds the store's lock only
+while it reads the index, `SLICE_KEYS` keys at a time, and yields in between. While a revision is pinned, compaction
+keeps everything that a read at that revision needs.
 
-Never compiled (`docs/internals/map.md`): other threads than the turn's spend their time here, too.
+Never compiled (`docs/internals/map.md`): background threads run this code, and compiled code does not yield the GIL.
 """
 
 from __future__ import annotations
@@ -26,16 +26,16 @@ if TYPE_CHECKING:
     from .mvcc import Mvcc
 
 SLICE_KEYS = 2000
-"""Keys looked up in one go by a worker: about half a millisecond."""
+"""Maximum keys that a worker looks up per lock acquisition, which takes about half a millisecond."""
 FEWEST_KEYS = 100
-"""Even where fewer are wanted: they may all have been made later than the revision that is read."""
+"""Minimum keys per lookup, even if fewer are needed. Candidates may have been created after the revision being read."""
 INLINE_KEYS = 512
 INLINE_BYTES = 1 << 20
-"""More than that is not answered on the turn, even from memory."""
+"""A read above `INLINE_KEYS` or `INLINE_BYTES` is not served on the event loop, even if it is fully cached."""
 
 
 class Pins:
-    """Revisions that reads in progress need.  Only `release` may be called outside the thread that applies."""
+    """Reference counts of the revisions that running reads need. Only `release` is safe outside the apply thread."""
 
     __slots__ = ("_counts", "_released")
 
@@ -44,16 +44,16 @@ class Pins:
         self._released: deque[int] = deque()
 
     def add(self, revision: int) -> None:
-        """Compaction keeps what reads at `revision` need, until it is released as often as it was added."""
-        self._take_released()  # else they would gather until the next compaction
+        """Pins `revision`, so that compaction keeps the records that it needs until a matching `release`."""
+        self._take_released()  # Otherwise releases would accumulate until the next compaction.
         self._counts[revision] = self._counts.get(revision, 0) + 1
 
     def release(self, revision: int) -> None:
-        """Takes one `add` back.  Lock-free, so that a finaliser may call it anywhere."""
+        """Releases one pin of `revision`. It takes no lock, so a finalizer can call it on any thread."""
         self._released.append(revision)
 
     def lowest(self) -> int | None:
-        """The lowest revision still needed."""
+        """Returns the lowest pinned revision, or None if nothing is pinned."""
         self._take_released()
         return min(self._counts, default=None)
 
@@ -73,7 +73,10 @@ class Pins:
 def rows_at(
     mvcc: Mvcc, key: bytes, end: bytes | None, revision: int, limit: int
 ) -> tuple[list[tuple[bytes, bytes]], int]:
-    """(key, record id) of [key, end) at a revision, cut to `limit`, and the total.  Needs the lock in a worker."""
+    """Returns up to `limit` (key, record id) pairs of [key, end) at `revision`, and the range's total key count.
+
+    A limit of 0 means all. Workers must hold the store's lock.
+    """
     index = mvcc.index
     if end == key + b"\0":
         rid = index.at(key, revision)
@@ -88,26 +91,27 @@ def rows_at(
 
 
 class Rows(NamedTuple):
-    """A stretch of the key space at a revision, as far as memory knows it."""
+    """The result of an index lookup for part of a range at one revision, before uncached records are read."""
 
     keys: list[bytes]
-    """Those that exist there, in order."""
+    """The keys that exist at the revision, in order."""
     records: list[bytes | None]
-    """Theirs; `None` for what the backend has to tell."""
+    """The record of each key, or None if it must be read from the backend."""
     missing: list[bytes]
-    """The record ids of those, in order."""
+    """The ids of the uncached records, in order."""
     last: bytes | None
-    """The last key looked at, where there may be more."""
+    """The last key examined if more may follow, or None at the end of the range."""
 
     def cut(self, limit: int) -> Rows:
-        """The first `limit` of them, which is at least 1; there are more if that is not all."""
+        """Returns the first `limit` rows (at least 1). If rows are dropped, `last` shows that more follow."""
         if len(self.keys) <= limit:
             return self
         keys, records = self.keys[:limit], self.records[:limit]
         return Rows(keys, records, self.missing[: records.count(None)], keys[-1])
 
     def filled(self, found: list[bytes]) -> list[bytes]:
-        """The records with what the backend had; as many as it told of, from the first on."""
+        """Returns `records` with the gaps filled from `found`, stopping at the first gap that `found` does not
+        cover."""
         if not self.missing:
             return cast(list[bytes], self.records)
         values = iter(found)
@@ -120,9 +124,12 @@ class Rows(NamedTuple):
 
 
 def look_up(mvcc: Mvcc, start: bytes, end: bytes | None, revision: int, keys_wanted: int) -> Rows:
-    """The next `keys_wanted` keys of [start, end) at a revision; fewer may exist there.  Needs the lock in a worker."""
+    """Examines the next `keys_wanted` candidate keys in [start, end) and returns those that exist at `revision`.
+
+    Workers must hold the store's lock.
+    """
     index = mvcc.index
-    # Where nothing was written since, what lives is what is asked for.
+    # If nothing was written after `revision`, only live keys need to be examined.
     among = index.live.slice if revision >= mvcc.read_revision else index.candidates
     looked_at = among(start, end, keys_wanted)
     keys, records, missing = index.rows(looked_at, revision)
@@ -130,7 +137,7 @@ def look_up(mvcc: Mvcc, start: bytes, end: bytes | None, revision: int, keys_wan
 
 
 def read_missed(mvcc: Mvcc, rids: list[bytes], room_bytes: int = sys.maxsize) -> list[bytes]:
-    """`Backend.read_some` for a worker that has not found these records in the cache: they come into it."""
+    """Reads uncached records on a worker with `Backend.read_some`, and adds them to the cache if it has space."""
     records = mvcc.backend.read_some(rids, room_bytes)
     if records and mvcc.cache.has_space(records[0]):
         with mvcc.lock:
@@ -139,8 +146,9 @@ def read_missed(mvcc: Mvcc, rids: list[bytes], room_bytes: int = sys.maxsize) ->
 
 
 class ApplyView:
-    """The state as the thread that applies sees it, open revision included.  Misses read LMDB at once, and are
-    counted.
+    """The apply thread's `View` of the state, including the open revision.
+
+    Cache misses read from LMDB synchronously and are counted.
     """
 
     __slots__ = ("_mvcc",)
@@ -175,7 +183,7 @@ class ApplyView:
 
 
 class PinnedView:
-    """The state at one revision, for workers."""
+    """A `View` of the state at one pinned revision, for workers."""
 
     __slots__ = ("_mvcc", "_revision", "_totals")
 
@@ -185,7 +193,7 @@ class PinnedView:
         self._totals: dict[tuple[bytes, bytes | None], int] = {}
 
     def remember_total(self, key: bytes, end: bytes | None, total: int) -> None:
-        """How many keys [key, end) has at this revision, known beforehand: a limited read need not count them again."""
+        """Records the known key count of [key, end) at this revision, so that a limited read need not count again."""
         self._totals[key, end] = total
 
     @property
@@ -210,7 +218,7 @@ class PinnedView:
                 rows = look_up(mvcc, start, end, revision, min(wanted, SLICE_KEYS))
             total += len(rows.keys)
             start = rows.last + b"\0" if rows.last is not None else None
-            if after is None:  # otherwise the rest is only counted
+            if after is None:  # Once the limit is reached, the remaining keys are only counted.
                 if limit:
                     rows = rows.cut(limit - len(records))
                 records += rows.filled(read_missed(mvcc, rows.missing))
@@ -251,7 +259,7 @@ class PinnedView:
 
 
 class ColdRead:
-    """A read that a worker has to do.  Call `run` once, in any thread, or `close`."""
+    """A deferred read for a worker, which pins its revision. Call either `run` (once, on any thread) or `close`."""
 
     __slots__ = ("_closed", "_pins", "_revision", "_work")
 
@@ -263,14 +271,17 @@ class ColdRead:
         pins.add(revision)
 
     def run(self) -> bytes:
-        """The encoded response.  Raises `EtcdError` as an answer, `StoreError` when the store failed."""
+        """Runs the read and returns the encoded response.
+
+        Raises `EtcdError` as the response for the client, and `StoreError` if the store has failed.
+        """
         try:
             return self._work()
         finally:
             self.close()
 
     def close(self) -> None:
-        """Gives the pinned revision free; the read is abandoned if it has not run."""
+        """Releases the pinned revision. If the read has not run, it is abandoned."""
         if not self._closed:
             self._closed = True
             self._pins.release(self._revision)
@@ -280,7 +291,7 @@ class ColdRead:
 
 
 def read_only_txn(request: rpc_pb2.TxnRequest, header: bytes, view: PinnedView, compacted: int) -> bytes:
-    """The encoded answer to a transaction of ranges."""
+    """Evaluates a transaction that contains only ranges, and returns the encoded TxnResponse."""
     path = Path(request, view)
     check_ranges(path, view.read_revision, compacted)
     responses = [field(b"\x0a", range_in_path(op.request_range, view, compacted)) for op in path.ops]

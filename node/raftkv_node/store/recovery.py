@@ -1,6 +1,6 @@
-"""Opening: from the backend's bytes to the state that serves.  Contradictions are refused, never repaired.
+"""Rebuilds the in-memory state from the backend. Inconsistent data is rejected, never repaired.
 
-Never compiled (`docs/internals/map.md`): other threads than the turn's spend their time here, too.
+Never compiled (`docs/internals/map.md`): background threads run this code, and compiled code does not yield the GIL.
 """
 
 from __future__ import annotations
@@ -39,14 +39,15 @@ from .following import FOLLOWING, Following
 from .mvcc import Mvcc
 
 LARGE_BYTES = 64 << 20
-"""To go through such a backend keeps a processor busy for long: members that serve on the same machine come first."""
+"""A backend of at least this size is loaded at low priority at startup. The scan uses a CPU for a long time, and
+members that are serving on the same host take precedence."""
 _INDEX_BYTES = 8
-"""A configuration's index stands before it."""
+"""The size of the log index that precedes a stored configuration."""
 
 
 @dataclass(slots=True)
 class Recovered:
-    """What stood in the backend beside the key space."""
+    """The state recovered from the backend, apart from the state that is loaded into `Mvcc`."""
 
     applied_index: int = 0
     applied_term: int = 0
@@ -59,7 +60,7 @@ class Recovered:
 
 @dataclass(frozen=True, slots=True)
 class Committed:
-    """What the last synced commit of a backend stands for."""
+    """The applied index, term and configuration of a backend's last synced commit."""
 
     applied_index: int
     applied_term: int
@@ -67,8 +68,10 @@ class Committed:
 
 
 def committed(folder: Path) -> Committed | None:
-    """Looks into a backend that nobody has open, and changes nothing; `None` where there is none that can be read.
-    `StoreNewer`: a newer release wrote it."""
+    """Reads the last commit's metadata from a backend that is not open, without modifying it.
+
+    Returns None if the backend is missing or unreadable. Raises `StoreNewer` if a newer release wrote it.
+    """
     try:
         with lmdb.open(str(folder), max_dbs=8, readonly=True, create=False, lock=False) as env, env.begin() as txn:
             meta = env.open_db(b"meta", txn=txn, create=False)
@@ -81,7 +84,7 @@ def committed(folder: Path) -> Committed | None:
 
 
 def recover(backend: Backend, mvcc: Mvcc) -> Recovered:
-    """Fills an empty `mvcc` from the backend.  `StoreCorrupt` when the bytes contradict themselves."""
+    """Loads the backend into an empty `mvcc`. Raises `StoreCorrupt` if the data is inconsistent."""
     try:
         return _recover(backend, mvcc)
     except lmdb.Error as error:
@@ -111,10 +114,10 @@ def _recover(backend: Backend, mvcc: Mvcc) -> Recovered:
     except (struct.error, ValueError, DecodeError) as error:
         raise StoreCorrupt(f"the backend's meta data cannot be read: {error}") from error
     collecting = gc.isenabled()
-    gc.disable()  # A million new entries, none of them garbage.
+    gc.disable()  # Loading may create a million entries, and none of them is garbage.
     try:
         load = partial(_load_records, backend, mvcc, found.following)
-        # Not on a worker: there a nicer thread would keep the interpreter from a turn that goes on.
+        # Lower the priority only at startup. Later, a low-priority thread could hold the GIL and stall the event loop.
         at_start = threading.current_thread() is threading.main_thread()
         newest = nicely("store-opening", load) if at_start and backend.size_in_use_bytes >= LARGE_BYTES else load()
     finally:
@@ -126,7 +129,7 @@ def _recover(backend: Backend, mvcc: Mvcc) -> Recovered:
 
 
 def _load_records(backend: Backend, mvcc: Mvcc, following: Following) -> int:
-    """Rebuilds the index with one scan; the newest main revision found."""
+    """Rebuilds the index in one scan of the backend. Returns the highest main revision found, or 0."""
     seen = record_id(mvcc.revision + 1) if following.phase == FOLLOWING else b"\xff"
     index, restore, leases = mvcc.index, mvcc.restore, mvcc.leases
     lease_of: dict[bytes, int] = {}
@@ -147,7 +150,7 @@ def _load_records(backend: Backend, mvcc: Mvcc, following: Following) -> int:
                     lease_of.pop(entry.key, None)
     except (ValueError, IndexError) as error:
         raise StoreCorrupt(f"the backend's record {rid.hex()} cannot be read: {error}") from error
-    # Here and in `keyorder`, not in a compiled module: a snapshot's index is built beside the turn.
+    # These loops must not be in a compiled module, because a snapshot's index is built while the event loop runs.
     index.live.build(key for key, entry in index.entries.items() if entry.version)
     index.dead.build(key for key, entry in index.entries.items() if not entry.version)
     for key, lease in lease_of.items():

@@ -1,6 +1,6 @@
-"""Reads a slice of history for watchers that are behind.
+"""Reads a slice of history for unsynced watchers.
 
-Never compiled (`docs/internals/map.md`): other threads than the turn's spend their time here, too.
+Never compiled (`docs/internals/map.md`): background threads run this code, and compiled code does not yield the GIL.
 """
 
 from __future__ import annotations
@@ -21,24 +21,24 @@ if TYPE_CHECKING:
 
 SLICE_RECORDS = 500
 SLICE_BYTES = 1 << 20
-"""A slice ends with the record that reaches this."""
+"""One backend scan stops after the record that reaches this size."""
 JOB_RECORDS = 5000
-"""A job ends at the end of the revision in which it has read so many records."""
+"""A job stops at the next revision boundary once it has read this many records."""
 JOB_BYTES = 4 << 20
-"""The same for the bytes of events that somebody wants."""
+"""A job also stops at the next revision boundary once its matching events reach this size."""
 
 
 class Sizes(NamedTuple):
-    """How much watchers are given in one go."""
+    """Size limits for watch responses."""
 
     response_bytes: int
-    """A response is split above this, between revisions, and within one if fragments were asked for."""
+    """A larger response is split between revisions, and also within a revision if the watcher requested fragments."""
     long_revision_bytes: int
-    """A revision of which somebody wants more is sent in pieces of `response_bytes`."""
+    """A revision whose matching events exceed this size is sent in pieces of `response_bytes`."""
 
 
 class Want(NamedTuple):
-    """What a job is to find for a watcher: everything in [key, end) from `next_revision` on."""
+    """One watcher's request to a resync job: all events in [key, end) from `next_revision` on."""
 
     watcher: Hashable
     key: bytes
@@ -51,7 +51,7 @@ _Interval = tuple[bytes, bytes | None]
 
 
 class Matcher:
-    """Sorts changes, which come in revision order, by who wants them."""
+    """Groups changes by the watched ranges that contain them. Changes must be added in revision order."""
 
     def __init__(self, wants: Sequence[Want]) -> None:
         self._wants = wants
@@ -69,7 +69,7 @@ class Matcher:
                 self._with_prev.add(interval)
 
     def intervals(self, key: bytes) -> list[_Interval]:
-        """The wanted intervals that contain a key."""
+        """Returns the watched ranges that contain `key`."""
         found = self._ranges.containing(key) if len(self._ranges) else []
         single = self._keys.get(key)
         if single is not None:
@@ -77,7 +77,7 @@ class Matcher:
         return found
 
     def wants_prev(self, intervals: list[_Interval]) -> bool:
-        """Whether somebody there wants the record before a change."""
+        """Returns whether any watcher of these ranges requested previous records."""
         return not self._with_prev.isdisjoint(intervals)
 
     def add(self, revision: int, event: Event, intervals: list[_Interval]) -> None:
@@ -95,7 +95,7 @@ class Matcher:
             self.add(revision, event, intervals)
 
     def found(self) -> dict[Hashable, Encoded]:
-        """Encoded events by watcher."""
+        """Returns the encoded events for each watcher that has any."""
         found: dict[Hashable, Encoded] = {}
         encoded: dict[tuple[_Interval, Variant], Encoded] = {}
         memo: Memo = {}
@@ -115,14 +115,15 @@ class Matcher:
 
 
 class ResyncJob:
-    """One slice.  `run` in any thread; afterwards `found` holds encoded events by watcher, all up to `through`.
+    """A worker job that reads one slice of history for unsynced watchers.
 
-    A revision that is too long to be held has a job of its own; `long` says what watchers want of it.  While the job is
-    open, compaction leaves what it needs alone.
+    `run` is safe on any thread. Afterwards `found` holds each watcher's encoded events up to revision `through`. A
+    revision that is too large to buffer gets a job of its own, and `long` then holds each watcher's part of it. The job
+    pins its revisions against compaction until it is closed.
     """
 
     def __init__(self, store: Store, wants: Sequence[Want], target: int, sizes: Sizes) -> None:
-        """`target`: the newest revision to look at, which must be applied."""
+        """`target` is the last revision to read. It must already be applied."""
         self.wants = wants
         self.first = min(want.next_revision for want in wants)
         self.target = target
@@ -131,18 +132,18 @@ class ResyncJob:
         self.long: dict[Hashable, LongRevision] = {}
         self.failed: BaseException | None = None
         self.void = False
-        """Whether the store was replaced meanwhile: what is found is of no use."""
+        """Whether the store's state was replaced while the job ran, which invalidates the results."""
         self._sizes = sizes
         self._mvcc: Mvcc = store.mvcc
         self._compacted = store.compact_revision
         self._close = store.pin(max(self.first - 1, self._compacted))
 
     def close(self) -> None:
-        """Lets compaction go on.  May be called more than once."""
+        """Releases the job's pin so that compaction can proceed. May be called more than once."""
         self._close()
 
     def run(self) -> None:
-        """Reads and matches.  A failure is kept in `failed`, for the thread that applies."""
+        """Reads the history and matches it to the watchers. An exception is stored in `failed` for the apply thread."""
         try:
             self._read_revisions()
             if self.through < self.first:
@@ -151,15 +152,15 @@ class ResyncJob:
             self.failed = error
 
     def _records(self, first: int, last: int) -> Iterator[tuple[bytes, bytes]]:
-        """Ids and records of these revisions; little of them is held at a time."""
+        """Yields the (id, record) pairs of revisions `first` to `last`, reading them in small slices."""
         start, end = record_id(first), record_id(last + 1)
         while piece := self._mvcc.backend.scan(start, end, SLICE_RECORDS, SLICE_BYTES):
             yield from piece
             start = piece[-1][0] + b"\0"
-            time.sleep(0)  # other threads want the interpreter, too
+            time.sleep(0)  # Yield the GIL to other threads.
 
     def _read_revisions(self) -> None:
-        """Whole revisions, until it is enough; none if the first is too long."""
+        """Reads whole revisions up to the target or the job's limits. Stops before a revision that is too large."""
         matcher = Matcher(self.wants)
         open_revision = size = size_before = 0
         taken: list[tuple[Event, list[_Interval]]] = []
@@ -185,7 +186,10 @@ class ResyncJob:
         self.found = matcher.found()
 
     def _read_long(self) -> None:
-        """The first revision alone: what each kind of watcher wants of it.  Those who want little are given it."""
+        """Reads only the first revision, which is too large to buffer, and builds a `LongRevision` per watcher type.
+
+        Watchers that match only a small part of it get their events in `found` instead of `long`.
+        """
         wants = [want for want in self.wants if want.next_revision <= self.first]
         matcher = Matcher(wants)
         kinds: dict[_Interval, dict[Variant, LongRevision]] = {}
@@ -215,7 +219,7 @@ class ResyncJob:
         self.through = self.first
 
     def _event(self, rid: bytes, key: bytes, data: bytes, prev: bool) -> tuple[Event, bytes | None]:
-        """A change, and the id of the record before it where that is told."""
+        """Builds the event for a record. Also returns the id of the previous record if the event includes it."""
         deleted = is_tombstone(rid)
         main = main_of(rid)
         created = not deleted and record_numbers(data)[1] == main
@@ -223,7 +227,7 @@ class ResyncJob:
         return Event(key, data, deleted, created, before), before_id
 
     def _before(self, key: bytes, main: int) -> tuple[bytes | None, bytes | None]:
-        """Id and record before the change at `main`; none when compaction has made it unreachable."""
+        """Returns the id and record of `key` before revision `main`, or (None, None) if absent or compacted."""
         mvcc = self._mvcc
         if main - 1 < self._compacted:
             return None, None

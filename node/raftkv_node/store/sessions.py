@@ -1,11 +1,11 @@
-"""Who has logged in: tokens by their hashes, each for as long as it is used.
+"""Login sessions, stored by token hash and expired when idle.
 
-A login is an entry of the log, so every member knows the token.  What is here is in memory only, and each member
-forgets a token by its own clock: whoever comes with a forgotten one logs in again, as etcd's clients do by themselves.
-No answer of the store depends on it.
+A login is a log entry, so every member knows the token. Sessions are held only in memory, and each member expires them
+by its own clock. A client with an expired token logs in again, which etcd's clients do automatically. No result of
+applying an entry depends on sessions.
 
-Who a user is may also be proven otherwise: by a signed token, or by a certificate.  Then nothing needs to be known
-here: what stands in the place of the token's hash says it itself.
+A user can also authenticate with a signed token or a client certificate. No session is needed then. The server passes a
+*proof* (`encode_proof`) in place of the token hash, and the proof contains the user name.
 """
 
 from __future__ import annotations
@@ -16,16 +16,17 @@ from struct import Struct
 from typing import Final, final
 
 MAX_SESSIONS: Final = 50_000
-"""One more takes the place of the one that was not used for longest."""
+"""Maximum number of sessions. A further login evicts the least recently used session."""
 
 
 _PROOF: Final = Struct(">32xQd")
-"""Longer than any hash, so that none is taken for one."""
+"""The prefix of a proof: padding, auth revision and expiry time. The padding makes it longer than any token hash, so
+the two cannot be confused."""
 
 
 @final
 class Session:
-    """One login."""
+    """One login session: its user and the time of its last use."""
 
     __slots__ = ("used", "user")
 
@@ -35,17 +36,20 @@ class Session:
 
 
 def hash_token(token: bytes) -> bytes:
-    """A token as log and memory know it: neither tells anybody how to log in."""
+    """Returns the hash of a token. The log and memory hold only the hash, so neither reveals a usable token."""
     return sha256(token).digest()
 
 
 def encode_proof(user: str, revision: int = 0, until: float = inf) -> bytes:
-    """Who a user has proven to be; 0: whatever revision of users and roles there is.  The time as `Sessions.tick`'s."""
+    """Encodes an already verified user identity, for use in place of a token hash.
+
+    A `revision` of 0 is valid at any auth revision. `until` is the expiry time on the clock of `Sessions.tick`.
+    """
     return _PROOF.pack(revision, until) + user.encode()
 
 
 def revision_of(proof: bytes) -> int:
-    """At which revision of users and roles somebody has logged in; 0: that does not count."""
+    """Returns the auth revision in a proof, or 0 if the value is not tied to a revision."""
     if len(proof) <= _PROOF.size:
         return 0
     revision: int = _PROOF.unpack_from(proof)[0]
@@ -54,26 +58,26 @@ def revision_of(proof: bytes) -> int:
 
 @final
 class Sessions:
-    """See the module's text.  Those that were used last stand last."""
+    """The login sessions by token hash, ordered from least to most recently used."""
 
     __slots__ = ("_by_hash", "_now")
 
     def __init__(self) -> None:
         self._by_hash: dict[bytes, Session] = {}
         self._now = 0.0
-        """0: it was not told yet; logins of that time begin with the next tick."""
+        """The time of the last `tick`, or 0 before the first. Sessions created before then start at that first tick."""
 
     def __len__(self) -> int:
         return len(self._by_hash)
 
     def begin(self, hashed: bytes, user: str) -> None:
-        """A user has logged in."""
+        """Creates a session for `user` under the token hash `hashed`."""
         if len(self._by_hash) >= MAX_SESSIONS:
             del self._by_hash[next(iter(self._by_hash))]
         self._by_hash[hashed] = Session(user, self._now)
 
     def user_of(self, hashed: bytes) -> str:
-        """Whose token it is, which counts as its use; empty: nobody's."""
+        """Returns the user of a token hash or proof, or "" if it is invalid. Resets the session's idle time."""
         session = self._by_hash.pop(hashed, None)
         if session is None:
             return self._proven(hashed) if len(hashed) > _PROOF.size else ""
@@ -86,21 +90,21 @@ class Sessions:
         return proof[_PROOF.size :].decode(errors="replace") if until > self._now else ""
 
     def end(self, user: str) -> None:
-        """All logins of a user are void."""
+        """Invalidates all sessions of `user`."""
         for hashed in [one for one, session in self._by_hash.items() if session.user == user]:
             del self._by_hash[hashed]
 
     def clear(self) -> None:
-        """All logins are void."""
+        """Invalidates all sessions."""
         self._by_hash.clear()
         self._now = 0.0
 
     def items(self) -> list[tuple[bytes, str]]:
-        """All of them, hash and user."""
+        """Returns (token hash, user) for every session."""
         return [(hashed, session.user) for hashed, session in self._by_hash.items()]
 
     def tick(self, now: float, idle_seconds: float) -> None:
-        """Tells the time, and forgets what was not used for so long."""
+        """Sets the current time, and expires sessions that have been idle for `idle_seconds`."""
         if not self._now:
             for session in self._by_hash.values():
                 session.used = now

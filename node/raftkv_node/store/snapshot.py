@@ -1,14 +1,15 @@
-"""A snapshot of the backend as a stream of bytes: made from one consistent view, checked while it is taken in.
+"""Backend snapshots as byte streams, produced from one consistent view and verified as they are received.
 
-`SnapshotSource` holds an LMDB read transaction, which is the state of exactly one synced commit, and gives the stream
-piece by piece, in any thread but one at a time.  What is applied and not committed yet is not in it, and need not be:
-the log has it, and the stream names the applied index that it stands at.  The transaction keeps the pages it sees from
-being used again, so a source must not live for ever.
+`SnapshotSource` holds an LMDB read transaction, which sees exactly one synced commit, and produces the stream in
+pieces. Changes that are applied but not yet committed are not included. They are in the log, and the stream states its
+applied index. The transaction prevents LMDB from reusing the pages that it sees, so a source must not stay open
+indefinitely.
 
-`SnapshotSink` takes the stream in any cut, checks it, and writes it to an LMDB environment of its own; nothing else is
-touched, and memory is bounded by `SINK_BYTES`, a record and a piece.  `docs/formats/snapshot.md` has the bytes.
+`SnapshotSink` accepts the stream in pieces of any size, verifies it, and writes it to a separate LMDB environment. It
+modifies nothing else. Its memory use is bounded by `SINK_BYTES` plus one record and one piece.
+`docs/formats/snapshot.md` specifies the format.
 
-Never compiled (`docs/internals/map.md`): other threads than the turn's spend their time here, too.
+Never compiled (`docs/internals/map.md`): background threads run this code, and compiled code does not yield the GIL.
 """
 
 from __future__ import annotations
@@ -43,45 +44,48 @@ from .errors import StoreCorrupt, StoreNewer
 MAGIC = b"RAFTKVSN"
 FORMAT_VERSION = 1
 HEADER = struct.Struct(">8sIIQQQQI")
-"""Magic, version, backend version, cluster id, index, term, configuration's index, configuration's length."""
+"""The stream header: magic, version, backend version, cluster id, index, term, configuration index and length."""
 CHECK = struct.Struct(">I")
 RECORD = struct.Struct(">BHI")
-"""Database, length of the key, length of the value."""
+"""A record header: database number, key length, value length."""
 END = struct.Struct(">BQ")
-"""0, number of records; the digest follows."""
+"""The trailer: a zero byte and the number of records. The digest follows it."""
 DIGEST_BYTES = 32
 META = 1
 DATABASES = ((META, b"meta"), (2, b"members"), (3, b"revisions"), (4, b"leases"), (5, b"accounts"))
-"""Databases of the backend by number, in the order of the stream."""
+"""The backend's databases with their numbers, in stream order."""
 MAX_CONFIGURATION_BYTES = 16 << 20
 MAX_RECORD_BYTES = 256 << 20
-"""No record of a backend is larger: the log buffer holds at most 100 MiB."""
+"""An upper bound on the size of a record. None can be larger, because the log buffer holds at most 100 MiB."""
 PIECE_BYTES = 64 << 10
-"""The source gathers records up to this before it hashes and hands them on."""
+"""The source collects records up to this size before it hashes and emits them."""
 SINK_BYTES = 4 << 20
-"""The sink writes a transaction when it holds so much."""
+"""The sink writes a transaction once it has buffered this many bytes."""
 
 
 class SnapshotInvalid(StoreCorrupt):
-    """Bytes are not a snapshot of this format, or not whole."""
+    """The data is not a valid, complete snapshot of this format."""
 
 
 class SnapshotHead(NamedTuple):
-    """What a snapshot says of itself."""
+    """The decoded header of a snapshot stream."""
 
     cluster_id: int
     snapshot: Snapshot
     configuration: bytes
-    """The configuration as it stands in the stream."""
+    """The encoded configuration, exactly as it appears in the stream."""
 
 
 class SnapshotSource:
-    """See the module's text."""
+    """Produces a snapshot stream from one LMDB read transaction. Use it from one thread at a time.
+
+    Close it promptly, because the open transaction prevents LMDB from reusing pages.
+    """
 
     def __init__(self, backend: Backend, cluster_id: int, founding: bytes) -> None:
-        """`founding`: the encoded configuration where no configuration entry was applied yet."""
+        """`founding` is the encoded bootstrap configuration, used if no configuration entry has been applied yet."""
         self.size_bytes = backend.size_in_use_bytes
-        """About how many bytes the stream will have."""
+        """The approximate size of the stream."""
         self._txn: lmdb.Transaction | None = backend.env.begin()
         self._buffer = bytearray()
         try:
@@ -115,7 +119,7 @@ class SnapshotSource:
             raise
 
     def read(self, max_bytes: int) -> bytes:
-        """The next bytes of the stream, at most `max_bytes`; empty at its end.  `lmdb.Error`: it is unreadable."""
+        """Returns up to `max_bytes` of the stream, or b"" at its end. Raises `lmdb.Error` if reading fails."""
         buffer = self._buffer
         while len(buffer) < max_bytes and self._pieces is not None:
             piece = next(self._pieces, None)
@@ -129,16 +133,16 @@ class SnapshotSource:
 
     @property
     def done(self) -> bool:
-        """Whether all of the stream was given."""
+        """Whether the whole stream has been read."""
         return self._pieces is None and not self._buffer
 
     def close(self) -> None:
-        """Gives it up.  May be called more than once, but not while another thread reads."""
+        """Releases the source. May be called more than once, but not while another thread is reading."""
         self._buffer.clear()
         self._release()
 
     def _release(self) -> None:
-        """Lets LMDB use the pages again."""
+        """Ends the read transaction, so that LMDB can reuse its pages."""
         self._pieces = None
         if self._txn is not None:
             txn, self._txn = self._txn, None
@@ -146,7 +150,7 @@ class SnapshotSource:
 
 
 def _pieces(head: bytes, cursors: Sequence[tuple[int, Any]]) -> Iterator[bytes]:
-    """The stream in pieces of about `PIECE_BYTES`."""
+    """Yields the stream in pieces of about `PIECE_BYTES`."""
     digest = hashlib.sha256()
     pack = RECORD.pack
     parts, size, records = [head], len(head), 0
@@ -167,14 +171,14 @@ def _pieces(head: bytes, cursors: Sequence[tuple[int, Any]]) -> Iterator[bytes]:
 
 
 class SnapshotSink:
-    """See the module's text.  One thread at a time."""
+    """Verifies a snapshot stream and writes it to a new LMDB environment. Use it from one thread at a time."""
 
     def __init__(self, folder: Path, cluster_id: int, map_bytes: int) -> None:
-        """Makes the folder, in place of one that is there.  `map_bytes`: the address space of the environment."""
+        """Creates `folder`, replacing any existing directory. `map_bytes` is the environment's map size."""
         self.folder = folder
         self.head: SnapshotHead | None = None
         self.complete = False
-        """Whether all was taken in, and whole.  Durable is it after `finish`."""
+        """Whether the whole stream was received and its digest verified. It is durable only after `finish`."""
         self.bytes = 0
         self._cluster_id = cluster_id
         self._backend_version = FIRST_VERSION
@@ -192,8 +196,11 @@ class SnapshotSink:
         self._databases = {number: self._env.open_db(name) for number, name in DATABASES}
 
     def feed(self, data: bytes) -> None:
-        """Takes the next bytes.  `SnapshotInvalid`, or `lmdb.Error` and `OSError` of the disk: give it up.
-        `StoreNewer`: a newer release made it."""
+        """Consumes the next bytes of the stream.
+
+        Raises `SnapshotInvalid` for bad data, `lmdb.Error` or `OSError` for a disk failure, and `StoreNewer` for a
+        snapshot from a newer release. Discard the sink after an error.
+        """
         if self.complete:
             raise SnapshotInvalid("bytes follow the end of the snapshot")
         self.bytes += len(data)
@@ -212,7 +219,7 @@ class SnapshotSink:
             self._write()
 
     def _take_head(self) -> int:
-        """Parses the head once it is whole; returns where it ends."""
+        """Parses and validates the header. Returns its end offset, or 0 if it has not fully arrived yet."""
         buffer = self._buffer
         if len(buffer) < HEADER.size:
             return 0
@@ -245,7 +252,7 @@ class SnapshotSink:
         return HEADER.size + int(length) + CHECK.size
 
     def _take_records(self, offset: int) -> int:
-        """Parses all whole records from `offset` on; returns where the rest begins."""
+        """Parses all complete records from `offset` on. Returns the offset of the unparsed remainder."""
         buffer, held = self._buffer, self._held
         unpack = RECORD.unpack_from
         end = len(buffer)
@@ -280,7 +287,7 @@ class SnapshotSink:
         self.complete = True
 
     def _write(self) -> None:
-        """One synced transaction (D13) with what is held."""
+        """Writes the buffered records in one synced transaction (D13)."""
         assert self._env is not None
         with self._env.begin(write=True) as txn:
             for number, items in self._held.items():
@@ -292,9 +299,9 @@ class SnapshotSink:
         self._held_bytes = 0
 
     def finish(self) -> Snapshot:
-        """Checks that the state is what the head says, makes it whole and durable, and closes it.
+        """Checks the received state against the header, adds the snapshot metadata, syncs, and closes the sink.
 
-        `SnapshotInvalid` when it contradicts itself.
+        Raises `SnapshotInvalid` if the state and the header disagree.
         """
         assert self._env is not None and self.head is not None and self.complete
         snapshot = self.head.snapshot

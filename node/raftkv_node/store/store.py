@@ -1,13 +1,14 @@
-"""The store: applies the replicated log's entries, answers reads, and survives restarts.
+"""The store, which applies the replicated log's entries, serves reads, and recovers after a restart.
 
-One thread (the node's turn) owns it: `apply*`, `start_*` and `background` are called there and never wait for a
-disk, but for values that apply itself needs, that are no longer in memory and that were not fetched ahead (see `ahead`;
-counted in `cache_misses_total`).  A backend thread commits; workers run `ColdRead`s and `read_records`.
+One thread owns the store: the member's event loop, also called the apply thread. It calls `apply*`, `start_*` and
+`background`. These wait for the disk only if apply needs a value that is neither in memory nor prefetched (see
+`ahead`), which is counted in `cache_misses_total`. A backend thread commits. Workers run `ColdRead`s and
+`read_records`.
 
-What is applied becomes visible at once and durable later: `applied_index` runs ahead of `committed_index`, the
-applied index of the last synced transaction, and after a crash the log is applied again from there.  Whatever
-follows from an entry must therefore be a function of the entries before it: results, errors, record bytes, never of
-timing, caches or who is asking.
+Applied changes are visible immediately and become durable later. `applied_index` runs ahead of `committed_index`, the
+applied index of the last synced transaction, and the log is replayed from there after a crash. The effects of an entry
+(results, errors, record bytes) must therefore be determined by the log alone, and never by timing, caches or which
+member has a waiting client.
 """
 
 from __future__ import annotations
@@ -74,13 +75,14 @@ from .yielding import YIELD_EVERY, give_way
 DEFAULT_VALUE_CACHE_BYTES: Final = 128 << 20
 DEFAULT_BUFFER_LIMIT_BYTES: Final = 64 << 20
 SWEEP_KEYS: Final = 100
-"""Keys that one step of a compaction looks at: some tenths of a millisecond."""
+"""Keys visited per compaction step, which takes a few tenths of a millisecond."""
 SWEEP_RECORDS: Final = 2000
-"""Records that it forgets, or takes off the disk: the same, for keys of many versions."""
+"""Records unindexed or deleted per compaction step. This bounds the step's duration for keys with many versions."""
 MAX_QUEUED_DELETES: Final = 50_000
-"""Records whose deletion may wait for its commit. What clients write waits behind it, and the log for that."""
+"""Maximum record deletions in the commit queue. Client writes queue behind them, which in turn holds up the log."""
 DELETES_PER_RECORD: Final = 3
-"""So many more for each new record that waits. However slow commits are, history then goes faster than it is made."""
+"""Additional deletions allowed per queued new record, so that history shrinks faster than it grows however slow commits
+are."""
 
 _REQUEST_TYPES: dict[int, Callable[[bytes], Message]] = {
     commands.PUT: rpc_pb2.PutRequest.FromString,
@@ -92,8 +94,9 @@ _REQUEST_TYPES: dict[int, Callable[[bytes], Message]] = {
 
 
 class PendingCompaction:
-    """The answer to a compaction that waits for the purge (`physical`).  Returned by `Store.finished_compactions`
-    when due.
+    """The response to a `physical` compaction, held until the purge is committed.
+
+    `Store.finished_compactions` returns it then.
     """
 
     __slots__ = ("response", "revision")
@@ -109,21 +112,24 @@ Result = bytes | EtcdError | PendingCompaction
 @final
 @mypyc_attr(acyclic=True)
 class ApplyResult:
-    """What applying a batch gave."""
+    """The result of applying a command batch."""
 
     __slots__ = ("events", "results", "revision")
 
     def __init__(self, revision: int, results: list[Result] | None, events: list[RevisionEvents]) -> None:
         self.revision: Final = revision
-        """The store's revision afterwards."""
+        """The store's revision after the batch."""
         self.results: Final = results
-        """Per request of the batch; `None` when nobody wanted them."""
+        """One result per request in the batch, or None if results were not requested."""
         self.events: Final = events
-        """What watchers are to be told, by revision; empty while nobody watches (`Store.watching`)."""
+        """The watch events by revision. Empty while there are no watchers (`Store.watching`)."""
 
 
 class Store:
-    """See the module's text.  Made by `Store.open`."""
+    """The replicated key-value state machine of one member. Create it with `Store.open`.
+
+    It applies log entries and serves reads on the event loop thread. A backend thread commits the changes to LMDB.
+    """
 
     def __init__(self, backend: Backend, value_cache_bytes: int, buffer_limit_bytes: int) -> None:
         self.backend = backend
@@ -138,14 +144,14 @@ class Store:
         """Members' attributes (encoded `etcdserverpb.Member`) by id."""
         self.alarms = Alarms()
         self.listed: Listed | None = None
-        """Prefixes of which the metrics tell."""
+        """The key prefixes that have their own metrics."""
         self.following = Following()
         self.follows = False
-        """Whether the cluster follows another one, and takes no writes of clients."""
+        """Whether this is a replica cluster, which rejects client writes."""
         self._held: Chunk | None = None
-        """What deletes records that somebody may still read."""
+        """A queued chunk whose commit is delayed, because running reads may need the records that it deletes."""
         self.newest_time = 0
-        """The last that the log has told since this store was opened, in Unix milliseconds."""
+        """The latest timestamp applied from the log since the store was opened, in Unix milliseconds."""
         self.txns_total = 0
         self.ranges_total = 0
         self.compacted_keys_total = 0
@@ -154,24 +160,25 @@ class Store:
         self._header = HeaderEncoder(0, 0, 0)
         self._view = ApplyView(self.mvcc)
         self._caller: Caller | None = None
-        """Who has made the requests that are applied now."""
+        """The caller of the requests that are currently being applied."""
         self._pins = Pins()
         self._sweep: list[Entry] = []
-        """Of keys of which a compaction may have left something."""
+        """The index entries that the running compaction sweep has yet to visit."""
         self._sweep_again = False
-        """Whether there was another compaction since these were taken."""
+        """Whether another compaction was applied after the current sweep started."""
         self._purge = Purge()
         self._deletion: Deletion | None = None
-        """What is being worked out for the entry that is applied next."""
+        """The large deletion that is being prepared for the next entry."""
         self._foreseen_index = 0
         self._foreseen_anew = False
-        """The last entry that was looked at for such a one."""
+        """Whether the deletion for entry `_foreseen_index`, the last one that `prepare` examined, was already restarted
+        once."""
         self._waiting_compactions: list[PendingCompaction] = []
         self._purge_done_at: int | None = None
         self._chunks_added = 0
         self._broken: BaseException | None = None
 
-    # Life.
+    # Lifecycle.
 
     @classmethod
     def open(
@@ -188,13 +195,14 @@ class Store:
         start_thread: bool = True,
         listed: Listed | None = None,
     ) -> Store:
-        """Opens or creates the store in folder `path` and rebuilds its index.
+        """Opens or creates the store in the directory `path` and rebuilds its index.
 
-        `quota_backend_bytes` 0 is etcd's default, 2 GiB.  `on_commit(applied_index)` is called in the backend
-        thread after each synced commit.  Without `start_thread` nothing is committed but by `backend.commit_now`.
-        `listed`: prefixes whose contents are counted, the same for all stores of a process.
-        `StoreError` when the store cannot be used, `StoreUnusable` where that can be repaired, `StoreCorrupt` when its
-        files contradict themselves.
+        A `quota_backend_bytes` of 0 means etcd's default of 2 GiB. `on_commit(applied_index)` is called on the backend
+        thread after each synced commit. If `start_thread` is false, commits happen only through `backend.commit_now`.
+        `listed` holds the prefixes that have their own metrics, and is shared by all stores of a process.
+
+        Raises `StoreError` if the store cannot be used: `StoreUnusable` if the cause can be fixed, and `StoreCorrupt`
+        if its files are inconsistent.
         """
         folder = FilePath(path)
         try:
@@ -222,12 +230,14 @@ class Store:
         return store
 
     def close(self, commit: bool = True) -> None:
-        """Stops; with `commit`, what may be committed (see `set_durable_index`) is, first."""
+        """Closes the store. With `commit`, first commits all eligible changes (see `set_durable_index`)."""
         self.backend.close(commit)
 
     def replace(self, other: Store) -> Backend:
-        """Takes over all that `other` holds; it was opened on a snapshot that goes beyond this store's state, and must
-        not be used any more.  Returns the backend used before, to be retired: reads in progress go on in it.
+        """Adopts the state of `other`, a store opened on a snapshot that is ahead of this one.
+
+        `other` must not be used afterwards. Returns the previous backend for the caller to retire. Running reads
+        continue to use it.
         """
         if other.applied_index <= self.applied_index:
             raise StoreError(f"a snapshot at {other.applied_index} is no news for a store at {self.applied_index}")
@@ -257,17 +267,17 @@ class Store:
         return old
 
     def set_identity(self, cluster_id: int, member_id: int) -> None:
-        """What response headers name."""
+        """Sets the cluster id and member id for response headers."""
         self._cluster_id, self._member_id = cluster_id, member_id
         self._header = HeaderEncoder(cluster_id, member_id, self._header.term)
 
     def set_term(self, term: int) -> None:
-        """The Raft term that response headers name from now on; applying an entry of a higher term raises it, too."""
+        """Raises the Raft term in response headers to `term`. Applying an entry of a higher term does this too."""
         if term > self._header.term:
             self._header = HeaderEncoder(self._cluster_id, self._member_id, term)
 
     def header(self, revision: int | None = None) -> bytes:
-        """A response's encoded header (as its field 1), by default of the current revision."""
+        """Returns a response header, encoded as field 1. `revision` defaults to the current revision."""
         return self._header.field(self.mvcc.revision if revision is None else revision)
 
     def _recover(self) -> None:
@@ -278,7 +288,7 @@ class Store:
         self.following, self.follows = found.following, found.following.active
         self.set_term(self.applied_term)
         if self.mvcc.compact_revision > 0:
-            self._sweep_again = True  # a purge may have been cut off
+            self._sweep_again = True  # A purge may have been interrupted.
             self._next_sweep()
 
     # State.
@@ -300,27 +310,28 @@ class Store:
 
     @property
     def failed(self) -> BaseException | None:
-        """The error of a commit, or the one that broke off an apply.  Never retried: the node must stop."""
+        """The error that failed a commit or aborted an apply, or None. It is never retried, and the member must
+        stop."""
         return self._broken or self.backend.failure
 
     @property
     def backpressure(self) -> bool:
-        """Whether uncommitted data is over its limit: apply must wait."""
+        """Whether the uncommitted data has reached its limit, in which case applying must pause."""
         return self.backend.buffered_bytes >= self.buffer_limit_bytes
 
     @property
     def leases(self) -> Leases:
-        """Those that exist."""
+        """The existing leases."""
         return self.mvcc.leases
 
     @property
     def accounts(self) -> Accounts:
-        """Users and roles."""
+        """The auth state: users, roles and sessions."""
         return self.mvcc.accounts
 
     @property
     def keys_total(self) -> int:
-        """Live keys."""
+        """The number of live keys."""
         return len(self.mvcc.index.live)
 
     @property
@@ -333,7 +344,7 @@ class Store:
 
     @property
     def delete_ranges_total(self) -> int:
-        """Requests to delete, of one key or many."""
+        """The number of delete requests applied, each for one key or a range."""
         return self.mvcc.delete_ranges_total
 
     @property
@@ -347,7 +358,7 @@ class Store:
 
     @property
     def db_size_in_use_bytes(self) -> int:
-        """Without the file's free pages."""
+        """The size of the backend's file, excluding free pages."""
         return self.backend.size_in_use_bytes
 
     @property
@@ -356,32 +367,35 @@ class Store:
 
     @property
     def room_bytes(self) -> int:
-        """What the backend's quota leaves; below 0 when it is passed.  Free pages of the file do not count: LMDB writes
-        to them first.
+        """The remaining backend quota, negative if the quota is exceeded.
+
+        Free pages in the file do not count as used, because LMDB reuses them first.
         """
         return self.backend.quota_bytes - self.backend.used_bytes
 
     def exceeds_quota(self, cost_bytes: int = 0) -> bool:
-        """Whether the backend would be over its quota with `cost_bytes` more."""
+        """Returns whether adding `cost_bytes` would exceed the backend quota."""
         return cost_bytes > self.room_bytes
 
     def watching(self, events: bool, prev: bool) -> None:
-        """Whether `apply` is to collect events, and with them the records before each change."""
+        """Sets whether `apply` collects watch events, and whether they include previous records."""
         self.mvcc.collect_events = events
         self.mvcc.collect_prev = events and prev
 
     def set_durable_index(self, index: int) -> None:
-        """Log entries up to `index` are durable on this member: commits may cover them, and no later ones.
+        """Sets the highest log index that is durable on this member. Backend commits never go beyond it.
 
-        To be called before an entry is applied that stands where a durable one was dropped: the index then goes back.
+        After a log truncation, call this with the lower index before applying any replacement entry.
         """
         self.backend.set_durable_index(index)
 
     # Applying.
 
     def prepare(self, index: int, data: bytes, want_results: bool, fetched: dict[bytes, bytes] | None = None) -> bool:
-        """Whether the entry that is to be applied next can be in one go.  Where it deletes very many keys, each call
-        works out a part of that, and readers see nothing of it.  The arguments are those of `apply`.
+        """Returns whether the next entry is ready to be applied without a long pause.
+
+        If the entry deletes very many keys, each call prepares one slice of the deletion, invisibly to readers, and
+        returns False until it is complete. `data` is the encoded batch. The other arguments are as for `apply`.
         """
         mvcc = self.mvcc
         with mvcc.lock:
@@ -389,7 +403,7 @@ class Store:
                 self._foreseen_index, self._foreseen_anew = index, False
                 self._deletion = foreseen(mvcc, data, want_results)
             elif self._deletion is not None and not self._deletion.is_current:
-                # Watchers that come and go may change what is wanted again and again: then it is done in one turn.
+                # Watchers may keep changing which events are needed. Restart only once, then delete in a single turn.
                 self._deletion = None if self._foreseen_anew else foreseen(mvcc, data, want_results)
                 self._foreseen_anew = True
             if self._deletion is None:
@@ -410,10 +424,11 @@ class Store:
     ) -> ApplyResult:
         """Applies the requests of one log entry.
 
-        `index` must follow the last applied one.  `decoded[i]`, where not `None`, is the parsed `payloads[i]`;
-        `fetched` are records that were read ahead, by id.
-        `UnknownCommand` before any effect when this version does not know a command (the node must stop);
-        `StoreError` when the store has failed.
+        `index` must directly follow the last applied index. `decoded[i]`, if not None, is the parsed `payloads[i]`.
+        `fetched` holds prefetched records by id.
+
+        Raises `UnknownCommand` before any change if this release does not know a command, and the member must then
+        stop. Raises `StoreError` if the store has failed.
         """
         commands.check_known(batch.kinds)
         mvcc = self.mvcc
@@ -427,7 +442,7 @@ class Store:
                 mvcc.settle()
                 self._close_chunk()
             except BaseException as error:
-                # Half of the batch may be in memory, and nothing of it will be committed: go no further.
+                # The batch may be partly applied in memory and will never be committed, so the store must stop.
                 self._broken = error
                 raise
             if fetched:
@@ -440,7 +455,7 @@ class Store:
     def apply_configuration(
         self, index: int, term: int, configuration: bytes, removed_members: Collection[int] = ()
     ) -> None:
-        """Applies a membership entry: remembers its opaque bytes, forgets removed members' attributes and alarms."""
+        """Applies a membership entry: stores its opaque bytes, and deletes removed members' attributes and alarms."""
         with self.mvcc.lock:
             self._configure(self._open_chunk(index, term), configuration, removed_members)
             self._close_chunk()
@@ -448,8 +463,10 @@ class Store:
     def begin_anew(
         self, index: int, term: int, configuration: bytes, removed_members: Collection[int], revision: int
     ) -> None:
-        """The state of a new cluster that has this one's data: revisions go on above the one given, and all up to there
-        are compacted."""
+        """Converts the state into that of a new cluster with the same data.
+
+        Applies `configuration`, sets the store's revision to `revision`, and marks all earlier history as compacted.
+        """
         with self.mvcc.lock:
             chunk = self._open_chunk(index, term)
             self._configure(chunk, configuration, removed_members)
@@ -470,7 +487,7 @@ class Store:
         self.alarms.forget(removed_members, chunk)
 
     def apply_empty(self, index: int, term: int) -> None:
-        """Applies an entry that says nothing to the store."""
+        """Applies an entry that has no effect on the store other than advancing the applied index."""
         with self.mvcc.lock:
             self._open_chunk(index, term)
             self._close_chunk()
@@ -503,7 +520,7 @@ class Store:
     def _add_chunk(self, chunk: Chunk) -> None:
         self.backend.add(chunk)
         self._chunks_added += 1
-        # What is read from now on is found in the queue.
+        # From now on, reads find the chunk's records in the commit queue.
         self.mvcc.chunk = self.mvcc.no_chunk
 
     def _apply_batch(
@@ -516,7 +533,8 @@ class Store:
         payloads = batch.payloads
         guarded = self.follows or len(self.alarms.raised) > 0
         accounts = self.mvcc.accounts
-        self._caller = decode_caller(b"")  # a plain None would be taken for constant where this is compiled
+        # Equivalent to None. With a literal None, the compiler would treat the attribute as constant.
+        self._caller = decode_caller(b"")
         for at, kind in enumerate(batch.kinds):
             if not at % YIELD_EVERY:
                 give_way()
@@ -556,12 +574,16 @@ class Store:
         return results
 
     def _forget_deletion(self, kind: int) -> None:
-        """A command was refused.  What was worked out for the first deletion is of no use to another one."""
+        """Discards the prepared deletion if the rejected command is a DeleteRange, so that a later one cannot use
+        it."""
         if kind == commands.DELETE_RANGE:
             self._deletion = None
 
     def _apply_any(self, kind: int, payload: bytes, request: Message | None, want: bool) -> Result:
-        """Applies a request, if its caller may make it.  Raises `EtcdError` as an answer, or `DecodeError`."""
+        """Checks the caller's permissions and applies one command of any kind.
+
+        Raises `EtcdError` as the response for the client, or `DecodeError` if the payload is malformed.
+        """
         mvcc = self.mvcc
         if kind == commands.CALLER:
             self._caller = decode_caller(payload)
@@ -614,7 +636,8 @@ class Store:
         mvcc = self.mvcc
         mvcc.begin()
         want_prev = want and request.prev_kv
-        # It is of the entry's first deletion. Where it does not fit that, it might fit the next, and delete wrong keys.
+        # The prepared deletion belongs to the entry's first DeleteRange. Always clear it, or it might fit a later one
+        # and delete the wrong keys.
         prepared, self._deletion = self._deletion, None
         if prepared is not None and prepared.fits(want_prev):
             mvcc.delete_ranges_total += 1
@@ -650,7 +673,7 @@ class Store:
         return waiting
 
     def _compact(self, revision: int) -> None:
-        """What was before a revision is forgotten, little by little (`background`)."""
+        """Sets the compact revision. `background` then removes the older history incrementally."""
         mvcc = self.mvcc
         mvcc.compact_revision = revision
         mvcc.chunk.revision, mvcc.chunk.compact_revision = mvcc.revision, mvcc.compact_revision
@@ -658,10 +681,12 @@ class Store:
         self._next_sweep()
 
     def _next_sweep(self) -> None:
-        """One begins when all that the last has found is on its way off the disk.  Else compactions that follow each
-        other closely would keep it looking at keys for ever, and nothing would go."""
+        """Starts a pending compaction sweep once all records found by the previous one are queued for deletion.
+
+        Without that wait, frequent compactions would keep the store sweeping forever, and nothing would be deleted.
+        """
         if self._sweep_again and not self._sweep and not self._purge.waiting:
-            # The two lists change places: the garbage collector would walk a new one, with all its entries.
+            # Swap the two lists instead of allocating one, because the garbage collector would traverse a new list.
             index = self.mvcc.index
             self._sweep, index.versioned, self._sweep_again = index.versioned, self._sweep, False
 
@@ -672,7 +697,8 @@ class Store:
         if compact:
             self._compact(compact)
         if gone:
-            # These keys get no tombstone: an older record of one that is left behind would be found alive by a start.
+            # These keys get no tombstone, so purge all pending records too. A leftover older record would resurrect its
+            # key at the next start.
             mvcc.chunk.deletes = [*mvcc.chunk.deletes, *self._purge.take(self._purge.waiting), *gone]
             self._next_sweep()
             mvcc.chunk.held = self.follows
@@ -688,35 +714,39 @@ class Store:
         chunk.members[request.ID] = attributes
         return b""
 
-    # Fetching ahead.
+    # Prefetching.
 
     @property
     def may_be_cold(self) -> bool:
-        """Whether newest records may have to be read from disk: not before the cache has first been too small.
+        """Whether the newest record of a key may be only on disk, which is possible once the cache has evicted.
 
-        (History that a transaction's range asks for may be on disk before that; such a range is then read on the turn.)
+        History that a transaction's range reads may be on disk earlier. Such a range is then read synchronously.
         """
         return self.mvcc.cache.evicted
 
     def needs_of(self, batch: commands.Batch, want_results: bool) -> ahead.Needs | None:
-        """What applying the batch may read; `None` when nothing."""
+        """Returns the keys and ranges that applying the batch may read, or None if there are none."""
         return ahead.needs_of(batch, want_results, self.mvcc)
 
     def cold_records(self, needs: ahead.Needs, have: dict[bytes, bytes]) -> list[bytes]:
-        """Ids of records to read ahead, as of now and without those in `have` (which those that wait for their commit
-        join): at most `ahead.AHEAD_ENTRY_RECORDS` together.
+        """Returns the ids of the records to prefetch for `needs`, except those in `have`.
+
+        Records in the commit queue are added to `have` instead. Together they are limited to
+        `ahead.AHEAD_ENTRY_RECORDS`.
         """
         return ahead.cold_records(needs, self.mvcc, self._view, have)
 
     def read_records(self, ids: Sequence[bytes]) -> dict[bytes, bytes]:
-        """Reads records ahead, in a worker: at most `ahead.AHEAD_ENTRY_BYTES`, and the one that reaches it."""
+        """Prefetches records on a worker, stopping after the one that reaches `ahead.AHEAD_ENTRY_BYTES`."""
         return ahead.read_records(self.mvcc, ids)
 
-    # Compaction's slow half.
+    # Background compaction.
 
     def background(self, keys: int = SWEEP_KEYS) -> bool:
-        """Does a slice of compaction: forgets unreachable records of some keys or, when all keys were looked at, takes
-        some off the disk (`purge`).  Whether more could be done at once.
+        """Runs one step of compaction. Returns whether another step can run immediately.
+
+        A step removes the unreachable records of up to `keys` keys from the index. Once all keys are swept, a step
+        instead queues some of those records for deletion from disk (`purge`).
         """
         mvcc, sweep = self.mvcc, self._sweep
         if self._held is not None and self._pins.lowest() is None:
@@ -756,7 +786,7 @@ class Store:
         return bool(self._sweep) or bool(self._purge.waiting) or self._held is not None
 
     def finished_compactions(self) -> list[PendingCompaction]:
-        """Physical compactions whose purge is committed, each returned once."""
+        """Returns the physical compactions whose purge is committed. Each is returned only once."""
         if not self._waiting_compactions or self._sweep or self._purge.waiting:
             return []
         if self._purge_done_at is None:
@@ -769,19 +799,22 @@ class Store:
     # Reading.
 
     def start_range(self, request: rpc_pb2.RangeRequest) -> bytes | ColdRead:
-        """A range of the applied state: the encoded response, or a read for a worker.  Raises `EtcdError` as an
-        answer.
+        """Starts a range read of the applied state. Returns the encoded response, or a `ColdRead` for a worker.
+
+        Raises `EtcdError` as the response for the client.
         """
         found = self.start_one_of_many(request)
         return self._start_any_range(request) if isinstance(found, Entry) else found
 
     def start_one_of_many(self, request: rpc_pb2.RangeRequest) -> bytes | ColdRead | Entry:
-        """The same; but where only the record of one key is missing, its entry: for `start_keys`, before anything is
-        applied."""
+        """Starts a range read like `start_range`, but returns the index `Entry` for a read of one uncached key.
+
+        Pass such entries to `start_keys` before anything else is applied.
+        """
         mvcc = self.mvcc
         self.ranges_total += 1
         if not request.range_end and request.revision <= 0 and not (request.keys_only or request.count_only):
-            # One key as it is now: nearly every read.
+            # Fast path for nearly every read: one key at the current revision.
             entry = mvcc.index.entries.get(request.key)
             if entry is not None and entry.version and not has_filters(request):
                 record = entry.record
@@ -789,7 +822,7 @@ class Store:
         return self._start_any_range(request)
 
     def start_keys(self, entries: list[Entry]) -> ColdKeys:
-        """Reads of these keys as they are now, for a worker."""
+        """Returns a worker job that reads these keys at the current revision."""
         return ColdKeys(self.mvcc, self.header(), [entry.rid for entry in entries], self.pin(self.revision))
 
     def _start_any_range(self, request: rpc_pb2.RangeRequest) -> bytes | ColdRead:
@@ -830,7 +863,10 @@ class Store:
         return ColdRead(self._pins, revision, lambda: range_body(request, header, view, compacted))
 
     def open_range(self, request: rpc_pb2.RangeRequest, answer: bool = False) -> RangeCursor:
-        """A range of the applied state, to be read in pieces: of a stream, or of one `answer`.  Raises `EtcdError`."""
+        """Returns a cursor that reads a range of the applied state in pieces. Raises `EtcdError` for a bad revision.
+
+        The pieces are stream messages, or with `answer` the parts of one RangeResponse.
+        """
         mvcc = self.mvcc
         self.ranges_total += 1
         current = mvcc.revision
@@ -845,15 +881,19 @@ class Store:
         return RangeCursor(request, revision, self._header.field(current), total, answer)
 
     def start_piece(self, cursor: RangeCursor, piece_bytes: int) -> ColdRead:
-        """The next piece of a range, of `piece_bytes`, for a worker.  Raises `EtcdError` as an answer: its revision may
-        be compacted.
+        """Returns a worker job that reads the cursor's next piece of about `piece_bytes`.
+
+        Raises `EtcdError` if the cursor's revision has been compacted.
         """
         mvcc = self.mvcc
         revision = resolve_revision(cursor.revision, mvcc.revision, mvcc.compact_revision)
         return ColdRead(self._pins, revision, lambda: cursor.read(mvcc, piece_bytes))
 
     def start_txn(self, request: rpc_pb2.TxnRequest) -> ColdRead:
-        """A read-only transaction (`validate.is_read_only`) of the applied state, for a worker or to be run at once."""
+        """Returns a job that runs a read-only transaction (`validate.is_read_only`) on the applied state.
+
+        The job can run on a worker or immediately.
+        """
         if not is_read_only(request):
             raise ValueError("a transaction that writes must go through the log")
         mvcc = self.mvcc
@@ -866,8 +906,10 @@ class Store:
         return ColdRead(self._pins, min(lowest, current), lambda: read_only_txn(request, header, view, compacted))
 
     def start_hash(self, revision: int = 0, rest: Callable[[float], object] = no_rest) -> ColdRead:
-        """HashKV at a revision (0: the newest), for a worker, which tells `rest` after each slice how long that took.
-        Raises `EtcdError` as an answer."""
+        """Returns a worker job that computes HashKV at `revision` (0 means the current revision).
+
+        The job calls `rest` after each slice with its duration. Raises `EtcdError` for a future or compacted revision.
+        """
         mvcc = self.mvcc
         current, compacted = mvcc.revision, mvcc.compact_revision
         revision = resolve_revision(revision, current, compacted)
@@ -876,7 +918,7 @@ class Store:
         return ColdRead(self._pins, pinned, lambda: hash_records(mvcc, header, revision, compacted, rest))
 
     def pin(self, revision: int) -> Callable[[], None]:
-        """Keeps what reads at `revision` need from being compacted away, until the returned function is called."""
+        """Protects the records of `revision` from compaction until the returned function is called."""
         pins = self._pins
         pins.add(revision)
         pending = [revision]
@@ -888,7 +930,7 @@ class Store:
         return release
 
     def metrics(self) -> dict[str, Any]:
-        """Counters and gauges, for an exporter: names end in their units, counters in `_total`."""
+        """Returns counters and gauges for an exporter. Names end in their unit, and counters in `_total`."""
         backend, mvcc = self.backend, self.mvcc
         return {
             "puts_total": mvcc.puts_total,

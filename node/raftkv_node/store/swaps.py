@@ -1,9 +1,9 @@
-"""Swaps: a put to be done only if its key has not changed since somebody read it.
+"""The fast path for compare-and-put transactions ("swaps"), which put a key only if it is unchanged since a read.
 
-Nearly every write of Kubernetes is one, and a node's heartbeat is nothing else: a transaction that compares one
-modification revision, puts one key and, if somebody was faster, reads one.  As with plain puts (`encoding.simple_put`)
-such a request is looked at, not parsed, and its answer is written down by hand.  Whatever is not exactly of this shape
-goes the general way (`txn`), to the same end: results, records and counts do not tell which way it went.
+Nearly every Kubernetes write has this form, including node heartbeats. The transaction compares one mod revision, puts
+one key, and optionally reads one key if the comparison fails. As with plain puts (`encoding.simple_put`), the request
+is matched by its byte layout instead of being parsed, and the response is encoded directly. Any other transaction takes
+the general path (`txn`). Both paths produce identical results, records and counters.
 """
 
 from __future__ import annotations
@@ -20,13 +20,14 @@ if TYPE_CHECKING:
 
 _SHORTEST_BYTES: Final = 20
 _SWAPPED: Final = [bytes((0x10, 1, 0x1A, 5 + n, 0x12, 3 + n, 0x0A, 1 + n, 0x18)) for n in range(11)]
-"""What stands between the header of an answer and the revision of the put, by the bytes that the revision takes."""
+"""The bytes between the header and the put's revision in a successful response, indexed by the revision's encoded
+length."""
 
 
 @final
 @mypyc_attr(acyclic=True)
 class Swap:
-    """A transaction of this shape: what it says, or from where to where in its bytes."""
+    """A compare-and-put transaction, described by its decoded numbers and by offsets into its encoded payload."""
 
     __slots__ = (
         "compared_at",
@@ -44,22 +45,23 @@ class Swap:
     def __init__(self, payload: bytes) -> None:
         self.payload: Final = payload
         self.compared_at: i64 = 0
-        """The key that is to be as it was."""
+        """The start offset of the compared key."""
         self.compared_end: i64 = 0
         self.revision: i64 = 0
-        """When it was changed last; 0: it is not there."""
+        """The expected mod revision of the compared key. 0 means that the key must not exist."""
         self.put_at: i64 = 0
-        """The put: its key as a field, then its value."""
+        """The start offset of the PutRequest, which holds the key field followed by the value field."""
         self.key_at: i64 = 0
         self.key_end: i64 = 0
         self.value_end: i64 = 0
         self.lease: i64 = 0
         self.read_at: i64 = 0
-        """The key that is read if the other one has changed, up to the end; 0: none."""
+        """The start offset of the key to read if the comparison fails, or 0 if there is none. The key ends the
+        payload."""
 
     @property
     def compared(self) -> bytes:
-        """The key that is to be as it was."""
+        """The key whose mod revision is compared."""
         return self.payload[self.compared_at : self.compared_end]
 
     @property
@@ -69,12 +71,15 @@ class Swap:
 
     @property
     def read(self) -> bytes:
-        """The key that is read otherwise; empty: none."""
+        """The key that is read if the comparison fails, or empty if there is none."""
         return self.payload[self.read_at :] if self.read_at else b""
 
 
 def _length(data: bytes, at: i64) -> tuple[i64, i64]:
-    """A length below 2 MiB and the position behind it; 0 when it is longer, or not written as briefly as can be."""
+    """Decodes a varint length below 2 MiB, and returns it with the offset after it.
+
+    The returned length is 0 if it is too large or not minimally encoded.
+    """
     low: i64 = data[at]
     if low < 128:
         return low, at + 1
@@ -86,7 +91,10 @@ def _length(data: bytes, at: i64) -> tuple[i64, i64]:
 
 
 def _number(data: bytes, at: i64) -> tuple[i64, i64]:
-    """A number of 63 bits and the position behind it; -1 when it has more.  It may be written at length."""
+    """Decodes a varint of up to 63 bits, and returns it with the offset after it.
+
+    The returned number is -1 if it has more bits. Non-minimal encodings are accepted.
+    """
     byte: i64 = data[at]
     number: i64 = byte & 127
     shift: i64 = 7
@@ -101,16 +109,17 @@ def _number(data: bytes, at: i64) -> tuple[i64, i64]:
 
 
 def read_swap(payload: bytes) -> Swap | None:
-    """The swap that a TxnRequest is, if it is one.  It has passed its static checks then.
+    """Returns the `Swap` if the encoded TxnRequest is a simple compare-and-put, otherwise None.
 
-    A pure function of the payload: every member decides alike.
+    A match implies that the request passes the static checks. The result depends only on the payload, so every member
+    decides the same way.
     """
     swap = Swap(payload)
     return swap if read_swap_within(swap, 0, len(payload)) else None
 
 
 def read_swap_within(swap: Swap, start: i64, end: i64) -> bool:
-    """Whether that stretch of its payload is one."""
+    """Returns whether `swap.payload[start:end]` is a compare-and-put, and fills in the fields of `swap`."""
     try:
         if end - start < _SHORTEST_BYTES or swap.payload[start] != 0x0A:
             return False
@@ -121,7 +130,10 @@ def read_swap_within(swap: Swap, start: i64, end: i64) -> bool:
 
 
 def _read_compare(swap: Swap, start: i64) -> i64:
-    """If: the modification revision (2) of a key is equal (0, left out) to a number.  The position behind it, or 0."""
+    """Matches the comparison "mod revision of a key equals N". Returns the offset after it, or 0 on a mismatch.
+
+    The target MOD is encoded as 2. The result EQUAL is 0 and therefore omitted.
+    """
     payload = swap.payload
     length, at = _length(payload, start + 1)
     end = at + length
@@ -138,7 +150,10 @@ def _read_compare(swap: Swap, start: i64) -> i64:
 
 
 def _read_put(swap: Swap, at: i64) -> i64:
-    """Then: a put of a key and a value, and perhaps a lease.  The position behind it, or 0."""
+    """Matches the success branch: one put with a key, a value and an optional lease.
+
+    Returns the offset after it, or 0 on a mismatch.
+    """
     payload = swap.payload
     if not at or payload[at] != 0x12:
         return 0
@@ -168,7 +183,7 @@ def _read_put(swap: Swap, at: i64) -> i64:
 
 
 def _read_key(swap: Swap, at: i64, size: i64) -> bool:
-    """Else: nothing, or the newest record of a key.  Whether that is all there is."""
+    """Returns whether the rest of the request is empty, or is a failure branch with one plain single-key read."""
     payload = swap.payload
     if at == size:
         return True
@@ -186,14 +201,15 @@ def _read_key(swap: Swap, at: i64, size: i64) -> bool:
 
 
 def is_unchanged(swap: Swap, mvcc: Mvcc) -> bool:
-    """Whether the key is as the swap wants it."""
+    """Returns whether the compared key has the mod revision that the compare-and-put expects."""
     entry = mvcc.index.entries.get(swap.compared)
     return swap.revision == (0 if entry is None or not entry.version else entry.main)
 
 
 def apply_swap(swap: Swap, mvcc: Mvcc, header: HeaderEncoder, want: bool) -> bytes:
-    """Does it in a revision of its own, or reads; the encoded TxnResponse, if it is wanted.  Raises what etcd answers
-    when the lease is not there.
+    """Applies a compare-and-put: writes a new revision if the comparison succeeds, and otherwise does the read.
+
+    Returns the encoded TxnResponse, or b"" if `want` is false. Raises `EtcdError` if the put's lease does not exist.
     """
     if is_unchanged(swap, mvcc):
         if swap.lease and swap.lease not in mvcc.leases.ttls:

@@ -1,22 +1,22 @@
-"""How many keys are left of lists that are read a page at a time.
+"""A cache of the remaining key counts of paginated range reads.
 
-Each answer to a range tells how many keys the whole range has. At a past revision, where the pages of a list after the
-first are read while others write, nobody knows that without looking at every key: a list in pages would take time with
-the square of its length. But where the next page begins, and what is left from there, is known when a page is
-answered, and never changes for that revision.
+Every RangeResponse reports the number of keys in its whole range. Pages after the first are read at a past revision if
+there are concurrent writes, and counting there requires visiting every key. A paginated list would then take quadratic
+time. However, the start of the next page and the number of remaining keys are known when a page is served, and never
+change for that revision.
 
-Never compiled (`docs/internals/map.md`): other threads than the turn's come here, too.
+Never compiled (`docs/internals/map.md`): background threads also run this code.
 """
 
 from __future__ import annotations
 
 GENERATION_LISTS = 1024
-"""So many lists are known for certain: a table that is full becomes the old one, and what is older is forgotten. Who is
-forgotten is counted once more."""
+"""Entries per cache generation. A full generation replaces the previous one, so at least this many recent counts are
+kept. An evicted range is counted again."""
 
 
 class Totals:
-    """Any thread may call: at worst a list that was read lately is forgotten."""
+    """Cached key counts by range and revision. Safe on any thread: at worst, a race loses a recent count."""
 
     __slots__ = ("_new", "_old")
 
@@ -25,13 +25,13 @@ class Totals:
         self._old: dict[tuple[bytes, bytes | None, int], int] = {}
 
     def leave(self, key: bytes, end: bytes | None, revision: int, total: int) -> None:
-        """[key, end) has so many keys at a revision that is closed."""
+        """Records that [key, end) has `total` keys at `revision`, which must be closed."""
         if len(self._new) >= GENERATION_LISTS:
             self._old, self._new = self._new, {}
         self._new[key, end, revision] = total
 
     def left(self, key: bytes, end: bytes | None, revision: int) -> int | None:
-        """How many keys [key, end) has at a revision, if that is known."""
+        """Returns the cached number of keys in [key, end) at `revision`, or None if it is unknown."""
         at = (key, end, revision)
         found = self._new.get(at)
         return self._old.get(at) if found is None else found

@@ -1,12 +1,12 @@
-"""Transactions: If/Then/Else over many keys, nested.
+"""Transactions: If/Then/Else over many keys, with nesting.
 
-The order is etcd's, and every step of it is the same on all members:
+Evaluation follows etcd's order, and every step is identical on all members:
 
-1. all comparisons are evaluated, of nested transactions on the chosen path too, before anything is written;
-2. the writes and ranges on that path are checked (leases, `ignore_*`, revisions), so that
-3. applying them cannot fail half-way.
+1. All comparisons are evaluated before anything is written, including those of nested transactions on the chosen path.
+2. The writes and ranges on that path are validated (leases, `ignore_*`, revisions).
+3. The operations are applied. After step 2 they cannot fail partway.
 
-What a range *returns* is worked out only where a client waits for it: reading never decides what is written.
+Range results are computed only on a member with a waiting client, because they never affect what is written.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from .yielding import give_way
 
 
 class Path:
-    """A transaction with its outcome decided."""
+    """A transaction with its comparisons evaluated: the chosen branch, and the paths of its nested transactions."""
 
     __slots__ = ("nested", "ops", "succeeded")
 
@@ -42,7 +42,7 @@ class Path:
 
 
 def check_puts(path: Path, view: View, leases: Container[int]) -> None:
-    """Raises what etcd answers when a put on the path cannot be done."""
+    """Raises `EtcdError` if a put on the path refers to a missing lease, or uses `ignore_*` on a missing key."""
     for at, op in enumerate(path.ops):
         kind = op.WhichOneof("request")
         if kind == "request_put":
@@ -56,9 +56,9 @@ def check_puts(path: Path, view: View, leases: Container[int]) -> None:
 
 
 def check_ranges(path: Path, revision: int, compacted: int) -> None:
-    """Raises what etcd answers when a range on the path asks for a revision that is not there.
+    """Raises `EtcdError` if a range on the path requests a future or compacted revision.
 
-    Unlike a range of its own, one in a transaction takes only 0 as "newest": a negative revision is a compacted one.
+    Unlike in a standalone range, only 0 means the current revision here. A negative revision counts as compacted.
     """
     for at, op in enumerate(path.ops):
         kind = op.WhichOneof("request")
@@ -73,7 +73,7 @@ def check_ranges(path: Path, revision: int, compacted: int) -> None:
 
 
 def range_body(request: rpc_pb2.RangeRequest, header: bytes, view: View, compacted: int) -> bytes:
-    """The encoded answer to a range, read from a view."""
+    """Reads a range from `view` and returns the encoded RangeResponse."""
     revision = resolve_revision(request.revision, view.read_revision, compacted)
     end = interval_end(request.range_end, request.key)
     if request.count_only:
@@ -83,7 +83,7 @@ def range_body(request: rpc_pb2.RangeRequest, header: bytes, view: View, compact
 
 
 def put_in_revision(mvcc: Mvcc, put: rpc_pb2.PutRequest) -> None:
-    """Writes one put, its checks done, in the open revision."""
+    """Writes one validated put in the open revision."""
     value, lease = put.value, put.lease
     if put.ignore_value or put.ignore_lease:
         current = mvcc.newest(put.key)
@@ -98,7 +98,10 @@ def put_in_revision(mvcc: Mvcc, put: rpc_pb2.PutRequest) -> None:
 
 
 def delete_in_revision(mvcc: Mvcc, delete: rpc_pb2.DeleteRangeRequest, want_prev: bool) -> tuple[int, list[bytes]]:
-    """Deletes a key or an interval in the open revision; how many keys it had, and their records if wanted."""
+    """Deletes a key or range in the open revision.
+
+    Returns the number of deleted keys and, with `want_prev`, their previous records.
+    """
     mvcc.delete_ranges_total += 1
     key = delete.key
     if delete.range_end:
@@ -116,7 +119,7 @@ def delete_in_revision(mvcc: Mvcc, delete: rpc_pb2.DeleteRangeRequest, want_prev
 
 
 def delete_response(header: bytes, deleted: int, prev: Sequence[bytes]) -> bytes:
-    """An encoded DeleteRangeResponse."""
+    """Encodes a DeleteRangeResponse."""
     parts = [header]
     if deleted:
         parts.append(b"\x10" + varint(deleted))
@@ -125,7 +128,7 @@ def delete_response(header: bytes, deleted: int, prev: Sequence[bytes]) -> bytes
 
 
 def txn_response(header: bytes, succeeded: bool, responses: Sequence[bytes]) -> bytes:
-    """An encoded TxnResponse; `responses` are encoded ResponseOps."""
+    """Encodes a TxnResponse. `responses` are encoded ResponseOps."""
     parts = [header]
     if succeeded:
         parts.append(b"\x10\x01")
@@ -134,7 +137,7 @@ def txn_response(header: bytes, succeeded: bool, responses: Sequence[bytes]) -> 
 
 
 def apply_path(path: Path, mvcc: Mvcc, view: View, want_results: bool) -> list[bytes]:
-    """Executes the chosen path in the open revision; the encoded ResponseOps, if wanted."""
+    """Executes the chosen path in the open revision. Returns the encoded ResponseOps if `want_results` is set."""
     responses = []
     for at, op in enumerate(path.ops):
         kind = op.WhichOneof("request")
@@ -162,5 +165,5 @@ def apply_path(path: Path, mvcc: Mvcc, view: View, want_results: bool) -> list[b
 
 
 def range_in_path(request: rpc_pb2.RangeRequest, view: View, compacted: int) -> bytes:
-    """The encoded answer to a range inside a transaction."""
+    """Returns the encoded RangeResponse for a range inside a transaction."""
     return range_body(request, inner_header(view.read_revision), view, compacted)

@@ -1,6 +1,7 @@
-"""What can be refused before it is proposed: etcd's static checks of a request.
+"""etcd's static request checks, which reject a request before it is proposed.
 
-Each check returns the error to answer, or `None`.  They look only at the request, so every member and the future agree.
+Each check returns the error for the client, or None. The checks depend only on the request, so the result is the same
+on every member and at any time.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ _SORT_TARGETS: Final = frozenset(rpc_pb2.RangeRequest.SortTarget.values())
 
 
 def check_range(request: rpc_pb2.RangeRequest) -> EtcdError | None:
-    """Static checks of a RangeRequest."""
+    """Returns the error for a statically invalid RangeRequest, or None."""
     if not request.key:
         return EMPTY_KEY
     if request.sort_order not in _SORT_ORDERS or request.sort_target not in _SORT_TARGETS:
@@ -43,7 +44,10 @@ def check_range(request: rpc_pb2.RangeRequest) -> EtcdError | None:
 
 
 def check_range_stream(request: rpc_pb2.RangeRequest) -> EtcdError | None:
-    """Static checks of a RangeStream: what would need the whole range first is not served as a stream (etcd 3.7)."""
+    """Returns the error for a statically invalid RangeStream request, or None.
+
+    As in etcd 3.7, custom sort orders and revision filters are rejected, because they need the whole range first.
+    """
     if (error := check_range(request)) is not None:
         return error
     if request.sort_order != _NONE and (request.sort_target != _KEY or request.sort_order != _ASCEND):
@@ -52,7 +56,7 @@ def check_range_stream(request: rpc_pb2.RangeRequest) -> EtcdError | None:
 
 
 def check_put(request: rpc_pb2.PutRequest) -> EtcdError | None:
-    """Static checks of a PutRequest."""
+    """Returns the error for a statically invalid PutRequest, or None."""
     if not request.key:
         return EMPTY_KEY
     if request.ignore_value and request.value:
@@ -63,12 +67,12 @@ def check_put(request: rpc_pb2.PutRequest) -> EtcdError | None:
 
 
 def check_delete(request: rpc_pb2.DeleteRangeRequest) -> EtcdError | None:
-    """Static checks of a DeleteRangeRequest."""
+    """Returns the error for a statically invalid DeleteRangeRequest, or None."""
     return None if request.key else EMPTY_KEY
 
 
 def check_txn(request: rpc_pb2.TxnRequest, max_txn_ops: int = DEFAULT_MAX_TXN_OPS) -> EtcdError | None:
-    """Static checks of a TxnRequest, nested ones included."""
+    """Returns the error for a statically invalid TxnRequest, including its nested transactions, or None."""
     return _check_operations(request, max_txn_ops) or _check_duplicates(request)
 
 
@@ -114,10 +118,10 @@ def _check_duplicates(request: rpc_pb2.TxnRequest) -> EtcdError | None:
 
 
 def _collect(ops: Iterable[rpc_pb2.RequestOp]) -> tuple[set[bytes], list[Interval]]:
-    """The keys put and the intervals deleted by a branch.  `_Duplicate` when two writes of it meet.
+    """Returns the keys that a branch puts and the ranges that it deletes. Raises `_Duplicate` if two writes conflict.
 
-    The two branches of one nested transaction exclude each other, so they may put the same key.  Overlapping
-    deletes are harmless.  As in etcd, a nested put is held against the deletes of this level and of earlier nested
+    The two branches of a nested transaction are mutually exclusive, so they may put the same key. Overlapping deletes
+    are allowed. As in etcd, a nested put is checked against the deletes at this level and in earlier nested
     transactions.
     """
     deletes: list[Interval] = []
@@ -150,7 +154,7 @@ def _collect(ops: Iterable[rpc_pb2.RequestOp]) -> tuple[set[bytes], list[Interva
 
 
 def _check_apart(keys: Collection[bytes], puts: set[bytes], deletes: list[Interval]) -> None:
-    """`_Duplicate` when one of the keys is put or deleted already."""
+    """Raises `_Duplicate` if any of `keys` is in `puts` or in a range of `deletes`."""
     if not puts.isdisjoint(keys):
         raise _Duplicate
     if keys and deletes:
@@ -160,8 +164,9 @@ def _check_apart(keys: Collection[bytes], puts: set[bytes], deletes: list[Interv
 
 
 def is_read_only(request: rpc_pb2.TxnRequest) -> bool:
-    """Whether a transaction needs no log entry: both branches hold only ranges (a nested transaction counts as a
-    write).
+    """Returns whether both branches contain only ranges, so that the transaction needs no log entry.
+
+    A nested transaction counts as a write.
     """
     return all(
         op.WhichOneof("request") == "request_range" for branch in (request.success, request.failure) for op in branch
@@ -169,7 +174,7 @@ def is_read_only(request: rpc_pb2.TxnRequest) -> bool:
 
 
 def puts_keys(request: rpc_pb2.TxnRequest) -> bool:
-    """Whether a transaction would put a key in any of its branches."""
+    """Returns whether any branch of a transaction contains a put, at any nesting level."""
     return any(
         op.HasField("request_put") or (op.HasField("request_txn") and puts_keys(op.request_txn))
         for branch in (request.success, request.failure)
@@ -178,9 +183,9 @@ def puts_keys(request: rpc_pb2.TxnRequest) -> bool:
 
 
 def is_serializable(request: rpc_pb2.TxnRequest) -> bool:
-    """Whether a read-only transaction may be answered from local state: all its ranges are serializable.
+    """Returns whether a read-only transaction can be served from local state.
 
-    A transaction without any range is not.
+    It can if it has at least one range and all its ranges are serializable.
     """
     ops = [*request.success, *request.failure]
     return bool(ops) and all(

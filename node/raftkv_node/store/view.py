@@ -1,4 +1,4 @@
-"""What transactions and their comparisons read from."""
+"""The read interface that transactions and their comparisons use."""
 
 from __future__ import annotations
 
@@ -6,21 +6,21 @@ from typing import Protocol
 
 
 class View(Protocol):
-    """State to read from at one revision."""
+    """A readable view of the key space at one revision."""
 
     @property
     def read_revision(self) -> int:
-        """The revision a read without one sees, and that headers name."""
+        """The revision that is read by default and reported in response headers."""
         ...
 
     def rows(self, key: bytes, end: bytes | None, revision: int, limit: int) -> tuple[list[bytes], int]:
-        """Records of [key, end) at a revision, cut to `limit` (0: all), and how many there are."""
+        """Returns up to `limit` records (0 means all) of [key, end) at `revision`, and the range's total key count."""
         ...
 
     def count(self, key: bytes, end: bytes | None, revision: int) -> int:
-        """How many keys [key, end) has at a revision."""
+        """Returns the number of keys in [key, end) at `revision`."""
         ...
 
     def numbers(self, key: bytes) -> tuple[int, int, int] | None:
-        """(create revision, modification revision, version) of a key at `read_revision`, or `None`."""
+        """Returns (create revision, mod revision, version) of `key` at `read_revision`, or None if it is absent."""
         ...

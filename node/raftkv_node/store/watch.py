@@ -1,23 +1,25 @@
-"""Watches: who is told what, in which order, and what happens to those who read slowly.
+"""Watches: event delivery, ordering guarantees, and the handling of slow clients.
 
-Pure logic without a transport.  A `WatchHub` belongs to a store and to the thread that applies; a `WatchStream` is
-one client stream with any number of watchers on it.  Requests go in through `WatchStream.receive`, what was applied
-through `WatchHub.publish`, time through `WatchHub.tick`; encoded responses come out of `WatchHub.take_output`, in
-the order in which each stream must send them.
+This is pure logic without a transport. A `WatchHub` belongs to one store and runs on its apply thread. A `WatchStream`
+is one client stream with any number of watchers. The inputs are requests (`WatchStream.receive`), applied events
+(`WatchHub.publish`) and time (`WatchHub.tick`). `WatchHub.take_output` returns the encoded responses in the order in
+which each stream must send them.
 
-A watcher is *synced* when it has been given all that was published, and then gets new events as they are applied.
-Otherwise it is *unsynced* and knows the first revision it has not been given: because it asked to start in the
-past, or because its stream did not take what was sent (a stream that holds `stream_limit_bytes` gets nothing more,
-and never as much at once; the history is in the store anyway).  Unsynced watchers catch up in slices of history
-that a worker reads, when their stream has room (`catchup`).  A revision that is too long to be held is read and sent
-in pieces (`parcels`).
+A watcher is *synced* if it has received all published events. It then gets new events as they are applied. An
+*unsynced* watcher tracks the first revision that it has not received. A watcher is unsynced if it started at a past
+revision, or if its client did not keep up. A stream that has more than `stream_limit_bytes` queued receives no further
+events, and neither does it receive a new batch above that size. The events remain available in the store's history.
+Unsynced watchers catch up from slices of history that a worker reads when their stream has capacity (`catchup`). A
+revision that is too large to buffer is read and sent in pieces (`parcels`).
 
-What holds for each watcher, whatever happens to its speed: events come in revision order, each once, none left out,
-those of one revision in one response (or in fragments that are marked as such, if the client asked for them); a
-response with revision R and no events says that all up to R has been sent before.
+Every watcher has these guarantees, regardless of its speed:
 
-Watchers of the same interval form a group.  A batch of events is matched against groups, and encoded once for
-each kind of watcher in a group, however many there are.
+- Events arrive in revision order, exactly once and without gaps.
+- The events of one revision are in one response, or in marked fragments if the client requested them.
+- A response with revision R and no events means that all events up to R have been sent.
+
+Watchers of the same range form a group. A batch of events is matched against the groups, and is encoded once for each
+combination of watch options in a group, however many watchers share it.
 """
 
 from __future__ import annotations
@@ -43,14 +45,14 @@ DEFAULT_PROGRESS_SECONDS = 600.0
 DEFAULT_STREAM_LIMIT_BYTES = 8 << 20
 DEFAULT_LONG_REVISION_BYTES = 4 << 20
 ALL_WATCHERS = -1
-"""Watch id of answers that concern no single watcher."""
+"""The watch id of responses that do not belong to a single watcher."""
 
 _Request = rpc_pb2.WatchRequest
 _Create = rpc_pb2.WatchCreateRequest
 
 
 class WatchHub:
-    """All watches of a store.  See the module's text."""
+    """Manages all watch streams and watchers of one store, and distributes applied events to them."""
 
     def __init__(
         self,
@@ -61,7 +63,7 @@ class WatchHub:
         response_bytes: int = DEFAULT_RESPONSE_BYTES,
         long_revision_bytes: int = DEFAULT_LONG_REVISION_BYTES,
     ) -> None:
-        """`response_bytes` and `long_revision_bytes`: see `Sizes`."""
+        """`response_bytes` and `long_revision_bytes` are the size limits described in `Sizes`."""
         self.store = store
         self.progress_seconds = progress_seconds
         self.response_bytes = response_bytes
@@ -77,12 +79,12 @@ class WatchHub:
 
     @property
     def stream_limit_bytes(self) -> int:
-        """A stream for which more than this waits gets nothing more."""
+        """The limit on a stream's queued bytes, above which it receives no further events."""
         return self.output.stream_limit_bytes
 
     @property
     def speaking(self) -> dict[WatchStream, None]:
-        """Streams with output to take."""
+        """The streams that have responses ready for the transport."""
         return self.output.speaking
 
     @property
@@ -92,32 +94,32 @@ class WatchHub:
 
     @property
     def unsynced(self) -> dict[Watcher, None]:
-        """Watchers that are not up to date."""
+        """The watchers that are not up to date."""
         return self._behind.unsynced
 
     @property
     def slow_watchers(self) -> int:
-        """How many those are."""
+        """The number of unsynced watchers."""
         return len(self._behind.unsynced)
 
     @property
     def parcels(self) -> Parcels:
-        """Long revisions that are sent in pieces."""
+        """The scheduler of large revisions that are sent in pieces."""
         return self._behind.parcels
 
     # Streams and requests.
 
     def open_stream(self, now: float) -> WatchStream:
-        """A new stream.  `now` is the clock that `tick` gets, in seconds."""
+        """Creates a watch stream. `now` is the time in seconds, on the same clock as `tick`."""
         self._streams_opened += 1
-        # Spread by up to a tenth, so that streams do not all speak at once.
+        # Add up to 10% jitter, so that the streams do not all send progress notifications at once.
         progress_seconds = self.progress_seconds * (1 + self._streams_opened % 11 / 100)
         stream = WatchStream(self.output, now + progress_seconds, progress_seconds, self._receive)
         self.streams[stream] = None
         return stream
 
     def close_stream(self, stream: WatchStream) -> None:
-        """Forgets a stream and all on it."""
+        """Closes a stream and removes all its watchers."""
         if stream.closed:
             return
         stream.closed = True
@@ -128,7 +130,7 @@ class WatchHub:
         self.output.sending.pop(stream, None)
 
     def _receive(self, stream: WatchStream, request: _Request) -> None:
-        """Handles a client's message.  One without content is ignored, as etcd does."""
+        """Handles a client's WatchRequest. An empty request is ignored, as in etcd."""
         kind = request.WhichOneof("request_union")
         if kind == "create_request":
             self.create(stream, request.create_request)
@@ -138,7 +140,7 @@ class WatchHub:
             self.request_progress(stream)
 
     def create(self, stream: WatchStream, request: _Create) -> None:
-        """Handles a create request: exactly one response with `created`, then the watcher's own."""
+        """Handles a create request. Exactly one `created` response is sent, before any of the watcher's events."""
         revision = self.store.revision
         key = request.key or b"\0"
         end = interval_end(request.range_end, key)
@@ -167,26 +169,27 @@ class WatchHub:
             self._behind.add(watcher)
 
     def refuse(self, stream: WatchStream, reason: str) -> None:
-        """Answers a create request that comes to nothing."""
+        """Rejects a create request with a response that is marked both created and canceled."""
         response = rpc_pb2.WatchResponse(watch_id=ALL_WATCHERS, created=True, canceled=True, cancel_reason=reason)
         stream.send([self.store.header() + response.SerializeToString()])
 
     def withdraw(self, watcher: Watcher, reason: str) -> None:
-        """Ends a watch from this side."""
+        """Cancels a watch from the server side, and sends the client `reason`."""
         self._drop(watcher)
         response = rpc_pb2.WatchResponse(watch_id=watcher.id, canceled=True, cancel_reason=reason)
         watcher.stream.send([self.store.header() + response.SerializeToString()])
 
     def cancel(self, stream: WatchStream, watch_id: int) -> None:
-        """Handles a cancel request; one for an unknown id has no answer."""
+        """Handles a cancel request. A request for an unknown watch id gets no response."""
         watcher = stream.watchers.get(watch_id)
         if watcher is not None:
             self._drop(watcher)
             stream.send([b"".join((self.store.header(), watcher.head, b"\x20\x01"))])
 
     def request_progress(self, stream: WatchStream) -> None:
-        """Handles a progress request: answered only if all watchers of the stream are up to date and none starts in
-        the future.
+        """Handles a progress request.
+
+        It is answered only if all watchers of the stream are synced and none starts at a future revision.
         """
         revision = self.store.revision
         if stream.watchers and all(self._current(watcher, revision) for watcher in stream.watchers.values()):
@@ -210,8 +213,9 @@ class WatchHub:
                     watcher.quiet = True
 
     def take_output(self) -> list[tuple[WatchStream, list[bytes]]]:
-        """The responses to send, by stream, each once.  From now on the transport answers for their bytes
-        (`set_queued`).
+        """Returns and clears the pending responses, grouped by stream.
+
+        The bytes then count as queued in the transport, which reports its progress through `set_queued`.
         """
         taken = []
         speaking = self.output.speaking
@@ -239,14 +243,15 @@ class WatchHub:
 
     def _cancel_compacted(self, watcher: Watcher, compacted: int) -> None:
         self._drop(watcher)
-        header = self.store.header(0)  # as etcd: it vouches for no revision
+        header = self.store.header(0)  # As in etcd, revision 0 makes no claim about progress.
         watcher.stream.send([b"".join((header, watcher.head, b"\x20\x01", b"\x28", varint(compacted)))])
 
     # New events.
 
     def publish(self, events: Sequence[RevisionEvents]) -> None:
-        """Gives applied events (`ApplyResult.events`, of one batch) to those who watch, before anything else is
-        applied.
+        """Delivers the events of one applied batch (`ApplyResult.events`) to the synced watchers.
+
+        Must be called before anything else is applied.
         """
         if not events:
             return
@@ -304,14 +309,14 @@ class WatchHub:
             self._behind.add(watcher)
 
     def _first_long(self, batch: Sequence[RevisionEvents]) -> int | None:
-        """The first revision of which there is too much in a batch."""
+        """Returns the first revision in `batch` that has several events and exceeds `long_revision_bytes`, or None."""
         for revision, changes in batch:
             if len(changes) > 1 and have_more_than(self.long_revision_bytes, changes):
                 return revision
         return None
 
     def _fall_behind(self, group: Group, revision: int) -> None:
-        """All watchers of a group have been given what is before `revision`, and read the rest from history."""
+        """Marks all watchers of a group as unsynced, so that they read events from `revision` on from history."""
         for watcher in list(group.watchers):
             watcher.next_revision = max(watcher.next_revision, revision)
             self._synced.leave(watcher)
@@ -321,8 +326,9 @@ class WatchHub:
         return plan_responses(self.store.header, mine, through, fragment=variant.fragment, limit=self.response_bytes)
 
     def restored(self, revision: int) -> None:
-        """The store has jumped ahead of `revision`, up to which it had published: who watches reads the rest from
-        history, or learns that it is compacted.
+        """Handles a jump of the store past `revision`, the last one published, as after installing a snapshot.
+
+        Affected watchers become unsynced. They read the missing events from history, or are cancelled as compacted.
         """
         self._behind.void()
         newest = self.store.revision
@@ -336,12 +342,12 @@ class WatchHub:
     # Catching up.
 
     def start_resync(self) -> ResyncJob | None:
-        """The next slice of catching up, if there is anything to do.
+        """Returns the next resync job for unsynced watchers, or None if there is nothing to do.
 
-        The job's `run` is for a worker; then it must come back through `finish_resync`.
+        Run the job on a worker, then pass it to `finish_resync`.
         """
         return self._behind.start()
 
     def finish_resync(self, job: ResyncJob) -> None:
-        """Delivers what a job found; in the thread that applies.  `StoreError` when the history could not be read."""
+        """Delivers a resync job's events, on the apply thread. Raises `StoreError` if history could not be read."""
         self._behind.finish(job)

@@ -1,6 +1,6 @@
-"""How events are spelled for watchers: each once per kind of watcher, then shared.
+"""Encodes watch events, once for each combination of watch options, so that watchers can share the bytes.
 
-The turn does it, and workers for those who are behind: long loops give way.
+This runs on the event loop, and on workers for unsynced watchers. Long loops therefore yield the GIL.
 """
 
 from __future__ import annotations
@@ -13,18 +13,18 @@ from .mvcc import Event, RevisionEvents
 from .yielding import YIELD_EVERY, give_way
 
 FRAGMENT_OVERHEAD_BYTES = 512 << 10
-"""A fragment may be as large as a request, and this much larger, as with etcd."""
+"""A fragment may exceed the request size limit by this much, as in etcd."""
 DEFAULT_RESPONSE_BYTES = (3 << 19) + FRAGMENT_OVERHEAD_BYTES
-"""That of the default request limit."""
+"""The response size limit that corresponds to the default request size limit."""
 
 _DELETE_TYPE = b"\x08\x01"
 
 Encoded = list[tuple[int, list[bytes]]]
-"""By revision: encoded events, each framed as a field of the response."""
+"""A list of (revision, encoded events). Each event is framed as a field of the response."""
 
 
 class Variant(NamedTuple):
-    """What makes two watchers of one interval get different bytes."""
+    """The watch options that make watchers of the same range receive different bytes."""
 
     prev: bool
     no_put: bool
@@ -33,7 +33,7 @@ class Variant(NamedTuple):
 
 
 def encode_event(event: Event, prev: bool) -> bytes:
-    """An event as field 11 of a WatchResponse."""
+    """Encodes an event as field 11 of a WatchResponse. With `prev`, it includes the previous record."""
     record = event.record
     length = varint(len(record))
     size = 1 + len(length) + len(record)
@@ -47,11 +47,11 @@ def encode_event(event: Event, prev: bool) -> bytes:
 
 
 Memo = dict[tuple[int, bool], bytes]
-"""Encoded events by (identity, with the record before); valid while the events live."""
+"""A cache of encoded events by (object id, includes previous record). Valid only while the event objects are alive."""
 
 
 def select(batch: Sequence[RevisionEvents], variant: Variant, memo: Memo) -> Encoded:
-    """The events of a batch that such a watcher wants, encoded; revisions without any are left out."""
+    """Returns the encoded events of `batch` that pass the filters of `variant`. Empty revisions are omitted."""
     selected = []
     prev, no_put, no_delete, _ = variant
     for at, (revision, events) in enumerate(batch):
@@ -73,25 +73,25 @@ def select(batch: Sequence[RevisionEvents], variant: Variant, memo: Memo) -> Enc
 
 
 class Plan(NamedTuple):
-    """Responses but for the watcher's id, which stands between the two parts of each."""
+    """Encoded responses shared between watchers. Each has two parts, and the watch id is inserted between them."""
 
     parts: list[tuple[bytes, bytes]]
     events: int
-    """Events in all of them."""
+    """The total number of events in the responses."""
     events_bytes: int
 
     def responses(self, head: bytes) -> list[bytes]:
-        """For the watcher whose encoded id field is `head`."""
+        """Returns the complete responses for the watcher whose encoded id field is `head`."""
         return [b"".join((front, head, back)) for front, back in self.parts]
 
 
 def plan_responses(
     header: Callable[[int], bytes], selected: Encoded, through: int, *, fragment: bool, limit: int
 ) -> Plan:
-    """The responses that carry `selected`, for any number of watchers.
+    """Builds the responses that carry `selected`, for use by any number of watchers.
 
-    The last one's header names `through`, up to which the watchers then have everything.  Above `limit` bytes
-    responses are split between revisions; within one only where fragments were asked for.
+    The last response's header has revision `through`, up to which the watchers then have all events. A response above
+    `limit` bytes is split between revisions. It is split within a revision only if `fragment` is set.
     """
     planned: list[tuple[bytes, bytes]] = []
     pending: list[bytes] = []

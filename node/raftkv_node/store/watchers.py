@@ -1,4 +1,4 @@
-"""Watchers, the streams that they stand on, and what waits to be sent on them."""
+"""Data structures for watchers, their streams, and their pending output."""
 
 from __future__ import annotations
 
@@ -16,19 +16,20 @@ from .mvcc import Event, RevisionEvents
 from .watchcodec import Variant
 
 ROOM_BYTES: Final = 16 << 20
-"""After so many bytes of events the transport is given what waits, and not at the end of the turn."""
+"""After this many bytes of events, pending output is passed to the transport without waiting for the end of the
+turn."""
 HELD_UP: Final = 1 << 60
-"""Stands for the queue of a stream that has a long revision to send first."""
+"""A sentinel queue size that makes a stream appear full while it has a large revision to send first."""
 
 _Request = rpc_pb2.WatchRequest
 _Create = rpc_pb2.WatchCreateRequest
 
 MANY_CHANGES: Final = 1000
-"""A revision with so many is matched as a whole."""
+"""A revision with at least this many changes is matched by binary search instead of event by event."""
 
 
 def have_more_than(limit_bytes: int, events: Sequence[Event]) -> bool:
-    """Whether their records and those before them are larger."""
+    """Returns whether the events' records and previous records total more than `limit_bytes`."""
     for event in events:
         limit_bytes -= len(event.record)
         if event.prev is not None:
@@ -50,19 +51,19 @@ class Group:
 
 
 class Synced:
-    """Watchers that have been given all, in groups."""
+    """The synced watchers, which have received all published events, grouped by key range."""
 
     def __init__(self) -> None:
         self._keys: dict[bytes, Group] = {}
-        """Groups of a single key each."""
+        """The groups that watch a single key."""
         self._ranges: IntervalMap[Group] = IntervalMap()
 
     def groups(self) -> list[Group]:
-        """All of them."""
+        """Returns all groups."""
         return [*self._keys.values(), *self._ranges.values()]
 
     def match(self, events: Sequence[RevisionEvents]) -> dict[Group, list[RevisionEvents]]:
-        """What concerns each group."""
+        """Returns the events in each group's range, by revision. Groups without any are omitted."""
         touched: dict[Group, list[RevisionEvents]] = {}
         keys, ranges = self._keys, self._ranges
         has_ranges = len(ranges) > 0
@@ -85,8 +86,9 @@ class Synced:
         return touched
 
     def _match_ordered(self, revision: int, changes: list[Event], touched: dict[Group, list[RevisionEvents]]) -> bool:
-        """The same for very many changes in the order of their keys, as a deletion makes them: each group wants a
-        stretch of them.  False if they are not in order.
+        """Matches a revision's key-ordered changes, such as a range deletion's, by giving each group a slice of them.
+
+        The slices are added to `touched`. Returns False, without matching, if the changes are not in key order.
         """
         ordered = [event.key for event in changes]
         if ordered != sorted(ordered):
@@ -99,7 +101,7 @@ class Synced:
         return True
 
     def join(self, watcher: Watcher) -> None:
-        """From now on it is told of what is applied."""
+        """Adds a watcher to the group for its range, so that it receives newly applied events."""
         key, end = watcher.key, watcher.end
         group: Group | None
         if end == key + b"\0":
@@ -115,7 +117,7 @@ class Synced:
         watcher.group = group
 
     def leave(self, watcher: Watcher) -> None:
-        """The opposite, if it is one of them."""
+        """Removes a watcher from its group. Does nothing if the watcher is unsynced."""
         group = watcher.group
         if group is None:
             return
@@ -129,31 +131,31 @@ class Synced:
 
 
 class Output:
-    """What the streams of a hub have in common."""
+    """The output queues and flow control state that all streams of a `WatchHub` share."""
 
     def __init__(self, stream_limit_bytes: int) -> None:
         self.stream_limit_bytes = stream_limit_bytes
-        """A stream for which more than this waits gets nothing more."""
+        """The limit on a stream's queued bytes, above which it receives no further events."""
         self.speaking: dict[WatchStream, None] = {}
         """Streams with responses for the transport."""
         self.sending: dict[WatchStream, None] = {}
-        """Streams with long revisions to send."""
+        """Streams that have large revisions to send in pieces."""
         self.ready: dict[Watcher, None] = {}
-        """Watchers that are behind and whose streams have room."""
+        """Unsynced watchers whose streams have capacity."""
         self.events_total = 0
         self.room_bytes = ROOM_BYTES
-        """Of events that may be given before the transport takes what waits."""
+        """The bytes of events that may still be queued before pending output must be passed to the transport."""
         self.crowded = False
         self.take: Callable[[], None] | None = None
-        """Makes the transport take what waits."""
+        """A callback that passes the pending output to the transport."""
 
     def set_crowded(self, crowded: bool) -> None:
-        """Tells whether the transport holds so much that nothing more should be given."""
+        """Sets whether the transport is congested, and resets the output budget. The budget is 0 while congested."""
         self.crowded = crowded
         self.room_bytes = 0 if crowded else ROOM_BYTES
 
     def make_room(self) -> int:
-        """Has what waits taken, where there is a transport; how much room there is then."""
+        """Passes pending output to the transport, if there is one. Returns the new output budget in bytes."""
         if self.take is not None:
             self.take()
         else:
@@ -187,20 +189,21 @@ class Watcher:
         self.end = end
         self.next_revision = start
         self.future: int = request.start_revision
-        """Until this revision it is told nothing, not even progress."""
+        """The requested start revision. Until the store reaches it, the watcher gets no events or progress
+        notifications."""
         self.variant = Variant(
             request.prev_kv, _Create.NOPUT in request.filters, _Create.NODELETE in request.filters, request.fragment
         )
         self.progress = request.progress_notify
         self.quiet = True
-        """No events since the last progress notification was due."""
+        """Whether no events were sent since the last progress notification was due."""
         self.group: Group | None = None
-        """`None` while unsynced."""
+        """The watcher's group, or None while it is unsynced."""
         self.head = b"\x10" + varint(watch_id) if watch_id else b""
 
 
 class Parcel:
-    """A long revision on its way to a watcher."""
+    """A large revision that is being sent to one watcher, with the number of the next piece."""
 
     __slots__ = ("long", "next_piece", "watcher")
 
@@ -225,37 +228,37 @@ class WatchStream:
         self.output: list[bytes] = []
         self.output_bytes = 0
         self.queued_bytes = 0
-        """What waits outside of `output`."""
+        """The bytes queued outside `output`, or `HELD_UP` while a large revision is pending."""
         self.transport_bytes = 0
-        """What of it the transport holds."""
+        """The bytes that the transport holds for this stream."""
         self.closed = False
         self.progress_seconds = progress_seconds
         self.next_progress = next_progress
         self.waiting: dict[Watcher, None] = {}
-        """Watchers that are behind, until there is room."""
+        """Unsynced watchers that are waiting for this stream to have capacity."""
         self.parcels: deque[Parcel] = deque()
-        """Long revisions to send, one after the other."""
+        """Large revisions to send, in order."""
         self.sending = False
-        """Whether the first of them has begun: nothing else may come between its pieces."""
+        """Whether the first large revision is being sent. No other response may come between its pieces."""
         self.reading = False
-        """Whether a piece of it is being read."""
+        """Whether a worker is reading a piece of that revision."""
         self.drained = False
-        """Whether the transport has sent most of what it held since that began."""
+        """Whether the transport has sent most of its queued data since that read started."""
         self._handle = handle
         self._next_id = 0
 
     @property
     def full(self) -> bool:
-        """Whether more waits for this stream than it may hold."""
+        """Whether the stream's queued bytes exceed its limit."""
         return self.queued_bytes + self.output_bytes > self.common.stream_limit_bytes
 
     @property
     def has_room(self) -> bool:
-        """Whether it is time to read history for it again."""
+        """Whether the stream's queue is at most half full, so that history can be read for it again."""
         return 2 * (self.queued_bytes + self.output_bytes) <= self.common.stream_limit_bytes
 
     def set_queued(self, queued_bytes: int) -> None:
-        """Tells how many bytes of taken output the transport still holds."""
+        """Records the bytes that the transport still holds, and resumes waiting watchers if there is capacity."""
         self.transport_bytes = queued_bytes
         self.queued_bytes = HELD_UP if self.parcels else queued_bytes
         if self.waiting and self.has_room:
@@ -267,7 +270,7 @@ class WatchStream:
         self._handle(self, request)
 
     def new_id(self) -> int:
-        """A watch id that is free on this stream."""
+        """Returns a watch id that is unused on this stream."""
         while self._next_id in self.watchers:
             self._next_id += 1
         self._next_id += 1

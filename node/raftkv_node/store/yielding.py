@@ -1,14 +1,14 @@
-"""Lets other threads run in the middle of long compiled loops.
+"""Lets other threads run during long compiled loops.
 
-Never compiled (`docs/internals/map.md`): compiled code keeps the interpreter until it waits or calls something
-interpreted, which this is. It costs some ten nanoseconds where no other thread wants to run.
+Never compiled (`docs/internals/map.md`): compiled code holds the GIL until it blocks or calls interpreted code, such as
+this module. A call costs a few tens of nanoseconds if no other thread is waiting.
 """
 
 from typing import Final
 
 YIELD_EVERY: Final = 128
-"""Steps of a loop, of a few microseconds each."""
+"""Loop iterations, of a few microseconds each, between calls to `give_way`."""
 
 
 def give_way() -> None:
-    """Between the caller's instructions and this function's, another thread may have the interpreter."""
+    """Lets another thread acquire the GIL. The body is empty because entering interpreted code is enough."""
