@@ -1,10 +1,10 @@
-//! All fuzz targets in one place; only there when the crate is built for fuzzing, or for its tests.
+//! Re-exports all fuzz targets. This module is compiled only for fuzzing and for the crate's tests.
 
 pub use crate::bolt::fuzz::bolt;
 pub use crate::pmem::fuzz::{log_bytes, log_records};
 pub use crate::transport::fuzz::{grpc, h2, http1, json, peer_frame};
 
-/// Runs a target over its seeds and over so many mutations of each: the short form, without a fuzzer.
+/// Runs a fuzz target on each of its seeds and on `MUTATIONS` mutations of each seed. Requires no fuzzer.
 #[cfg(test)]
 pub fn replay(name: &str, target: fn(&[u8])) {
     const MUTATIONS: u64 = 300;
@@ -13,7 +13,7 @@ pub fn replay(name: &str, target: fn(&[u8])) {
         .join(name);
     let mut state = 0x9e37_79b9_7f4a_7c15_u64;
     let mut random = move || {
-        // xorshift: the same mutations in every run.
+        // An xorshift generator with a fixed seed, so that every run tests the same mutations.
         state ^= state << 13;
         state ^= state >> 7;
         state ^= state << 17;

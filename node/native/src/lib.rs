@@ -1,8 +1,12 @@
 //! RaftKV's native engine.
 //!
-//! Four rooms that know nothing of etcd or of Raft: [`transport`] (HTTP/2, gRPC framing, HTTP/1.1, TLS, peer links) hands
-//! Python batches of events and takes batches of replies; [`pmem`] maps persistent memory, and stores, flushes and fences
-//! records in it; [`bolt`] reads and writes files of that format; [`bench`] puts other servers under load.
+//! The engine has four modules, none of which depends on etcd or Raft concepts:
+//!
+//! - [`transport`] implements HTTP/2, gRPC framing, HTTP/1.1, TLS and peer links. It passes batches of events to Python
+//!   and accepts batches of replies.
+//! - [`pmem`] maps persistent memory, and stores, flushes and fences log records in it.
+//! - [`bolt`] reads and writes Bolt database files.
+//! - [`bench`] generates load against other servers.
 
 use pyo3::prelude::*;
 
@@ -14,7 +18,7 @@ mod panics;
 mod pmem;
 mod transport;
 
-/// The extension module `raftkv_node._engine`.
+/// Initializes the extension module `raftkv_node._engine`.
 #[pymodule]
 fn _engine(m: &Bound<'_, PyModule>) -> PyResult<()> {
     m.add("__version__", env!("CARGO_PKG_VERSION"))?;

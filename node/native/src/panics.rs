@@ -1,5 +1,7 @@
-//! A panic is told on standard error as ever, unless nobody reads it. Writing would then wait, and with it the thread
-//! that is to find out that the engine has failed: the node would hang instead of ending.
+//! A panic hook that does not block on standard error.
+//!
+//! A panic is printed to standard error as usual, unless no process is reading that stream. The write would then block,
+//! and so would the thread that has to detect the engine's failure. The member would hang instead of exiting.
 
 use rustix::event::{poll, PollFd, PollFlags};
 use rustix::time::Timespec;
@@ -9,7 +11,7 @@ use std::time::Duration;
 
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// From now on a panic that cannot be told within [`PATIENCE`] is not told.
+/// Installs a panic hook that drops the message if standard error does not become writable within [`PATIENCE`].
 pub fn tell_without_waiting() {
     let tell = panic::take_hook();
     panic::set_hook(Box::new(move |panic| {
@@ -19,7 +21,8 @@ pub fn tell_without_waiting() {
     }));
 }
 
-/// Whether something can be written there without waiting, within `patience`. (A pipe then takes 4 KiB.)
+/// Returns whether `file` becomes writable within the timeout `patience`. A writable pipe accepts 4 KiB without
+/// blocking.
 fn takes(file: impl AsFd, patience: Duration) -> bool {
     let Ok(timeout) = Timespec::try_from(patience) else {
         return false;

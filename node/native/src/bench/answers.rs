@@ -1,4 +1,4 @@
-//! What arrives on a connection, taken apart into the ends of calls and the events of streams.
+//! Processes the data that arrives on a connection into call results and stream events.
 
 use super::beats::Beats;
 use super::clients::Clients;
@@ -9,7 +9,7 @@ use super::stats::Stats;
 use std::collections::HashMap;
 use std::hash::{BuildHasherDefault, Hasher};
 
-/// Stream ids are odd numbers in order: a multiplication spreads them well enough.
+/// A hasher for stream ids. The ids are consecutive odd numbers, so one multiplication spreads them well enough.
 #[derive(Default)]
 pub struct IdHasher(u64);
 
@@ -40,13 +40,13 @@ pub enum Owner {
 #[derive(Default)]
 pub struct StreamState {
     pub link: usize,
-    /// Bytes of a message that has not arrived as a whole.
+    /// Buffered bytes of an incomplete message.
     pub input: Vec<u8>,
     pub ready: u64,
     pub open: bool,
 }
 
-/// Takes a connection's frames apart into answers and events.
+/// Receives a connection's frames, and records them as responses to calls and as stream events.
 pub struct Answers<'a> {
     pub plan: &'a Plan,
     pub clients: &'a mut Clients,
@@ -87,7 +87,7 @@ impl Receiver for Answers<'_> {
                     state.kept_stream = 0;
                 }
                 match (was_kept, state.busy) {
-                    (true, false) => {} // the server has closed what nobody waited on
+                    (true, false) => {} // the server closed an idle stream
                     (true, true) if status.code == http2::CODE_OK => {
                         let why =
                             http2::status(http2::CODE_UNKNOWN, "the server has ended a stream");
@@ -184,7 +184,7 @@ impl Answers<'_> {
     }
 }
 
-/// The next whole gRPC message at `at`.
+/// Returns the complete gRPC message at offset `at` and advances `at`. Returns `None` if the message is incomplete.
 fn next_message<'a>(bytes: &'a [u8], at: &mut usize) -> Option<&'a [u8]> {
     let head = bytes.get(*at..*at + 5)?;
     let length = u32::from_be_bytes([head[1], head[2], head[3], head[4]]) as usize;

@@ -1,8 +1,8 @@
-//! Calls that come again and again for each of some keys: when the next one is due, and which keys went without for too
-//! long.
+//! Schedules periodic per-key calls (beats), and detects keys that go without a successful call for too long.
 //!
-//! The next call of a key is due a period after the last one was sent, whatever became of it: a server that stands still
-//! is charged for every key whose beat comes meanwhile, and afterwards gets no more than one call for each.
+//! A key's next call is due one period after its previous call was sent, regardless of the outcome. A stall of the
+//! server therefore counts against every key that becomes due during it. After the stall, the server receives at most
+//! one call per key.
 
 use super::choice::Choice;
 use super::plan::Operation;
@@ -15,13 +15,13 @@ struct Rhythm {
     period_ns: u64,
     jitter_ns: u64,
     lost_after_ns: u64,
-    /// When a call did last what it was for, by key; empty where nobody asks who is lost.
+    /// The time of each key's last successful call. Empty if lost keys are not tracked.
     heard: Vec<u64>,
 }
 
 #[derive(Default)]
 pub struct Beats {
-    /// When, for which rhythm and key.
+    /// Min-heap of (due time, index in `rhythms`, key).
     due: BinaryHeap<Reverse<(u64, u32, u32)>>,
     rhythms: Vec<Rhythm>,
 }
@@ -39,7 +39,7 @@ fn up_to(most: u64, choice: &mut Choice) -> u64 {
 }
 
 impl Beats {
-    /// The first calls are spread over one period.
+    /// Creates the schedule. The first calls are spread randomly over one period from `begun`.
     pub fn new(operations: &[Operation], begun: u64, choice: &mut Choice) -> Self {
         let (mut due, mut rhythms) = (Vec::new(), Vec::new());
         for (number, operation) in operations.iter().enumerate() {
@@ -68,7 +68,7 @@ impl Beats {
         self.due.peek().map(|Reverse((at, _, _))| *at)
     }
 
-    /// The operation and the key that are due next; the key's beat after this one counts from now.
+    /// Returns the operation and the key that are due next, and schedules that key's following call relative to `now`.
     pub fn take(&mut self, now: u64, choice: &mut Choice) -> (usize, u64) {
         let mut first = self.due.peek_mut().expect("something is due");
         let Reverse((at, number, key)) = &mut *first;
@@ -77,13 +77,14 @@ impl Beats {
         (rhythm.operation as usize, u64::from(*key))
     }
 
-    /// How many calls are due before a time.
+    /// Returns the number of calls that are due before `end`.
     pub fn due_before(&self, end: u64) -> u64 {
         let before = self.due.iter().filter(|Reverse((at, _, _))| *at < end);
         before.count() as u64
     }
 
-    /// A key's call did what it was for; true when the key had been lost.
+    /// Records a successful call for `key`. Returns true if the key counted as lost, because its previous success was
+    /// longer than `lost_after_ns` ago.
     pub fn heard(&mut self, operation: usize, key: u64, now: u64) -> bool {
         let found = |one: &&mut Rhythm| one.operation as usize == operation;
         let Some(rhythm) = self.rhythms.iter_mut().find(found) else {
@@ -95,7 +96,7 @@ impl Beats {
         now.saturating_sub(std::mem::replace(last, now)) > rhythm.lost_after_ns
     }
 
-    /// How many keys are lost at a time, by operation.
+    /// Returns (operation, number of keys that count as lost at the time `end`) for each periodic operation.
     pub fn lost_by(&self, end: u64) -> impl Iterator<Item = (usize, u64)> + '_ {
         self.rhythms.iter().map(move |rhythm| {
             let lost = |last: &&u64| end.saturating_sub(**last) > rhythm.lost_after_ns;

@@ -1,8 +1,8 @@
-//! Which operation and which key come next, and how numbers are written into bodies.
+//! Chooses the next operation and key, and encodes numbers for request bodies.
 
 use super::plan::{Operation, Plan};
 
-/// Random choices: of operations, keys and values.
+/// The state for choosing operations, keys and values at random.
 pub struct Choice {
     pub state: u64,
     pub sequence: u64,
@@ -11,7 +11,7 @@ pub struct Choice {
 }
 
 impl Choice {
-    /// xorshift64*: uniform enough, and the same for the same seed.
+    /// Returns the next xorshift64* number. The sequence is sufficiently uniform, and reproducible for a given seed.
     pub fn random(&mut self) -> u64 {
         self.state ^= self.state >> 12;
         self.state ^= self.state << 25;
@@ -47,7 +47,8 @@ impl Choice {
     }
 }
 
-/// The digits of a key: a bijection of the numbers below 16^digits, spread out unless keys are wanted in order.
+/// Writes the hexadecimal digits of key `number` to `into`. The mapping is a bijection on the numbers below 16^digits.
+/// If `spread` is true, consecutive numbers are scattered over the key space.
 pub fn key_digits(number: u64, digits: usize, spread: bool, into: &mut [u8]) {
     let mut number = if spread {
         number.wrapping_mul(0x9E37_79B9_7F4A_7C15)
@@ -60,7 +61,7 @@ pub fn key_digits(number: u64, digits: usize, spread: bool, into: &mut [u8]) {
     }
 }
 
-/// A varint of ten bytes, whatever the number: decoders take the longer form.
+/// Writes `number` as a varint of exactly ten bytes. Protobuf decoders accept this padded form.
 pub fn long_varint(mut number: u64, into: &mut [u8]) {
     for byte in &mut into[..9] {
         *byte = (number as u8 & 0x7f) | 0x80;

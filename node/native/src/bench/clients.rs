@@ -1,4 +1,5 @@
-//! The clients of a load: what each has under way and remembers, and how that becomes the next body.
+//! The simulated clients of a load: their current calls, their captured values, and how those are patched into the next
+//! request.
 
 use super::choice::{key_digits, long_varint, Choice};
 use super::fields;
@@ -9,13 +10,13 @@ pub struct Client {
     pub link: usize,
     pub operation: usize,
     pub key: u64,
-    /// Where the key's number stands.
+    /// Index of the current key's captured number in `Clients::numbers`.
     pub slot: usize,
-    /// Nanoseconds since the run's origin.
+    /// The intended start time of the call, in nanoseconds since the run's origin.
     pub intended: u64,
     pub deadline: u64,
     pub stream_id: u32,
-    /// One that stays open for its calls; 0: there is none.
+    /// Id of the stream that stays open for this client's calls, or 0 if there is none.
     pub kept_stream: u32,
     pub busy: bool,
     pub answer: Vec<u8>,
@@ -23,12 +24,12 @@ pub struct Client {
     pub bytes: Vec<u8>,
 }
 
-/// An answer's buffer beyond this is freed after use.
+/// A response buffer with a larger capacity is freed after use.
 pub const KEPT_ANSWER_BYTES: usize = 64 << 10;
 
 pub struct Clients {
     pub all: Vec<Client>,
-    /// What is remembered for each key, one memory after the other.
+    /// The captured number of each key, with one block of keys per `Operation::memory`.
     pub numbers: Vec<u64>,
 }
 
@@ -88,8 +89,8 @@ impl Clients {
                 state.bytes = bytes;
             }
             Memory::KeyNumber => {
-                // Answers of calls to one key may come in any order; the newest number is the largest. None at all
-                // means that the key is not there.
+                // Responses for one key may arrive in any order, and the newest number is the largest. A missing number
+                // means that the key does not exist.
                 let number = fields::number(message, &capture.path);
                 let slot = &mut self.numbers[state.slot];
                 *slot = if number == 0 { 0 } else { number.max(*slot) };
@@ -97,12 +98,12 @@ impl Clients {
         }
     }
 
-    /// The operation that follows the one which this client has ended.
+    /// Returns the follow-up operation to the call that this client has just completed, if one applies.
     pub fn follower(&self, client: usize, plan: &Plan) -> Option<usize> {
         let state = &self.all[client];
         let (path, next) = plan.operations[state.operation].follow.as_ref()?;
         let message = state.answer.get(5..)?;
-        // Bytes of another length than the template's would be another request.
+        // Captured bytes whose length differs from the template's would produce a different request.
         let fits = plan.operations[*next].patches.iter().all(|patch| {
             !matches!(patch, Patch::ClientBytes { length, .. } if *length != state.bytes.len())
         });

@@ -1,9 +1,9 @@
-//! Reading single fields out of protobuf messages by the numbers on the way to them, without knowing the message.
+//! Reads individual fields from protobuf messages by their field numbers, without a schema.
 
-/// A way through nested messages: field numbers, outermost first.
+/// A path through nested messages: field numbers, outermost first.
 pub type Path = Vec<u32>;
 
-/// What a field holds.
+/// The value of a field.
 #[derive(Debug, PartialEq, Eq, Clone, Copy)]
 pub enum Value<'a> {
     Number(u64),
@@ -23,7 +23,7 @@ fn varint(bytes: &[u8], at: &mut usize) -> Option<u64> {
     None
 }
 
-/// Gives `found` every occurrence of the field at `path`; a damaged rest is left out.
+/// Calls `found` for every occurrence of the field at `path`. Stops and returns `None` at malformed data.
 pub fn visit<'a>(message: &'a [u8], path: &[u32], found: &mut impl FnMut(Value<'a>)) -> Option<()> {
     let (wanted, rest) = path.split_first()?;
     let mut at = 0;
@@ -58,14 +58,14 @@ pub fn visit<'a>(message: &'a [u8], path: &[u32], found: &mut impl FnMut(Value<'
     Some(())
 }
 
-/// The last occurrence of a field, as protobuf has it for fields that are not repeated.
+/// Returns the last occurrence of the field at `path`, which is protobuf's rule for non-repeated fields.
 pub fn last<'a>(message: &'a [u8], path: &[u32]) -> Option<Value<'a>> {
     let mut value = None;
     visit(message, path, &mut |found| value = Some(found));
     value
 }
 
-/// The number at `path`; 0 when there is none, as protobuf has it.
+/// Returns the number at `path`, or protobuf's default of 0 if the field is absent.
 pub fn number(message: &[u8], path: &[u32]) -> u64 {
     match last(message, path) {
         Some(Value::Number(number)) => number,
@@ -73,7 +73,7 @@ pub fn number(message: &[u8], path: &[u32]) -> u64 {
     }
 }
 
-/// The bytes at `path`.
+/// Returns the bytes at `path`, or `None` if the field is absent.
 pub fn bytes<'a>(message: &'a [u8], path: &[u32]) -> Option<&'a [u8]> {
     match last(message, path) {
         Some(Value::Bytes(bytes)) => Some(bytes),

@@ -1,8 +1,9 @@
-//! Latencies in buckets that are a fixed fraction wide: bounded memory however long a load runs.
+//! A latency histogram whose buckets have a bounded relative width, so that its memory use is constant for any run
+//! length.
 //!
-//! Values are nanoseconds. Below [`SUB_BUCKETS`] each value has a bucket of its own; above, each power of two is cut into
-//! that many. A bucket is at most 1/128 of its values wide and is reported by its middle, so a percentile is at most 0.4%
-//! off. Count, sum, sum of squares, minimum and maximum are exact.
+//! Values are in nanoseconds. Below [`SUB_BUCKETS`], each value has its own bucket. Above that, each power of two is
+//! divided into that many buckets. A bucket's width is at most 1/128 of its values and its midpoint is reported, so a
+//! percentile is off by at most 0.4%. The count, sum, sum of squares, minimum and maximum are exact.
 
 const SUB_BITS: u32 = 7;
 const SUB_BUCKETS: u64 = 1 << SUB_BITS;
@@ -39,7 +40,7 @@ fn bucket_of(value: u64) -> usize {
     (((shift as u64) << SUB_BITS) + (value >> shift)) as usize
 }
 
-/// The smallest value of a bucket, and how many values it holds.
+/// Returns the lower bound and the width of a bucket.
 fn bounds_of(bucket: usize) -> (u64, u64) {
     let bucket = bucket as u64;
     if bucket < 2 * SUB_BUCKETS {
@@ -85,7 +86,7 @@ impl Histogram {
         }
     }
 
-    /// The value that `per_cent` of all values do not exceed (nearest rank); 0 when there is none.
+    /// Returns the `per_cent` percentile by the nearest-rank method, or 0 if the histogram is empty.
     pub fn percentile(&self, per_cent: f64) -> u64 {
         if self.count == 0 {
             return 0;
@@ -102,7 +103,7 @@ impl Histogram {
         self.max_ns
     }
 
-    /// The buckets that hold something: the smallest value, the number of values wide, the count.
+    /// Returns (lower bound, width, count) for each non-empty bucket.
     pub fn buckets(&self) -> impl Iterator<Item = (u64, u64, u64)> + '_ {
         self.counts
             .iter()

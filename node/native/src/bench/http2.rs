@@ -1,9 +1,12 @@
-//! The client half of HTTP/2 that a load generator needs, and no more.
+//! A minimal HTTP/2 client for the load generator.
 //!
-//! Framing is done by hand, so that a call costs its body and about twenty bytes to write and two frame headers to read:
-//! on a small machine the generator shares the processors with what it measures. Header blocks are decoded by nghttp2,
-//! except those that say nothing new: a block of indexed fields leaves the decoder's table as it is, so a response's
-//! first block is skipped, and trailers that were seen before mean what they meant then.
+//! This module does its own framing, so that a call costs only its body and about twenty bytes to write, and two frame
+//! headers to read. That matters on a small machine, where the generator shares the CPUs with the server that it
+//! measures.
+//!
+//! nghttp2 decodes header blocks, except those that carry nothing new. A block of only indexed fields does not change
+//! the decoder's table. Such a block is skipped at the start of a response, and repeated trailers of that kind reuse
+//! the status decoded earlier.
 
 use crate::transport::h2::hpack::Inflater;
 use crate::transport::sock::{Got, Sock};
@@ -29,17 +32,17 @@ const SETTING_INITIAL_WINDOW_SIZE: u16 = 4;
 const ERROR_CANCEL: u32 = 8;
 const DEFAULT_WINDOW_BYTES: u32 = 65_535;
 const WINDOW_MAX_BYTES: u32 = (1 << 31) - 1;
-/// Received bytes after which a window is given back.
+/// Number of received bytes after which a WINDOW_UPDATE is sent.
 const WINDOW_REFILL_BYTES: u32 = 1 << 20;
 const MAX_FRAME_BYTES: usize = 16_384;
 const MAX_BLOCK_BYTES: usize = 1 << 20;
-/// The least decoder table that holds what we put into it.
+/// Minimum size of the server's HPACK table that holds all entries this client inserts.
 const MIN_TABLE_BYTES: u32 = 2_048;
-/// A longer token is sent with each call as it is: it may have no room in the table.
+/// A longer token may not fit into the HPACK table, so it is sent as a literal with each call.
 const MAX_TABLE_TOKEN_BYTES: usize = 1_024;
-/// A connection reads at most this much before others get their turn.
+/// Maximum bytes read from one connection before other connections are served.
 const READ_BUDGET_BYTES: usize = 512 << 10;
-/// Stream ids end at 2^31; a connection that comes near is replaced.
+/// Stream ids end at 2^31. A connection that reaches this id is replaced.
 const LAST_STREAM_ID: u32 = (1 << 31) - 3;
 
 pub const CODE_OK: u32 = 0;
@@ -47,20 +50,20 @@ pub const CODE_UNKNOWN: u32 = 2;
 pub const CODE_INTERNAL: u32 = 13;
 pub const CODE_UNAVAILABLE: u32 = 14;
 
-/// How a call ended: a gRPC status.
+/// The gRPC status with which a call ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
     pub code: u32,
     pub message: String,
 }
 
-/// Who is told of what arrives.
+/// Receives the response data and the final status of each stream.
 pub trait Receiver {
     fn data(&mut self, stream_id: u32, chunk: &[u8]);
     fn ended(&mut self, stream_id: u32, status: Status);
 }
 
-/// What a call still has to send when a window is full.
+/// Request data that waits for flow-control window space.
 struct Held {
     stream_id: u32,
     bytes: Vec<u8>,
@@ -73,17 +76,18 @@ pub struct Connection {
     pub sock: Sock,
     secure: bool,
     authority: String,
-    /// Whose calls they are, for servers that ask.
+    /// The auth token to send with each call, for servers that require one.
     token: Option<String>,
     input: Vec<u8>,
     frame: Vec<u8>,
     next_stream_id: u32,
     inflater: Inflater,
-    /// A header block in parts: stream, END_STREAM, bytes.
+    /// An incomplete header block that awaits CONTINUATION frames: (stream id, END_STREAM flag, bytes).
     partial: Option<(u32, bool, Vec<u8>)>,
-    /// The last trailers of indexed fields only.
+    /// The last trailer block, if it had only indexed fields, and its decoded status.
     known: Option<(Vec<u8>, Status)>,
-    /// What we have put into the server's table, in order: each method's path, then the rest.
+    /// Each method's path, and its insertion number in the server's HPACK table once it has been inserted. `common_at`
+    /// and `common` locate the headers that all calls share.
     paths: Vec<(String, Option<usize>)>,
     inserted: usize,
     common_at: Option<usize>,
@@ -93,9 +97,9 @@ pub struct Connection {
     pub max_streams: usize,
     held: VecDeque<Held>,
     received: u32,
-    /// Streams that stay open, and what they received since their window was last given back.
+    /// The long-lived streams, each with the bytes received since its last WINDOW_UPDATE.
     long: HashMap<u32, u32>,
-    /// The server has spoken HTTP/2 to us.
+    /// The server has sent its SETTINGS frame.
     pub established: bool,
     going_away: bool,
 }
@@ -155,7 +159,7 @@ impl Connection {
         self.sock.send(&self.frame);
     }
 
-    /// The index under which the server finds the entry that we inserted as number `at`.
+    /// Returns the HPACK indexed-field byte for the table entry with the insertion number `at`.
     fn index(&self, at: usize) -> u8 {
         u8::try_from(0x80 | (61 + self.inserted - at)).expect("a table of a few entries")
     }
@@ -193,7 +197,7 @@ impl Connection {
             put_token(&mut block, long);
             return block;
         }
-        // An index counts from the newest entry, so it is known only now.
+        // HPACK indexes count from the newest entry, so they can be computed only after all insertions.
         let path_at = self.paths[method].1.expect("inserted above");
         if block[2] == 0 {
             block[2] = self.index(path_at);
@@ -207,7 +211,8 @@ impl Connection {
         block
     }
 
-    /// Whether new calls may be sent: the server has spoken, has not said goodbye, and stream ids have not run out.
+    /// Returns whether new calls may be sent: the connection is established, no GOAWAY has arrived, and stream ids
+    /// remain.
     pub fn takes_calls(&self) -> bool {
         self.established && !self.going_away && self.next_stream_id < LAST_STREAM_ID
     }
@@ -220,7 +225,7 @@ impl Connection {
         stream_id
     }
 
-    /// Queues a unary call; its stream id.
+    /// Queues a unary call, and returns its stream id.
     pub fn request(&mut self, method: usize, message: &[u8]) -> u32 {
         let stream_id = self.begin(method);
         let length = message.len() + 5;
@@ -240,7 +245,7 @@ impl Connection {
         stream_id
     }
 
-    /// Queues a call that stays open for more responses; its stream id.
+    /// Queues a streaming call that stays open after `messages`, and returns its stream id.
     pub fn open(&mut self, method: usize, messages: &[Vec<u8>]) -> u32 {
         let stream_id = self.begin(method);
         self.long.insert(stream_id, 0);
@@ -249,12 +254,12 @@ impl Connection {
         stream_id
     }
 
-    /// Queues another message of such a call.
+    /// Queues another message on an open streaming call.
     pub fn say(&mut self, stream_id: u32, message: &[u8]) {
         self.hold(stream_id, prefixed(message), false);
     }
 
-    /// Gives up on a call.
+    /// Cancels a call with RST_STREAM.
     pub fn reset(&mut self, stream_id: u32) {
         self.held.retain(|held| held.stream_id != stream_id);
         self.long.remove(&stream_id);
@@ -298,7 +303,7 @@ impl Connection {
         self.held = waiting;
     }
 
-    /// Reads what has arrived, within a budget; true when there may be more.
+    /// Reads the available data, up to the read budget. Returns true if more may be available.
     pub fn receive(&mut self, scratch: &mut [u8], to: &mut impl Receiver) -> io::Result<bool> {
         let mut taken = 0;
         while taken < READ_BUDGET_BYTES {
@@ -470,7 +475,7 @@ impl Connection {
         }
     }
 
-    /// A stream has ended: nothing more is sent on it.
+    /// Discards the state and unsent data of a stream that has ended.
     fn over(&mut self, stream_id: u32) {
         self.long.remove(&stream_id);
         if !self.held.is_empty() {
@@ -485,7 +490,7 @@ impl Connection {
         block: &[u8],
         to: &mut impl Receiver,
     ) -> io::Result<()> {
-        // One byte each, and all of them references: the table stays as it is.
+        // A block of only one-byte indexed fields does not change the decoder's table.
         let indexed = block.iter().all(|byte| (0x81..0xff).contains(byte));
         if indexed && !end_stream {
             return Ok(());
@@ -531,7 +536,7 @@ pub fn status(code: u32, message: &str) -> Status {
     }
 }
 
-/// A string's length (RFC 7541, section 5.1, with a prefix of seven bits; not Huffman-coded).
+/// Appends the length of a string that is not Huffman-coded, as an integer with a 7-bit prefix (RFC 7541, section 5.1).
 fn put_length(block: &mut Vec<u8>, length: usize) {
     if length < 127 {
         return block.push(length as u8);
@@ -545,7 +550,7 @@ fn put_length(block: &mut Vec<u8>, length: usize) {
     block.push(rest as u8);
 }
 
-/// A token that is kept in no table.
+/// Appends the `token` header, if there is one, as a never-indexed literal.
 fn put_token(block: &mut Vec<u8>, token: Option<String>) {
     if let Some(token) = token {
         block.extend_from_slice(b"\x10\x05token");
@@ -575,7 +580,7 @@ fn unpadded(flags: u8, payload: &[u8]) -> io::Result<&[u8]> {
     length.map(|length| &rest[..length]).ok_or_else(bad_frame)
 }
 
-/// gRPC writes a message's unusual bytes as %XX.
+/// Decodes the %XX escapes in a `grpc-message` value. Invalid escapes are left unchanged.
 fn percent_decoded(text: &str) -> String {
     let bytes = text.as_bytes();
     let mut decoded = Vec::with_capacity(bytes.len());

@@ -23,7 +23,7 @@ fn padding_is_taken_off_and_too_much_of_it_is_an_error() {
     assert!(unpadded(FLAG_PADDED, &[]).is_err());
 }
 
-/// A connection whose other side is held open, so that writes go nowhere.
+/// Returns a connection and a listener that keeps its other end open without reading.
 fn connection(authority: &str) -> (std::net::TcpListener, Connection) {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let tcp = mio::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
@@ -53,7 +53,7 @@ impl Receiver for Seen {
     }
 }
 
-/// Header blocks are checked with the decoder of the server's side.
+/// Checks the header blocks by decoding them as a server would.
 #[test]
 fn every_request_means_the_same_headers_whatever_came_before_it() {
     let authority = format!("{}:2379", "h".repeat(200));
@@ -103,11 +103,11 @@ fn trailers_end_a_call_with_their_status_however_the_bytes_are_cut() {
     bytes.extend(frame(FRAME_DATA, 0, 1, b"answer"));
     let end = FLAG_END_HEADERS | FLAG_END_STREAM;
     bytes.extend(frame(FRAME_HEADERS, end, 1, &literal("0")));
-    bytes.extend(frame(FRAME_HEADERS, end, 3, &[0xbe])); // the same by reference
+    bytes.extend(frame(FRAME_HEADERS, end, 3, &[0xbe])); // the same trailer, by index
     let block = literal("5");
     bytes.extend(frame(FRAME_HEADERS, FLAG_END_STREAM, 5, &block[..4]));
     bytes.extend(frame(FRAME_CONTINUATION, FLAG_END_HEADERS, 5, &block[4..]));
-    bytes.extend(frame(FRAME_HEADERS, end, 7, &[0xbe])); // now it means the newer one
+    bytes.extend(frame(FRAME_HEADERS, end, 7, &[0xbe])); // the index now refers to status 5
     bytes.extend(frame(FRAME_HEADERS, end, 9, &[0xbf]));
     for cut in 1..bytes.len() {
         let (_listener, mut connection) = connection("a:1");

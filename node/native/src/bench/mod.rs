@@ -1,10 +1,15 @@
-//! The load generator of `raftkv bench`: HTTP/2 clients in one thread, driven by a plan of templates.
+//! The load generator of `raftkv bench`: HTTP/2 clients in one thread, driven by a plan of request templates.
 //!
-//! It runs without the interpreter: Python makes a [`plan`], starts a thread, and looks at the [`stats`] from time to time.
-//! [`run`] is the thread's loop; [`http2`] one connection; [`clients`] what is under way, [`choice`] what comes next,
-//! [`beats`] what comes again and again,
-//! [`answers`] what becomes of what arrives; [`fields`] reads single fields of answers, [`histogram`] keeps latencies.
-//! Why it lives in the engine's crate: docs/decisions/0006-load-generator.md.
+//! The generator runs without the interpreter. Python builds a [`plan`], starts the thread, and reads the [`stats`]
+//! periodically.
+//!
+//! - [`run`] is the thread's event loop, and [`http2`] implements one connection.
+//! - [`clients`] tracks the calls in flight.
+//! - [`choice`] picks the next operation and key, and [`beats`] schedules periodic calls.
+//! - [`answers`] processes responses, and [`fields`] reads individual fields from them.
+//! - [`histogram`] records latencies.
+//!
+//! docs/decisions/0006-load-generator.md explains why the generator is in the engine's crate.
 
 use pyo3::prelude::*;
 
@@ -20,7 +25,7 @@ mod python;
 mod run;
 mod stats;
 
-/// Adds this room's classes to the extension module.
+/// Adds this module's classes to the extension module.
 pub fn register(m: &Bound<'_, PyModule>) -> PyResult<()> {
     python::register(m)
 }

@@ -1,36 +1,38 @@
-//! What a load is: calls with their bodies as templates, and long streams. The bench knows no message of any service:
-//! whoever makes the plan gives the bytes, says where in them keys, values and remembered numbers go, and by which field
-//! numbers an answer is to be read.
+//! The description of a load: calls with request templates, and long-lived streams.
+//!
+//! The generator has no knowledge of any service's messages. The plan supplies the request bytes and the offsets at
+//! which keys, values and captured numbers are inserted. It also supplies the field numbers to read from responses.
 
 use super::fields::Path;
 use crate::transport::tls::ClientTls;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-/// Something of fixed length that is written into a body before it is sent.
+/// A fixed-length value that is written into a request body at offset `at` before it is sent.
 #[derive(Clone, Copy, Debug)]
 pub enum Patch {
     /// The number of the call's key plus `offset`, in hexadecimal digits.
     Key { at: usize, offset: u64 },
     /// Random bytes.
     Random { at: usize, length: usize },
-    /// The run's mark and the intended time of the call, 8 bytes each: for events that come back.
+    /// The run's seed and the call's intended start time, 8 bytes each. They identify and time the events that echo the
+    /// value.
     Stamp { at: usize },
-    /// The number remembered for the key, as a varint of ten bytes.
+    /// The number captured for the key, as a ten-byte varint.
     KeyNumber { at: usize },
-    /// The number remembered by the client, as a varint of ten bytes.
+    /// The number captured for the client, as a ten-byte varint.
     ClientNumber { at: usize },
-    /// The bytes remembered by the client.
+    /// The bytes captured for the client.
     ClientBytes { at: usize, length: usize },
 }
 
-/// Eight bytes are remembered for each.
+/// Maximum number of keys with per-key state. Each key takes eight bytes.
 const MAX_REMEMBERED_KEYS: u64 = 10_000_000;
 pub const VARINT_BYTES: usize = 10;
 pub const STAMP_BYTES: usize = 16;
 
 impl Patch {
-    /// Where it goes: first byte and length.
+    /// Returns the offset and the length of the bytes that this patch overwrites.
     pub fn span(&self, digits: usize) -> (usize, usize) {
         match *self {
             Patch::Key { at, .. } => (at, digits),
@@ -41,11 +43,11 @@ impl Patch {
     }
 }
 
-/// Which answers a capture is taken from.
+/// The responses to which a capture applies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum When {
     Always,
-    /// The verdict's field is not zero.
+    /// Responses in which the operation's `verdict` field is non-zero.
     Hit,
     Miss,
 }
@@ -57,7 +59,7 @@ pub enum Memory {
     ClientBytes,
 }
 
-/// Something of an answer that is remembered.
+/// A response field whose value is saved for later requests.
 #[derive(Clone, Debug)]
 pub struct Capture {
     pub when: When,
@@ -65,41 +67,45 @@ pub struct Capture {
     pub path: Path,
 }
 
-/// A call that comes again and again for each of some keys, as heartbeats do.
+/// The schedule of a call that repeats periodically for each of a set of keys, like a heartbeat.
 #[derive(Clone, Copy, Debug)]
 pub struct Beat {
     pub period: Duration,
-    /// Each time up to so much later, at random.
+    /// Maximum random delay that is added to each period.
     pub jitter: Duration,
-    /// For the keys below this.
+    /// The call is made for each key number below this value.
     pub keys: u64,
-    /// A key for which none did what it was for within this time counts as lost.
+    /// A key counts as lost if it has no successful call for this long.
     pub lost_after: Option<Duration>,
 }
 
-/// A unary call, or a message on a stream that is answered by another one.
+/// A unary call, or one request and its response on a stream.
 #[derive(Clone, Debug)]
 pub struct Operation {
     pub method: usize,
-    /// Its share among the calls that begin something; 0: only follows others, or has a beat.
+    /// Relative frequency among the randomly chosen operations. 0 for an operation that is only a follow-up or has a
+    /// `beat`.
     pub weight: u64,
     pub beat: Option<Beat>,
-    /// Which number of a key it reads and writes: those of one memory share it.
+    /// Selects the per-key number that the operation reads and writes. Operations with the same value share that
+    /// number.
     pub memory: u64,
     pub body: Vec<u8>,
     pub patches: Vec<Patch>,
-    /// A field that is zero when the call succeeded but did not do what it was for.
+    /// A response field that is zero if the call returned OK but did not have its intended effect. Such a call is a
+    /// miss, and any other successful call is a hit.
     pub verdict: Option<Path>,
     pub captures: Vec<Capture>,
-    /// The operation that follows at once, on the same key, while the field is not zero.
+    /// A response field and an operation. If the field is non-zero, that operation runs next, immediately and on the
+    /// same key.
     pub follow: Option<(Path, usize)>,
-    /// Whether some of the calls go to keys that did not exist.
+    /// Whether some of the calls use new keys (see `Keys::fresh_per_mille`).
     pub creates: bool,
-    /// Events that each call that did what it was for brings, over all streams.
+    /// Number of events that each hit is expected to cause, summed over all streams.
     pub events: u64,
-    /// The key is the last one that this client used, not a new choice.
+    /// Whether to reuse the client's previous key instead of choosing one.
     pub same_key: bool,
-    /// A client sends all of them on one stream, which stays open; each is answered by one message.
+    /// Whether each client sends these requests on one long-lived stream. Each request gets one response message.
     pub on_stream: bool,
 }
 
@@ -118,31 +124,31 @@ impl Operation {
     }
 }
 
-/// A call that stays open.
+/// A long-lived streaming call that receives events.
 #[derive(Clone, Debug)]
 pub struct Stream {
     pub method: usize,
     pub messages: Vec<Vec<u8>>,
-    /// A field that is not zero in a message that says "ready", and how many of those are awaited.
+    /// A response field that is non-zero in a readiness message. The stream is ready after `ready_count` such messages.
     pub ready: Path,
     pub ready_count: u64,
-    /// A field that is not zero in a message that says "over".
+    /// A response field that is non-zero in a message that reports a cancellation.
     pub failed: Path,
-    /// Where stamps come back, once per event.
+    /// The response field that echoes a `Patch::Stamp`, once per event.
     pub stamp: Path,
 }
 
-/// Which keys calls go to.
+/// The key space of a load, and how keys are chosen from it.
 #[derive(Clone, Debug)]
 pub struct Keys {
-    /// Keys are the numbers below this.
+    /// Number of keys. Keys are numbered from 0.
     pub space: u64,
     pub digits: usize,
-    /// Keys are taken in the order of their numbers, not at random.
+    /// Whether keys are chosen in numerical order instead of at random.
     pub sequential: bool,
-    /// Keys sort as their numbers do; otherwise they are spread out.
+    /// Whether keys sort in the order of their numbers. Otherwise they are scattered.
     pub ordered: bool,
-    /// Out of 1,000 calls of operations that create, so many go to a new key.
+    /// Number of calls per 1,000 that use a new key, for operations with `creates` set.
     pub fresh_per_mille: u64,
 }
 
@@ -152,7 +158,7 @@ pub struct Endpoint {
     pub tls: Option<ClientTls>,
 }
 
-/// A number that is remembered for a key from the start.
+/// The initial value of a key's captured number.
 #[derive(Clone, Copy, Debug)]
 pub struct Remembered {
     pub memory: u64,
@@ -167,7 +173,8 @@ pub struct Plan {
     pub clients: usize,
     pub total: Option<u64>,
     pub duration: Option<Duration>,
-    /// Calls per second of an open loop; None: each client sends its next call when the last has ended.
+    /// Calls per second, for an open loop. If `None`, each client sends its next call when the previous one has
+    /// completed.
     pub rate: Option<f64>,
     pub call_timeout: Duration,
     pub dial_timeout: Duration,
@@ -177,13 +184,13 @@ pub struct Plan {
     pub methods: Vec<String>,
     pub operations: Vec<Operation>,
     pub streams: Vec<Stream>,
-    /// What is remembered for keys from the start.
+    /// Initial values of the per-key numbers.
     pub remembered: Vec<Remembered>,
     pub seed: u64,
 }
 
 impl Plan {
-    /// The method's number; it is added when it is new.
+    /// Returns the index of the method `path`, and adds the method if it is new.
     pub fn method(&mut self, path: &str) -> usize {
         if let Some(at) = self.methods.iter().position(|known| known == path) {
             return at;
@@ -192,23 +199,23 @@ impl Plan {
         self.methods.len() - 1
     }
 
-    /// Whether calls come by the beat; then none are chosen by weight.
+    /// Returns whether any operation is periodic. In that case, no operations are chosen by weight.
     pub fn has_beats(&self) -> bool {
         self.operations.iter().any(|one| one.beat.is_some())
     }
 
-    /// How many numbers each key has.
+    /// Returns how many captured numbers each key has.
     pub fn memories(&self) -> u64 {
         let used = self.operations.iter().map(|one| one.memory + 1);
         used.max().unwrap_or(1)
     }
 
-    /// Where a key's number stands.
+    /// Returns the index of the captured number `memory` of `key` in `Clients::numbers`.
     pub fn slot(&self, memory: u64, key: u64) -> usize {
         (memory * self.keys.space + key) as usize
     }
 
-    /// What is wrong with the plan, if anything.
+    /// Validates the plan. Returns a description of the first problem, or `None` if the plan is valid.
     pub fn problem(&self) -> Option<String> {
         if self.endpoints.is_empty() || self.connections == 0 || self.clients == 0 {
             return Some("a load needs an endpoint, a connection and a client".into());

@@ -1,4 +1,4 @@
-//! The seam: a load as Python sees it. Described in `_engine.pyi`.
+//! Python bindings for the load generator. `_engine.pyi` documents them.
 
 use super::histogram::Histogram as Counts;
 use super::plan::{
@@ -15,7 +15,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// Latencies in nanoseconds; see the type stub.
+/// A histogram of latencies in nanoseconds. `_engine.pyi` documents its methods.
 #[pyclass(module = "raftkv_node._engine")]
 #[derive(Clone, Default)]
 struct Histogram {
@@ -77,7 +77,7 @@ impl Histogram {
     }
 }
 
-/// What an operation has done so far; see the type stub.
+/// The statistics of one operation so far. `_engine.pyi` documents the fields.
 #[pyclass(frozen, get_all, module = "raftkv_node._engine")]
 struct OperationSnapshot {
     missed: u64,
@@ -88,7 +88,7 @@ struct OperationSnapshot {
     lately: Py<Histogram>,
 }
 
-/// What a load has measured so far; see the type stub.
+/// The statistics of a load so far. `_engine.pyi` documents the fields.
 #[pyclass(frozen, get_all, module = "raftkv_node._engine")]
 struct LoadSnapshot {
     phase: &'static str,
@@ -115,7 +115,8 @@ enum State {
     },
 }
 
-/// A load: planned, then running, then read out; see the type stub.
+/// A benchmark load, which is first configured, then started, then queried for statistics. `_engine.pyi` documents its
+/// methods.
 #[pyclass(frozen, module = "raftkv_node._engine")]
 struct Load {
     state: Mutex<State>,
@@ -178,7 +179,7 @@ impl Load {
 #[pymethods]
 impl Load {
     #[new]
-    #[allow(clippy::too_many_arguments)] // named ones, in Python
+    #[allow(clippy::too_many_arguments)] // keyword arguments in Python
     #[pyo3(signature = (endpoints, *, connections, clients, key_space, key_digits, total=None, duration=None, rate=None,
         tls=None, call_timeout=10.0, dial_timeout=10.0, drain_timeout=10.0, sequential=false, ordered=false,
         fresh_per_mille=0, seed=1, token=None))]
@@ -373,7 +374,7 @@ impl Load {
         Ok(())
     }
 
-    /// Ends the load at once, whatever is under way.
+    /// Stops the load immediately, without waiting for calls in flight.
     fn stop(&self) -> PyResult<()> {
         self.shared.stop.store(true, Ordering::Release);
         if let State::Running { waker, .. } = &*self.state() {
@@ -382,7 +383,7 @@ impl Load {
         Ok(())
     }
 
-    /// Waits for the end; False when it has not come in time.
+    /// Waits up to `timeout` seconds for the load to end. Returns False on timeout.
     fn wait(&self, py: Python<'_>, timeout: f64) -> PyResult<bool> {
         let timeout = seconds(timeout, "timeout")?;
         let ended = py.detach(|| self.shared.wait(timeout));

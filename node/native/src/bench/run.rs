@@ -1,8 +1,9 @@
-//! The loop that drives a load: one thread, all connections.
+//! The event loop that drives a load, with all connections on one thread.
 //!
-//! *Closed loop*: each client sends its next call when the last has ended. *Open loop* (a rate): call n is due at n / rate,
-//! whatever became of those before; a free client sends it, and its latency counts from when it was due, so that a server
-//! that stalls is charged for the calls that it kept waiting (no coordinated omission).
+//! In a *closed loop*, each client sends its next call when the previous one has completed. In an *open loop*, which
+//! has a fixed rate, call n is due at n / rate regardless of earlier calls, and any idle client sends it. Its latency
+//! is measured from the due time, so a stall of the server counts against the calls that it delayed. This avoids
+//! coordinated omission.
 
 use super::answers::{Answers, Owner, Owners, StreamState};
 use super::beats::Beats;
@@ -30,13 +31,13 @@ use std::time::{Duration, Instant};
 
 pub const WAKE: Token = Token(usize::MAX - 1);
 const TIMER: Token = Token(usize::MAX - 2);
-/// How often timeouts and lost connections are looked at.
+/// Interval between checks for call timeouts and lost connections.
 const TICK: Duration = Duration::from_millis(50);
 const RECONNECT_FIRST: Duration = Duration::from_millis(50);
 const RECONNECT_MOST: Duration = Duration::from_secs(1);
 const CODE_DEADLINE_EXCEEDED: u32 = 4;
 
-/// A connection, or the place of one that is down.
+/// A connection slot. `connection` is `None` while the connection is down.
 struct Link {
     connection: Option<Connection>,
     owners: Owners,
@@ -62,7 +63,7 @@ struct Load {
     beats: Beats,
     message: Vec<u8>,
     origin: Instant,
-    /// When the first call was due.
+    /// The time at which the first call was due, in nanoseconds since `origin`.
     begun: u64,
     started: u64,
     in_flight: u64,
@@ -72,8 +73,8 @@ struct Load {
     drain_until: Option<Instant>,
 }
 
-/// Runs a load to its end. What was measured stands in the shared statistics, also after an error. Events of [`WAKE`] on
-/// `poll` make the loop look whether it is to stop.
+/// Runs a load to completion. The results are in the shared statistics, even after an error. A [`WAKE`] event on `poll`
+/// makes the loop check its stop flag.
 pub fn run(plan: Plan, shared: Arc<Shared>, poll: Poll) {
     let mut end = End::new(shared.clone());
     let outcome = Load::new(plan, shared, poll).and_then(|mut load| load.drive());
@@ -217,7 +218,7 @@ impl Load {
         }
     }
 
-    /// Moves the run on: begins it, sends what is due, ends it. True: it is over.
+    /// Advances the run through its phases, and sends the calls that are due. Returns true when the run is complete.
     fn advance(&mut self, stats: &mut Stats) -> io::Result<bool> {
         if stats.phase == Phase::Connecting {
             let ready = self.streams.iter().zip(&self.plan.streams);
@@ -268,7 +269,8 @@ impl Load {
         Ok(over)
     }
 
-    /// How many calls there are to be: known from the start, except in a closed loop with a time limit.
+    /// Returns the planned number of calls. Returns `None` if it is not known in advance, as in a closed loop with only
+    /// a time limit.
     fn calls_wanted(&self) -> Option<u64> {
         let due = match (self.plan.rate, self.plan.duration) {
             (Some(rate), Some(duration)) => Some((rate * duration.as_secs_f64()) as u64),
@@ -277,14 +279,16 @@ impl Load {
         [due, self.plan.total].into_iter().flatten().min()
     }
 
-    /// When the last call may be due, if the time is limited.
+    /// Returns the time after which no more calls become due, or `None` if the run has no time limit.
     fn end(&self) -> Option<u64> {
         let duration = self.plan.duration?;
         Some(self.begun + duration.as_nanos() as u64)
     }
 
-    /// Whether no further call is to be sent. Calls of an open loop that were due in time are sent after it, too, or a stall
-    /// at the end would go unseen; but not without end.
+    /// Returns whether no further calls will be sent.
+    ///
+    /// In an open loop, calls that were due before the time limit are still sent after it, for at most `call_timeout`.
+    /// Otherwise a stall at the end of the run would go unnoticed.
     fn all_started(&self) -> bool {
         let grace = if self.plan.rate.is_some() || self.plan.has_beats() {
             self.plan.call_timeout
@@ -304,7 +308,7 @@ impl Load {
                 .is_some_and(|wanted| self.started >= wanted)
     }
 
-    /// When call number `n` of an open loop is due.
+    /// Returns the time at which call number `n` of an open loop is due.
     fn due(&self, n: u64, rate: f64) -> u64 {
         self.begun + (n as f64 * 1e9 / rate) as u64
     }
@@ -326,7 +330,7 @@ impl Load {
                 return;
             };
             if !self.has_room(client) {
-                continue; // parked
+                continue; // `has_room` has parked the client
             }
             let operation = self.choice.operation(&self.plan.operations);
             if !self.plan.operations[operation].same_key {
@@ -338,7 +342,7 @@ impl Load {
         }
     }
 
-    /// Sends the calls whose beat has come; their latencies count from then.
+    /// Sends the periodic calls that are due. Their latency is measured from the due time.
     fn dispatch_beats(&mut self, stats: &mut Stats) {
         while !self.idle.is_empty() && !self.all_started() {
             let now = self.now();
@@ -352,7 +356,7 @@ impl Load {
                 return;
             };
             if !self.has_room(client) {
-                continue; // parked
+                continue; // `has_room` has parked the client
             }
             let (operation, key) = self.beats.take(now, &mut self.choice);
             self.clients.all[client].key = key;
@@ -360,7 +364,7 @@ impl Load {
         }
     }
 
-    /// Starts a client's call that follows no other.
+    /// Starts a client's call that is not a follow-up to another call.
     fn begin(&mut self, client: usize, operation: usize, intended: u64, stats: &mut Stats) {
         let state = &mut self.clients.all[client];
         let memory = self.plan.operations[operation].memory;
@@ -369,7 +373,7 @@ impl Load {
         self.start(client, operation, intended, stats);
     }
 
-    /// Wakes the loop when the next call is due: mio's own timeout counts in milliseconds.
+    /// Arms the timerfd to wake the loop after `after_ns`. mio's own timeout has only millisecond resolution.
     fn arm(&self, after_ns: u64) {
         let value = Timespec {
             tv_sec: (after_ns / 1_000_000_000) as i64,
@@ -385,7 +389,8 @@ impl Load {
         let _ = timerfd_settime(&self.timer, TimerfdTimerFlags::empty(), &once);
     }
 
-    /// Whether the client's connection takes another call; if not, the client waits with it.
+    /// Returns whether the client's connection can take another call. If it cannot, parks the client on that
+    /// connection.
     fn has_room(&mut self, client: usize) -> bool {
         let has_stream = self.clients.all[client].kept_stream != 0;
         let link = &mut self.links[self.clients.all[client].link];
@@ -463,7 +468,7 @@ impl Load {
         }
     }
 
-    /// Takes what has arrived on a connection; true when there may be more.
+    /// Reads and processes the available data of connection `at`. Returns true if more may be available.
     fn receive(&mut self, at: usize, scratch: &mut [u8], stats: &mut Stats) -> bool {
         let (now, events_before) = (self.now(), self.events);
         let link = &mut self.links[at];
@@ -504,7 +509,8 @@ impl Load {
         }
     }
 
-    /// Gives the clients whose calls have ended their next ones.
+    /// Starts the next calls for the clients whose calls have completed. Closes connection `at` if it is idle and takes
+    /// no new calls.
     fn after_answers(&mut self, at: usize, stats: &mut Stats) {
         for client in std::mem::take(&mut self.ended) {
             self.in_flight -= 1;
@@ -553,7 +559,7 @@ impl Load {
         self.idle.extend(link.parked.drain(..));
     }
 
-    /// Closes a connection: its calls have failed, and another one will be tried.
+    /// Closes connection `at`, records its calls as failed, and schedules a reconnect.
     fn lose(&mut self, at: usize, error: Option<&io::Error>, stats: &mut Stats) {
         let link = &mut self.links[at];
         let Some(mut connection) = link.connection.take() else {
@@ -595,7 +601,8 @@ impl Load {
         }
     }
 
-    /// Connects what is not connected, gives up on calls that take too long.
+    /// Reconnects closed connections and cancels calls that have timed out. Returns an error if the load has been
+    /// unable to run for longer than `dial_timeout`.
     fn tick(&mut self, stats: &mut Stats) -> io::Result<()> {
         let now = Instant::now();
         for at in 0..self.links.len() {

@@ -1,4 +1,4 @@
-//! What a load has measured so far: written by its thread, read by whoever asks.
+//! The statistics of a load. The load's thread writes them, and any thread may read them.
 
 use super::histogram::Histogram;
 use super::http2::Status;
@@ -7,10 +7,10 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-/// Kinds of errors that are told apart; further ones are counted under the last.
+/// Maximum number of distinct errors that are tracked. Further errors are counted under the message "(other messages)".
 const MAX_ERROR_KINDS: usize = 64;
 
-/// A measurement over the whole run, and since somebody last asked.
+/// A pair of histograms: one for the whole run, and one for the interval since a reader last reset it.
 #[derive(Clone, Default)]
 pub struct Measured {
     pub whole: Histogram,
@@ -28,12 +28,12 @@ impl Measured {
 pub struct OperationStats {
     /// Latencies of the calls that succeeded.
     pub latency: Measured,
-    /// Those of them that did not do what they were for.
+    /// Number of calls that returned OK but did not have their intended effect.
     pub missed: u64,
-    /// How often a key was lost: no call with a beat did what it was for in time.
+    /// Number of times that a key was lost, meaning that it had no successful periodic call within `lost_after`.
     pub lost: u64,
     pub failed: u64,
-    /// Of all answers, with their five bytes of gRPC's in front.
+    /// Total size of all responses, including their five-byte gRPC prefixes.
     pub answer_bytes: u64,
 }
 
@@ -51,20 +51,21 @@ pub struct Stats {
     pub phase: Phase,
     pub operations: Vec<OperationStats>,
     pub events: Measured,
-    /// By operation (the number of operations: a stream), code and message; how often.
+    /// Error counts by (operation index, status code, message). An index equal to the number of operations denotes a
+    /// stream or connection error.
     pub errors: BTreeMap<(usize, u32, String), u64>,
     pub started: u64,
-    /// Calls of an open loop that were due and could not be sent before the run was given up.
+    /// Number of open-loop calls that were due but could not be sent before the run ended.
     pub unsent: u64,
     pub in_flight: u64,
     pub connected: u64,
     pub ready_streams: u64,
-    /// From the first call to the last answer, or to now.
+    /// Time from the first call to the last response, or to now while the load is running.
     pub elapsed_ns: u64,
-    /// From the first call to the last event.
+    /// Time from the first call to the last event.
     pub events_elapsed_ns: u64,
     pub events_expected: u64,
-    /// Why the run could not go on.
+    /// The reason that the run was aborted, if it was.
     pub failure: Option<String>,
 }
 
@@ -81,7 +82,7 @@ impl Stats {
     }
 }
 
-/// What a load's thread shares with whoever started it.
+/// The state that a load's thread shares with the thread that started it.
 #[derive(Default)]
 pub struct Shared {
     pub stats: Mutex<Stats>,
@@ -94,7 +95,7 @@ impl Shared {
         self.stats.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Waits for the end of the load; false when it has not come in time.
+    /// Waits up to `timeout` for the load to end. Returns false on timeout.
     pub fn wait(&self, timeout: Duration) -> bool {
         let running = |stats: &mut Stats| stats.phase != Phase::Ended;
         let waited = self.ended.wait_timeout_while(self.lock(), timeout, running);
@@ -103,7 +104,7 @@ impl Shared {
     }
 }
 
-/// Says that the load is over, whichever way its thread ends.
+/// A guard that marks the load as ended when dropped, so that this also happens if its thread panics.
 pub struct End {
     shared: Arc<Shared>,
     pub failure: Option<String>,

@@ -1,5 +1,7 @@
-//! The reader as a fuzz target: any bytes in, no panic, an end, and keys in order. Run by `make fuzz` (tests/fuzz), and
-//! over the seeds by the crate's tests.
+//! Fuzz target for the Bolt reader.
+//!
+//! For arbitrary bytes, the reader must not panic, must terminate, and must return keys in order. `make fuzz` runs the
+//! target (see tests/fuzz). The crate's tests replay its seeds.
 
 use std::io;
 
@@ -18,7 +20,7 @@ impl Source for &[u8] {
     }
 }
 
-/// The file as it is, and with the checksum of its first header made right.
+/// Reads `data` as a Bolt file twice: unchanged, and with the checksum of its first meta page corrected.
 pub fn bolt(data: &[u8]) {
     read_all(data);
     let mut fixed = data.to_vec();

@@ -1,16 +1,18 @@
-//! Bolt files: one B+ tree of named buckets in a single file, as Go programs keep their data.
+//! Reads and writes Bolt files, the single-file B+ tree format of Go's Bolt database.
 //!
-//! Theory of operation. A file is pages of one size. Two of them are headers ([`page::Meta`]), the one with the later
-//! transaction and a right checksum counts. It names the page where the tree of buckets begins; each bucket is a tree
-//! again. A page that needs more room than one goes on in those behind it.
+//! Theory of operation. A file consists of pages of equal size. Two of them are meta pages ([`page::Meta`]). Of those
+//! with a valid checksum, the one with the later transaction is current. It points to the root page of the tree of
+//! named buckets, and each bucket is a tree itself. A page whose contents do not fit continues in the overflow pages
+//! that follow it.
 //!
-//! [`writer`] makes such a file in one go from items in order: leaves are written as they fill up, and each level above
-//! keeps only the page that it is filling. So memory does not grow with the file. [`reader`] takes no byte for granted:
-//! a file may be cut, damaged or made up, and gives an error then. Every page number, count and length is checked, and
-//! no scan visits more pages than there are. It reads with `read()`, never through a mapping, since a file that shrinks
-//! meanwhile is an error then and not a signal.
+//! [`writer`] creates a file in one pass from sorted items. It writes leaves as they fill up, and keeps only the page
+//! being filled for each higher level. Memory use therefore does not grow with the file.
 //!
-//! Nothing here knows what keys and values mean.
+//! [`reader`] treats the file as untrusted, and returns an error for one that is truncated, damaged or crafted. It
+//! checks every page number, count and length, and no scan visits more pages than the file has. It uses `read()` and
+//! never a mapping, so that a file that shrinks during the read causes an error instead of a signal.
+//!
+//! Keys and values are opaque to this module.
 
 use pyo3::prelude::*;
 
@@ -21,7 +23,7 @@ mod python;
 mod reader;
 mod writer;
 
-/// Adds this room's classes to the extension module.
+/// Adds this module's classes to the extension module.
 pub fn register(m: &Bound<'_, PyModule>) -> PyResult<()> {
     m.add("BoltError", m.py().get_type::<python::BoltError>())?;
     m.add_class::<python::BoltReader>()?;

@@ -1,13 +1,13 @@
-//! What lies where in a page. Numbers are little-endian.
+//! The layout of Bolt pages. Numbers are little-endian.
 
 pub const HEADER_BYTES: usize = 16;
-/// Of an element in the table behind the header; its key and value lie behind the table.
+/// Size of one element in the table that follows the page header. The keys and values follow the table.
 pub const ELEMENT_BYTES: usize = 16;
 pub const BRANCH: u16 = 1;
 pub const LEAF: u16 = 2;
 pub const META: u16 = 4;
 pub const FREELIST: u16 = 16;
-/// Flag of a leaf's element whose value is a [`Root`].
+/// Flag on a leaf element whose value is a bucket's [`Root`].
 pub const BUCKET: u32 = 1;
 pub const MAX_KEY_BYTES: usize = 32768;
 pub const MAX_VALUE_BYTES: usize = (1 << 31) - 2;
@@ -27,13 +27,13 @@ fn u64_at(bytes: &[u8], at: usize) -> Option<u64> {
     Some(u64::from_le_bytes(found.try_into().ok()?))
 }
 
-/// The first bytes of a page.
+/// The header at the start of every page.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Header {
     pub id: u64,
     pub kind: u16,
     pub count: u16,
-    /// How many pages behind this one belong to it.
+    /// Number of overflow pages that follow this page and belong to it.
     pub overflow: u32,
 }
 
@@ -58,7 +58,7 @@ impl Header {
     }
 }
 
-/// One entry of a page: of a branch the first key and the page below, of a leaf key and value.
+/// One entry of a page. A branch entry holds a child page and its first key. A leaf entry holds a key and a value.
 #[derive(Debug)]
 pub struct Element<'a> {
     pub key: &'a [u8],
@@ -67,7 +67,7 @@ pub struct Element<'a> {
     pub is_bucket: bool,
 }
 
-/// The entry `index` of a page with these bytes; `None` when it does not lie within them.
+/// Decodes entry `index` of the page in `bytes`. Returns `None` if the entry extends beyond `bytes`.
 pub fn element(bytes: &[u8], kind: u16, index: usize) -> Option<Element<'_>> {
     let at = HEADER_BYTES + index * ELEMENT_BYTES;
     let (flags, position, key_bytes, value_bytes, child) = if kind == BRANCH {
@@ -94,10 +94,10 @@ pub fn element(bytes: &[u8], kind: u16, index: usize) -> Option<Element<'_>> {
     })
 }
 
-/// Where a tree begins, as a bucket's value tells it.
+/// The root of a bucket's tree, as stored in the bucket's value.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct Root {
-    /// 0: the only page stands in the value itself, behind this.
+    /// Number of the root page. 0 means an inline bucket, whose only page follows this structure in the value.
     pub page: u64,
     pub sequence: u64,
 }
@@ -120,24 +120,24 @@ impl Root {
     }
 }
 
-/// The header of the file, behind that of its page.
+/// The contents of a meta page, which serves as the file header. They follow the page header.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Meta {
     pub page_bytes: u32,
     pub root: Root,
     pub freelist: u64,
-    /// So many pages are in use, free ones between them included.
+    /// Number of pages in use, including free pages between them.
     pub pages: u64,
     pub transaction: u64,
 }
 
-/// What stands where a header should.
+/// The result of looking for a meta page at a position in the file.
 #[derive(Debug, PartialEq)]
 pub enum Found {
     Whole(Meta),
-    /// Of another version of the format.
+    /// A meta page of another format version.
     Version(u32),
-    /// It begins as one, but its checksum is wrong.
+    /// The magic number matches, but the page is incomplete or its checksum is wrong.
     Damaged,
     Nothing,
 }
@@ -157,7 +157,7 @@ impl Meta {
         bytes
     }
 
-    /// The header in a page that begins with these bytes.
+    /// Parses the start of `page` as a meta page.
     pub fn find(page: &[u8]) -> Found {
         let bytes = page.get(HEADER_BYTES..).unwrap_or_default();
         if u32_at(bytes, 0) != Some(MAGIC) {
@@ -170,7 +170,8 @@ impl Meta {
         }
     }
 
-    /// Makes the checksum of a file's first header right, so that a fuzzer gets behind it; whether there is room for one.
+    /// Corrects the checksum of the file's first meta page, so that a fuzzer gets past that check. Returns false if the
+    /// file is too short to hold a meta page.
     #[cfg(any(fuzzing, test))]
     pub fn repair(file: &mut [u8]) -> bool {
         let Some(bytes) = file.get_mut(HEADER_BYTES..HEADER_BYTES + META_BYTES) else {
@@ -195,7 +196,7 @@ impl Meta {
     }
 }
 
-/// FNV-1a with 64 bits.
+/// Returns the 64-bit FNV-1a hash of `bytes`.
 fn checksum(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, |sum, byte| {
         (sum ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)

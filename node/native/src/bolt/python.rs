@@ -1,4 +1,4 @@
-//! Both ways for Python: items cross in batches, and the interpreter's lock is given up meanwhile.
+//! Python bindings for the Bolt reader and writer. Items are passed in batches, and the GIL is released during I/O.
 
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::OpenOptionsExt;
@@ -90,7 +90,7 @@ impl BoltWriter {
     }
 }
 
-/// What was asked for wrongly is a ValueError, and no error of the file.
+/// Converts a writer error to a Python exception. Invalid input becomes `ValueError`, because it is not an I/O error.
 fn told(error: std::io::Error) -> PyErr {
     if error.kind() == std::io::ErrorKind::InvalidInput {
         PyValueError::new_err(error.to_string())

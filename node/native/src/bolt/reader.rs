@@ -1,4 +1,4 @@
-//! An existing file, of which nothing is taken for granted.
+//! Reads an existing Bolt file, and treats its contents as untrusted.
 
 use std::fmt;
 use std::fs::File;
@@ -9,25 +9,25 @@ use super::page::{
     element, Element, Found, Header, Meta, Root, BRANCH, HEADER_BYTES, LEAF, ROOT_BYTES,
 };
 
-/// Deeper than any tree of files that fit on a disk.
+/// Maximum tree depth. No valid file that fits on a disk has a deeper tree.
 const MAX_DEPTH: usize = 32;
-/// With all that belongs to it: far more than a value may have.
+/// Maximum size of a page including its overflow pages. This is far more than a stored value may have.
 const MAX_PAGE_BYTES: u64 = 1 << 30;
 const SMALLEST_PAGE_BYTES: u64 = 1024;
 const LARGEST_PAGE_BYTES: u64 = 1 << 20;
 const META_END: usize = 80;
 
-/// Why a file cannot be read.
+/// The reason that a file cannot be read.
 #[derive(Debug)]
 pub enum Fault {
     Io(io::Error),
-    /// It is no such file.
+    /// The file is not a Bolt file, or has an unsupported bucket structure.
     Foreign(String),
-    /// A later version of the format.
+    /// The file uses a later version of the format.
     Newer(String),
-    /// It is shorter than it says.
+    /// The file is shorter than its meta page declares.
     Truncated(String),
-    /// It contradicts itself.
+    /// The file is internally inconsistent.
     Damaged(String),
 }
 
@@ -53,7 +53,7 @@ fn damaged<T>(text: impl Into<String>) -> Result<T, Fault> {
     Err(Fault::Damaged(text.into()))
 }
 
-/// Bytes that can be read anywhere.
+/// A source of bytes that supports reads at any offset.
 pub trait Source {
     fn read_at(&self, bytes: &mut [u8], at: u64) -> io::Result<()>;
 }
@@ -64,7 +64,7 @@ impl Source for File {
     }
 }
 
-/// A page with all that belongs to it; it lies in the file, or in a bucket's value.
+/// A page with its overflow pages, read from the file or from the value of an inline bucket.
 struct Page {
     header: Header,
     bytes: Vec<u8>,
@@ -93,7 +93,7 @@ impl Page {
         )
     }
 
-    /// The first entry that may lead to a key from `start` on.
+    /// Returns the index of the first entry that may lead to a key greater than or equal to `start`.
     fn seek(&self, start: &[u8]) -> Result<usize, Fault> {
         let (mut low, mut high) = (0, usize::from(self.header.count));
         while low < high {
@@ -104,7 +104,7 @@ impl Page {
                 high = middle;
             }
         }
-        // The page before the first key that is not smaller may end with greater ones.
+        // In a branch, the preceding child starts below `start` but may also hold keys from `start` upwards.
         let before = self.header.kind == BRANCH && low > 0;
         Ok(if before { low - 1 } else { low })
     }
@@ -112,7 +112,7 @@ impl Page {
 
 pub type Item = (Vec<u8>, Vec<u8>);
 
-/// What a scan found: buckets are told apart from plain items.
+/// An entry found by a scan: either a bucket or a plain key-value item.
 struct Entry {
     key: Vec<u8>,
     value: Vec<u8>,
@@ -125,7 +125,7 @@ pub struct Reader<S> {
 }
 
 impl<S: Source> Reader<S> {
-    /// A file of `length` bytes (what follows is somebody else's).
+    /// Opens the Bolt file in the first `length` bytes of `source`. Any bytes after those are ignored.
     pub fn open(source: S, length: u64) -> Result<Self, Fault> {
         let meta = newest_meta(&source, length)?;
         let page_bytes = u64::from(meta.page_bytes);
@@ -143,7 +143,7 @@ impl<S: Source> Reader<S> {
         Ok(Reader { source, meta })
     }
 
-    /// The bytes that its pages take; there may be unused ones behind them.
+    /// Returns the size in bytes of the pages in use. The file may have unused bytes after them.
     pub fn used_bytes(&self) -> u64 {
         self.meta.pages * u64::from(self.meta.page_bytes)
     }
@@ -153,8 +153,9 @@ impl<S: Source> Reader<S> {
         Ok(found.into_iter().map(|entry| entry.key).collect())
     }
 
-    /// Items of a bucket from the key `start` on, in order, until they have `limit_bytes` together; one at least if
-    /// there is any. `None`: there is no such bucket.
+    /// Returns a bucket's items in key order, from the key `start` until their total size reaches `limit_bytes`.
+    ///
+    /// Returns at least one item if any remain. Returns `None` if the bucket does not exist.
     pub fn read(
         &self,
         bucket: &[u8],
@@ -260,7 +261,7 @@ impl<S: Source> Reader<S> {
     }
 }
 
-/// The page of a small bucket, which its value holds.
+/// Decodes the page of an inline bucket, which is stored in the bucket's value.
 fn inline_page(bytes: &[u8]) -> Result<Page, Fault> {
     match Header::decode(bytes) {
         Some(header) if header.kind == LEAF => Page::new(header, bytes.to_vec()),
@@ -268,7 +269,7 @@ fn inline_page(bytes: &[u8]) -> Result<Page, Fault> {
     }
 }
 
-/// The header of the last transaction that was written whole.
+/// Returns the meta page of the latest completely written transaction.
 fn newest_meta<S: Source>(source: &S, length: u64) -> Result<Meta, Fault> {
     let look = |at: u64| -> Result<Found, Fault> {
         if at + META_END as u64 > length {
@@ -285,7 +286,7 @@ fn newest_meta<S: Source>(source: &S, length: u64) -> Result<Meta, Fault> {
     };
     let first = look(0)?;
     let mut second = Found::Nothing;
-    // Only the first says how large pages are.
+    // The offset of the second meta page is the page size. If the first meta page is invalid, try every possible size.
     let mut at = SMALLEST_PAGE_BYTES;
     while at <= LARGEST_PAGE_BYTES && second == Found::Nothing {
         if !matches!(&first, Found::Whole(meta) if u64::from(meta.page_bytes) != at) {

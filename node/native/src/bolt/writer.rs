@@ -1,4 +1,4 @@
-//! A new file, from items in order.
+//! Writes a new Bolt file from items in key order.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -12,15 +12,15 @@ use super::page::{
 
 pub const PAGE_BYTES: usize = 4096;
 const BUFFER_BYTES: usize = 1 << 20;
-/// Two headers and the list of free pages, which is empty; they are written last.
+/// Number of pages reserved at the start for the two meta pages and the empty freelist. They are written last.
 const FIRST_PAGES: u64 = 3;
-/// A page that would leave more than this part of it unused goes on in the one behind it.
+/// A page that would leave more than 1/`SPARE_PART` of its space unused continues in an overflow page instead.
 const SPARE_PART: usize = 8;
 
 /// A page that is being filled.
 struct Draft {
     kind: u16,
-    /// Per entry: its flags or the page below, and the lengths of key and value.
+    /// For each entry: its flags (leaf) or child page (branch), its key length and its value length.
     entries: Vec<(u64, u32, u32)>,
     data: Vec<u8>,
 }
@@ -38,8 +38,9 @@ impl Draft {
         HEADER_BYTES + self.entries.len() * ELEMENT_BYTES + self.data.len()
     }
 
-    /// Whether an entry with so many bytes of key and value still belongs here. A branch has two at least: otherwise
-    /// there would be no end of levels above long keys.
+    /// Returns whether an entry with `bytes` bytes of key and value should be added to this page.
+    ///
+    /// A branch takes at least two entries. Otherwise, long keys would add tree levels without end.
     fn takes(&self, bytes: usize) -> bool {
         let used = self.used_bytes();
         let room = used.next_multiple_of(PAGE_BYTES);
@@ -60,7 +61,7 @@ impl Draft {
         &self.data[..bytes]
     }
 
-    /// The page's bytes, up to its last entry.
+    /// Encodes the page up to its last entry, without trailing padding.
     fn encode(&self, id: u64) -> Vec<u8> {
         let used = self.used_bytes();
         let header = Header {
@@ -91,7 +92,7 @@ impl Draft {
     }
 }
 
-/// Pages one behind the other.
+/// The output file, to which pages are written sequentially.
 struct Output {
     file: BufWriter<File>,
     next_page: u64,
@@ -109,7 +110,7 @@ impl Output {
     }
 }
 
-/// A tree that grows at its right edge: one page of each level, leaves first.
+/// A tree that grows at its right edge. Holds the page being filled for each level, starting with the leaf level.
 struct Tree(Vec<Draft>);
 
 impl Tree {
@@ -132,7 +133,7 @@ impl Tree {
         Ok(())
     }
 
-    /// Writes the page of a level, and enters it in the level above.
+    /// Writes the current page of `level`, and adds an entry for it to the level above.
     fn close(&mut self, level: usize, output: &mut Output) -> io::Result<()> {
         let next = Draft::new(self.0[level].kind);
         let full = std::mem::replace(&mut self.0[level], next);
@@ -143,7 +144,7 @@ impl Tree {
         self.add(level + 1, id, full.first_key(), &[], output)
     }
 
-    /// Writes what is left, and returns the page where the tree begins.
+    /// Writes the remaining pages, and returns the number of the root page.
     fn finish(mut self, output: &mut Output) -> io::Result<u64> {
         let mut level = 0;
         while level + 1 < self.0.len() {
@@ -171,7 +172,7 @@ fn refused(text: &str) -> io::Error {
 }
 
 impl Writer {
-    /// Begins a file, which is empty.
+    /// Creates a writer for `file`, which must be empty.
     pub fn new(file: File) -> io::Result<Self> {
         let mut file = BufWriter::with_capacity(BUFFER_BYTES, file);
         file.write_all(&[0; FIRST_PAGES as usize * PAGE_BYTES])?;
@@ -185,7 +186,7 @@ impl Writer {
         })
     }
 
-    /// Ends the bucket before, and begins one of this name.
+    /// Finishes the previous bucket, and starts a new bucket called `name`.
     pub fn begin(&mut self, name: &[u8]) -> io::Result<()> {
         self.end()?;
         if name.is_empty() || name.len() > MAX_KEY_BYTES || self.roots.contains_key(name) {
@@ -223,7 +224,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Writes the tree of buckets and the first pages. Returns the file's size.
+    /// Writes the tree of buckets, the meta pages and the freelist. Returns the file size in bytes.
     pub fn finish(mut self) -> io::Result<u64> {
         self.end()?;
         let mut tree = Tree::new();

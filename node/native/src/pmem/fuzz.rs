@@ -1,11 +1,14 @@
-//! The log's parsers as fuzz targets: any bytes in, no panic, and what each must keep. Run by `make fuzz` (tests/fuzz),
-//! and over the seeds by the crate's tests.
+//! Fuzz targets for the log parsers.
+//!
+//! Each target accepts arbitrary bytes, must not panic, and asserts the parser's invariants. `make fuzz` runs the
+//! targets (see tests/fuzz). The crate's tests replay their seeds.
 
 use super::image::{judge, walk};
 use super::index::LogIndex;
 use super::record::{self, Codec, Draft, ALIGN_BYTES};
 
-/// LSN, generation and seed from the front of the input.
+/// Parses an LSN, a generation and a checksum seed from the start of the input, and returns them with the remaining
+/// bytes. Returns `None` if the input is too short.
 fn setting(data: &[u8]) -> Option<(u64, Codec, &[u8])> {
     let (head, rest) = data.split_first_chunk::<12>()?;
     let lsn = u64::from(u32::from_le_bytes(head[..4].try_into().ok()?)) * ALIGN_BYTES as u64;
@@ -14,7 +17,8 @@ fn setting(data: &[u8]) -> Option<(u64, Codec, &[u8])> {
     Some((lsn, Codec { generation, seed }, rest))
 }
 
-/// A segment's or ring's bytes: the scan ends within them, and what it found is what an index takes.
+/// Fuzzes the scan of a segment or ring. The scan must end within the input. If an index accepts the scanned records,
+/// it must count as many as the scan did.
 pub fn log_bytes(data: &[u8]) {
     let Some((lsn, codec, bytes)) = setting(data) else {
         return;
@@ -34,8 +38,11 @@ pub fn log_bytes(data: &[u8]) {
     }
 }
 
-/// Records with a right checksum but any contents, as a log of another program might have: what the index lets be
-/// appended it takes, and recovering the bytes gives the same view.
+/// Fuzzes the index with records that have a valid checksum but arbitrary contents, as another program might write
+/// them.
+///
+/// The index must accept every record that passes its `check`. Recovery from the encoded bytes must produce the same
+/// index.
 pub fn log_records(data: &[u8]) {
     let Some((lsn, codec, mut rest)) = setting(data) else {
         return;
@@ -52,7 +59,7 @@ pub fn log_records(data: &[u8]) {
             record_type: kind % 7,
             kind: what % 20,
             term: u64::from(term),
-            // Also the ends of the range.
+            // Also cover indexes near the top of the range.
             index: match wide {
                 0xff => u64::MAX - index,
                 0xfe => index << 48,
@@ -75,7 +82,7 @@ pub fn log_records(data: &[u8]) {
                 .extend(&[draft], &[(here, bytes.len() - before)])
                 .expect("what the check has let through");
         } else {
-            // Never written by this program; read back it is refused, or taken, and does no harm.
+            // The engine never writes such a record. Reading it may succeed or fail, but must not panic.
             let mut foreign = Vec::new();
             record::encode(&mut foreign, codec, &draft, lsn, lsn);
             let _ = LogIndex::default().absorb(&foreign, lsn, codec.generation, codec.seed, false);

@@ -1,4 +1,4 @@
-//! Reading back: a ring's data area after a stop, and where its log ends (D2).
+//! Log recovery: reads a ring's data area after a shutdown or crash, and finds the end of the log (D2).
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -13,22 +13,28 @@ use super::ring::{clean_records, DATA_OFFSET_BYTES};
 const PAGE_BYTES: usize = 4096;
 const CHUNK_BYTES: usize = 1 << 20;
 
-/// End LSN, records, why it is corruption and no end (None: it is the end), bytes of valid records behind it.
+/// The result of a scan: the end LSN, the number of records, a description of the corruption (`None` if the log ends
+/// normally), and the size in bytes of the valid records after the end.
 type Scan = (u64, usize, Option<String>, u64);
 
-/// Term, index, kind, payload.
+/// A log entry as (term, index, kind, payload).
 type Entry<'py> = (u64, u64, u8, Bound<'py, PyBytes>);
 
-/// A ring's data area, as `read()` gives it. Pages that cannot be read are remembered, not fatal by themselves: poison
-/// behind the end of the log harms nobody.
+/// A copy of a ring's data area, loaded with `read()`.
+///
+/// Unreadable pages are recorded and are not fatal in themselves, because poisoned memory after the end of the log is
+/// harmless.
 #[pyclass(frozen)]
 pub struct RingImage {
     data: Vec<u8>,
-    /// Offsets in the data area of unreadable pages.
+    /// Start and end offsets of the unreadable pages within the data area.
     bad: Vec<(usize, usize)>,
 }
 
-/// Walks records from `lsn` on; `at` gives the bytes that start at an LSN (shorter at a place where none may go on).
+/// Walks consecutive valid records from `start` up to `limit`.
+///
+/// `at` returns the bytes from an LSN up to the next boundary that no record may cross. Returns the end LSN, the number
+/// of records, and an error message if the walk stopped at a record of an unsupported version or type.
 pub fn walk<'a>(
     at: impl Fn(u64) -> &'a [u8],
     codec: Codec,
@@ -51,7 +57,11 @@ pub fn walk<'a>(
     (lsn, count, None)
 }
 
-/// The verdict on the first bad record at `end`, by all valid records of the generation anywhere (D2).
+/// Decides whether the first invalid record, at `end`, is the end of the log or corruption (D2).
+///
+/// `found` yields the valid records of the generation, at any position. The log is corrupt if one of them shows that
+/// the bytes at `end` were already durable. Returns a description of the corruption or `None`, and the size in bytes of
+/// the valid records after `end`.
 pub fn judge<'a>(
     found: impl Iterator<Item = record::Found<'a>>,
     end: u64,
@@ -74,7 +84,8 @@ pub fn judge<'a>(
 
 #[pymethods]
 impl RingImage {
-    /// Reads `data_bytes` behind the headers of the file at `path`; what the file does not have counts as unreadable.
+    /// Reads the `data_bytes` bytes that follow the headers of the file at `path`. Pages beyond the end of the file
+    /// count as unreadable.
     #[staticmethod]
     fn load(py: Python<'_>, path: std::path::PathBuf, data_bytes: usize) -> PyResult<Self> {
         py.detach(|| {
@@ -101,7 +112,8 @@ impl RingImage {
         })
     }
 
-    /// The log from `start_lsn` on: (end LSN, records, corruption or None, bytes of valid records behind the end).
+    /// Scans the log from `start_lsn`. Returns the end LSN, the number of records, a description of the corruption or
+    /// None, and the size in bytes of the valid records after the end.
     fn scan(&self, py: Python<'_>, start_lsn: u64, generation: u64, seed: u32) -> PyResult<Scan> {
         let codec = Codec { generation, seed };
         let size = self.data.len() as u64;
@@ -127,12 +139,13 @@ impl RingImage {
         }))
     }
 
-    /// Whether any valid record of the generation lies anywhere in the ring.
+    /// Returns whether the ring contains a valid record of the generation at any position.
     fn holds_any(&self, py: Python<'_>, generation: u64, seed: u32) -> bool {
         py.detach(|| self.records(Codec { generation, seed }).next().is_some())
     }
 
-    /// The records of [lo, hi), which `scan` has found, in one piece; bytes covered by pads are zero.
+    /// Returns the records in [lo, hi) as contiguous bytes. `scan` must have found these records. The contents of pad
+    /// records are zeroed.
     fn linear<'py>(
         &self,
         py: Python<'py>,
@@ -164,8 +177,10 @@ impl RingImage {
 }
 
 impl RingImage {
-    /// Whether what is no record at `lsn` may be one that cannot be read: its first bytes, or, if these are the header of
-    /// a record there, any byte that it claims.
+    /// Returns whether an unreadable page could be the reason that there is no valid record at `lsn`.
+    ///
+    /// Checks the first bytes at `lsn`. If they look like the header of a record at that LSN, checks the whole length
+    /// that the header declares.
     fn unreadable_at(&self, codec: Codec, lsn: u64) -> bool {
         let first = (lsn % self.data.len() as u64) as usize;
         let claimed = record::claimed_bytes(&self.data[first..], codec, lsn);
@@ -173,7 +188,7 @@ impl RingImage {
         self.bad.iter().any(|(lo, hi)| *lo < end && first < *hi)
     }
 
-    /// All valid records of the generation, wherever they lie.
+    /// Returns all valid records of the generation, at any position in the ring.
     fn records(&self, codec: Codec) -> impl Iterator<Item = record::Found<'_>> {
         let size = self.data.len() as u64;
         (0..self.data.len())
@@ -189,7 +204,8 @@ impl RingImage {
     }
 }
 
-/// The log in `data`, which lies at `lsn` in a segment: as `RingImage.scan`.
+/// Scans the segment bytes `data`, which start at `lsn`. Returns the end LSN, the number of records, a description of
+/// the corruption or None, and the size in bytes of the valid records after the end.
 #[pyfunction]
 pub fn log_scan(py: Python<'_>, data: &[u8], lsn: u64, generation: u64, seed: u32) -> Scan {
     let codec = Codec { generation, seed };
@@ -207,7 +223,8 @@ pub fn log_scan(py: Python<'_>, data: &[u8], lsn: u64, generation: u64, seed: u3
     })
 }
 
-/// The entries at `lsns` in `data`, which lies at `lsn`: (term, index, kind, payload). LogCorrupt: one is not there.
+/// Returns (term, index, kind, payload) for the entry at each of `lsns` in `data`, which starts at `lsn`. Raises
+/// `LogCorrupt` if one of those positions holds no valid entry.
 #[pyfunction]
 pub fn log_extract<'py>(
     py: Python<'py>,

@@ -1,8 +1,8 @@
-//! The view of the log: where each live entry lies, and the latest hard state, configuration and marks.
+//! The in-memory log index: the location of each live entry, and the latest hard state, configuration and marks.
 //!
-//! Records are taken in LSN order and the last one wins: an entry at index i supersedes every earlier record with an
-//! index not below i. The same rules hold for what is appended and for what is recovered. Memory: about 32 bytes per live
-//! entry, released with the segments that hold them.
+//! Records are applied in LSN order and the last one wins: an entry at index i supersedes every earlier record with an
+//! index of i or higher. The same rules apply to appends and to recovery. The index uses about 32 bytes per live entry,
+//! and frees them when the segments that hold the entries are released.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -13,7 +13,7 @@ use pyo3::types::{PyBytes, PyTuple};
 
 use super::record::{self, Codec, Draft, LogCorrupt};
 
-/// No entry has a higher index: sums of an index and a count never overflow, whatever a valid record says.
+/// Maximum entry index. It ensures that adding a count to the index of a valid record never overflows.
 const MAX_INDEX: u64 = i64::MAX as u64;
 
 struct Location {
@@ -22,13 +22,14 @@ struct Location {
     total_bytes: u32,
 }
 
-/// A mark as last written: term, index, payload.
+/// The latest mark of one kind, as (term, index, payload).
 type Mark = (u64, u64, Vec<u8>);
 type MarkOut<'py> = (u8, u64, u64, Bound<'py, PyBytes>);
 
 #[derive(Default)]
 struct State {
-    /// Index and term that the first entry follows; `None` until an entry, a position or a snapshot has told.
+    /// Index and term of the position before the first entry. `None` until an entry, a position mark or a snapshot mark
+    /// sets it.
     base: Option<(u64, u64)>,
     entries: VecDeque<Location>,
     term: u64,
@@ -38,7 +39,7 @@ struct State {
     marks: BTreeMap<u8, Mark>,
 }
 
-/// Whether the log ends, or begins, at the record's index.
+/// Returns whether the record's index sets the end or the start of the log.
 fn moves_the_end(draft: &Draft<'_>) -> bool {
     draft.record_type == record::ENTRY
         || (draft.record_type == record::MARK
@@ -54,7 +55,7 @@ impl State {
         }
     }
 
-    /// Takes the record at `lsn` into the view, or says why it cannot follow what came before.
+    /// Applies the record at `lsn` to the index. Returns an error message if the record cannot follow the earlier ones.
     fn apply(&mut self, draft: &Draft<'_>, lsn: u64, total_bytes: usize) -> Result<(), String> {
         if moves_the_end(draft) && draft.index > MAX_INDEX {
             return Err(format!("index {} is out of range", draft.index));
@@ -93,7 +94,8 @@ impl State {
                 (self.term, self.vote, self.commit) = (draft.term, draft.aux, draft.index);
             }
             record::CONFIGURATION => {
-                // An empty payload says that there is none yet: segments begin with a configuration in any case.
+                // Every segment starts with a configuration record. An empty payload means that no configuration exists
+                // yet.
                 self.configuration = (!draft.payload.is_empty())
                     .then(|| (draft.term, draft.index, draft.payload.to_vec()));
             }
@@ -125,7 +127,7 @@ impl State {
     }
 }
 
-/// A record handed in from Python: (type, kind, term, index, payload).
+/// A record passed in from Python as (type, kind, term, index, payload).
 pub struct Item<'py> {
     record_type: u8,
     kind: u8,
@@ -156,7 +158,7 @@ impl Item<'_> {
     }
 }
 
-/// Takes a batch apart; nothing has been written yet when it is refused.
+/// Converts a batch of Python tuples to `Item`s. An invalid batch is rejected before anything is written.
 pub fn items<'py>(records: &Bound<'py, PyAny>) -> PyResult<Vec<Item<'py>>> {
     let mut items = Vec::with_capacity(records.len().unwrap_or(0));
     for record in records.try_iter()? {
@@ -185,7 +187,7 @@ pub fn items<'py>(records: &Bound<'py, PyAny>) -> PyResult<Vec<Item<'py>>> {
     Ok(items)
 }
 
-/// Where each live entry lies, and the latest hard state, configuration and marks of the log.
+/// The location of each live log entry, and the log's latest hard state, configuration and marks.
 #[pyclass(frozen)]
 #[derive(Default)]
 pub struct LogIndex {
@@ -197,12 +199,12 @@ impl LogIndex {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Refuses a batch that cannot follow what is there, before any of it is written.
+    /// Raises `ValueError` if a batch cannot follow the current log. Runs before any of the batch is written.
     pub fn check(&self, drafts: &[Draft<'_>]) -> PyResult<()> {
         let state = self.lock();
         let mut last = state.last().0;
         let mut known = state.base.is_some();
-        // What was released is in a synced commit: nothing supersedes it any more.
+        // Released entries are in a synced backend commit, so they can no longer be superseded.
         let mut base = state.base.map_or(0, |(index, _)| index);
         let (mut term, mut vote) = (state.term, state.vote);
         for draft in drafts {
@@ -240,7 +242,7 @@ impl LogIndex {
         Ok(())
     }
 
-    /// Takes a batch that `check` has let through.
+    /// Adds a batch that has passed `check` to the index. `places` holds each record's LSN and size in bytes.
     pub fn extend(&self, drafts: &[Draft<'_>], places: &[(u64, usize)]) -> PyResult<()> {
         let mut state = self.lock();
         for (draft, (lsn, total_bytes)) in drafts.iter().zip(places) {
@@ -259,9 +261,11 @@ impl LogIndex {
         LogIndex::default()
     }
 
-    /// Takes all records of `data`, which lies at `lsn`. Returns their number and the highest entry index among them (0:
-    /// none). With `preamble` they must start as every segment does (D5): hard state, configuration, position, and
-    /// between them a pad where the ring wrapped.
+    /// Adds all records in `data`, which starts at `lsn`, to the index. Returns the number of records and the highest
+    /// entry index among them (0 if there are no entries).
+    ///
+    /// If `preamble` is true, the records must start as every segment does (D5): hard state, configuration, position
+    /// mark. A pad record may appear between those where the ring wrapped.
     #[pyo3(signature = (data, lsn, generation, seed, preamble = false))]
     pub fn absorb(
         &self,
@@ -312,17 +316,17 @@ impl LogIndex {
         Ok((count, highest))
     }
 
-    /// Starts an empty log behind (index, term).
+    /// Resets the index to an empty log that starts after (index, term).
     fn reset(&self, index: u64, term: u64) {
         let mut state = self.lock();
         state.base = Some((index, term));
         state.entries.clear();
     }
 
-    /// Forgets the entries before LSN `lsn`: their segments are gone.
+    /// Drops the entries before LSN `lsn`, whose segments have been deleted.
     pub fn release(&self, lsn: u64) {
         let mut state = self.lock();
-        // Entries are in LSN order: a superseding entry drops all that followed the one it replaces.
+        // Entries are in LSN order, because a superseding entry also drops all entries after the one it replaces.
         while state.entries.front().is_some_and(|entry| entry.lsn < lsn) {
             let gone = state.entries.pop_front().expect("a first entry");
             let index = state.base.map_or(0, |(index, _)| index) + 1;
@@ -330,8 +334,10 @@ impl LogIndex {
         }
     }
 
-    /// Entries of [lo, hi) that are held, from the first on, of about `max_bytes` in all, but at least one: index, LSN,
-    /// bytes. Empty when `lo` is not held.
+    /// Returns (index, LSN, size in bytes) for the entries in [lo, hi), in order, up to a total of `max_bytes`.
+    ///
+    /// The first entry is returned even if it exceeds that limit. The result is empty if entry `lo` is not in the
+    /// index.
     pub fn locate(&self, lo: u64, hi: u64, max_bytes: u64) -> Vec<(u64, u64, u32)> {
         let state = self.lock();
         let Some((base, _)) = state.base else {
@@ -352,7 +358,8 @@ impl LogIndex {
         found
     }
 
-    /// Term of the entry at `index`, also of the one before the first where it is known (0: not known); else None.
+    /// Returns the term of the entry at `index`, or None if the index is out of range. The position just before the
+    /// first entry is in range, and its term is 0 if unknown.
     fn term(&self, index: u64) -> Option<u64> {
         let state = self.lock();
         let (base_index, base_term) = state.base?;
@@ -367,20 +374,20 @@ impl LogIndex {
         self.lock().base.map_or(1, |(index, _)| index + 1)
     }
 
-    /// Index and term of the last entry, or of the position that an empty log starts behind.
+    /// Index and term of the last entry. For an empty log, the position after which the log starts.
     #[getter]
     pub fn last(&self) -> (u64, u64) {
         self.lock().last()
     }
 
-    /// Term, vote, commit.
+    /// The latest hard state, as (term, vote, commit index).
     #[getter]
     pub fn hard_state(&self) -> (u64, u64, u64) {
         let state = self.lock();
         (state.term, state.vote, state.commit)
     }
 
-    /// Term, index, payload of the latest configuration.
+    /// The latest configuration as (term, index, payload), or None if there is none.
     #[getter]
     fn configuration<'py>(&self, py: Python<'py>) -> Option<(u64, u64, Bound<'py, PyBytes>)> {
         let state = self.lock();
@@ -390,7 +397,7 @@ impl LogIndex {
             .map(|(term, index, payload)| (*term, *index, PyBytes::new(py, payload)))
     }
 
-    /// The latest mark of a kind: term, index, payload.
+    /// Returns the latest mark of `kind` as (term, index, payload), or None if there is none.
     fn mark<'py>(&self, py: Python<'py>, kind: u8) -> Option<(u64, u64, Bound<'py, PyBytes>)> {
         let state = self.lock();
         state
@@ -399,7 +406,7 @@ impl LogIndex {
             .map(|(term, index, payload)| (*term, *index, PyBytes::new(py, payload)))
     }
 
-    /// The latest marks of kinds not below `from_kind`: kind, term, index, payload.
+    /// Returns the latest mark of each kind from `from_kind` upwards, as (kind, term, index, payload).
     fn marks_from<'py>(&self, py: Python<'py>, from_kind: u8) -> Vec<MarkOut<'py>> {
         let state = self.lock();
         let out = |(kind, (term, index, payload)): (&u8, &Mark)| {
@@ -408,7 +415,7 @@ impl LogIndex {
         state.marks.range(from_kind..).map(out).collect()
     }
 
-    /// The first index from which the entries to the last take at most `max_bytes` in all.
+    /// Returns the first index of the longest log suffix whose entries total at most `max_bytes`.
     fn tail(&self, max_bytes: u64) -> u64 {
         let state = self.lock();
         let mut bytes = 0;
@@ -425,7 +432,8 @@ impl LogIndex {
     }
 }
 
-/// Encodes a batch that will lie at `lsn`, and takes it into `index`: what `disk` mode appends. Pads are never needed.
+/// Encodes a batch that will be written at `lsn`, and adds it to `index`. Returns the bytes that `disk` mode appends.
+/// That mode never needs pad records.
 #[pyfunction]
 pub fn log_encode<'py>(
     py: Python<'py>,
@@ -463,7 +471,7 @@ pub fn log_encode<'py>(
 mod tests {
     use super::*;
 
-    /// Found by fuzzing: an index at the end of its range overflowed where the next one was counted.
+    /// Regression test from fuzzing: an index at the top of its range overflowed when the next index was computed.
     #[test]
     fn an_index_beyond_the_range_is_refused() {
         for (record_type, kind) in [

@@ -1,8 +1,9 @@
-//! The mapping: the only code that touches it, by three operations: store, flush, fence.
+//! The memory mapping. Only this module accesses it, through three operations: store, flush and fence.
 //!
-//! On a DAX file system the file is mapped with `MAP_SYNC`: then a store that was flushed from the cache and fenced is
-//! in the platform's persistence domain, file-system metadata included. Elsewhere the mapping is an ordinary shared one
-//! (what that is worth is decided, and said, above this code); the same instructions run, so that there is one code path.
+//! On a DAX file system, the file is mapped with `MAP_SYNC`. A store that has been flushed from the CPU cache and
+//! fenced is then in the platform's persistence domain, including the file-system metadata. On other file systems, the
+//! mapping is an ordinary shared one, and higher layers determine and report its durability level. The same
+//! instructions run in both cases, so that there is only one code path.
 
 use std::fs::File;
 use std::io;
@@ -14,16 +15,16 @@ use super::recorder::Recorder;
 
 const LINE_BYTES: usize = 64;
 
-/// How a line is written back from the cache.
+/// The instruction that writes a cache line back to memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Flush {
-    /// CLWB: writes back and may keep the line.
+    /// CLWB: writes the line back and may keep it in the cache.
     Clwb,
-    /// CLFLUSHOPT: writes back and evicts; ordered by a fence only.
+    /// CLFLUSHOPT: writes the line back and evicts it. Only a fence orders it.
     ClflushOpt,
-    /// CLFLUSH: writes back and evicts, one after another.
+    /// CLFLUSH: writes the line back and evicts it. These flushes run serially.
     Clflush,
-    /// Nothing: caches are in the persistence domain (eADR), or there is no known instruction on this processor.
+    /// No flush. Either the caches are in the persistence domain (eADR), or no flush instruction is known for this CPU.
     None,
 }
 
@@ -37,17 +38,17 @@ impl Flush {
         }
     }
 
-    /// The best that this processor has.
-    // CPUID became a safe intrinsic after the oldest compiler that we build with (Debian 13's).
+    /// Returns the best flush instruction that this CPU supports.
+    // CPUID became a safe intrinsic only after the oldest supported compiler (the one in Debian 13).
     #[allow(unused_unsafe)]
     pub fn detect() -> Self {
         #[cfg(target_arch = "x86_64")]
         {
             use core::arch::x86_64::{__cpuid, __cpuid_count};
-            // SAFETY: every x86-64 processor has the CPUID instruction; leaf 0 says which leaves exist.
+            // SAFETY: every x86-64 CPU has the CPUID instruction. Leaf 0 reports the highest supported leaf.
             if unsafe { __cpuid(0) }.eax >= 7 {
                 // CPUID leaf 7, sub-leaf 0: EBX bit 24 is CLWB, bit 23 is CLFLUSHOPT.
-                // SAFETY: as above; leaf 7 exists.
+                // SAFETY: every x86-64 CPU has CPUID, and the check above shows that leaf 7 exists.
                 let ebx = unsafe { __cpuid_count(7, 0) }.ebx;
                 if ebx & (1 << 24) != 0 {
                     return Flush::Clwb;
@@ -72,12 +73,12 @@ pub struct Memory {
     recorder: Option<Arc<Mutex<Recorder>>>,
 }
 
-// SAFETY: the mapping belongs to this value alone and stays until it is dropped; all writes need `&mut self`.
+// SAFETY: this value owns the mapping exclusively until it is dropped. All writes require `&mut self`.
 unsafe impl Send for Memory {}
 
 impl Memory {
-    /// Maps `length` bytes of `file`, which must be that long and fully allocated: with `MAP_SYNC` where the file system
-    /// grants it, else as an ordinary shared mapping.
+    /// Maps `length` bytes of `file`, which must have that length and be fully allocated. Uses `MAP_SYNC` if the file
+    /// system supports it, and an ordinary shared mapping otherwise.
     pub fn map(file: &File, length: usize, flush: Flush) -> io::Result<Self> {
         match Self::mmap(
             file,
@@ -91,7 +92,8 @@ impl Memory {
                 flush,
                 recorder: None,
             }),
-            // EOPNOTSUPP: the file system is no DAX; EINVAL: a kernel before 4.15, which does not know the flags.
+            // EOPNOTSUPP means that the file system is not DAX. EINVAL means a kernel before 4.15, which lacks these
+            // flags.
             Err(e) if matches!(e.raw_os_error(), Some(libc::EOPNOTSUPP | libc::EINVAL)) => {
                 let base = Self::mmap(file, length, libc::MAP_SHARED | libc::MAP_POPULATE)?;
                 Ok(Memory {
@@ -108,7 +110,7 @@ impl Memory {
 
     fn mmap(file: &File, length: usize, flags: i32) -> io::Result<NonNull<u8>> {
         let protection = libc::PROT_READ | libc::PROT_WRITE;
-        // SAFETY: no address is asked for, so no existing mapping is touched; the descriptor is open; the result is
+        // SAFETY: no address is requested, so no existing mapping is affected. The descriptor is open. The result is
         // checked against MAP_FAILED before use.
         let base = unsafe {
             libc::mmap(
@@ -136,15 +138,15 @@ impl Memory {
         }
     }
 
-    /// Copies `bytes` to `offset`. Not certain to survive anything until flushed and fenced.
+    /// Copies `bytes` to `offset` in the mapping. The bytes are not durable until they are flushed and fenced.
     pub fn store(&mut self, offset: usize, bytes: &[u8]) {
         let end = offset
             .checked_add(bytes.len())
             .expect("an offset in the mapping");
         assert!(end <= self.length, "a store past the end of the mapping");
         self.recorded(|r| r.store(offset, bytes));
-        // SAFETY: [offset, end) lies in the mapping (asserted above), which is writable and not borrowed by anyone;
-        // `bytes` is Rust memory and cannot overlap a mapping that no reference points into.
+        // SAFETY: [offset, end) is within the mapping (asserted above), which is writable and not borrowed. `bytes` is
+        // Rust memory, and cannot overlap the mapping because no reference points into the mapping.
         unsafe {
             std::ptr::copy_nonoverlapping(
                 bytes.as_ptr(),
@@ -166,12 +168,13 @@ impl Memory {
         }
     }
 
-    /// One line. The recorder is told here, and not in `flush`: a line that the loop leaves out is one that it misses.
+    /// Writes back one cache line. The flush is recorded here and not in `flush`, so that the recorder reveals any line
+    /// that the loop in `flush` skips.
     fn write_back(&mut self, line: usize) {
         self.recorded(|r| r.flush(line, LINE_BYTES));
         #[cfg(target_arch = "x86_64")]
-        // SAFETY: the line lies in the mapping (`flush` asserts it, and the mapping is page-aligned). The instructions
-        // only write the line back; `Flush::detect` found that the processor has them.
+        // SAFETY: the line is within the mapping (`flush` asserts this, and the mapping is page-aligned). The
+        // instructions only write the line back. `Flush::detect` has verified that the CPU supports them.
         unsafe {
             let at = self.base.as_ptr().add(line);
             match self.flush {
@@ -187,12 +190,13 @@ impl Memory {
         }
     }
 
-    /// Orders: what was stored and flushed before is in the persistence domain when anything after this happens.
+    /// Issues a store fence. Everything stored and flushed before it is in the persistence domain before any later
+    /// operation takes effect.
     pub fn fence(&mut self) {
         self.recorded(Recorder::fence);
         #[cfg(target_arch = "x86_64")]
-        // SAFETY: SFENCE is part of the x86-64 baseline and has no operands. (In the language's terms it is a compiler
-        // barrier as well: the intrinsic is opaque to the optimiser.)
+        // SAFETY: SFENCE is part of the x86-64 baseline and has no operands. It also acts as a compiler barrier,
+        // because the intrinsic is opaque to the optimizer.
         unsafe {
             core::arch::x86_64::_mm_sfence();
         }
@@ -202,7 +206,7 @@ impl Memory {
 
 impl Drop for Memory {
     fn drop(&mut self) {
-        // SAFETY: base and length are those of the mapping made in `map`; no reference into it outlives this value.
+        // SAFETY: `base` and `length` describe the mapping created in `map`. No reference into it outlives this value.
         unsafe { libc::munmap(self.base.as_ptr().cast(), self.length) };
     }
 }

@@ -1,14 +1,19 @@
-//! The log's bytes: records that check themselves, and the memory that they are stored in.
+//! Log storage: checksummed records and the persistent memory that holds them.
 //!
-//! Theory of operation. A log is a sequence of records, each 64-byte aligned and addressed by its LSN, a byte position
-//! that only grows. [`record`] encodes a batch and says of any bytes whether a given record lies there. [`memory`] is the
-//! only code that touches a mapping: store, flush, fence, and beneath those three an optional recorder, which keeps what
-//! a power cut could have left behind at any moment. [`ring`] places batches in the mapping (LSN modulo data size, no
-//! record wraps, one fence per batch). [`image`] is the other direction: it reads a ring back by `read()`, since a
-//! poisoned line is then an error and not a signal, and finds the end of the log. [`index`] is the view that results:
-//! for each entry where it lies, and the latest hard state, configuration and marks.
+//! Theory of operation. A log is a sequence of records. Each record is aligned to 64 bytes and addressed by its log
+//! sequence number (LSN), a byte position that only increases.
 //!
-//! Nothing here knows what an entry means.
+//! - [`record`] encodes records, and checks whether given bytes hold a valid record for an LSN.
+//! - [`memory`] is the only code that accesses a mapping, through store, flush and fence. An optional recorder beneath
+//!   those operations tracks the states that a power failure could leave at any moment.
+//! - [`ring`] writes batches to the mapping. A record's offset is its LSN modulo the size of the data area. No record
+//!   wraps around, and each batch takes one fence.
+//! - [`image`] reads a ring back and finds the end of the log. It uses `read()`, so that a poisoned cache line causes
+//!   an error instead of a signal.
+//! - [`index`] holds the resulting state: the location of each entry, and the latest hard state, configuration and
+//!   marks.
+//!
+//! Entry payloads are opaque to this module.
 
 use pyo3::prelude::*;
 
@@ -22,7 +27,7 @@ mod record;
 mod recorder;
 mod ring;
 
-/// Adds this room's classes to the extension module.
+/// Adds this module's classes and functions to the extension module.
 pub fn register(m: &Bound<'_, PyModule>) -> PyResult<()> {
     m.add("RingFull", m.py().get_type::<ring::RingFull>())?;
     m.add("LogCorrupt", m.py().get_type::<record::LogCorrupt>())?;

@@ -1,4 +1,4 @@
-//! What the machine and a file system can do.
+//! Probes for the persistent-memory capabilities of the CPU and of a file system.
 
 use std::ffi::CString;
 use std::fs::OpenOptions;
@@ -13,7 +13,8 @@ use super::memory::{Flush, Memory};
 const STATX_ATTR_DAX: u64 = 0x0020_0000;
 const PAGE_BYTES: usize = 4096;
 
-/// Whether the file system grants a `MAP_SYNC` mapping of the file at `path`, which must have at least 4096 bytes.
+/// Returns whether the file system allows a `MAP_SYNC` mapping of the file at `path`, which must have at least 4096
+/// bytes.
 #[pyfunction]
 pub fn probe_map_sync(path: std::path::PathBuf) -> PyResult<bool> {
     let file = OpenOptions::new().read(true).write(true).open(path)?;
@@ -25,14 +26,15 @@ pub fn probe_map_sync(path: std::path::PathBuf) -> PyResult<bool> {
     Ok(Memory::map(&file, PAGE_BYTES, Flush::None)?.map_sync)
 }
 
-/// Whether the file at `path` is in DAX state (its data is memory, not a page cache's copy).
+/// Returns whether the file at `path` is in DAX state, which means that its data is accessed directly and not through
+/// the page cache.
 #[pyfunction]
 pub fn probe_dax(path: std::path::PathBuf) -> PyResult<bool> {
     let path = CString::new(path.as_os_str().as_bytes())
         .map_err(|_| PyValueError::new_err("a path with a zero byte"))?;
-    // SAFETY: an all-zero statx is a valid value of that plain structure.
+    // SAFETY: `statx` is a plain C structure, for which all zeros is a valid value.
     let mut seen: libc::statx = unsafe { std::mem::zeroed() };
-    // SAFETY: the path is terminated and outlives the call; the result goes into a structure of the right type.
+    // SAFETY: the path is NUL-terminated and outlives the call. The output structure has the correct type.
     let rc = unsafe {
         libc::statx(
             libc::AT_FDCWD,
@@ -48,7 +50,7 @@ pub fn probe_dax(path: std::path::PathBuf) -> PyResult<bool> {
     Ok(seen.stx_attributes & STATX_ATTR_DAX != 0)
 }
 
-/// How this processor writes cache lines back: "clwb", "clflushopt", "clflush" or "none".
+/// Returns the instruction that writes cache lines back on this CPU: "clwb", "clflushopt", "clflush" or "none".
 #[pyfunction]
 pub fn probe_flush() -> &'static str {
     Flush::detect().name()

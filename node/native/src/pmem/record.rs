@@ -1,7 +1,8 @@
-//! Records: the unit of the log (docs/formats/adr-ring.md, rules D1 and D2).
+//! Encoding and decoding of log records (docs/formats/adr-ring.md, rules D1 and D2).
 //!
-//! A record is a 64-byte header and its payload, padded with zeros to 64 bytes. The checksum covers the header behind it
-//! and the payload, and starts from a secret of the generation, so that bytes which a client chose never pass for one.
+//! A record is a 64-byte header and a payload, padded with zeros to a multiple of 64 bytes. The checksum covers the
+//! rest of the header and the payload. It is seeded with a per-generation secret, so that bytes chosen by a client are
+//! never mistaken for a record.
 
 use pyo3::create_exception;
 use pyo3::exceptions::PyException;
@@ -26,25 +27,26 @@ pub const CONFIGURATION: u8 = 3;
 pub const MARK: u8 = 4;
 pub const PAD: u8 = 5;
 
-/// Marks that the index itself understands: the log as of here ends at (index, term); and: the log was replaced by a
-/// snapshot and starts behind (index, term). Other kinds are the caller's.
+/// The mark kinds that the index interprets. `MARK_POSITION` states that the log ends at (index, term) at this point.
+/// `MARK_SNAPSHOT` states that a snapshot replaced the log, which now starts after (index, term). The caller defines
+/// all other kinds.
 pub const MARK_POSITION: u8 = 1;
 pub const MARK_SNAPSHOT: u8 = 2;
 
-/// Bytes that a payload of `payload_bytes` takes in the log.
+/// Returns the size in bytes of a record whose payload has `payload_bytes` bytes, including header and padding.
 pub fn record_bytes(payload_bytes: usize) -> usize {
     (HEADER_BYTES + payload_bytes).next_multiple_of(ALIGN_BYTES)
 }
 
-/// What all records of one opening share.
+/// The encoding parameters shared by all records of one log generation.
 #[derive(Clone, Copy, Debug)]
 pub struct Codec {
     pub generation: u64,
-    /// Start value of the checksum: derived from the generation's secret.
+    /// Initial value of the checksum, derived from the generation's secret.
     pub seed: u32,
 }
 
-/// A record to be written: borrows its payload. A hard state's vote travels in `aux`.
+/// A record to be written, which borrows its payload. For a hard state record, `aux` holds the vote.
 #[derive(Clone, Copy, Debug)]
 pub struct Draft<'a> {
     pub record_type: u8,
@@ -55,7 +57,7 @@ pub struct Draft<'a> {
     pub payload: &'a [u8],
 }
 
-/// A valid record found in some bytes.
+/// A valid record decoded from a byte slice.
 #[derive(Clone, Copy, Debug)]
 pub struct Found<'a> {
     pub record_type: u8,
@@ -66,7 +68,7 @@ pub struct Found<'a> {
     pub index: u64,
     pub aux: u64,
     pub payload: &'a [u8],
-    /// Header, payload and padding.
+    /// Combined size of the header, the payload and the padding.
     pub total_bytes: usize,
 }
 
@@ -99,7 +101,7 @@ fn header(
     bytes
 }
 
-/// Appends the record's bytes to `out`; the record will lie at `lsn`.
+/// Appends the encoded record to `out`. `lsn` is the position at which the record will be stored.
 pub fn encode(out: &mut Vec<u8>, codec: Codec, draft: &Draft<'_>, lsn: u64, fenced_lsn: u64) {
     let mut head = header(codec, draft, draft.payload.len() as u32, lsn, fenced_lsn);
     let crc = ::crc32c::crc32c_append(
@@ -112,7 +114,7 @@ pub fn encode(out: &mut Vec<u8>, codec: Codec, draft: &Draft<'_>, lsn: u64, fenc
     out.resize(out.len().next_multiple_of(ALIGN_BYTES), 0);
 }
 
-/// The header of a pad that fills `total_bytes`; what follows it is never read.
+/// Returns the header of a pad record that occupies `total_bytes`. The bytes after this header are never read.
 pub fn encode_pad(
     codec: Codec,
     total_bytes: usize,
@@ -139,8 +141,10 @@ pub fn encode_pad(
     head
 }
 
-/// The bytes that a record at `lsn` takes by its header, which may be damaged, as may be all the rest: at most those of
-/// `bytes`. None: the header is of another generation or place.
+/// Returns the record size that the header at the start of `bytes` declares, capped at the length of `bytes`.
+///
+/// The checksum is not verified, so the header and the payload may be damaged. Returns `None` if the header is
+/// incomplete or belongs to another generation or LSN.
 pub fn claimed_bytes(bytes: &[u8], codec: Codec, lsn: u64) -> Option<usize> {
     if bytes.len() < HEADER_BYTES
         || u64_at(bytes, 16) != codec.generation
@@ -151,7 +155,8 @@ pub fn claimed_bytes(bytes: &[u8], codec: Codec, lsn: u64) -> Option<usize> {
     Some(record_bytes(u32_at(bytes, 4) as usize).min(bytes.len()))
 }
 
-/// The record of `codec`'s generation at `lsn`, if `bytes` starts with one. A pad's payload is not looked at.
+/// Decodes the record at the start of `bytes`. Returns `None` unless it is a valid record of `codec`'s generation at
+/// `lsn`. The payload of a pad record is ignored.
 pub fn decode(bytes: &[u8], codec: Codec, lsn: u64) -> Option<Found<'_>> {
     let total_bytes = claimed_bytes(bytes, codec, lsn)?;
     let length = u32_at(bytes, 4) as usize;
@@ -185,7 +190,8 @@ pub fn decode(bytes: &[u8], codec: Codec, lsn: u64) -> Option<Found<'_>> {
     })
 }
 
-/// Whether a valid record is of a version or type that this program does not know: never to be mistaken for the end.
+/// Returns an error message if a valid record has an unknown version or type. Such a record must never be mistaken for
+/// the end of the log.
 pub fn unsupported(bytes: &[u8], found: &Found<'_>) -> Option<String> {
     if bytes[8] != VERSION || !(ENTRY..=PAD).contains(&found.record_type) {
         return Some(format!(
@@ -196,7 +202,7 @@ pub fn unsupported(bytes: &[u8], found: &Found<'_>) -> Option<String> {
     None
 }
 
-/// CRC32C (Castagnoli) of `data`, continued from `seed`; by the processor's own instruction where it has one.
+/// Returns the CRC32C (Castagnoli) of `data`, continued from `seed`. Uses the CPU's CRC instruction if available.
 #[pyfunction]
 #[pyo3(signature = (data, seed = 0))]
 pub fn crc32c(data: &[u8], seed: u32) -> u32 {
@@ -263,7 +269,8 @@ mod tests {
         assert!(decode(&bytes, CODEC, 192).is_none());
     }
 
-    /// D1: the generation is in the checksum, not only compared: an old record under a new generation's word is none.
+    /// D1: the checksum covers the generation. An old record stays invalid if its generation field is overwritten with
+    /// a new generation.
     #[test]
     fn d1_the_generation_is_part_of_the_checksum() {
         let mut bytes = sample(b"hello");

@@ -1,9 +1,12 @@
-//! The recorder: a shadow of persistent memory beneath store, flush and fence.
+//! The recorder: a model of persistent memory for crash tests, beneath store, flush and fence.
 //!
-//! It keeps every store, flush and fence since it was started, and can say for each moment which 8-byte words were not
-//! yet certain, and what the memory would hold if any given choice of them had survived. A word that was stored may reach
-//! the medium at any time (caches evict lines when they like), in any order; it certainly has once it was flushed after
-//! the store and a fence followed. Eight aligned bytes are what the platform writes whole; nothing larger is relied upon.
+//! The recorder logs every store, flush and fence. For any moment, it can list the uncertain 8-byte words, which are
+//! those not yet guaranteed to be durable. It can also compute the memory contents if any given subset of those words
+//! had survived.
+//!
+//! A stored word may reach the medium at any time and in any order, because caches can evict lines at any time. The
+//! word is guaranteed to be durable once a flush and then a fence have followed the store. The platform writes eight
+//! aligned bytes atomically, and the model assumes nothing larger.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -22,7 +25,7 @@ enum Event {
     Fence,
 }
 
-/// The log of events, with the memory as it was when recording started.
+/// The recorded events, and the memory contents at the start of the recording.
 #[derive(Debug, Default)]
 pub struct Recorder {
     base: Vec<u8>,
@@ -42,8 +45,8 @@ impl Recorder {
             bytes: bytes.to_vec(),
         });
     }
-    /// Lines flushed one after the other are one event: fewer moments, and none of them is lost, since a flush alone makes
-    /// nothing certain.
+    /// Records a flush. Consecutive flushes of adjacent lines are merged into one event. This reduces the number of
+    /// crash points without losing a crash state, because a flush alone guarantees nothing.
     pub fn flush(&mut self, offset: usize, length: usize) {
         if let Some(Event::Flush {
             offset: first,
@@ -61,7 +64,8 @@ impl Recorder {
         self.events.push(Event::Fence);
     }
 
-    /// The memory certain after the first `at` events, and the uncertain words with their later values, oldest first.
+    /// Replays the first `at` events, skipping those of the kind `without`. Returns the durable memory contents, and
+    /// the words that are not yet durable with their pending values, oldest first.
     fn replay(&self, at: usize, without: &str) -> Replay {
         let mut replay = Replay {
             memory: self.base.clone(),
@@ -81,7 +85,7 @@ impl Recorder {
     }
 }
 
-/// One uncertain word: its values since the last certain one, and how many of them were flushed.
+/// A word that is not yet durable: the values stored since its last durable value, and how many of them were flushed.
 #[derive(Default)]
 struct Word {
     values: Vec<[u8; WORD_BYTES]>,
@@ -143,7 +147,7 @@ impl Replay {
     }
 }
 
-/// What was stored, flushed and fenced in a ring since `Ring.record` was called.
+/// The stores, flushes and fences in a ring since `Ring.record` was called.
 #[pyclass(frozen)]
 pub struct Recording {
     recorder: Arc<Mutex<Recorder>>,
@@ -160,12 +164,12 @@ impl Recording {
 
 #[pymethods]
 impl Recording {
-    /// Number of events so far; a moment is named by how many of them have happened.
+    /// Returns the number of events so far. A crash point is identified by the number of events before it.
     fn __len__(&self) -> usize {
         self.with(|r| r.events.len())
     }
 
-    /// The kinds of the events: "s" for store, "f" for flush, "F" for fence.
+    /// Returns one character per event: "s" for store, "f" for flush, "F" for fence.
     fn kinds(&self) -> String {
         self.with(|r| {
             r.events
@@ -179,8 +183,9 @@ impl Recording {
         })
     }
 
-    /// For each uncertain word after `at` events, in address order, how many later values it may hold. With `without`
-    /// "flush" or "fence" the events of that kind did not happen: a planted bug.
+    /// Returns the number of pending values of each word that is not yet durable after `at` events, in address order.
+    ///
+    /// If `without` is "flush" or "fence", events of that kind are skipped, to inject a bug.
     #[pyo3(signature = (at, without = ""))]
     fn uncertain(&self, at: usize, without: &str) -> Vec<usize> {
         self.with(|r| {
@@ -192,7 +197,10 @@ impl Recording {
         })
     }
 
-    /// The memory after a power cut at `at`: word i of `uncertain` holds its `choices[i]`-th later value (0: the old one).
+    /// Returns the memory contents after a power failure that follows `at` events.
+    ///
+    /// `choices[i]` selects the surviving value of word i of `uncertain`: 0 for its old value, n for its n-th pending
+    /// value.
     #[pyo3(signature = (at, choices, without = ""))]
     fn image<'py>(
         &self,

@@ -1,8 +1,10 @@
-//! The ring: batches in the mapping, one fence each (D4).
+//! The ring: writes batches of records to the mapping, with one fence per batch (D4).
 //!
-//! There is no head pointer: where the log ends is found by its records. The data area starts behind the two header
-//! pages; a record at LSN x lies at offset x modulo the area's size, and none wraps: a pad fills what is left before the
-//! end. An append writes records and pads, flushes them, fences once, and only then moves `durable_lsn`.
+//! There is no head pointer. Recovery finds the end of the log by scanning the records. The data area starts after the
+//! two header pages. A record at LSN x is stored at offset x modulo the size of that area. No record wraps around: a
+//! pad record fills the space left before the end.
+//!
+//! An append stores the records and pads, flushes them, fences once, and only then advances `durable_lsn`.
 
 use std::fs::{File, OpenOptions};
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
@@ -26,23 +28,23 @@ create_exception!(
     "The ring holds too much that is not yet on disk for this batch."
 );
 
-/// Size of one header copy; two of them stand before the data.
+/// Size of one copy of the ring header. Two copies precede the data area.
 pub const HEADER_PAGE_BYTES: u64 = 4096;
 pub const DATA_OFFSET_BYTES: u64 = 2 * HEADER_PAGE_BYTES;
-/// The interpreter's lock is given up for stores of at least so many bytes.
+/// Writes of at least this many bytes release the GIL.
 const DETACH_BYTES: usize = 64 << 10;
-/// No record is larger than this part of the data area: with the pad before it, it fits into a drained ring wherever the
-/// log stands.
+/// A record may occupy at most 1/`RECORD_PART` of the data area. A record and the pad before it then fit into a drained
+/// ring at any log position.
 const RECORD_PART: u64 = 2;
 
-/// Consecutive bytes of a batch: offset in the file, range in the scratch buffer.
+/// A contiguous part of a batch: its offset in the file and its range in the scratch buffer.
 struct Piece {
     offset: usize,
     start: usize,
     end: usize,
 }
 
-/// A ring that is open for writing, in one generation.
+/// A ring that is open for writing, for one log generation.
 #[pyclass(frozen)]
 pub struct Ring {
     memory: Mutex<Option<Memory>>,
@@ -58,7 +60,7 @@ pub struct Ring {
     flush: Flush,
 }
 
-/// Clears the flag that lets one batch in at a time.
+/// A guard that clears the `appending` flag when dropped. The flag allows only one append at a time.
 struct Turnstile<'a>(&'a AtomicBool);
 
 impl Drop for Turnstile<'_> {
@@ -76,7 +78,8 @@ impl Ring {
         DATA_OFFSET_BYTES + lsn % self.data_bytes
     }
 
-    /// Lays a batch out from `lsn`: for each record the bytes of the pad before it (0: none); and the end.
+    /// Computes the layout of a batch that starts at `lsn`. Returns the size in bytes of the pad before each record (0
+    /// if none), and the end LSN.
     fn lay_out(&self, drafts: &[record::Draft<'_>], mut lsn: u64) -> PyResult<(Vec<u64>, u64)> {
         let mut pads = Vec::with_capacity(drafts.len());
         for draft in drafts {
@@ -95,7 +98,7 @@ impl Ring {
         Ok((pads, lsn))
     }
 
-    /// Encodes the batch; returns the pieces to store, and where each record lies.
+    /// Encodes a batch into `out`. Returns the contiguous pieces to store, and the LSN and size of each record.
     fn encode(
         &self,
         out: &mut Vec<u8>,
@@ -140,7 +143,7 @@ impl Ring {
         (pieces, places)
     }
 
-    /// Stores, flushes, fences: what was stored is durable on return, to the level of the medium.
+    /// Stores and flushes `pieces`, then fences. On return, the bytes are as durable as the medium allows.
     fn write(&self, bytes: &[u8], pieces: &[Piece]) -> PyResult<()> {
         let mut guard = self.memory();
         let memory = guard
@@ -157,7 +160,7 @@ impl Ring {
         Ok(())
     }
 
-    /// The bytes of [lo, hi), read back by `read()` from where they lie.
+    /// Reads the bytes in the LSN range [lo, hi) from the ring file with `read()`.
     fn read(&self, lo: u64, hi: u64) -> std::io::Result<Vec<u8>> {
         let mut bytes = vec![0; (hi - lo) as usize];
         let mut done = 0;
@@ -173,7 +176,7 @@ impl Ring {
 }
 
 impl Ring {
-    /// Whole valid records from `lo` on, up to `hi`; bytes covered by pads are zero.
+    /// Reads the complete, valid records from `lo` up to `hi`. The contents of pad records are zeroed.
     fn read_records(&self, lo: u64, hi: u64) -> std::io::Result<Vec<u8>> {
         let mut bytes = self.read(lo, hi)?;
         let whole = clean_records(&mut bytes, self.codec, lo);
@@ -182,7 +185,8 @@ impl Ring {
     }
 }
 
-/// Cuts `bytes` (at `lsn`) after the last whole valid record, and clears what pads cover. Returns the length.
+/// Returns the length of the prefix of `bytes` that consists of complete, valid records, and zeroes the contents of the
+/// pad records in it. `bytes` starts at `lsn`.
 pub fn clean_records(bytes: &mut [u8], codec: Codec, lsn: u64) -> usize {
     let mut offset = 0;
     while offset < bytes.len() {
@@ -200,8 +204,10 @@ pub fn clean_records(bytes: &mut [u8], codec: Codec, lsn: u64) -> usize {
 
 #[pymethods]
 impl Ring {
-    /// Maps the ring file at `path`, which is whole and zeroed behind its headers; the generation's first record will lie
-    /// at `start_lsn`. `flush`: None for the best instruction there is, "none" where caches are persistent (eADR).
+    /// Maps the ring file at `path`, which must be complete and zeroed after its headers.
+    ///
+    /// The generation's first record will be at `start_lsn`. Set `flush` to None to use the best available flush
+    /// instruction, or to "none" if the CPU caches are persistent (eADR).
     #[new]
     #[pyo3(signature = (path, size_bytes, generation, seed, start_lsn, flush = None))]
     fn new(
@@ -248,9 +254,13 @@ impl Ring {
         })
     }
 
-    /// Appends a batch of (type, kind, term, index, payload) and takes it into `index`. Durable on return; one fence.
-    /// Returns start and end LSN. RingFull: it does not fit; nothing was written. ValueError: it cannot follow what is
-    /// there, or a record is too large; nothing was written. One batch at a time.
+    /// Appends a batch of (type, kind, term, index, payload) records and adds it to `index`. Returns its start and end
+    /// LSN.
+    ///
+    /// The batch takes one fence and is durable on return. Only one append may run at a time.
+    ///
+    /// Raises `RingFull` if the batch does not fit. Raises `ValueError` if it cannot follow the current log or a record
+    /// is too large. In both cases, nothing is written.
     fn append(
         &self,
         py: Python<'_>,
@@ -283,7 +293,8 @@ impl Ring {
             std::mem::take(&mut *self.scratch.lock().unwrap_or_else(PoisonError::into_inner));
         scratch.clear();
         let (pieces, places) = self.encode(&mut scratch, &drafts, &pads, start);
-        // Who holds the memory's lock never waits for the interpreter's, so waiting for it with either is safe.
+        // The holder of the `memory` lock never waits for the GIL, so it is safe to take that lock with or without the
+        // GIL.
         if scratch.len() >= DETACH_BYTES {
             py.detach(|| self.write(&scratch, &pieces))?;
         } else {
@@ -310,8 +321,10 @@ impl Ring {
         py.detach(|| self.write(header, &[piece]))
     }
 
-    /// Whole valid records from `lo` on, at most up to `hi` and of about `max_bytes`: what drain writes to a segment.
-    /// Bytes covered by pads are zero. LogCorrupt: `lo` does not start one.
+    /// Returns complete, valid records from `lo` up to at most `hi`, for the drain to write to a segment.
+    ///
+    /// The result has at most `max_bytes`, unless the first record is larger. The contents of pad records are zeroed.
+    /// Raises `LogCorrupt` if no valid record starts at `lo`.
     fn copy_out<'py>(
         &self,
         py: Python<'py>,
@@ -324,7 +337,7 @@ impl Ring {
             if !bytes.is_empty() {
                 return Ok(bytes);
             }
-            // The first record may be longer than asked for, but no record is longer than this.
+            // The first record may be larger than `max_bytes`. Retry with the maximum record size.
             self.read_records(lo, hi.min(lo + self.data_bytes / RECORD_PART))
         });
         let bytes = bytes.map_err(PyErr::from)?;
@@ -336,7 +349,8 @@ impl Ring {
         Ok(PyBytes::new(py, &bytes))
     }
 
-    /// The raw bytes of [lo, hi): to be validated by whoever uses them, since the ring may have been reused meanwhile.
+    /// Returns the raw bytes in [lo, hi). The caller must validate them, because that space may have been reused in the
+    /// meantime.
     fn read_raw<'py>(&self, py: Python<'py>, lo: u64, hi: u64) -> PyResult<Bound<'py, PyBytes>> {
         if hi < lo || hi - lo > self.data_bytes {
             return Err(PyValueError::new_err("not a range of this ring"));
@@ -345,8 +359,8 @@ impl Ring {
         Ok(PyBytes::new(py, &bytes))
     }
 
-    /// Gives the bytes below `lsn` up for reuse: only when they are on disk, the manifest says so, and the ring's header
-    /// says so (D6).
+    /// Releases the space below `lsn` for reuse. Call this only after those bytes are on disk and both the manifest and
+    /// the ring header record that (D6).
     fn set_reclaimed(&self, lsn: u64) -> PyResult<()> {
         if lsn < self.reclaimed.load(Ordering::Acquire)
             || lsn > self.durable.load(Ordering::Acquire)
@@ -359,7 +373,7 @@ impl Ring {
         Ok(())
     }
 
-    /// Starts recording stores, flushes and fences (tests): see `Recording`.
+    /// Starts recording stores, flushes and fences, for crash tests. Returns the `Recording`.
     fn record(&self) -> PyResult<Recording> {
         let mut base = vec![0; (DATA_OFFSET_BYTES + self.data_bytes) as usize];
         self.file.read_exact_at(&mut base, 0)?;
@@ -372,7 +386,7 @@ impl Ring {
         Ok(Recording::new(recorder))
     }
 
-    /// Unmaps. Appends fail from now on; what was durable is.
+    /// Unmaps the ring. Later appends fail. Data that was durable stays durable.
     fn close(&self) {
         *self.memory() = None;
     }
@@ -389,7 +403,7 @@ impl Ring {
     fn data_bytes(&self) -> u64 {
         self.data_bytes
     }
-    /// Fences so far, those of header flips included.
+    /// Number of fences so far, including those for header writes.
     #[getter]
     fn fences(&self) -> u64 {
         self.fences.load(Ordering::Relaxed)
@@ -398,7 +412,7 @@ impl Ring {
     fn map_sync(&self) -> bool {
         self.map_sync
     }
-    /// "clwb", "clflushopt", "clflush" or "none".
+    /// The flush instruction in use: "clwb", "clflushopt", "clflush" or "none".
     #[getter]
     fn flush(&self) -> &'static str {
         self.flush.name()

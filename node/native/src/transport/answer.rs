@@ -1,6 +1,8 @@
-//! How calls end: replies and errors from Python, refusals and deadlines of our own.
+//! Completes calls: with replies and errors from Python, and with rejections and deadline errors from the engine
+//! itself.
 //!
-//! Each of these only submits frames and fills the call's queue; the connection is flushed at the end of the round.
+//! These methods only submit frames and fill the call's send queue. The connection is flushed at the end of the reactor
+//! round.
 
 use super::calls::{Call, Ending, Kind};
 use super::gateway::CONTENT_TYPE_JSON;
@@ -14,7 +16,7 @@ pub const STATUS_200: Header = Header::fixed(b":status", b"200");
 const CONTENT_TYPE_GRPC: Header = Header::fixed(b"content-type", b"application/grpc");
 
 impl Server<'_> {
-    /// We end a call for a reason of our own, and tell Python if it knows of the call.
+    /// Fails a call on the engine's own initiative. If Python knows about the call, it receives a cancellation event.
     pub fn fail(&mut self, ops: &mut dyn Wire, slot: usize, status: u32, text: &str) {
         let call = self.w.calls.get(slot);
         if call.finished {
@@ -29,7 +31,8 @@ impl Server<'_> {
         self.finish(ops, slot, status, text);
     }
 
-    /// As `fail`, for a request that may be gRPC or plain HTTP.
+    /// Rejects a request. A gRPC or JSON gateway request fails with the gRPC `status`, and a plain HTTP request with
+    /// `http_status`.
     pub(super) fn refuse(
         &mut self,
         ops: &mut dyn Wire,
@@ -54,7 +57,7 @@ impl Server<'_> {
         self.http_reply(ops, slot, reply);
     }
 
-    /// Stops caring about what still arrives for a call, and about cancellation.
+    /// Marks a call as finished. Further request data is discarded, and no cancellation is reported to Python.
     pub(super) fn close_request(&mut self, slot: usize) {
         self.drop_request(slot);
         let call = self.w.calls.get(slot);
@@ -62,14 +65,14 @@ impl Server<'_> {
         call.finished = true;
     }
 
-    /// Ends a call with a status, after what is queued.
+    /// Finishes a call with a gRPC status, which is sent after any queued messages.
     pub fn finish(&mut self, ops: &mut dyn Wire, slot: usize, status: u32, text: &str) {
         let call = self.w.calls.get(slot);
         if call.finished {
             return;
         }
         if call.owed > 0 {
-            // Nothing can follow half a message. Clients take this for a failure in transit, and try again.
+            // A status cannot follow a partial message. Clients treat the reset as a transport failure and retry.
             return self.abort(ops, slot, code::INTERNAL_ERROR);
         }
         if !call.is_grpc {
@@ -98,7 +101,7 @@ impl Server<'_> {
         ops.respond(call.stream_id, slot, &headers[..n], false);
     }
 
-    /// Answers a unary call.
+    /// Sends the successful response to a unary call.
     pub fn reply(&mut self, ops: &mut dyn Wire, slot: usize, message: Message, arena: &Arena) {
         let call = self.w.calls.get(slot);
         if call.finished || !call.announced || !matches!(call.kind, Kind::Unary) {
@@ -123,7 +126,8 @@ impl Server<'_> {
         ops.respond(call.stream_id, slot, &begin(call), true);
     }
 
-    /// Queues a message, or a part of one, on a streaming call. Who sends knows how much is queued, and waits.
+    /// Queues a message, or part of a message, on a streaming call. The sender is responsible for backpressure, based
+    /// on the queue size that is reported to it.
     pub fn stream_send(
         &mut self,
         ops: &mut dyn Wire,
@@ -145,7 +149,7 @@ impl Server<'_> {
         }
     }
 
-    /// Answers a plain HTTP request.
+    /// Sends the response to a plain HTTP request.
     pub fn http_reply(&mut self, ops: &mut dyn Wire, slot: usize, reply: HttpReply) {
         let call = self.w.calls.get(slot);
         if call.finished || call.is_grpc {
@@ -185,7 +189,7 @@ impl Server<'_> {
         ops.respond(call.stream_id, slot, &headers, has_body);
     }
 
-    /// The call's deadline has passed.
+    /// Fails a call whose deadline has passed.
     pub fn deadline(&mut self, ops: &mut dyn Wire, slot: usize) {
         let call = self.w.calls.get(slot);
         if call.finished {
@@ -193,7 +197,8 @@ impl Server<'_> {
         }
         add(&self.w.shared.counters.deadline_exceeded, 1);
         if call.headers_sent && call.queued() > 0 {
-            // In the middle of messages: the client has its own clock, and gives the status itself.
+            // Messages are still queued, so reset the stream. The client tracks the deadline and reports the status
+            // itself.
             if call.announced {
                 self.w.inbox.push(Event::Cancelled { call: call.id });
             }
@@ -207,7 +212,7 @@ impl Server<'_> {
         );
     }
 
-    /// Resets a stream and drops what was queued on it. nghttp2 reports it closed later.
+    /// Resets a stream and drops its queued data. nghttp2 reports the stream as closed later.
     pub(super) fn abort(&mut self, ops: &mut dyn Wire, slot: usize, error_code: u32) {
         self.close_request(slot);
         let call = self.w.calls.get(slot);
@@ -220,7 +225,7 @@ impl Server<'_> {
     }
 }
 
-/// The headers of an answer with messages.
+/// Returns the headers of a response that carries messages.
 fn begin(call: &Call) -> [Header<'static>; 2] {
     let content_type = match call.json {
         None => CONTENT_TYPE_GRPC,
@@ -248,7 +253,7 @@ fn push_message(call: &mut Call, message: Message, arena: &Arena) {
         }
     };
     if call.out.is_empty() {
-        call.out = framed; // nothing of an empty queue has been sent (`Call::compact`)
+        call.out = framed; // `sent` is 0 whenever the queue is empty (see `Call::compact`)
     } else {
         call.out.extend_from_slice(&framed);
     }

@@ -1,7 +1,7 @@
-//! A batch as Python sees it: lists, made in one go under the GIL.
+//! Converts the inbox to the Python lists of a `Batch`, in one pass while holding the GIL.
 //!
-//! Unary calls come grouped by method, as a list of ids and a list of messages: the cheapest to make and to loop over
-//! (docs/decisions/0002-batch-crossing.md). Everything else is one ordered list of tuples.
+//! Unary calls are grouped by method, as a list of ids and a list of messages. That form is the cheapest to build and
+//! to iterate over (docs/decisions/0002-batch-crossing.md). All other events form one ordered list of tuples.
 
 use super::shared::{Arena, Event, Inbox, Message, Metadata, UnaryGroup};
 use pyo3::prelude::*;
@@ -10,7 +10,7 @@ use pyo3::IntoPyObjectExt;
 
 macro_rules! kinds {
     ($($name:ident = $value:literal),* $(,)?) => {
-        /// The kinds of events, as in the type stub.
+        /// Event kind constants, matching those in `_engine.pyi`.
         pub mod kind {
             $(pub const $name: u8 = $value;)*
             pub const ALL: &[(&str, u8)] = &[$((stringify!($name), $value)),*];
@@ -32,7 +32,7 @@ kinds!(
     EV_PEER_INBOUND_CLOSED = 11,
 );
 
-/// See the type stub.
+/// The unary calls, events and peer frames that arrived since the last poll. `_engine.pyi` describes the fields.
 #[pyclass(frozen, module = "raftkv_node._engine")]
 pub struct Batch {
     #[pyo3(get)]
@@ -53,7 +53,7 @@ impl Batch {
 }
 
 impl Batch {
-    /// Makes Python objects of all that is in `inbox`.
+    /// Converts the contents of `inbox` to Python objects.
     pub fn new(py: Python<'_>, inbox: &mut Inbox) -> PyResult<Self> {
         let unary = PyList::empty(py);
         for group in inbox.unary.iter().filter(|group| !group.calls.is_empty()) {

@@ -1,7 +1,7 @@
-//! All calls in progress, in one slab.
+//! A slab that holds all calls in progress.
 //!
-//! A call's id is its slot and the number of uses of that slot, so a reply finds its call without a map, and an id that
-//! is gone finds nothing. Slots keep their buffers, so that a call costs no allocation once the slab has warmed up.
+//! A call id combines the slot number with the slot's use count. A reply therefore finds its call without a map, and a
+//! stale id matches nothing. Slots keep their buffers, so a call needs no allocation once the slab has warmed up.
 
 use super::gateway::JsonAnswer;
 use super::gauge::StreamGauge;
@@ -10,30 +10,30 @@ use std::sync::Arc;
 use std::time::Instant;
 
 const SLOT_BITS: u32 = 24;
-/// No more than this many slots have an id.
+/// Maximum number of slots that a call id can address.
 const MAX_SLOTS: usize = 1 << SLOT_BITS;
 const SLOT_MASK: u64 = (1 << SLOT_BITS) - 1;
-/// A buffer that grew beyond this is freed with its call instead of being kept with the slot.
+/// A buffer with a larger capacity is freed when its call closes, instead of staying with the slot.
 const KEPT_BUFFER_BYTES: usize = 16 << 10;
-/// What a buffer that is sent from keeps while its call goes on: a stream may stay open for weeks.
+/// Capacity to which the send buffer of an open call shrinks after a burst. A stream may stay open for weeks.
 const KEPT_STREAM_BUFFER_BYTES: usize = 128 << 10;
 
-/// What a call is, as far as we know.
+/// The type of a call, as far as it is known.
 #[derive(Default)]
 pub enum Kind {
     /// The slot is free.
     #[default]
     Free,
-    /// Its headers are arriving.
+    /// The request headers are still arriving.
     New,
     Unary,
     Stream,
     Http,
-    /// Answered or given up by us; what still arrives for it is dropped.
+    /// The server has answered or aborted the call. Further request data is dropped.
     Over,
 }
 
-/// A registered method.
+/// A registered RPC method.
 #[derive(Clone, Copy)]
 pub struct Method {
     pub id: u32,
@@ -52,9 +52,9 @@ pub enum Ending {
 pub struct Call {
     pub id: u64,
     pub connection: usize,
-    /// Where it stands in its connection's list.
+    /// Index of this call in its connection's list of calls.
     pub place: usize,
-    /// HTTP/2 stream; 0 for a request of HTTP/1.1.
+    /// HTTP/2 stream id, or 0 for an HTTP/1.1 request.
     pub stream_id: i32,
     pub kind: Kind,
     pub method: Option<Method>,
@@ -65,27 +65,28 @@ pub struct Call {
     pub deadline: Option<Instant>,
     pub http: Option<Box<HttpRequest>>,
     pub is_head: bool,
-    /// What has arrived and is not yet handed over.
+    /// Request bytes that have been received but not yet passed to Python.
     pub received: Vec<u8>,
-    /// Its message needs room, and how much it has been promised (see `intake`).
+    /// Whether the request message has asked for buffer space because of its size. `promised` is the number of bytes
+    /// reserved for it (see `intake`).
     pub asked: bool,
     pub promised: usize,
     pub half_closed: bool,
-    /// What is to be sent, from `sent` on.
+    /// The send buffer. The bytes from offset `sent` on are still unsent.
     pub out: Vec<u8>,
     pub sent: usize,
-    /// Bytes of a message that is sent in parts and not yet queued to its end.
+    /// For a message that is sent in parts, the number of its bytes that are not queued yet.
     pub owed: usize,
     pub ending: Option<Ending>,
     pub headers_sent: bool,
-    /// nghttp2 was told that nothing is there to send, and waits to be resumed.
+    /// The response body is deferred: nghttp2 found nothing to send and waits to be resumed.
     pub parked: bool,
-    /// Python has been told of it, so it must be told of a premature end.
+    /// Python has been notified of this call, so it must also be notified if the call ends early.
     pub announced: bool,
-    /// Its end is decided (by a reply, or by us): no cancellation is reported any more.
+    /// The outcome is decided, by a reply or by the engine. No cancellation is reported after that.
     pub finished: bool,
     pub gauge: Option<Arc<StreamGauge>>,
-    /// What is to be sent is protobuf, and becomes JSON on its way.
+    /// Set for a JSON gateway call. Converts the protobuf in the send buffer to JSON as it is sent.
     pub json: Option<Box<JsonAnswer>>,
 }
 
@@ -94,7 +95,7 @@ impl Call {
         self.out.len() - self.sent
     }
 
-    /// Makes a unary call a stream, as far as its answer goes. False if it is not one that waits for an answer.
+    /// Switches a unary call to a streaming response. Returns false unless it is a unary call that awaits its response.
     pub fn answer_in_parts(&mut self, gauge: Arc<StreamGauge>) -> bool {
         let waits = self.announced && !self.finished && matches!(self.kind, Kind::Unary);
         if waits {
@@ -104,7 +105,8 @@ impl Call {
         waits
     }
 
-    /// What is to be sent of an answer that was given as a whole.
+    /// Returns the unsent bytes of a response that was queued in one piece. Returns 0 for a streaming response, which
+    /// its gauge accounts for.
     pub fn unsent_answer(&self) -> u64 {
         match self.gauge {
             Some(_) => 0,
@@ -112,7 +114,8 @@ impl Call {
         }
     }
 
-    /// Drops what was sent from the front of the buffer when that is worth the move, and gives back what a burst took.
+    /// Drops sent bytes from the front of the send buffer if that is worth the copy, and frees capacity left from a
+    /// burst.
     pub fn compact(&mut self) {
         if self.sent == self.out.len() {
             self.out.clear();
@@ -141,7 +144,7 @@ impl Calls {
         }
     }
 
-    /// A slot for a new call; None when there are too many.
+    /// Allocates a slot for a new call. Returns `None` if the maximum number of calls is reached.
     pub fn open(&mut self, connection: usize, stream_id: i32) -> Option<usize> {
         let slot = match self.free.pop() {
             Some(slot) => slot as usize,
@@ -186,7 +189,7 @@ impl Calls {
         &mut self.slots[slot]
     }
 
-    /// The slot of a call id, if that call is still there.
+    /// Returns the slot of the call `id`, or `None` if that call no longer exists.
     pub fn find(&self, id: u64) -> Option<usize> {
         let slot = (id & SLOT_MASK) as usize;
         let call = self.slots.get(slot)?;

@@ -1,7 +1,7 @@
-//! One connection of a client: TLS, then HTTP/2 or HTTP/1.1, told apart by ALPN or by the first bytes.
+//! One client connection: optional TLS, then HTTP/2 or HTTP/1.1, detected by ALPN or from the first bytes.
 //!
-//! All methods run on the I/O thread and never block. An `Err` or `Fate::Close` means that the connection is to be closed
-//! and its calls reported; nothing else follows from it.
+//! All methods run within a reactor round and never block. An `Err` or `Fate::Close` means only that the connection
+//! must be closed and its open calls reported as cancelled.
 
 use super::gateway;
 use super::grpc::status;
@@ -17,36 +17,38 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-/// A connection reads at most this much before others get their turn.
+/// Maximum bytes read from one connection before other connections are served.
 const READ_BUDGET_BYTES: usize = 256 << 10;
 /// A handshake step takes about a millisecond. Without a limit, a thousand reconnecting clients would delay the peers'
 /// heartbeats for as long as an election timeout.
 const MAX_HANDSHAKE_STEPS_PER_ROUND: usize = 16;
-/// Frames are taken from nghttp2 up to this much ahead of the socket; the rest stays in the calls' queues.
+/// Frames are pulled from nghttp2 only until this many bytes are pending on the socket. The rest stays in the calls'
+/// queues.
 const WRITE_AHEAD_BYTES: usize = 128 << 10;
-/// A client that leaves more frames than this unread (short answers, resets, acknowledgements) is not read from either.
+/// Reading from a client pauses while more than this many frames (short responses, resets, acknowledgements) wait to be
+/// sent to it.
 const MAX_WAITING_FRAMES: usize = 4096;
 
-/// So many requests of HTTP/1.1 that follow each other are answered before others get their turn.
+/// Maximum number of pipelined HTTP/1.1 requests that are answered before other connections are served.
 const REQUESTS_AT_A_TIME: usize = 16;
 
-/// What a buffer for requests keeps while a connection goes on.
+/// Capacity to which the request buffer of an open connection shrinks.
 const KEPT_BUFFER_BYTES: usize = 16 << 10;
 
-/// How long a closed connection waits for the client's own end.
+/// How long a half-closed connection waits for the client to close its side.
 const LINGER: Duration = Duration::from_secs(1);
 
-/// What is to become of a connection.
+/// The reactor's next step for a connection.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Fate {
     Keep,
-    /// There is more to read; come again after the others.
+    /// More work remains. Serve the connection again after the others.
     Again,
     Close,
 }
 
 enum Protocol {
-    /// The first bytes do not tell yet.
+    /// Too few bytes have arrived to detect the protocol.
     Sniffing(Vec<u8>),
     Http2(Box<Session>),
     Http1(Http1),
@@ -55,10 +57,10 @@ enum Protocol {
 #[derive(Default)]
 struct Http1 {
     buf: Vec<u8>,
-    /// So much of `buf` were requests that have been read.
+    /// Number of bytes at the start of `buf` that belong to requests already parsed.
     done: usize,
     reading: Reading,
-    /// The request that is being answered.
+    /// Slot of the request that is being answered.
     call: Option<usize>,
     answer: wire::Answer,
     piece: wire::Piece,
@@ -67,8 +69,8 @@ struct Http1 {
 }
 
 impl Http1 {
-    /// A request of so many bytes has been read. What follows is moved only when it is less than what came before: there may
-    /// be very many requests.
+    /// Consumes a parsed request of `bytes` bytes. The remaining data is moved only when it is shorter than the
+    /// consumed prefix, because the buffer may hold very many pipelined requests.
     fn take(&mut self, bytes: usize) {
         self.done += bytes;
         if self.done > self.buf.len() / 2 {
@@ -85,11 +87,12 @@ pub struct Client {
     sock: Sock,
     protocol: Protocol,
     template: Arc<Template>,
-    /// When the connection is closed unless something happens.
+    /// The time at which the connection is closed unless it makes progress.
     deadline: Option<Instant>,
-    /// There was more to read when it left too much unread.
+    /// Reading was paused because the client has too many unread responses.
     held_up: bool,
-    /// All is written; only the client's own end is awaited, so that nothing we sent is lost to a reset.
+    /// All output is written. The connection waits for the client to close its side, so that a TCP reset cannot discard
+    /// sent data.
     lingering: bool,
     /// When the client last sent anything.
     heard_at: Instant,
@@ -134,7 +137,8 @@ impl Client {
         }
     }
 
-    /// A timer of this connection has fired.
+    /// Handles an expired timer of this connection: sends the final GOAWAY of a drain, or closes the connection after
+    /// its deadline.
     pub fn timer(&mut self, w: &mut World) -> Fate {
         if self.state.draining && !self.state.drained && !self.lingering {
             if let Protocol::Http2(session) = &mut self.protocol {
@@ -176,12 +180,12 @@ impl Client {
         self.sock.hung_up = true;
     }
 
-    /// The kernel has something for us. It says so once: to be noted even when nothing may be read now.
+    /// Records a readable event. The event is edge-triggered, so it must be recorded even while reading is paused.
     pub fn readable(&mut self) {
         self.sock.readable = true;
     }
 
-    /// Reads what there is, within the budget, and writes what that led to.
+    /// Reads the available data, up to the read budget, and writes any resulting output.
     pub fn read(&mut self, w: &mut World, scratch: &mut [u8]) -> Fate {
         if self.sock.is_handshaking() {
             if w.handshake_steps == MAX_HANDSHAKE_STEPS_PER_ROUND {
@@ -195,7 +199,7 @@ impl Client {
         while budget > 0 && (self.lingering || !self.state.closing) {
             if self.owes_too_much(w) {
                 self.held_up = true;
-                // Who has left never takes an answer, and its end is behind what is not read.
+                // A client that has hung up never reads its response, and its EOF is behind the unread data.
                 end = self.sock.hung_up && matches!(self.protocol, Protocol::Http1(_));
                 break;
             }
@@ -221,7 +225,7 @@ impl Client {
                     break;
                 }
                 Err(_) => {
-                    let _ = self.sock.flush(); // a TLS alert may say why
+                    let _ = self.sock.flush(); // a TLS alert may report the cause
                     return Fate::Close;
                 }
             }
@@ -233,8 +237,10 @@ impl Client {
         }
     }
 
-    /// Whether the client must take answers before it may ask on. (What bodies of HTTP/2 hold is bounded otherwise, and
-    /// must not count: some wait for a window that the client opens by a frame.)
+    /// Returns whether the client must read its responses before more of its requests are read.
+    ///
+    /// HTTP/2 response bodies are bounded elsewhere and must not count here. Some of them wait for a WINDOW_UPDATE
+    /// frame from the client, which has to be read.
     fn owes_too_much(&self, w: &World) -> bool {
         match &self.protocol {
             Protocol::Sniffing(_) => false,
@@ -249,7 +255,8 @@ impl Client {
         }
     }
 
-    /// Takes bytes from the client. False: close after what is pending is written.
+    /// Processes bytes from the client. Returns false if the connection must be closed once its pending output is
+    /// written.
     fn feed(&mut self, w: &mut World, bytes: &[u8]) -> bool {
         match &mut self.protocol {
             Protocol::Sniffing(seen) => {
@@ -295,7 +302,8 @@ impl Client {
         self.feed(w, &seen)
     }
 
-    /// Reads the next HTTP/1.1 request from the buffer, unless one is in progress.
+    /// Parses the next HTTP/1.1 request from the buffer, unless one is in progress. Returns false if the connection
+    /// must be closed.
     fn next_request(&mut self, w: &mut World) -> bool {
         let shared = w.shared.clone();
         let config = &shared.config;
@@ -357,7 +365,7 @@ impl Client {
                 return true;
             }
         }
-        // The time for a request begins with its first byte.
+        // The timeout for receiving a request starts with its first byte.
         if self
             .deadline
             .is_none_or(|at| at > w.now + config.handshake_timeout)
@@ -367,7 +375,7 @@ impl Client {
         true
     }
 
-    /// Runs an operation of a call. The connection is to be flushed afterwards.
+    /// Runs an operation on a call of this connection. The caller must flush the connection afterwards.
     pub fn with_call(&mut self, w: &mut World, run: impl FnOnce(&mut Server<'_>, &mut dyn Wire)) {
         let is_draining = self.state.draining;
         let mut server = Server {
@@ -384,8 +392,10 @@ impl Client {
         }
     }
 
-    /// Gives a client of HTTP/1.1 what it can take of its answer, and goes on with its next request. False: there is more to
-    /// give. At most `requests` are brought to an end.
+    /// Queues as much of the current HTTP/1.1 response as the socket can take, then continues with the next request.
+    ///
+    /// Completes at most `requests` requests, and decrements that budget. Returns false if more output is ready to be
+    /// queued.
     fn answer(&mut self, w: &mut World, requests: &mut usize) -> bool {
         loop {
             let Protocol::Http1(http1) = &mut self.protocol else {
@@ -429,7 +439,7 @@ impl Client {
         }
     }
 
-    /// Writes what can be written.
+    /// Writes as much pending output as the socket accepts, and returns the next step for the connection.
     pub fn flush(&mut self, w: &mut World) -> Fate {
         if self.lingering {
             return Fate::Keep;
@@ -502,7 +512,7 @@ impl Client {
         Fate::Keep
     }
 
-    /// Ends our side, and waits a little for the client to end its own.
+    /// Shuts down the write side of the connection, and waits briefly for the client to close its side.
     fn linger(&mut self, w: &mut World) -> Fate {
         self.sock.send_close();
         let _ = self.sock.flush();
@@ -521,7 +531,7 @@ impl Client {
         Fate::Keep
     }
 
-    /// Begins a graceful end: no new calls, those in progress go on.
+    /// Starts a graceful shutdown of the connection. New calls are refused, and calls in progress continue.
     pub fn drain(&mut self, w: &mut World) -> Fate {
         if self.lingering {
             return Fate::Keep;
@@ -536,7 +546,7 @@ impl Client {
         self.flush(w)
     }
 
-    /// Reports and frees the calls of a connection that is no more.
+    /// Frees the calls of a closed connection, and reports unfinished ones to Python as cancelled.
     pub fn bury(&mut self, w: &mut World) {
         while let Some(slot) = self.state.calls.last() {
             let slot = *slot as usize;
@@ -549,7 +559,8 @@ impl Client {
     }
 }
 
-/// What is said of a request that is not even looked at; with the gateway's words, if it was for the gateway.
+/// Builds the response to a request that is rejected before dispatch. Uses the JSON gateway's error format if `is_json`
+/// is true.
 fn refusal(status: u16, is_json: bool) -> HttpReply {
     let text = http1::reason(status);
     if is_json {

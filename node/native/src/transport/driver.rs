@@ -1,15 +1,17 @@
-//! Who runs the reactor's rounds: a thread of its own, or the thread that polls.
+//! Decides which thread runs the reactor's rounds: the I/O thread, or the Python thread that calls `poll`.
 //!
-//! A hand-over between two threads costs some 20 microseconds on an idle machine, most of it the wake-up, and a call that
-//! is alone pays for two: to Python, and back. While little arrives at a time and Python's turns are short, nothing is won
-//! by doing both at once; then `poll` runs the rounds itself (**inline**): it obeys what the turn has asked for, writes, and
-//! waits for the kernel. Under load the I/O thread runs them beside Python (**threaded**). [`Pace`] decides, after each
-//! poll.
+//! A handoff between two threads costs about 20 microseconds on an idle machine, mostly for the wake-up. A single call
+//! pays for two handoffs: to Python and back. There are therefore two modes, and [`Pace`] selects one after each poll:
 //!
-//! One of the two has the reactor, or nobody has; who, and whether rounds are run inline, changes under one lock
-//! ([`State`]), so that neither can wait for the other in vain. Threaded, the I/O thread has it all the time. Inline, it
-//! rests, and looks up now and then: a caller that has been away from `poll` for a while is in a long turn, and the
-//! thread takes over, so that no socket waits for much longer than that.
+//! - **Inline**: `poll` runs the rounds itself. It executes Python's commands, writes, and waits for the kernel. This
+//!   mode is used while little arrives at a time and Python's turns (its work between two polls) are short, because
+//!   parallelism gains nothing then.
+//! - **Threaded**: the I/O thread runs the rounds in parallel with Python. This mode is used under load.
+//!
+//! At most one thread holds the reactor. The holder and the mode change under one lock ([`State`]), so that neither
+//! thread can wait for the other forever. In threaded mode, the I/O thread always holds the reactor. In inline mode, it
+//! sleeps and checks periodically. If the caller has stayed out of `poll` for too long, it is in a long turn and the
+//! I/O thread takes over. No socket waits much longer than that timeout.
 
 use super::reactor::Reactor;
 use super::shared::{lock, Deferral, Health, Inbox, Shared};
@@ -18,7 +20,7 @@ use std::panic::{catch_unwind, AssertUnwindSafe};
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// How the choice between inline and threaded is made.
+/// The policy for choosing between inline and threaded mode.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Choice {
     Auto,
@@ -37,16 +39,16 @@ impl Choice {
     }
 }
 
-/// What the last polls brought, and how long the caller was away after each: averages that forget.
+/// Exponential moving averages of the arrivals per poll, and of the time that the caller spent between polls.
 pub struct Pace {
     arrivals: f64,
     turn_seconds: f64,
 }
 
 impl Pace {
-    /// The share of the newest in an average: the last ten or so count.
+    /// Weight of the newest sample in an average. About the last ten samples matter.
     const NEWEST: f64 = 0.1;
-    /// Inline begins below the first and ends above the second.
+    /// Hysteresis thresholds: inline mode starts below the first value and ends above the second.
     const ARRIVALS: (f64, f64) = (6.0, 16.0);
     const TURN_SECONDS: (f64, f64) = (0.001, 0.003);
 
@@ -71,7 +73,7 @@ impl Pace {
     }
 }
 
-/// Who has the reactor.
+/// The thread that currently holds the reactor.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Holder {
     Nobody,
@@ -79,19 +81,19 @@ enum Holder {
     Poller,
 }
 
-/// What the two threads agree about.
+/// State shared by the I/O thread and the polling thread.
 struct State {
     holder: Holder,
-    /// A shutdown has been asked for: the I/O thread sees to it, and rounds are never run inline again.
+    /// A shutdown has been requested. The I/O thread performs it, and rounds never run inline again.
     ending: bool,
 }
 
 pub struct Driver {
     shared: Arc<Shared>,
     choice: Choice,
-    /// A caller that has not come back to `poll` for so long is not waited for.
+    /// The I/O thread takes over the reactor if the caller has not returned to `poll` within this timeout.
     patience: Duration,
-    /// Locked by its holder only; None once it has ended.
+    /// Only the current holder locks this. `None` once the reactor has stopped.
     reactor: Mutex<Option<Reactor>>,
     /// `Shared::inline` is written under this lock, too.
     state: Mutex<State>,
@@ -115,9 +117,9 @@ impl Driver {
         }
     }
 
-    // The I/O thread.
+    // Methods for the I/O thread.
 
-    /// The body of the I/O thread.
+    /// Runs the I/O thread until shutdown or failure.
     pub fn run(&self) {
         let health = match catch_unwind(AssertUnwindSafe(|| self.rounds())) {
             Ok(Ok(())) => Health::Stopped,
@@ -139,7 +141,8 @@ impl Driver {
         }
     }
 
-    /// Rests while rounds are run inline and the caller comes back in time; then has the reactor.
+    /// Acquires the reactor for the I/O thread. Sleeps as long as rounds run inline and the caller returns to `poll` in
+    /// time.
     fn take_over(&self) {
         let mut state = lock(&self.state);
         loop {
@@ -156,7 +159,8 @@ impl Driver {
         }
     }
 
-    /// Runs rounds until they are to be run inline, or it is over (true).
+    /// Runs rounds on the I/O thread. Returns false when the mode switches to inline, and true when shutdown is
+    /// complete.
     fn threaded_rounds(&self) -> io::Result<bool> {
         let mut held = lock(&self.reactor);
         let Some(reactor) = held.as_mut() else {
@@ -172,7 +176,8 @@ impl Driver {
         Ok(false)
     }
 
-    /// Lets go of the reactor. The poller does so after every poll, and wakes the I/O thread only where that is to have it.
+    /// Releases the reactor. The polling thread does this after every poll, and wakes the I/O thread only if that
+    /// thread has to take over.
     fn release(&self) {
         let mut state = lock(&self.state);
         let by = std::mem::replace(&mut state.holder, Holder::Nobody);
@@ -182,9 +187,9 @@ impl Driver {
         }
     }
 
-    // The thread that polls.
+    // Methods for the polling thread.
 
-    /// Waits for something to arrive, a wake-up or the timeout, and swaps what there is with `inbox`, which is empty.
+    /// Waits for an arrival, a wake-up or the timeout. Then swaps the shared inbox with `inbox`, which must be empty.
     pub fn poll(&self, inbox: &mut Inbox, timeout: Duration, deferral: Deferral) {
         self.shared.defer(deferral);
         let deadline = Instant::now().checked_add(timeout);
@@ -194,14 +199,14 @@ impl Driver {
         if self.shared.inline() {
             self.run_inline(deadline);
         }
-        // Nothing to wait for after inline rounds; but the I/O thread may have taken over in between.
+        // After inline rounds, this does not wait. It does wait if the I/O thread has taken over in the meantime.
         let left = deadline.map_or(timeout, |at| at.saturating_duration_since(Instant::now()));
         self.shared.take_inbox(inbox, left);
         self.choose(inbox.count);
         self.shared.leaves();
     }
 
-    /// Writes what was asked for so far, if that would wait for the next poll otherwise.
+    /// Executes the submitted commands and writes their output now, if they would otherwise wait for the next poll.
     pub fn flush(&self) {
         if self.shared.inline() && self.shared.has_commands() {
             self.with_reactor(|reactor| {
@@ -215,8 +220,8 @@ impl Driver {
         self.with_reactor(|reactor| self.inline_rounds(reactor, deadline));
     }
 
-    /// Does something with the reactor, unless the I/O thread is to have it. A failure ends the engine, as one in the I/O
-    /// thread does.
+    /// Runs `act` on the reactor, or does nothing in threaded mode. An error or panic stops the engine, as it does in
+    /// the I/O thread.
     fn with_reactor(&self, act: impl FnOnce(&mut Reactor) -> io::Result<()>) {
         if !self.take_inline() {
             return;
@@ -238,7 +243,8 @@ impl Driver {
         self.release();
     }
 
-    /// Has the reactor, if rounds are to be run inline; the I/O thread lets go of it with the end of its round.
+    /// Acquires the reactor for the polling thread, waiting for the I/O thread to finish its round if necessary.
+    /// Returns false if rounds no longer run inline.
     fn take_inline(&self) -> bool {
         let mut state = lock(&self.state);
         while self.shared.inline() {
@@ -283,7 +289,7 @@ impl Driver {
         if wanted != inline && self.shared.health() == Health::Running {
             self.set_inline(wanted);
             if wanted {
-                self.shared.wake_io(); // the I/O thread lets go of the reactor
+                self.shared.wake_io(); // makes the I/O thread release the reactor
             }
         }
     }
@@ -295,11 +301,12 @@ impl Driver {
         self.changed.notify_all();
     }
 
-    /// Makes the I/O thread run the rounds, for ever. What was submitted before, it will see.
+    /// Switches permanently to threaded mode, for shutdown. The I/O thread sees all commands submitted before this
+    /// call.
     pub fn end(&self) {
         lock(&self.state).ending = true;
         self.set_inline(false);
-        self.shared.wake_io(); // a poll that waits inline lets go of the reactor
+        self.shared.wake_io(); // makes a poll that waits inline release the reactor
     }
 }
 

@@ -1,5 +1,7 @@
-//! The transport's parsers as fuzz targets: any bytes in, no panic, and what each must keep. Run by `make fuzz`
-//! (tests/fuzz), and over the seeds by the crate's tests.
+//! Fuzz targets for the transport's parsers.
+//!
+//! Each target accepts arbitrary bytes, must not panic, and asserts the parser's invariants. `make fuzz` runs the
+//! targets (see tests/fuzz). The crate's tests replay their seeds.
 
 use super::h2::{Body, Handler, Header, Ops, Session, Sink, Template};
 use super::json::print::{Printer, Shapes};
@@ -15,7 +17,8 @@ const MAX_STREAMS: u32 = 100;
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const BODY: &[u8] = b"0123456789";
 
-/// HTTP/1.1: a request that was read is read from its own bytes alone, and in two pieces, too, and its body is bounded.
+/// Fuzzes the HTTP/1.1 parser. A parsed request must have a bounded body. It must parse identically from only its own
+/// bytes, and when split into two pieces.
 pub fn http1(data: &[u8]) {
     let capture = vec![b"host".to_vec()];
     let limits = http1::Limits {
@@ -55,7 +58,7 @@ pub fn http1(data: &[u8]) {
     }
 }
 
-/// gRPC: messages off the front of a buffer, timeouts, status texts.
+/// Fuzzes gRPC message framing, decompression, timeout parsing and status message encoding.
 pub fn grpc(data: &[u8]) {
     let mut rest = data;
     while let grpc::Front::Message(len) = grpc::front(rest, MAX_FRAME_BYTES) {
@@ -69,7 +72,8 @@ pub fn grpc(data: &[u8]) {
     assert!(text.iter().all(|b| (0x20..=0x7e).contains(b)));
 }
 
-/// JSON: what is read from a text is the same when it was printed and read again; what is printed of any bytes is JSON.
+/// Fuzzes the JSON conversion. A message read from JSON must be unchanged after it is printed and read again. Any
+/// output printed from arbitrary bytes must be valid JSON.
 pub fn json(data: &[u8]) {
     let kind = samples::kind("sample.All");
     let shapes = Shapes::new(&samples::pool()).unwrap();
@@ -91,7 +95,7 @@ pub fn json(data: &[u8]) {
     }
 }
 
-/// Peer links: frames off the front of a buffer; what was written is read.
+/// Fuzzes the framing of peer links. Frames must respect the size limit, and a written frame must read back unchanged.
 pub fn peer_frame(data: &[u8]) {
     let mut rest = data;
     while let peer::Frame::Complete(payload) = peer::read_frame(rest, MAX_FRAME_BYTES) {
@@ -151,7 +155,8 @@ impl Handler for Answering {
     }
 }
 
-/// HTTP/2: any bytes behind (or without) the preface, in pieces of any size; streams and output stay bounded.
+/// Fuzzes the HTTP/2 session with arbitrary bytes, with or without the preface, in pieces of various sizes. The number
+/// of streams and the output size must stay bounded.
 pub fn h2(data: &[u8]) {
     let Some((&how, data)) = data.split_first() else {
         return;
@@ -168,7 +173,7 @@ pub fn h2(data: &[u8]) {
             break;
         }
         for key in answered..handler.left.len() {
-            // Streams are numbered by clients in odd numbers; answering one that is not there must do no harm.
+            // Client streams have odd ids. Responding on a stream that does not exist must be harmless.
             let stream = 2 * key as i32 + 1;
             session
                 .ops()

@@ -1,12 +1,12 @@
-//! RPCs for those who speak plain HTTP and JSON: `POST /v3/kv/range` with `{"key":"Zm9v"}`.
+//! The JSON gateway: RPCs over plain HTTP, for example `POST /v3/kv/range` with `{"key":"Zm9v"}`.
 //!
-//! Python says which path stands for which RPC, and what the messages look like. A request becomes a call like any other:
-//! Python sees the same method and the same bytes. Its answer waits as protobuf, and becomes text when the client takes it,
-//! so that all bounds hold for it, too. Codes, texts and forms are those of grpc-gateway:
+//! Python registers the mapping from paths to RPCs, and the message descriptors. A request becomes an ordinary call, so
+//! Python sees the same method and the same bytes as with gRPC. The response is queued as protobuf and converted to
+//! JSON as the client reads it, so all queue limits apply to it too. Codes, messages and formats match grpc-gateway:
 //!
-//! * a unary call is answered with the message, or with `{"code":5, "message":"..."}` and the HTTP status of the code;
-//! * a stream is a line for each message: `{"result":{...}}`, or `{"error":{...}}` as the last one. What its client sends
-//!   is read to the end first.
+//! * A unary call returns the response message, or `{"code":5, "message":"..."}` with the HTTP status for that code.
+//! * A streaming call returns one line per message: `{"result":{...}}`, or `{"error":{...}}` as the last line. The
+//!   client's request body is read completely first.
 
 use super::calls::{Ending, Kind, Method};
 use super::grpc::{self, status};
@@ -24,49 +24,50 @@ use std::sync::Arc;
 
 pub const CONTENT_TYPE_JSON: Header = Header::fixed(b"content-type", JSON.as_bytes());
 const JSON: &str = "application/json";
-/// Text that is made ahead of the client.
+/// Number of bytes of JSON text that are generated ahead of what the client has read.
 const TEXT_BYTES: usize = 16 << 10;
-/// A shorter answer is sent with its length.
+/// A response message up to this size is converted in one piece and sent with a Content-Length header.
 const SHORT_BYTES: usize = 64 << 10;
-/// What a client says on a stream reaches Python all at once: of the shortest messages a body could hold a million.
+/// Maximum number of messages in a streaming request. They all reach Python at once, and a body could otherwise hold a
+/// million minimal messages.
 const MOST_MESSAGES: usize = 1024;
 
-/// The paths that are served, and what is behind them.
+/// The gateway's routing table, which maps HTTP paths to RPCs.
 pub struct Gateway {
     routes: HashMap<String, Route>,
-    /// How they begin: `/v3/`. All such paths are the gateway's.
+    /// The first segments of the routes, for example `/v3/`. The gateway handles every path with such a prefix.
     roots: HashSet<String>,
     shapes: Arc<Shapes>,
 }
 
 struct Route {
-    /// The path of the RPC.
+    /// The gRPC path of the RPC.
     rpc: String,
-    /// None: no descriptor knows it.
+    /// `None` if the descriptors do not define the RPC.
     types: Option<Types>,
 }
 
 struct Types {
     request: MessageDescriptor,
-    /// The client may send several.
+    /// Whether the client may send several request messages.
     is_many: bool,
-    /// The place of the answer's shape.
+    /// Index of the response type in `Shapes`.
     answer: usize,
     is_stream: bool,
 }
 
-/// What a request comes to.
+/// A JSON request converted to a gRPC call.
 struct Transcoded {
     method: Method,
     messages: Vec<Vec<u8>>,
     answer: JsonAnswer,
 }
 
-/// A status, and its text.
+/// A gRPC status code and its message.
 type Refusal = (u32, String);
 
 impl Gateway {
-    /// `routes`: pairs of a path and that of its RPC.
+    /// Builds the gateway from the descriptors in `pool`. `routes` holds pairs of an HTTP path and a gRPC method path.
     pub fn new(pool: &DescriptorPool, routes: Vec<(String, String)>) -> Result<Self, String> {
         let shapes = Arc::new(Shapes::new(pool)?);
         let types = |rpc: &str| {
@@ -124,7 +125,7 @@ impl Gateway {
     }
 }
 
-/// How a path begins, up to the second slash.
+/// Returns the prefix of `path` up to and including the second slash.
 fn root(path: &str) -> Option<&str> {
     let end = path.strip_prefix('/')?.find('/')?;
     path.get(..end + 2)
@@ -141,22 +142,22 @@ impl Types {
             return Err(format!("more than {MOST_MESSAGES} messages"));
         }
         if messages.is_empty() && !self.is_many {
-            messages.push(Vec::new()); // no body is an empty message
+            messages.push(Vec::new()); // an empty body means an empty message
         }
         Ok(messages)
     }
 }
 
-/// The answer to a call, on its way from protobuf to text.
+/// The state of converting a call's response from protobuf to JSON.
 pub struct JsonAnswer {
     shapes: Arc<Shapes>,
     shape: usize,
     is_stream: bool,
     printer: Printer,
-    /// What is printed, and taken up to `given`.
+    /// Generated JSON text. The bytes before offset `given` have been sent.
     text: String,
     given: usize,
-    /// The line after the last message.
+    /// The error line to send after the last message, if any.
     last: String,
 }
 
@@ -173,7 +174,7 @@ impl JsonAnswer {
         }
     }
 
-    /// A short answer, as a whole.
+    /// Converts a short response message to JSON in one piece.
     fn whole(&mut self, message: &[u8]) -> Result<String, Malformed> {
         let mut text = String::with_capacity(2 * message.len());
         self.printer.begin(self.shape, message.len(), &mut text);
@@ -182,13 +183,14 @@ impl JsonAnswer {
         Ok(text)
     }
 
-    /// Prints what there is of messages and their prefixes, as far as there is room; how much of `queued` that was.
+    /// Converts the length-prefixed messages in `queued` to JSON until the text buffer is full. Returns the number of
+    /// bytes consumed from `queued`.
     fn print(&mut self, queued: &[u8]) -> Result<usize, Malformed> {
         if self.given == self.text.len() {
             self.text.clear();
             self.given = 0;
             if queued.is_empty() {
-                self.text = String::new(); // a stream may be silent for weeks
+                self.text = String::new(); // a stream may be idle for weeks
             }
         }
         let mut at = 0;
@@ -227,7 +229,7 @@ impl JsonAnswer {
 }
 
 impl Server<'_> {
-    /// The gateway, if requests for this target are its own.
+    /// Returns the gateway if this listener serves it and it handles the request target `target`.
     pub fn gateway(&self, target: &str) -> Option<Arc<Gateway>> {
         let gateway = self
             .w
@@ -237,7 +239,8 @@ impl Server<'_> {
         gateway.owns(target).then(|| gateway.clone())
     }
 
-    /// A request that is not gRPC is complete. It becomes a call if its path is the gateway's; others are Python's.
+    /// Dispatches a complete non-gRPC request. A gateway path becomes an RPC call. Any other path is passed to Python
+    /// as a plain HTTP request.
     pub fn requested(&mut self, wire: &mut dyn Wire, slot: usize, request: Box<HttpRequest>) {
         let gateway = self.gateway(&request.path);
         let call = self.w.calls.get(slot);
@@ -283,7 +286,7 @@ impl Server<'_> {
             self.w.wheel.set(at, Timer::Call(call.id));
         }
         if !method.streaming {
-            let message = transcoded.messages.concat(); // there is one
+            let message = transcoded.messages.concat(); // there is exactly one message
             call.received
                 .extend_from_slice(&grpc::prefix(message.len()));
             call.received.extend_from_slice(&message);
@@ -302,7 +305,8 @@ impl Server<'_> {
         Ok(())
     }
 
-    /// Answers a unary call with a message that is short enough to be sent as a whole. False if it is not.
+    /// Sends the response to a unary gateway call in one piece. Returns false, and sends nothing, if the message is too
+    /// long for that or the call is not a gateway call.
     pub(super) fn reply_json(&mut self, wire: &mut dyn Wire, slot: usize, message: &[u8]) -> bool {
         let Some(json) = &mut self.w.calls.get(slot).json else {
             return false;
@@ -319,7 +323,7 @@ impl Server<'_> {
         true
     }
 
-    /// Ends a call that is not gRPC.
+    /// Finishes a non-gRPC call with a gRPC status. An error is sent as JSON.
     pub(super) fn finish_json(
         &mut self,
         wire: &mut dyn Wire,
@@ -357,7 +361,7 @@ impl Server<'_> {
         }
     }
 
-    /// As [`Server::give`], of an answer that is JSON.
+    /// Writes the next bytes of a JSON response body to `sink`. This is the gateway's variant of [`Server::give`].
     pub(super) fn give_json(
         &mut self,
         wire: &mut dyn Wire,
@@ -408,13 +412,13 @@ fn reply(status: u16, text: String) -> HttpReply {
     }
 }
 
-/// The body and the status of a refusal that belongs to no call.
+/// Builds the JSON error response for a request that is rejected before it becomes a call.
 pub fn refusal(status: u32, text: &str) -> HttpReply {
     let text = format!("{{\"code\":{status}, \"message\":{}}}", quoted(text));
     reply(http_status(status), text)
 }
 
-/// The HTTP status of a gRPC one, as `google/rpc/code.proto` has it.
+/// Maps a gRPC status code to an HTTP status, as specified in `google/rpc/code.proto`.
 fn http_status(status: u32) -> u16 {
     match status {
         0 => 200,

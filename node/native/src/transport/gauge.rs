@@ -1,23 +1,24 @@
-//! How much waits to be sent on streams, and how much more each of them may have.
+//! Backpressure for streams: tracks the bytes queued on each stream, and how many more it may queue.
 //!
-//! The caller of `stream_send` is told what is queued, and gives no more to a stream that is to wait until it hears that
-//! it has drained. A stream may have half of what is free on its connection, and half of what is free in all. So those
-//! whose clients have stopped reading leave room for the others, however many they are, and each stream waits for its own
-//! client only: nobody who reads is held up by somebody who does not.
+//! `stream_send` returns the queue size to its caller. Once a stream has used up its share, the caller sends nothing
+//! more on it until a drained event arrives. A stream's share is half of the free space on its connection or half of
+//! the free space overall, whichever is less. Streams whose clients have stopped reading therefore always leave space
+//! for the others, however many they are. Each stream waits only for its own client, so a stalled client never blocks
+//! one that reads.
 
 use super::shared::Config;
 use std::sync::atomic::{AtomicI64, Ordering::SeqCst};
 use std::sync::Arc;
 
-/// A stream with less than this never waits, whatever the others have.
+/// Minimum share of a stream. A stream with fewer queued bytes never waits, whatever the others have queued.
 const LEAST_SHARE_BYTES: i64 = 16 << 10;
 
-/// Bytes that wait to be sent, with their framing.
+/// Counts the bytes queued on one stream, including their framing.
 pub struct StreamGauge {
     queued: AtomicI64,
-    /// Somebody waits until fewer than this are left; 0: nobody does.
+    /// The sender waits until fewer than this many bytes are queued. 0 if it is not waiting.
     awaited: AtomicI64,
-    /// The same bytes of all streams of the connection, and of all connections.
+    /// Bytes queued on all streams of this connection. `all` counts those of all connections.
     connection: Arc<AtomicI64>,
     all: Arc<AtomicI64>,
 }
@@ -32,7 +33,10 @@ impl StreamGauge {
         }
     }
 
-    /// Counts what is about to be queued. Returns what `stream_send` says of it (see the type stub).
+    /// Counts `bytes` that are about to be queued, and returns the value for `stream_send` to report.
+    ///
+    /// That value is the stream's queue size. It is raised to at least `max_queued_bytes_per_connection` if the stream
+    /// has used up its share, which signals the sender to wait.
     pub fn add(&self, bytes: usize, config: &Config) -> i64 {
         let bytes = bytes as i64;
         let queued = self.queued.fetch_add(bytes, SeqCst) + bytes;
@@ -51,7 +55,7 @@ impl StreamGauge {
         }
     }
 
-    /// Takes off what was sent. Whether that is what somebody waits for.
+    /// Subtracts `bytes` that were sent. Returns true if the queue has drained to the level that the sender waits for.
     pub fn sent(&self, bytes: usize) -> bool {
         let bytes = bytes as i64;
         self.connection.fetch_sub(bytes, SeqCst);
@@ -60,7 +64,7 @@ impl StreamGauge {
         left < self.awaited.load(SeqCst) && self.awaited.swap(0, SeqCst) > 0
     }
 
-    /// The stream is no more.
+    /// Removes the remaining bytes of a closed stream from all counters.
     pub fn forget(&self) {
         let left = self.queued.swap(0, SeqCst);
         self.connection.fetch_sub(left, SeqCst);

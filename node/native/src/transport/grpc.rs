@@ -1,15 +1,15 @@
-//! gRPC over HTTP/2, the part that is only bytes: message framing, timeouts, status messages.
+//! The byte-level parts of gRPC over HTTP/2: message framing, timeouts and status messages.
 //!
-//! A message travels as one byte of flags (bit 0: compressed), four bytes of length (big-endian) and the bytes. A call
+//! A message consists of one flags byte (bit 0: compressed), a four-byte big-endian length, and the payload. A call
 //! ends with the trailers `grpc-status` and `grpc-message` (percent-encoded UTF-8).
 
 use std::time::Duration;
 
 pub const PREFIX_BYTES: usize = 5;
-/// What the prefix can announce.
+/// Maximum message length that the prefix can express.
 pub const MAX_MESSAGE_BYTES: usize = u32::MAX as usize;
 
-/// Status codes that the engine itself gives.
+/// The gRPC status codes that the engine itself returns.
 pub mod status {
     pub const INVALID_ARGUMENT: u32 = 3;
     pub const DEADLINE_EXCEEDED: u32 = 4;
@@ -22,21 +22,21 @@ pub mod status {
     pub const UNAUTHENTICATED: u32 = 16;
 }
 
-/// What the front of a buffer holds.
+/// The result of parsing the message at the start of a buffer.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Front {
     Incomplete,
-    /// A message of this many bytes after the prefix, complete.
+    /// A complete message with this many bytes after the prefix.
     Message(usize),
-    /// The same, but the bytes have to be decompressed.
+    /// A complete, compressed message with this many bytes after the prefix.
     Compressed(usize),
-    /// The message that begins here would have this many bytes.
+    /// The prefix declares this length, which exceeds the limit.
     TooLarge(usize),
     /// The flags byte is neither 0 nor 1.
     BadFlags(u8),
 }
 
-/// Looks at the message that begins at the front of `buf`. Limits are checked as soon as the prefix is there.
+/// Parses the message at the start of `buf`. The size limit is checked as soon as the prefix has arrived.
 pub fn front(buf: &[u8], max_message_bytes: usize) -> Front {
     let Some((prefix, rest)) = buf.split_first_chunk::<PREFIX_BYTES>() else {
         return Front::Incomplete;
@@ -52,18 +52,19 @@ pub fn front(buf: &[u8], max_message_bytes: usize) -> Front {
     }
 }
 
-/// What is said of a message that is larger than it may be.
+/// Returns the error text for a message that exceeds the size limit.
 pub fn too_large(len: usize, max: usize) -> String {
     format!("grpc: received message larger than max ({len} vs. {max})")
 }
 
-/// The prefix of an uncompressed message.
+/// Returns the prefix for an uncompressed message of `len` bytes.
 pub fn prefix(len: usize) -> [u8; PREFIX_BYTES] {
     let [a, b, c, d] = (len as u32).to_be_bytes();
     [0, a, b, c, d]
 }
 
-/// The size, with its prefix, of the message whose first bytes these are.
+/// Returns the size, including the prefix, of the message that starts with `first`. Returns 0 if the prefix is
+/// incomplete.
 pub fn framed_bytes(first: &[u8]) -> usize {
     match first {
         [_, a, b, c, d, ..] => PREFIX_BYTES + u32::from_be_bytes([*a, *b, *c, *d]) as usize,
@@ -71,7 +72,8 @@ pub fn framed_bytes(first: &[u8]) -> usize {
     }
 }
 
-/// Parses `grpc-timeout`: at most eight digits and a unit. None when malformed (the call then has no deadline).
+/// Parses a `grpc-timeout` value: at most eight digits and a unit. Returns `None` if it is malformed, in which case the
+/// call has no deadline.
 pub fn timeout(value: &[u8]) -> Option<Duration> {
     let (unit, digits) = value.split_last()?;
     if digits.is_empty() || digits.len() > 8 || !digits.iter().all(u8::is_ascii_digit) {
@@ -91,7 +93,7 @@ pub fn timeout(value: &[u8]) -> Option<Duration> {
     })
 }
 
-/// `grpc-message`: everything but printable ASCII, and the percent sign, as %XX.
+/// Encodes `text` for `grpc-message`. The percent sign and all bytes outside printable ASCII become %XX.
 pub fn percent_encode(text: &str) -> Vec<u8> {
     const HEX: &[u8; 16] = b"0123456789ABCDEF";
     let mut out = Vec::with_capacity(text.len());

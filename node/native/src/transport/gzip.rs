@@ -1,11 +1,12 @@
-//! Compressed messages. What a client sends is read; answers are never compressed.
+//! Decompression of gRPC request messages. Responses are never compressed.
 
 use super::grpc::status;
 use flate2::bufread::MultiGzDecoder;
 use std::io::Read;
 
-/// The message in its plain form, or the status that its call ends with. A few bytes may stand for very many: no more than
-/// `max_message_bytes` are ever made of them.
+/// Decompresses a message, or returns the gRPC status and text with which its call fails.
+///
+/// The output is limited to `max_message_bytes`, because a small input can expand enormously.
 pub fn plain(
     encoding: Option<&[u8]>,
     compressed: &[u8],

@@ -1,18 +1,19 @@
-//! A safe wrapper of nghttp2's server session.
+//! A safe wrapper around nghttp2's server session.
 //!
-//! nghttp2 is a pure protocol machine: bytes in ([`Session::receive`]), bytes out ([`Session::pull`]), and callbacks in
-//! between. This module is the only one that touches its C interface. What it promises to the rest of the crate:
+//! nghttp2 is a protocol state machine without I/O. It takes bytes in ([`Session::receive`]), produces bytes
+//! ([`Session::pull`]), and invokes callbacks in between. Only this module uses its C interface. The module guarantees
+//! the following:
 //!
-//! * A [`Handler`] is reachable from C only while `receive` or `pull` runs: its address is set as the session's user data
-//!   at the start of either and cleared at the end, so no callback can see a handler that has gone.
-//! * Callbacks get an [`Ops`], which can submit frames but can neither feed, drain nor free the session; those are what
-//!   nghttp2 forbids inside a callback.
-//! * Streams carry a `usize` key of the handler's choice (stored as the stream's user data), so no map is needed to find
-//!   a call again.
-//! * A panic in a handler aborts the process (unwinding through C is not allowed, and `extern "C"` turns it into an
-//!   abort). For a consensus node, stopping is right when its transport has a bug.
+//! * A [`Handler`] is reachable from C only while `receive` or `pull` runs. Both set its address as the session's user
+//!   data on entry and clear it on exit, so no callback can see a dangling handler.
+//! * Callbacks get an [`Ops`], which can submit frames but cannot feed, drain or free the session. nghttp2 forbids
+//!   those operations inside a callback.
+//! * Each stream carries a `usize` key that the handler chooses. It is stored as the stream's user data, so no map is
+//!   needed to find a call.
+//! * A panic in a handler aborts the process. Unwinding through C is not allowed, and `extern "C"` turns it into an
+//!   abort. Stopping is the right response for a consensus member whose transport has a bug.
 //!
-//! Why nghttp2: see docs/decisions/0001-http2-library.md.
+//! docs/decisions/0001-http2-library.md explains the choice of nghttp2.
 
 pub mod hpack;
 
@@ -23,7 +24,7 @@ use std::os::raw::c_void;
 use std::ptr;
 use std::sync::Arc;
 
-/// HTTP/2 error codes (RFC 9113, section 7) that we send or look at.
+/// The HTTP/2 error codes (RFC 9113, section 7) that the engine sends or inspects.
 pub mod code {
     pub const NO_ERROR: u32 = 0;
     pub const INTERNAL_ERROR: u32 = 2;
@@ -43,23 +44,25 @@ const SETTINGS_MAX_CONCURRENT_STREAMS: i32 = 3;
 const SETTINGS_INITIAL_WINDOW_SIZE: i32 = 4;
 const SETTINGS_MAX_HEADER_LIST_SIZE: i32 = 6;
 
-/// What a client may send on each stream before it is allowed more (see `intake`).
+/// Initial flow-control window of each stream. A client needs a window update to send more (see `intake`).
 pub const FIRST_WINDOW_BYTES: u32 = 256 << 10;
-/// The same for a whole connection: a bound on bytes in flight, not on memory.
+/// Flow-control window of a whole connection. It limits the bytes in flight, not memory use.
 const CONNECTION_WINDOW_BYTES: i32 = 1 << 24;
-/// nghttp2 counts what it finds odd, and ends the connection, with the calls of everybody on it, when there is much of it:
-/// streams that a client resets, and what still arrives for streams that we have ended, which is a megabyte of frames for
-/// each request that is refused for its size. A call costs more than any of these, and calls are bounded by other means:
-/// nothing is read while Python does not keep up, or while the client does not take its answers.
+/// Disables nghttp2's rate limits for stream resets and protocol glitches.
+///
+/// When such a limit is exceeded, nghttp2 closes the connection, which fails every call on it. It counts streams that a
+/// client resets, and frames that arrive for streams the server has already closed. Each request that is rejected for
+/// its size causes a megabyte of such frames. A call costs more than any of these events, and calls are bounded by
+/// other means: reading pauses while Python falls behind or the client does not read its responses.
 const NO_LIMIT: u64 = u64::MAX;
-/// Most header fields that one submission carries.
+/// Maximum number of header fields in one submission.
 const MAX_SUBMITTED_HEADERS: usize = 32;
 
-/// The session cannot go on; the connection must be closed (after what is pending was written, if that is possible).
+/// A fatal session error. The connection must be closed, if possible after its pending output is written.
 #[derive(Debug)]
 pub struct SessionError(#[allow(dead_code)] pub c_int);
 
-/// A header field to send: static (not copied by nghttp2) or borrowed for the time of the call.
+/// A header field to send. It is either static, and not copied by nghttp2, or borrowed for the duration of the call.
 #[derive(Clone, Copy)]
 pub struct Header<'a> {
     name: &'a [u8],
@@ -90,7 +93,7 @@ impl<'a> Header<'a> {
     }
     fn raw(&self) -> ng::nghttp2_nv {
         ng::nghttp2_nv {
-            // nghttp2 does not write through these; the C struct has no const.
+            // The C struct lacks `const`, but nghttp2 does not write through these pointers.
             name: self.name.as_ptr().cast_mut(),
             value: self.value.as_ptr().cast_mut(),
             namelen: self.name.len(),
@@ -100,7 +103,7 @@ impl<'a> Header<'a> {
     }
 }
 
-/// Where a body source puts its bytes: nghttp2's frame buffer.
+/// The destination for response body bytes, which is nghttp2's frame buffer.
 pub struct Sink {
     at: *mut u8,
     left: usize,
@@ -110,8 +113,8 @@ pub struct Sink {
 impl Put for Sink {
     fn put(&mut self, bytes: &[u8]) -> usize {
         let n = bytes.len().min(self.left);
-        // SAFETY: `at` is writable for `left` bytes (nghttp2's buffer, for the time of the callback in which the sink
-        // lives) and cannot overlap with what the caller owns.
+        // SAFETY: `at` is writable for `left` bytes. It points into nghttp2's buffer, which is valid for the callback
+        // that owns this sink and cannot overlap the caller's memory.
         unsafe {
             ptr::copy_nonoverlapping(bytes.as_ptr(), self.at, n);
             self.at = self.at.add(n);
@@ -122,21 +125,21 @@ impl Put for Sink {
     }
 }
 
-/// What a body source has to say, after it has filled the [`Sink`].
+/// The state of a response body after its source has written to the [`Sink`].
 pub enum Body {
-    /// More will follow.
+    /// More data follows.
     More,
-    /// Nothing was written; [`Ops::resume`] will be called.
+    /// Nothing was written. The source calls [`Ops::resume`] when it has more data.
     Later,
-    /// That ends the stream.
+    /// The body is complete, and the stream ends.
     End,
-    /// Now come the trailers, which were submitted within the call.
+    /// The body is complete. Trailers follow, which the source submitted during this callback.
     Trailers,
 }
 
-/// Who is told of what a client sends. `key` is what `begin_stream` returned.
+/// Receives the events of a session. `key` is the value that `begin_stream` returned for the stream.
 pub trait Handler {
-    /// A new stream; None refuses it.
+    /// Handles a new stream. Returns its key, or `None` to refuse the stream.
     fn begin_stream(&mut self, ops: &mut Ops, stream_id: i32) -> Option<usize>;
     fn header(&mut self, key: usize, name: &[u8], value: &[u8]);
     fn headers_complete(&mut self, ops: &mut Ops, key: usize, end_stream: bool);
@@ -144,13 +147,13 @@ pub trait Handler {
     fn end_stream(&mut self, ops: &mut Ops, key: usize);
     fn ping(&mut self, ops: &mut Ops);
     fn ping_ack(&mut self, ops: &mut Ops);
-    /// Gives the next bytes of the body of stream `key`.
+    /// Writes the next bytes of the response body of stream `key` to `sink`.
     fn body(&mut self, ops: &mut Ops, key: usize, sink: &mut Sink) -> Body;
-    /// The stream is over, whoever ended it; the key is not used again.
+    /// Handles the closing of a stream by either side. The session does not use `key` again.
     fn closed(&mut self, key: usize, error_code: u32);
 }
 
-/// Callbacks and options, made once and shared by all sessions.
+/// nghttp2 callbacks and options, created once and shared by all sessions.
 pub struct Template {
     callbacks: *mut ng::nghttp2_session_callbacks,
     option: *mut ng::nghttp2_option,
@@ -161,8 +164,8 @@ impl Template {
     pub fn new(max_concurrent_streams: u32, max_header_bytes: u32) -> Arc<Self> {
         let mut callbacks = ptr::null_mut();
         let mut option = ptr::null_mut();
-        // SAFETY: both constructors write a valid pointer or fail for lack of memory (checked); the setters only store
-        // function pointers and numbers in what was just made.
+        // SAFETY: both constructors either write a valid pointer or fail for lack of memory, which is checked. The
+        // setters only store function pointers and numbers in the new objects.
         unsafe {
             assert_eq!(
                 ng::nghttp2_session_callbacks_new(&mut callbacks),
@@ -211,12 +214,13 @@ impl Template {
 
 // SAFETY: nothing writes to callbacks and options once `new` has returned, and nghttp2 only copies from them.
 unsafe impl Send for Template {}
-// SAFETY: as above.
+// SAFETY: the callbacks and options are read-only once `new` has returned.
 unsafe impl Sync for Template {}
 
 impl Drop for Template {
     fn drop(&mut self) {
-        // SAFETY: made by the matching constructors, freed once; sessions copied what they need.
+        // SAFETY: the matching constructors created both objects, and they are freed once. Sessions keep their own
+        // copies.
         unsafe {
             ng::nghttp2_session_callbacks_del(self.callbacks);
             ng::nghttp2_option_del(self.option);
@@ -230,7 +234,8 @@ pub struct Ops {
 }
 
 impl Ops {
-    /// Response headers; with a body that [`Handler::body`] gives, or (`has_body` false) ending the stream.
+    /// Submits response headers. If `has_body` is true, [`Handler::body`] supplies the body. Otherwise the headers end
+    /// the stream.
     pub fn respond(&mut self, stream_id: i32, key: usize, headers: &[Header<'_>], has_body: bool) {
         let (nv, n) = raw_headers(headers);
         let provider = ng::nghttp2_data_provider2 {
@@ -242,34 +247,35 @@ impl Ops {
         } else {
             ptr::null()
         };
-        // SAFETY: the session lives as long as self; nghttp2 copies the array and the provider before it returns, and
-        // the strings too unless they are static.
+        // SAFETY: the session lives as long as `self`. nghttp2 copies the array, the provider and all non-static
+        // strings before it returns.
         unsafe { ng::nghttp2_submit_response2(self.raw, stream_id, nv.as_ptr(), n, provider_ptr) };
     }
 
-    /// Trailers; only from within [`Handler::body`], which then returns [`Body::Trailers`].
+    /// Submits trailers. Call this only from [`Handler::body`], which must then return [`Body::Trailers`].
     pub fn trailers(&mut self, stream_id: i32, headers: &[Header<'_>]) {
         let (nv, n) = raw_headers(headers);
-        // SAFETY: as in `respond`.
+        // SAFETY: the session lives as long as `self`. nghttp2 copies the array and all non-static strings.
         unsafe { ng::nghttp2_submit_trailer(self.raw, stream_id, nv.as_ptr(), n) };
     }
 
-    /// Ask [`Handler::body`] again after [`Body::Later`].
+    /// Resumes a response that [`Body::Later`] deferred, so that [`Handler::body`] is called again.
     pub fn resume(&mut self, stream_id: i32) {
-        // SAFETY: an unknown stream is reported as an error, which means that it has gone: nothing to resume.
+        // SAFETY: an unknown stream only causes an error return. Such a stream is closed and needs no resuming.
         unsafe { ng::nghttp2_session_resume_data(self.raw, stream_id) };
     }
 
-    /// The client may send `bytes` in all on a stream of which nothing was [`Ops::taken`].
+    /// Sets a stream's receive window so that the client may send `bytes` in total. Assumes that [`Ops::taken`] has not
+    /// been called for the stream.
     pub fn widen(&mut self, stream_id: i32, bytes: usize) {
         let bytes = i32::try_from(bytes).unwrap_or(i32::MAX);
         // SAFETY: queues a frame; unknown streams are ignored.
         unsafe { ng::nghttp2_session_set_local_window_size(self.raw, 0, stream_id, bytes) };
     }
 
-    /// So many bytes of a stream do not wait any more: the client may send as many again.
+    /// Marks `bytes` received bytes of a stream as consumed, which allows the client to send that many more.
     pub fn taken(&mut self, stream_id: i32, bytes: usize) {
-        // SAFETY: as above.
+        // SAFETY: at most queues a frame; unknown streams are ignored.
         unsafe { ng::nghttp2_session_consume_stream(self.raw, stream_id, bytes) };
     }
 
@@ -283,14 +289,15 @@ impl Ops {
         unsafe { ng::nghttp2_submit_ping(self.raw, 0, ptr::null()) };
     }
 
-    /// GOAWAY that still lets streams in; followed by a PING, whose answer says that the client has seen it.
+    /// Submits a graceful GOAWAY that still allows new streams, and a PING. The PING's acknowledgement shows that the
+    /// client has seen the GOAWAY.
     pub fn shutdown_notice(&mut self) {
         // SAFETY: queues a frame.
         unsafe { ng::nghttp2_submit_shutdown_notice(self.raw) };
         self.ping();
     }
 
-    /// GOAWAY that refuses streams newer than the last one seen.
+    /// Submits a GOAWAY that refuses all streams after the last one processed.
     pub fn goaway(&mut self, error_code: u32, debug: &'static [u8]) {
         // SAFETY: the debug data is copied by nghttp2.
         unsafe {
@@ -300,26 +307,26 @@ impl Ops {
     }
 
     fn key(&mut self, stream_id: i32) -> Option<usize> {
-        // SAFETY: looks the stream up; null when it has gone or carries no key.
+        // SAFETY: only looks up the stream. The result is null if the stream is closed or has no key.
         untag(unsafe { ng::nghttp2_session_get_stream_user_data(self.raw, stream_id) })
     }
 }
 
-/// One HTTP/2 connection, server side.
+/// The server side of one HTTP/2 connection.
 pub struct Session {
     ops: Ops,
     _template: Arc<Template>,
 }
 
-// SAFETY: nghttp2 has no state outside of the session (no globals, no thread-locals), the pointer is owned by this value
-// alone, and all access is by `&mut self` (or plain getters): it may go to another thread between two calls.
+// SAFETY: nghttp2 keeps no global or thread-local state. This value owns the pointer exclusively, and all access is
+// through `&mut self` or plain getters. The session can therefore move to another thread between calls.
 unsafe impl Send for Session {}
 
 impl Session {
     pub fn server(template: &Arc<Template>) -> Session {
         let mut raw = ptr::null_mut();
-        // SAFETY: callbacks and option are valid (the template lives); user data is null until receive or pull; the
-        // settings array is copied.
+        // SAFETY: the callbacks and options are valid because the template is alive. The user data is null until
+        // `receive` or `pull` runs. nghttp2 copies the settings array.
         unsafe {
             let rc = ng::nghttp2_session_server_new2(
                 &mut raw,
@@ -346,11 +353,12 @@ impl Session {
         &mut self.ops
     }
 
-    /// Feeds bytes from the client.
+    /// Processes bytes from the client, and invokes `handler` for the resulting events.
     pub fn receive(&mut self, bytes: &[u8], handler: &mut dyn Handler) -> Result<(), SessionError> {
         let mut handler: &mut dyn Handler = handler;
-        // SAFETY: the user data points to a live local for exactly the time of mem_recv2 (callbacks read it as what it
-        // is, a `*mut &mut dyn Handler`) and is cleared after; mem_recv2 reads `bytes.len()` bytes and keeps no pointer.
+        // SAFETY: the user data points to a live local for the duration of mem_recv2, and is cleared afterwards.
+        // Callbacks read it with its actual type, `*mut &mut dyn Handler`. mem_recv2 reads `bytes.len()` bytes and
+        // keeps no pointer.
         let n = unsafe {
             ng::nghttp2_session_set_user_data(self.ops.raw, (&raw mut handler).cast::<c_void>());
             let n = ng::nghttp2_session_mem_recv2(self.ops.raw, bytes.as_ptr(), bytes.len());
@@ -364,12 +372,12 @@ impl Session {
         }
     }
 
-    /// The next bytes to send, or None when there are none now.
+    /// Returns the next bytes to send, or `None` if there are none at the moment.
     pub fn pull(&mut self, handler: &mut dyn Handler) -> Result<Option<&[u8]>, SessionError> {
         let mut handler: &mut dyn Handler = handler;
         let mut data = ptr::null();
-        // SAFETY: as in `receive`; mem_send2 sets `data` to n bytes that stay valid until the session is used again,
-        // which the borrow of self expresses.
+        // SAFETY: the user data is handled as in `receive`. mem_send2 points `data` at n bytes that stay valid until
+        // the session is used again, which the borrow of `self` enforces.
         unsafe {
             ng::nghttp2_session_set_user_data(self.ops.raw, (&raw mut handler).cast::<c_void>());
             let n = ng::nghttp2_session_mem_send2(self.ops.raw, &mut data);
@@ -382,13 +390,13 @@ impl Session {
         }
     }
 
-    /// Frames that wait to be pulled, but for those with bodies.
+    /// Returns the number of queued outbound frames, excluding DATA frames.
     pub fn waiting_frames(&self) -> usize {
         // SAFETY: a plain getter.
         unsafe { ng::nghttp2_session_get_outbound_queue_size(self.ops.raw) }
     }
 
-    /// Whether the session neither expects nor has to send anything: the connection can be closed.
+    /// Returns whether the session has nothing more to receive or send, so that the connection can be closed.
     pub fn finished(&self) -> bool {
         // SAFETY: plain getters.
         unsafe {
@@ -400,13 +408,14 @@ impl Session {
 
 impl Drop for Session {
     fn drop(&mut self) {
-        // SAFETY: made by server_new2, freed once, never inside a callback (Ops cannot drop a Session). Deleting calls
-        // back nothing that needs the (null) user data: on_stream_close is not invoked by nghttp2_session_del.
+        // SAFETY: server_new2 created the session. It is freed once, and never inside a callback, because `Ops` cannot
+        // drop a `Session`. nghttp2_session_del does not invoke on_stream_close, so no callback needs the (null) user
+        // data.
         unsafe { ng::nghttp2_session_del(self.ops.raw) };
     }
 }
 
-/// Keys travel as pointers, off by one so that null means none.
+/// Encodes a stream key as a pointer. The value is offset by one, so that null means no key.
 fn tag(key: usize) -> *mut c_void {
     (key + 1) as *mut c_void
 }
@@ -431,14 +440,16 @@ fn raw_headers(headers: &[Header<'_>]) -> ([ng::nghttp2_nv; MAX_SUBMITTED_HEADER
     (nv, n)
 }
 
+/// Returns the handler that the session's user data points to, or `None` if the user data is null.
+///
 /// # Safety
-/// `user` must be what `receive` or `pull` set (or null), which holds inside a callback.
+/// `user` must be null or the pointer that `receive` or `pull` set. This holds inside a callback.
 unsafe fn handler<'a>(user: *mut c_void) -> Option<&'a mut dyn Handler> {
     user.cast::<&mut dyn Handler>().as_mut().map(|h| &mut **h)
 }
 
-// The callbacks. Each is called by nghttp2 from within mem_recv2 or mem_send2, with the session that was passed there, a
-// frame that is valid for the time of the call, and the user data that `receive` or `pull` set: that is what makes the
+// The nghttp2 callbacks. nghttp2 calls each from within mem_recv2 or mem_send2. It passes the same session, a frame
+// that is valid for the duration of the callback, and the user data that `receive` or `pull` set. This makes the
 // dereferences below sound.
 
 unsafe extern "C" fn on_begin_headers(
@@ -477,7 +488,7 @@ unsafe extern "C" fn on_header(
 ) -> c_int {
     let head = (*frame).hd;
     if head.type_ != FRAME_HEADERS || (*frame).headers.cat != ng::NGHTTP2_HCAT_REQUEST {
-        return 0; // trailers of a request: gRPC has none
+        return 0; // ignore request trailers, which gRPC does not use
     }
     if let (Some(handler), Some(key)) = (handler(user), Ops { raw }.key(head.stream_id)) {
         let name = std::slice::from_raw_parts(name, name_len);
@@ -549,7 +560,7 @@ unsafe extern "C" fn on_stream_close(
     0
 }
 
-/// A response that ends before its request: tell the client to stop sending (RFC 9113, section 8.1).
+/// Resets a stream whose response ends before its request, so that the client stops sending (RFC 9113, section 8.1).
 unsafe extern "C" fn on_frame_send(
     raw: *mut ng::nghttp2_session,
     frame: *const ng::nghttp2_frame,

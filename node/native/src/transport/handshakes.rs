@@ -1,7 +1,8 @@
-//! TLS handshakes that came to nothing, gathered until somebody asks for them.
+//! Collects failed TLS handshakes until Python fetches them.
 //!
-//! When a certificate expires, every client fails at once, and again many times a second. So those of one address for one
-//! reason are one entry, and there is room for a few; the rest is counted.
+//! When a certificate expires, all clients fail at once and retry many times per second. Failures with the same address
+//! and reason are therefore merged into one entry. The number of entries is limited, and further failures are only
+//! counted.
 
 use super::shared::lock;
 use std::net::SocketAddr;
@@ -9,14 +10,14 @@ use std::sync::{Arc, Mutex};
 
 const MAX_KEPT: usize = 64;
 
-/// Whose handshake it was.
+/// The kind of connection on which a handshake failed.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Side {
-    /// A client's, or anybody's who came to a client port.
+    /// An inbound connection to a client port.
     Client,
-    /// A member's who connected to this one.
+    /// An inbound connection from another member.
     Peer,
-    /// This member's own, with another.
+    /// An outbound connection from this member to another.
     Link,
 }
 
@@ -32,7 +33,7 @@ impl Side {
 
 pub struct Failure {
     pub side: Side,
-    /// The latest address, since the port changes with each attempt. None for a Unix socket.
+    /// The address of the latest attempt, since the port changes each time. `None` for a Unix socket.
     pub remote: Option<SocketAddr>,
     pub reason: String,
     pub times: u64,
@@ -41,13 +42,13 @@ pub struct Failure {
 #[derive(Default)]
 pub struct Failures {
     pub kept: Vec<Failure>,
-    /// Those for which there was no room.
+    /// Number of failures that did not fit into `kept`.
     pub others: u64,
 }
 
 pub type Handshakes = Arc<Mutex<Failures>>;
 
-/// Tells of the handshake of one connection.
+/// Reports the handshake failure of one connection.
 pub struct Reporter {
     pub handshakes: Handshakes,
     pub side: Side,

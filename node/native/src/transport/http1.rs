@@ -1,38 +1,40 @@
-//! HTTP/1.1 for the few plain pages beside gRPC: health, version, metrics, and small JSON bodies.
+//! HTTP/1.1 for the few endpoints besides gRPC: health, version, metrics, and small JSON requests.
 //!
-//! One request at a time per connection (a pipelined second one waits in the buffer). Bodies by Content-Length or
-//! chunked; `Expect: 100-continue`; keep-alive. The parser works on a buffer, so that it can be tested and fuzzed
-//! without a socket. It remembers where it was: a body may come in any number of pieces, and each costs what is new in it.
-//! (An incomplete head is read anew with each piece; it is small.)
+//! A connection handles one request at a time, and pipelined requests wait in the buffer. The parser supports
+//! Content-Length and chunked bodies, `Expect: 100-continue` and keep-alive. It works on a buffer, so that it can be
+//! tested and fuzzed without a socket.
+//!
+//! Parsing is incremental: a body may arrive in any number of pieces, and only the new bytes of each piece are
+//! processed. An incomplete head is parsed again for each piece, which is acceptable because a head is small.
 
 use super::grpc;
 use super::shared::{HttpReply, HttpRequest};
 use std::io::Write;
 
-/// Header fields per request.
+/// Maximum number of header fields per request.
 const MAX_HEADERS: usize = 100;
-/// What stands before the name of metadata in a header that is meant for an RPC.
+/// Prefix of the HTTP header names that carry gRPC metadata.
 pub const METADATA_PREFIX: &str = "grpc-metadata-";
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum Parsed {
     Incomplete,
-    /// The head is complete and asks for "100 Continue" before it sends its body.
+    /// The head is complete, and the client waits for "100 Continue" before it sends the body.
     WantsContinue,
-    /// A request; so many bytes of the buffer were it.
+    /// A complete request, which occupied the first `consumed` bytes of the buffer.
     Request {
         consumed: usize,
         keep_alive: bool,
     },
-    /// Answer with this status and close.
+    /// An invalid request. Respond with this HTTP status and close the connection.
     Bad(u16),
 }
 
-/// What is accepted, and what is kept of it.
+/// The size limits for a request, and the headers to capture from it.
 pub struct Limits<'a> {
     pub max_header_bytes: usize,
     pub max_body_bytes: usize,
-    /// Names of the headers whose values are wanted.
+    /// Names of the headers whose values are captured.
     pub capture: &'a [Vec<u8>],
 }
 
@@ -50,15 +52,15 @@ struct Head {
     request: HttpRequest,
 }
 
-/// The reading of one connection's requests.
+/// The parser state for the requests of one connection.
 #[derive(Default)]
 pub struct Reading {
     head: Option<Box<Head>>,
 }
 
 impl Reading {
-    /// Tries to read a request from the front of `buf` into `request`. Until there is one, or the request is bad, `buf`
-    /// may only grow between two calls.
+    /// Tries to parse a request from the start of `buf` into `request`. Until the request is complete or found invalid,
+    /// the caller may only append to `buf` between calls.
     pub fn advance(
         &mut self,
         buf: &[u8],
@@ -103,7 +105,7 @@ impl Reading {
     }
 }
 
-/// The head of a request, or what is to be said instead.
+/// Parses the head of a request. The error is `Parsed::Incomplete` or `Parsed::Bad`.
 fn read_head(buf: &[u8], limits: &Limits<'_>) -> Result<Head, Parsed> {
     let (max_header_bytes, capture) = (limits.max_header_bytes, limits.capture);
     let mut headers = [httparse::EMPTY_HEADER; MAX_HEADERS];
@@ -129,7 +131,8 @@ fn read_head(buf: &[u8], limits: &Limits<'_>) -> Result<Head, Parsed> {
                 .filter(|v| v.bytes().all(|b| b.is_ascii_digit()));
             match (parsed.and_then(|v| v.parse().ok()), &length) {
                 (Some(n), None) => length = Some(BodyLength::Fixed(n)),
-                _ => return Err(Parsed::Bad(400)), // malformed, repeated, or beside chunked: a smuggling attempt
+                // A malformed or repeated length, or one combined with chunked encoding, suggests request smuggling.
+                _ => return Err(Parsed::Bad(400)),
             }
         } else if header.name.eq_ignore_ascii_case("transfer-encoding") {
             if !value.eq_ignore_ascii_case(b"chunked") || length.is_some() {
@@ -181,7 +184,7 @@ fn read_head(buf: &[u8], limits: &Limits<'_>) -> Result<Head, Parsed> {
     })
 }
 
-/// The longest line of a chunk's size, and all trailers together.
+/// Maximum length of a chunk-size line, and maximum total size of the trailers.
 const MAX_SIZE_LINE_BYTES: usize = 1024;
 const MAX_TRAILER_BYTES: usize = 8192;
 
@@ -189,26 +192,27 @@ const MAX_TRAILER_BYTES: usize = 8192;
 enum Part {
     #[default]
     Size,
-    /// A chunk of so many bytes.
+    /// The data of a chunk with this many bytes.
     Data(usize),
-    /// Lines that are skipped, up to an empty one; they began here.
+    /// Trailer lines, which are skipped up to an empty line. They start at offset `from`.
     Trailers { from: usize },
 }
 
-/// A chunked body, as far as it has come.
+/// The parser state for a chunked body.
 #[derive(Default)]
 struct Chunks {
-    /// So many bytes are done with.
+    /// Number of input bytes consumed so far.
     at: usize,
     part: Part,
     body: Vec<u8>,
-    /// How many bytes were looked at, some of them more than once.
+    /// Number of bytes examined, counting repeated examinations.
     #[cfg(test)]
     looked_at: usize,
 }
 
 impl Chunks {
-    /// Goes on with all of the body that has arrived; whether that is the whole, or the status to refuse it with.
+    /// Continues parsing `buf`, which holds all body bytes received so far. Returns whether the body is complete, or
+    /// the HTTP status with which to reject it.
     fn advance(&mut self, buf: &[u8], max_body_bytes: usize) -> Result<bool, u16> {
         while let Some(end) = self.step(buf, max_body_bytes)? {
             if end {
@@ -222,7 +226,8 @@ impl Chunks {
         Ok(false)
     }
 
-    /// One part; whether it was the last one, or nothing if it has not arrived.
+    /// Parses one size line, chunk or trailer line. Returns whether it was the last part of the body, or `None` if it
+    /// has not fully arrived.
     fn step(&mut self, buf: &[u8], max_body_bytes: usize) -> Result<Option<bool>, u16> {
         let rest = &buf[self.at..];
         match self.part {
@@ -309,14 +314,14 @@ pub fn reason(status: u16) -> &'static str {
     }
 }
 
-/// The target of a request, as far as it has come.
+/// Returns the request target from the possibly incomplete request in `buf`.
 pub fn target(buf: &[u8]) -> &str {
     let line = buf.split(|b| *b == b'\r').next().unwrap_or_default();
     let target = line.split(|b| *b == b' ').nth(1).unwrap_or_default();
     std::str::from_utf8(target).unwrap_or_default()
 }
 
-/// The name of a header as it is mostly written: `content-type` as `Content-Type`.
+/// Appends a header name in its conventional capitalization, for example `content-type` as `Content-Type`.
 pub fn write_name(out: &mut Vec<u8>, name: &[u8]) {
     let mut begins = true;
     for byte in name {
@@ -329,19 +334,19 @@ pub fn write_name(out: &mut Vec<u8>, name: &[u8]) {
     }
 }
 
-/// Whether a text can stand in a header line.
+/// Returns whether `text` is safe to use as a header value.
 pub fn is_field_safe(text: &str) -> bool {
     text.bytes()
         .all(|b| b == b'\t' || (0x20..=0x7e).contains(&b))
 }
 
-/// Whether a text is a header name.
+/// Returns whether `text` is a valid header name.
 pub fn is_token(text: &str) -> bool {
     let token = |b: u8| b.is_ascii_alphanumeric() || b"!#$%&'*+-.^_`|~".contains(&b);
     !text.is_empty() && text.bytes().all(token)
 }
 
-/// A whole response.
+/// Serializes a complete HTTP/1.1 response.
 pub fn response(reply: &HttpReply, is_head: bool, keep_alive: bool) -> Vec<u8> {
     let mut out = Vec::with_capacity(reply.body.len() + 256);
     // Writing to a Vec cannot fail.
@@ -387,7 +392,7 @@ mod tests {
         }
     }
 
-    /// Reads a request that comes byte by byte: how many bytes of its chunks were looked at, and its body.
+    /// Parses a request that arrives one byte at a time. Returns the number of chunk bytes examined, and the body.
     fn run_slowly(raw: &[u8], max_body_bytes: usize) -> (usize, Vec<u8>) {
         let mut reading = Reading::default();
         let mut request = HttpRequest::default();
@@ -411,7 +416,8 @@ mod tests {
         (looked_at, request.body)
     }
 
-    /// Each piece that arrived was decoded with all that had come before it: a slow body of a megabyte took hours.
+    /// Regression test: parsing must take linear time. If each piece causes all earlier ones to be decoded again, a
+    /// slow body of one megabyte takes hours.
     #[test]
     fn a_slow_body_costs_what_it_is_long() {
         let head = "POST /v3 HTTP/1.1\r\ntransfer-encoding: chunked\r\n\r\n";

@@ -1,12 +1,12 @@
-//! What is too much for a connection waits its turn, where a refusal would only make the client send it again.
+//! Per-connection admission control. Excess requests wait, because a rejection would only make the client resend them.
 //!
-//! * **Large requests.** A client may send the first [`FIRST_WINDOW_BYTES`] of each at once. A longer message is let in when
-//!   there is room for the whole of it, the oldest first, so that each that was begun can be completed; without that order
-//!   a hundred puts that are sent side by side would all stop half way.
-//! * **Further calls**, while the client has not taken the answers that it was given: they are complete, and handed to
-//!   Python when it has.
+//! * **Large requests.** A client may send the first [`FIRST_WINDOW_BYTES`] of each request immediately. A longer
+//!   message is admitted when there is space for all of it, oldest first, so that every admitted message can complete.
+//!   Without that order, a hundred concurrent puts would all stall halfway.
+//! * **Further calls.** While the client has too many unread responses, its complete calls are held back. They are
+//!   passed to Python once it has read enough.
 //!
-//! Room is what `max_queued_bytes_per_connection` says, once for either.
+//! `max_queued_bytes_per_connection` is the limit, and applies to each of the two separately.
 
 use super::calls::Kind;
 use super::grpc;
@@ -14,23 +14,23 @@ use super::h2::{Ops, FIRST_WINDOW_BYTES};
 use super::serve::Server;
 use std::collections::VecDeque;
 
-/// What a connection has let in, and what waits.
+/// The admitted and the waiting requests of one connection.
 #[derive(Default)]
 pub struct Intake {
-    /// Bytes of requests that are not yet handed over.
+    /// Request bytes that have been received but not yet passed to Python.
     pub received: usize,
-    /// Room that large messages have been promised.
+    /// Bytes reserved for large messages that have been admitted.
     promised: usize,
-    /// Calls with a message that is longer than its window.
+    /// Ids of the calls whose message exceeds the initial window and waits for admission.
     large: VecDeque<u64>,
-    /// There is a new one, whose client is better told at once how much it may send, before it has to stop.
+    /// A call was just added to `large`. Its window update should be sent immediately, before the client has to pause.
     pub is_asked: bool,
-    /// Calls that are complete.
+    /// Ids of the complete calls that wait until the client has read its responses.
     complete: VecDeque<u64>,
 }
 
 impl Server<'_> {
-    /// The message of a unary call has begun and not ended.
+    /// Queues a unary call for admission if its incomplete message is larger than the initial window.
     pub fn ask_for_room(&mut self, slot: usize) {
         let call = self.w.calls.get(slot);
         let bytes = grpc::framed_bytes(&call.received);
@@ -40,7 +40,7 @@ impl Server<'_> {
         }
     }
 
-    /// A unary call is complete.
+    /// Passes a complete unary call to Python, or queues it if the client has too many unread responses.
     pub fn complete(&mut self, slot: usize) {
         if self.c.intake.complete.is_empty() && self.may_ask_on(1) {
             return self.hand_over(slot);
@@ -49,7 +49,8 @@ impl Server<'_> {
         self.c.intake.complete.push_back(id);
     }
 
-    /// Lets in what waited, as far as there is room now. Whether clients are to be told of it.
+    /// Admits waiting requests as far as space allows. Returns whether any window update was submitted and needs
+    /// sending.
     pub fn let_in(&mut self, ops: &mut Ops) -> bool {
         let mut told = false;
         while let Some(id) = self.c.intake.large.front() {
@@ -78,7 +79,7 @@ impl Server<'_> {
         told
     }
 
-    /// Nobody wants the call's request any more.
+    /// Discards a call's request data and releases the space reserved for it.
     pub fn drop_request(&mut self, slot: usize) {
         let call = self.w.calls.get(slot);
         self.c.intake.received -= call.received.len();
@@ -86,12 +87,12 @@ impl Server<'_> {
         call.received.clear();
     }
 
-    /// Whether the client has taken enough of its answers: at most such a part of what may wait is left.
+    /// Returns whether the client's unread responses take at most 1/`part` of `max_queued_bytes_per_connection`.
     fn may_ask_on(&self, part: usize) -> bool {
         self.c.queued <= self.w.shared.config.max_queued_bytes_per_connection / part
     }
 
-    /// The slot of a call that waits, unless it has ended meanwhile.
+    /// Returns the slot of the waiting call `id`, or `None` if the call has ended in the meantime.
     fn waiting(&mut self, id: u64) -> Option<usize> {
         let slot = self.w.calls.find(id)?;
         matches!(self.w.calls.get(slot).kind, Kind::Unary).then_some(slot)

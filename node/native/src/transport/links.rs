@@ -1,8 +1,8 @@
-//! Outgoing links: connecting, and connecting again.
+//! Connects and reconnects outbound peer links.
 //!
-//! An address is connected to at once; a name is resolved anew for each attempt, by a short-lived thread, because resolving
-//! blocks and what a name means changes. A link has at most one attempt or connection at a time; `attempt` numbers them, so
-//! that a timer or an answer that comes late is recognised.
+//! An IP address is dialed immediately. A host name is resolved again for each attempt, because its addresses can
+//! change. A short-lived thread does that, because resolution blocks. A link has at most one attempt or connection at a
+//! time. `attempt` numbers the attempts, so that a late timer or resolver result is recognized.
 
 use super::handshakes::{Reporter, Side};
 use super::peer::{self, Peer};
@@ -16,12 +16,12 @@ use mio::net::TcpStream;
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 use std::sync::Arc;
 
-/// An outgoing link: where to, and how it stands.
+/// The target and the connection state of an outbound link.
 pub(super) struct Link {
     pub(super) target: Arc<PeerTarget>,
     pub(super) gauge: Arc<LinkGauge>,
     pub(super) connection: Option<usize>,
-    /// Counts attempts; a timer or an answer of an earlier one means nothing.
+    /// Number of the current attempt. Timers and resolver results of earlier attempts are ignored.
     pub(super) attempt: u64,
     pub(super) failures: u32,
 }
@@ -50,7 +50,7 @@ impl Reactor {
             .saturating_mul(1 << link.failures.min(16))
             .min(config.peer_backoff_max);
         link.failures += 1;
-        // xorshift64: jitter needs no better
+        // xorshift64 is random enough for jitter.
         self.random ^= self.random << 13;
         self.random ^= self.random >> 7;
         self.random ^= self.random << 17;
@@ -61,7 +61,8 @@ impl Reactor {
             .set(self.w.now + delay, Timer::Link { link: id, attempt });
     }
 
-    /// Begins an attempt: an address is used at once, a name is resolved by a thread of its own.
+    /// Starts a connection attempt. An IP address is dialed immediately, and a host name is first resolved on a
+    /// separate thread.
     pub(super) fn attempt(&mut self, id: u64) {
         let Some(link) = self.links.get_mut(&id) else {
             return;
@@ -92,7 +93,8 @@ impl Reactor {
         }
     }
 
-    /// `round`: how often all of the target's addresses were tried before, in vain.
+    /// Dials `address` for link `id`. `round` is the number of times that all of the target's addresses have already
+    /// failed.
     fn connect(&mut self, id: u64, address: SocketAddr, round: u32) {
         let Some(link) = self.links.get_mut(&id) else {
             return;
@@ -104,7 +106,7 @@ impl Reactor {
         sock::tune(&tcp, Some(peer::USER_TIMEOUT));
         let tls = match &target.tls {
             None => None,
-            // A member that has not gone over to TLS yet, or back already: every other round is without.
+            // The peer may not have switched to TLS yet, or may have switched back. Use plaintext in every other round.
             Some(tls) if tls.or_plain && round % 2 == 1 => None,
             Some(tls) => match tls.connect() {
                 Ok(session) => Some(session),
@@ -167,7 +169,7 @@ impl Reactor {
 
     pub(super) fn resolved(&mut self, id: u64, attempt: u64, addresses: &[SocketAddr]) {
         match self.links.get(&id) {
-            // One address per attempt, in turn.
+            // Each attempt uses one address, in round-robin order.
             Some(link) if link.attempt == attempt => {
                 let (failures, count) = (link.failures, addresses.len().max(1));
                 match addresses.get(failures as usize % count) {

@@ -1,20 +1,28 @@
-//! The transport: HTTP/2 with gRPC framing, plain HTTP/1.1, TLS, and peer links, in batches.
+//! The transport: HTTP/2 with gRPC framing, plain HTTP/1.1, TLS and peer links, with a batch interface to Python.
 //!
-//! One loop ([`reactor`]) owns every socket; Python's threads meet it at two queues ([`shared`]). Its rounds are run by a
-//! thread, or by the one that polls ([`driver`]). Python takes all that has arrived in one call and hands back lists of
-//! replies; neither side waits for the other, and no round needs the GIL. The way of a unary call:
+//! One event loop ([`reactor`]) owns every socket. A round is one iteration of that loop. Rounds run on the I/O thread
+//! or on the thread that polls ([`driver`]). Python's threads exchange data with the loop through two queues
+//! ([`shared`]). Python fetches everything that has arrived in one call, and returns lists of replies. Neither side
+//! waits for the other, and no round needs the GIL. A unary call takes this path:
 //!
 //! ```text
 //! kernel ─ sock ─ h2 (nghttp2) ─ serve: Call in the slab ─ Inbox ═ poll ═► Python
 //! kernel ◄ sock ◄ h2 (nghttp2) ◄ serve: Call in the slab ◄ Outbox ◄ reply ═ Python
 //! ```
 //!
-//! [`client`] is a client's connection, [`serve`] what its streams mean, [`answer`] how they end, [`calls`]
-//! where they live, [`intake`] which of them wait; [`links`] are the outgoing ones to peers; [`http1`], [`grpc`], [`gzip`]
-//! and [`peer`] are formats; [`wheel`] has the deadlines; [`room`] says who is let in, [`handshakes`] who was not, by TLS;
-//! [`scope`] limits what a listener serves; [`stream`] is a TCP or Unix socket, and [`tls`] encrypts it;
-//! [`python`] is the seam itself, described in `_engine.pyi`. [`gateway`] makes calls of JSON that comes by plain HTTP, with
-//! [`json`], and [`wire`] is what HTTP/1.1 and HTTP/2 have in common when they answer.
+//! The other modules:
+//!
+//! - [`client`] handles one client connection, and [`serve`] interprets its streams as calls.
+//! - [`calls`] stores the calls, [`intake`] decides which of them wait, and [`answer`] completes them.
+//! - [`links`] manages the outbound connections to peers.
+//! - [`http1`], [`grpc`], [`gzip`] and [`peer`] implement wire formats.
+//! - [`wheel`] holds the timers.
+//! - [`room`] decides which connections are accepted, and [`handshakes`] records failed TLS handshakes.
+//! - [`scope`] limits what a listener serves.
+//! - [`stream`] is a TCP or Unix socket, and [`tls`] encrypts it.
+//! - [`gateway`] converts JSON requests over plain HTTP to calls, using [`json`].
+//! - [`wire`] is the response interface that HTTP/1.1 and HTTP/2 share.
+//! - [`python`] holds the Python bindings, which `_engine.pyi` documents.
 
 use pyo3::prelude::*;
 
@@ -48,7 +56,7 @@ pub mod tls;
 mod wheel;
 mod wire;
 
-/// Adds this room's classes and constants to the extension module.
+/// Adds this module's classes and constants to the extension module.
 pub fn register(m: &Bound<'_, PyModule>) -> PyResult<()> {
     python::register(m)
 }

@@ -1,6 +1,6 @@
-//! Peer links: long-lived TCP (or TLS) connections that carry opaque frames both ways.
+//! Peer links: long-lived TCP or TLS connections that carry opaque frames in both directions.
 //!
-//! On the wire (integers little-endian):
+//! Wire format (integers are little-endian):
 //!
 //! ```text
 //! preface  8 bytes   "RKVLINK" and the version, 1
@@ -9,14 +9,15 @@
 //!          n bytes   payload
 //! ```
 //!
-//! The side that connects sends the preface and one frame, its hello. The other side answers with the preface and one
-//! frame whose first byte is 1 (accepted) or 0 (rejected), followed by the reply or the reason; a rejected connection is
-//! then closed. After that, frames flow both ways. Anything else (another preface, a wrong checksum, a frame over the
-//! bound) closes the connection: the checksum guards against broken middle boxes and memory, not against attackers, for
-//! whom there is TLS.
+//! The connecting side sends the preface and one frame, its hello. The other side responds with the preface and one
+//! frame. The first byte of that frame is 1 (accepted) or 0 (rejected), followed by the reply or the reason. A rejected
+//! connection is then closed. On an accepted connection, frames flow in both directions.
 //!
-//! A link survives its connections: the connecting side tries again, with exponential back-off and jitter, until it is
-//! told to stop. Frames queued when a connection ends are dropped, never sent on the next one.
+//! A wrong preface, a wrong checksum or an oversized frame closes the connection. The checksum protects against faulty
+//! middleboxes and memory. Protection against attackers requires TLS.
+//!
+//! A link outlives its connections. The connecting side reconnects with exponential backoff and jitter until the link
+//! is removed. Frames that are queued when a connection closes are dropped, and never sent on the next connection.
 
 use super::serve::World;
 use super::shared::{add, lock, Arena, Event, LinkGauge, Message};
@@ -29,10 +30,10 @@ use std::time::{Duration, Instant};
 pub const VERSION: u8 = 1;
 const PREFACE: [u8; 8] = [b'R', b'K', b'V', b'L', b'I', b'N', b'K', VERSION];
 const HEAD_BYTES: usize = 8;
-/// A hello, or the answer to it, is at most this large.
+/// Maximum size of a hello or of the reply to it.
 pub const MAX_HELLO_BYTES: usize = 64 << 10;
 const READ_BUDGET_BYTES: usize = 1 << 20;
-/// A peer that does not acknowledge what was sent is given up after this long.
+/// TCP user timeout: the connection is closed if sent data stays unacknowledged for this long.
 pub const USER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Appends a frame to `out`.
@@ -51,13 +52,13 @@ pub fn write_frame(out: &mut Vec<u8>, payload: &[&[u8]]) {
 #[derive(Debug, PartialEq, Eq)]
 pub enum Frame<'a> {
     Incomplete,
-    /// The payload; the frame took HEAD_BYTES more.
+    /// The payload of a complete frame. The whole frame is `HEAD_BYTES` longer.
     Complete(&'a [u8]),
     TooLarge,
     Corrupt,
 }
 
-/// Reads the frame at the front of `buf`.
+/// Parses the frame at the start of `buf`.
 pub fn read_frame(buf: &[u8], max_bytes: usize) -> Frame<'_> {
     let Some((head, rest)) = buf.split_first_chunk::<HEAD_BYTES>() else {
         return Frame::Incomplete;
@@ -81,11 +82,11 @@ pub fn read_frame(buf: &[u8], max_bytes: usize) -> Frame<'_> {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    /// TCP is connecting.
+    /// The TCP connection is being established.
     Connecting,
     /// Waiting for the other side's preface and first frame.
     Greeting,
-    /// Waiting for Python's word on an inbound hello.
+    /// Waiting for Python to accept or reject an inbound hello.
     Deciding,
     Open,
     /// Close once everything is written.
@@ -103,15 +104,15 @@ pub struct Peer {
     buf: Vec<u8>,
     greeted: bool,
     gauge: Arc<LinkGauge>,
-    /// Bytes handed to the socket that the gauge still counts.
+    /// Bytes that are queued on the socket and still counted in the gauge.
     counted: usize,
     deadline: Option<Instant>,
-    /// Python knows of it (inbound), or was told that it is up (outbound).
+    /// Python has been notified of this connection: of its hello (inbound), or that the link is up (outbound).
     pub announced: bool,
 }
 
 impl Peer {
-    /// A connection that was accepted.
+    /// Creates the state for an accepted connection.
     pub fn inbound(
         token: usize,
         serial: u64,
@@ -124,7 +125,7 @@ impl Peer {
         Self::new(token, serial, link, sock, remote, gauge, None, w)
     }
 
-    /// A connection that is being made, with what it will say first.
+    /// Creates the state for a connection that is being dialed, and queues `hello` as its first frame.
     #[allow(clippy::too_many_arguments)]
     pub fn outbound(
         token: usize,
@@ -181,7 +182,7 @@ impl Peer {
         self.sock.stream.source()
     }
 
-    /// True when the time for the handshake is over.
+    /// Returns whether the handshake deadline has passed.
     pub fn timer(&self, w: &World) -> bool {
         self.deadline.is_some_and(|at| at <= w.now)
     }
@@ -190,7 +191,8 @@ impl Peer {
         self.sock.hung_up = true;
     }
 
-    /// The kernel says that the socket is writable: connected, or room in its buffer. False: close.
+    /// Handles a writable event, which means that the socket has connected or has free buffer space. Returns false if
+    /// the connection must be closed.
     pub fn writable(&mut self, w: &mut World) -> bool {
         if self.stage == Stage::Connecting {
             if !matches!(self.sock.stream.socket().take_error(), Ok(None)) {
@@ -198,18 +200,19 @@ impl Peer {
             }
             match self.sock.stream.socket().peer_addr() {
                 Ok(_) => self.stage = Stage::Greeting,
-                Err(_) => return true, // not yet
+                Err(_) => return true, // not connected yet
             }
         }
         self.flush(w)
     }
 
-    /// The kernel has something for us. It says so once: to be noted even when nothing may be read now.
+    /// Records a readable event. The event is edge-triggered, so it must be recorded even while reading is paused.
     pub fn readable(&mut self) {
         self.sock.readable = true;
     }
 
-    /// Reads what there is. None: close; Some(true): there is more.
+    /// Reads the available data, up to the read budget. Returns whether more may be available, or `None` if the
+    /// connection must be closed.
     pub fn read(&mut self, w: &mut World, scratch: &mut [u8]) -> Option<bool> {
         if self.stage == Stage::Connecting {
             return Some(false);
@@ -255,14 +258,15 @@ impl Peer {
                 } else {
                     self.buf.drain(..used);
                 }
-                // While Python decides, nothing should come but a little eagerness.
+                // While Python decides on the hello, the peer may send only a limited amount of early data.
                 self.stage != Stage::Deciding || self.buf.len() <= READ_BUDGET_BYTES
             }
             None => false,
         }
     }
 
-    /// Takes complete frames from the front of `buf`; returns how much they were, None to close.
+    /// Processes the complete frames at the start of `buf`. Returns the number of bytes consumed, or `None` if the
+    /// connection must be closed.
     fn frames(&mut self, w: &mut World, buf: &[u8]) -> Option<usize> {
         let mut at = 0;
         while matches!(self.stage, Stage::Greeting | Stage::Open) {
@@ -302,7 +306,8 @@ impl Peer {
         Some(at)
     }
 
-    /// The first frame of the other side.
+    /// Handles the other side's first frame, which is a hello or the reply to one. Returns false if the connection must
+    /// be closed.
     fn greeting(&mut self, w: &mut World, payload: &[u8]) -> bool {
         if !self.outbound {
             self.stage = Stage::Deciding;
@@ -342,7 +347,7 @@ impl Peer {
         lock(&self.gauge.state).up = true;
     }
 
-    /// Python's word on an inbound hello.
+    /// Applies Python's decision on an inbound hello, and queues the reply or the rejection reason `text`.
     pub fn decide(&mut self, accept: bool, text: &[u8]) {
         if self.stage != Stage::Deciding {
             return;
@@ -357,7 +362,8 @@ impl Peer {
         }
     }
 
-    /// What came while Python decided.
+    /// Processes the frames that arrived while Python decided on the hello. Returns false if the connection must be
+    /// closed.
     pub fn resume(&mut self, w: &mut World) -> bool {
         self.feed(w, &[])
     }
@@ -372,7 +378,7 @@ impl Peer {
         add(&w.shared.counters.peer_frames_out, 1);
     }
 
-    /// Writes what can be written. False: close.
+    /// Writes as much pending output as the socket accepts. Returns false if the connection must be closed.
     pub fn flush(&mut self, w: &mut World) -> bool {
         if self.stage == Stage::Connecting {
             return true;
@@ -395,7 +401,8 @@ impl Peer {
         true
     }
 
-    /// The connection is no more: nothing is queued on it, and frames still under way to it are of an old epoch.
+    /// Marks the link as down after its connection has closed. Resets the queue size and advances the epoch, so that
+    /// frames still in the outbox are dropped.
     pub fn bury(&mut self) {
         let mut state = lock(&self.gauge.state);
         state.up = false;
@@ -409,7 +416,7 @@ impl Peer {
     }
 }
 
-/// Bytes that a frame adds to a link's queue.
+/// Returns the number of bytes that a frame with `payload` payload bytes adds to a link's queue.
 pub fn framed_bytes(payload: usize) -> usize {
     payload + HEAD_BYTES
 }

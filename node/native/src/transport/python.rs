@@ -1,7 +1,7 @@
-//! The seam: what Python calls. Meaning, units and errors of everything here are in `_engine.pyi`.
+//! Python bindings for the transport. `_engine.pyi` documents the semantics, units and errors of every method.
 //!
-//! Each method turns Python objects into plain bytes first and takes a lock after, so no Python code ever runs under one;
-//! what blocks (waiting, resolving, joining) runs without the GIL.
+//! Each method converts Python objects to plain bytes before it takes a lock, so Python code never runs under a lock.
+//! Blocking operations (waiting, name resolution, joining a thread) run without the GIL.
 
 use super::batch::{kind, Batch};
 use super::calls::{Calls, Method};
@@ -33,18 +33,19 @@ use std::sync::{Arc, Mutex, OnceLock};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// Method ids lie below this.
+/// Exclusive upper bound for method ids.
 const MAX_METHOD_ID: u32 = 4096;
 const LISTEN_BACKLOG: i32 = 1024;
 const MAX_LISTENERS: usize = 64;
 
-/// See the type stub.
+/// The transport as a Python object: it owns the listeners, the peer links and the I/O thread. `_engine.pyi` documents
+/// its methods.
 #[pyclass(frozen, module = "raftkv_node._engine")]
 pub struct Engine {
     shared: Arc<Shared>,
     methods: Mutex<HashMap<Vec<u8>, Method>>,
     gateway: Mutex<Option<Arc<Gateway>>>,
-    /// Until start.
+    /// Holds the poller until `start` passes it to the reactor.
     poll: Mutex<Option<mio::Poll>>,
     thread: Mutex<Option<JoinHandle<()>>>,
     driver: OnceLock<Arc<Driver>>,
@@ -52,7 +53,7 @@ pub struct Engine {
     patience: Duration,
     started: AtomicBool,
     listeners: Mutex<usize>,
-    /// The empty inbox that the next poll trades in; keeps its buffers.
+    /// The empty inbox that the next poll swaps in. It is reused to keep its buffers.
     spare: Mutex<Inbox>,
 }
 
@@ -288,7 +289,8 @@ impl Engine {
         let mut inbox = std::mem::take(&mut *lock(&self.spare));
         py.detach(|| match self.driver.get() {
             Some(driver) => driver.poll(&mut inbox, timeout, deferral),
-            None => self.shared.take_inbox(&mut inbox, timeout), // not started: only a wake-up can come
+            // Before `start`, only a wake-up or the timeout can end the wait.
+            None => self.shared.take_inbox(&mut inbox, timeout),
         });
         if inbox.is_empty() && self.shared.health() == Health::Failed {
             return Err(PyRuntimeError::new_err("the engine's I/O thread has died"));
@@ -404,7 +406,8 @@ impl Engine {
     }
 
     fn reply_in_parts(&self, call_id: u64) {
-        let connection = Arc::default(); // not known here: it has its share of all
+        // The connection is unknown here, so the response counts only towards the overall limit.
+        let connection = Arc::default();
         let gauge = Arc::new(StreamGauge::new(&connection, &self.shared.streams_queued));
         lock(&self.shared.streams).insert(call_id, gauge.clone());
         self.shared.submit(|outbox| {
@@ -509,7 +512,8 @@ impl Engine {
             return Ok(());
         }
         if let Some(gauge) = lock(&self.shared.links).get(&inbound_id) {
-            lock(&gauge.state).up = true; // so that frames can follow at once; the acceptance goes before them
+            // Mark the link as up now, so that frames can be sent immediately. The acceptance is queued before them.
+            lock(&gauge.state).up = true;
         }
         self.decide(inbound_id, true, hello_reply);
         Ok(())
@@ -571,7 +575,8 @@ impl Engine {
     fn shutdown(&self, py: Python<'_>, grace_seconds: f64) -> PyResult<()> {
         let grace = seconds("grace_seconds", grace_seconds)?;
         let poll = lock(&self.poll).take();
-        drop(poll); // never started: there is no thread, and the listeners go with the outbox
+        // If the engine never started, there is no thread, and clearing the outbox closes the listeners.
+        drop(poll);
         self.shared.submit(|outbox| {
             if !self.started.load(Ordering::SeqCst) {
                 outbox.clear();
@@ -645,7 +650,8 @@ impl Engine {
         });
     }
 
-    /// Without a port, `host` is the path of a Unix socket and the result is 0.
+    /// Binds a listener and returns its port. If `port` is `None`, `host` is the path of a Unix socket and the result
+    /// is 0.
     fn listen(
         &self,
         py: Python<'_>,
@@ -690,7 +696,7 @@ impl Drop for Engine {
             grace: Duration::ZERO,
         };
         self.shared.submit(|outbox| outbox.commands.push(command));
-        // The thread ends by itself; waiting for it here could hold up the interpreter.
+        // The I/O thread exits by itself. Joining it here could block the interpreter.
     }
 }
 
@@ -747,7 +753,7 @@ fn check_hello(text: &[u8]) -> PyResult<()> {
     Ok(())
 }
 
-/// A list as it is; another sequence as a list.
+/// Returns `object` itself if it is a list, and converts any other sequence to a list.
 fn as_list<'py>(object: &Bound<'py, PyAny>) -> PyResult<Bound<'py, PyList>> {
     match object.cast::<PyList>() {
         Ok(list) => Ok(list.clone()),

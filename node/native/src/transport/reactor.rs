@@ -1,8 +1,8 @@
-//! The loop that owns every socket. Its rounds are run by the I/O thread or by the thread that polls ([`super::driver`]).
+//! The event loop that owns every socket. The I/O thread or the polling thread runs it ([`super::driver`]).
 //!
-//! A round: wait for the kernel (or a wake-up, or a timer), read and parse what came, publish it to Python at once, then
-//! do what Python has asked meanwhile, write, and fire timers. Everything is non-blocking; names are resolved by threads
-//! of their own.
+//! A round is one iteration of the loop. It waits for socket events, a wake-up or a timer. It then reads and parses the
+//! input, and publishes it to Python immediately. Finally it executes Python's commands, fires timers and writes the
+//! output. All operations are non-blocking. Host names are resolved on separate threads.
 
 use super::client::{Client, Fate};
 use super::h2::Template;
@@ -26,16 +26,16 @@ use std::sync::atomic::Ordering;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// The token of the waker; listeners follow, then connections.
+/// The mio token of the waker. Listener tokens come next, then connection tokens.
 pub const WAKER: Token = Token(0);
 const FIRST_LISTENER: usize = 1;
 const FIRST_CONNECTION: usize = 1024;
-/// Inbound links are numbered from here; the caller's links lie below.
+/// The first id of inbound links. The ids of outbound links, which the caller chooses, are lower.
 pub const FIRST_INBOUND: u64 = 1 << 32;
 const SCRATCH_BYTES: usize = 64 << 10;
-/// After a failure to accept (no more file descriptors), listeners rest this long.
+/// How long listeners pause after `accept` fails, for example when file descriptors run out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-/// A listener takes at most so many connections before others get their turn.
+/// Maximum number of connections that a listener accepts before other sockets are served.
 const ACCEPTS_PER_ROUND: usize = 1024;
 /// Bounds of the time between two keep-alive checks of all clients.
 const MIN_KEEPALIVE_PERIOD: Duration = Duration::from_millis(50);
@@ -48,9 +48,9 @@ pub(super) enum Conn {
 
 pub(super) struct Slot {
     pub(super) conn: Conn,
-    /// Has something to write at the end of the round.
+    /// The connection has output to flush at the end of the round.
     pub(super) dirty: bool,
-    /// Stands in [`Reactor::again`].
+    /// The connection is listed in [`Reactor::again`].
     pub(super) again: bool,
 }
 
@@ -70,12 +70,12 @@ pub struct Reactor {
     template: Arc<Template>,
     pub(super) conns: slab::Slab<Slot>,
     listeners: Vec<(Listener, ListenKind)>,
-    /// A time is set at which all listeners look for connections again.
+    /// A timer is pending that makes all listeners retry `accept`.
     accept_due: bool,
     pub(super) links: HashMap<u64, Link>,
     pub(super) inbound: HashMap<u64, usize>,
     pub(super) dirty: Vec<usize>,
-    /// Connections that had more to read than their turn allowed, or were not read because the inbox was full.
+    /// Connections to read again, because they used up their read budget or were skipped while the inbox was full.
     again: Vec<usize>,
     scratch: Vec<u8>,
     pub(super) frame: Vec<u8>,
@@ -84,7 +84,7 @@ pub struct Reactor {
     pub(super) random: u64,
     draining: bool,
     done: bool,
-    // Kept for their buffers.
+    // These are reused across rounds to keep their buffers.
     events: Option<Events>,
     outbox: Outbox,
     due: Vec<Timer>,
@@ -123,7 +123,8 @@ impl Reactor {
         }
     }
 
-    /// Waits for the kernel, a wake-up, a timer or `limit`, and does all there is to do.
+    /// Runs one round. Waits for a socket event, a wake-up, a timer or `limit`, then processes input, commands, timers
+    /// and output.
     pub fn round(&mut self, limit: Option<Duration>) -> std::io::Result<()> {
         let counters = &self.w.shared.counters;
         match limit {
@@ -160,7 +161,7 @@ impl Reactor {
         Ok(())
     }
 
-    /// Does what Python has asked and what is due, and writes.
+    /// Executes Python's commands, fires due timers, and flushes the output.
     pub fn obey(&mut self) {
         self.w.now = Instant::now();
         let mut outbox = std::mem::take(&mut self.outbox);
@@ -190,7 +191,7 @@ impl Reactor {
         }
     }
 
-    /// Whether a shutdown is over.
+    /// Returns whether a shutdown has completed.
     pub fn done(&self) -> bool {
         self.done
     }
@@ -241,7 +242,7 @@ impl Reactor {
                     client.readable();
                 }
                 if event.is_readable() && !full {
-                    fate = client.read(&mut self.w, &mut self.scratch); // flushes, too
+                    fate = client.read(&mut self.w, &mut self.scratch); // also flushes
                 } else if event.is_writable() {
                     fate = client.flush(&mut self.w);
                 }
@@ -304,10 +305,10 @@ impl Reactor {
         self.dirty = dirty;
     }
 
-    // Connections come and go.
+    // Accepting and closing connections.
 
-    /// Takes the connections that wait. The kernel tells of them once, so a listener that stops before the last looks
-    /// again by itself.
+    /// Accepts a listener's pending connections. Readiness is edge-triggered, so a retry is scheduled if this stops
+    /// before the backlog is empty.
     fn accept(&mut self, index: usize) {
         for _ in 0..ACCEPTS_PER_ROUND {
             let Some((listener, kind)) = self.listeners.get(index) else {
@@ -330,7 +331,8 @@ impl Reactor {
         self.accept_later(Duration::ZERO);
     }
 
-    /// One timer for all listeners, however many of them failed: each one that fails would set another.
+    /// Schedules a retry of `accept` after `pause`. All listeners share one timer, because timers would multiply if
+    /// each failing listener set its own.
     fn accept_later(&mut self, pause: Duration) {
         if !std::mem::replace(&mut self.accept_due, true) {
             self.w.wheel.set(self.w.now + pause, Timer::Accept);
@@ -344,7 +346,7 @@ impl Reactor {
         if !room::fits(&shared.config, &kind, stream.as_fd().as_raw_fd())
             || (is_client && clients >= shared.config.max_connections as u64)
         {
-            return add(&shared.counters.connections_rejected, 1); // and closes it
+            return add(&shared.counters.connections_rejected, 1); // dropping `stream` closes it
         }
         let (tls, scope) = match kind {
             ListenKind::Client(scope, tls) => (tls, Some(scope)),
@@ -390,7 +392,7 @@ impl Reactor {
         self.register(token);
     }
 
-    /// Starts to watch a new connection (both directions, edge-triggered, once).
+    /// Registers a new connection with the poller, once, for edge-triggered events in both directions.
     pub(super) fn register(&mut self, token: usize) {
         let counters = &self.w.shared.counters;
         let (source, gauge) = match &mut self.conns[token].conn {
@@ -447,7 +449,7 @@ impl Reactor {
         self.publish();
     }
 
-    // What Python asks.
+    // Commands from Python.
 
     fn with_call(&mut self, id: u64, run: impl FnOnce(&mut Server<'_>, &mut dyn Wire, usize)) {
         self.with_client(id, |client, w, call| {
@@ -487,7 +489,7 @@ impl Reactor {
                 if !slot.is_some_and(|slot| self.w.calls.get(slot).answer_in_parts(gauge)) {
                     let counted = lock(&self.w.shared.streams).remove(&call);
                     if let Some(gauge) = counted {
-                        gauge.forget(); // a part may have been handed over already
+                        gauge.forget(); // a part may have been counted already
                     }
                 }
             }
@@ -526,7 +528,8 @@ impl Reactor {
             } => self.resolved(link, attempt, &addresses),
             Command::PeerDisconnect { link } => {
                 let token = self.peer_token(link);
-                self.links.remove(&link); // first: so that closing does not reconnect or report
+                // Remove the link first, so that closing the connection neither reconnects nor reports an event.
+                self.links.remove(&link);
                 if let Some(token) = token {
                     self.close(token);
                 }

@@ -1,15 +1,17 @@
-//! Who is let in: clients are turned away before the process runs out of file descriptors.
+//! Connection admission: rejects clients before the process runs out of file descriptors.
 //!
-//! The log ends the node when it cannot open its next segment, and members that cannot reach each other lose the quorum;
-//! clients are many, come back, and find another member. So the last descriptors are kept from them. The kernel gives a new
-//! socket the lowest free number: one among the last says that all before it are taken, by whomever. Nothing is counted,
-//! and those numbers are never a client's.
+//! A member exits if its log cannot open the next segment, and members that cannot reach each other lose quorum.
+//! Clients, in contrast, are numerous, retry, and can use another member. The last descriptors are therefore reserved,
+//! and no client gets them.
+//!
+//! No counting is needed. The kernel gives a new socket the lowest free descriptor number, so a number in the reserved
+//! range shows that all lower ones are in use.
 
 use super::scope::Scope;
 use super::shared::{Config, ListenKind};
 use rustix::process::{getrlimit, Resource};
 
-/// Whether a connection may stay that was given descriptor `number`.
+/// Returns whether a connection that received the descriptor `number` may stay open.
 pub fn fits(config: &Config, kind: &ListenKind, number: i32) -> bool {
     match getrlimit(Resource::Nofile).current {
         Some(limit) => number as u64 + kept_from(kind, config.reserved_descriptors, limit) < limit,
@@ -17,18 +19,18 @@ pub fn fits(config: &Config, kind: &ListenKind, number: i32) -> bool {
     }
 }
 
-/// How many descriptors these connections leave to the others.
+/// Returns the number of descriptors that connections of this kind must leave free for other uses.
 fn kept_from(kind: &ListenKind, reserved: u64, limit: u64) -> u64 {
     let reserved = reserved.min(limit / 2);
     match kind {
-        // Probes and metrics: who is not asked any more is taken for dead.
+        // Probes and metrics rank above other clients, because a member that cannot be probed is considered dead.
         ListenKind::Client(Scope::Monitoring { .. }, _) => reserved / 4 * 3,
         ListenKind::Client(..) => reserved,
         ListenKind::Peer(_) => reserved / 2,
     }
 }
 
-/// Whether one more client would be let in now.
+/// Returns whether one more client connection would be accepted now.
 pub fn is_left(config: &Config, clients: u64) -> bool {
     use std::os::fd::AsRawFd;
     let next = std::fs::File::open("/").map(|file| file.as_raw_fd());

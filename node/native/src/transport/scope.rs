@@ -1,4 +1,4 @@
-//! Which requests a client listener serves.
+//! The kinds of requests that a client listener serves.
 
 use std::sync::Arc;
 
@@ -29,7 +29,7 @@ impl Scope {
         matches!(self, Scope::All | Scope::Http)
     }
 
-    /// The status and text with which a plain HTTP request is refused, if it is.
+    /// Returns the HTTP status and text with which to reject a plain HTTP request, or `None` if it is allowed.
     pub fn refusal(&self, target: &str, is_authenticated: bool) -> Option<(u16, &'static str)> {
         match self {
             Scope::Grpc => Some((404, "this address serves only gRPC\n")),

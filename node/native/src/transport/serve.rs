@@ -1,14 +1,14 @@
-//! What HTTP/2 streams mean: gRPC calls (unary and streaming) and plain HTTP requests.
+//! Interprets HTTP/2 streams as gRPC calls (unary and streaming) and plain HTTP requests.
 //!
-//! [`Server`] joins the two halves that a callback needs, the connection's state and the [`World`] around it, and
-//! implements [`Handler`]; how calls end is in `answer`. The rules:
+//! [`Server`] implements [`Handler`]. It combines the two things that a callback needs: the connection's state and the
+//! shared [`World`]. The `answer` module completes calls. These rules apply:
 //!
-//! * A call is announced to Python when it is complete (unary, HTTP) or opens (streaming). One that ends early for a reason
-//!   that Python did not give is reported as cancelled, once, if it was announced.
-//! * What we refuse (unknown method, too large, malformed) is answered here, and never reaches Python.
-//! * Memory is bounded per connection, by what of requests has been received and what of answers is unsent: `intake`.
-//!   What streams have queued is in `gauge`, what of answers is unsent in all in `Shared::answers_queued`; Python goes by
-//!   both.
+//! * A call is announced to Python when its request is complete (unary, HTTP) or when it opens (streaming). If an
+//!   announced call ends early for a reason that did not come from Python, it is reported as cancelled, once.
+//! * Rejected requests (unknown method, too large, malformed) are answered here and never reach Python.
+//! * `intake` bounds the memory of each connection, based on its received request bytes and unsent response bytes.
+//!   `gauge` counts the bytes queued on streams, and `Shared::answers_queued` counts all other unsent responses. Python
+//!   uses both counts for backpressure.
 
 use super::calls::{Call, Calls, Ending, Kind, Method};
 use super::gateway::Gateway;
@@ -30,16 +30,17 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-/// Pings too many of a client, before it gets GOAWAY (as in the gRPC libraries).
+/// Number of too-frequent pings tolerated before a client receives GOAWAY, as in the gRPC libraries.
 const MAX_PING_STRIKES: u32 = 2;
 
-/// Requests that were begun within their first windows may hold so many times what a connection's large ones may.
+/// Limit for all request bytes buffered on a connection, as a multiple of `max_queued_bytes_per_connection`. It bounds
+/// the data that many requests can send within their initial windows.
 const MOST_RECEIVED: usize = 4;
 const TOO_MUCH_IN_PART: &str = "too many requests have been sent in part on this connection";
 
 const GRPC_STATUS_OK: Header = Header::fixed(b"grpc-status", b"0");
 
-/// All that belongs to no connection in particular.
+/// The reactor state that all connections share.
 pub struct World {
     pub shared: Arc<Shared>,
     pub methods: HashMap<Vec<u8>, Method>,
@@ -48,26 +49,26 @@ pub struct World {
     pub inbox: Inbox,
     pub wheel: Wheel,
     pub now: Instant,
-    /// How many reads of clients in a TLS handshake the current round has done.
+    /// Number of reads in the current round from clients that are in a TLS handshake.
     pub handshake_steps: usize,
 }
 
-/// A connection, as far as its streams care.
+/// The per-connection state that stream handling needs.
 pub struct ConnectionState {
     pub token: usize,
     pub scope: Scope,
     /// The client has presented a certificate that was accepted.
     pub is_authenticated: bool,
-    /// Whose certificate its client has shown.
+    /// The common name of the client's certificate.
     pub common_name: Option<Vec<u8>>,
-    /// Bytes of answers that the client has not taken.
+    /// Bytes of non-streaming responses that are still unsent.
     pub queued: usize,
     pub(super) intake: Intake,
     /// Slots of the calls that are open, in any order.
     pub calls: Vec<u32>,
     /// Close as soon as what is pending is written.
     pub closing: bool,
-    /// A graceful GOAWAY has been announced; the final one follows the client's answer.
+    /// A graceful GOAWAY has been sent. The final GOAWAY follows when the client acknowledges the accompanying ping.
     pub draining: bool,
     pub drained: bool,
     last_ping: Option<Instant>,
@@ -75,7 +76,7 @@ pub struct ConnectionState {
     pub(super) sent_since_ping: bool,
     last_path: Vec<u8>,
     last_method: Option<Method>,
-    /// What all streams of the connection have queued.
+    /// Bytes queued on all streaming calls of the connection.
     streams_queued: Arc<AtomicI64>,
 }
 
@@ -115,7 +116,8 @@ impl Handler for Server<'_> {
     fn header(&mut self, key: usize, name: &[u8], value: &[u8]) {
         let config = &self.w.shared.config;
         let call = self.w.calls.get(key);
-        call.header_bytes += name.len() + value.len() + 32; // as RFC 9113 counts
+        // 32 bytes of overhead per field (RFC 9113)
+        call.header_bytes += name.len() + value.len() + 32;
         if call.header_bytes > config.max_header_bytes {
             return;
         }
@@ -287,7 +289,7 @@ impl Handler for Server<'_> {
 
     fn ping(&mut self, ops: &mut Ops) {
         let now = self.w.now;
-        // A tenth is left to the client's timers and the network.
+        // Allow 10% tolerance for the client's timers and for network jitter.
         let interval = self.w.shared.config.keepalive_min_interval.mul_f32(0.9);
         if std::mem::take(&mut self.c.sent_since_ping) {
             self.c.ping_strikes = 0;
@@ -345,7 +347,7 @@ impl Handler for Server<'_> {
     }
 }
 
-/// Takes sent bytes off a stream's gauge; says so if somebody waits for that.
+/// Subtracts `n` sent bytes from a stream's gauge, and emits a drained event if the sender is waiting for one.
 fn note_sent(inbox: &mut Inbox, call: &Call, n: usize) {
     if call.gauge.as_ref().is_some_and(|gauge| gauge.sent(n)) {
         inbox.push(Event::StreamDrained { call: call.id });
@@ -356,7 +358,7 @@ fn http_request(call: &mut Call) -> &mut HttpRequest {
     call.http.get_or_insert_default()
 }
 
-/// What is said of an RPC that is not served.
+/// Returns the error text for an RPC path that is not registered.
 pub fn unknown_method(methods: &HashMap<Vec<u8>, Method>, path: &str) -> String {
     let Some((service, method)) = path.strip_prefix('/').and_then(|p| p.rsplit_once('/')) else {
         return format!("malformed method name: {path:?}");
@@ -373,7 +375,7 @@ pub fn unknown_method(methods: &HashMap<Vec<u8>, Method>, path: &str) -> String 
 }
 
 impl Server<'_> {
-    /// A slot for a new request.
+    /// Allocates a slot for a new request. Returns `None` if the maximum number of calls is reached.
     pub fn open(&mut self, stream_id: i32) -> Option<usize> {
         let counters = &self.w.shared.counters;
         let slot = self.w.calls.open(self.c.token, stream_id)?;
@@ -389,7 +391,7 @@ impl Server<'_> {
         add(&self.w.shared.counters.unary_calls, 1);
     }
 
-    /// A streaming call opens.
+    /// Opens a streaming call and announces it to Python.
     pub(super) fn begin_stream(&mut self, slot: usize, method: Method) {
         let call = self.w.calls.get(slot);
         call.kind = Kind::Stream;
@@ -408,7 +410,11 @@ impl Server<'_> {
         });
     }
 
-    /// What Python is told beside a call. Through the gateway a certificate is not its client's, or was not shown for that.
+    /// Takes the metadata to pass to Python with a call, and adds the client certificate's common name if that is
+    /// enabled.
+    ///
+    /// Gateway calls never get the common name. Their certificate may belong to an intermediary, or may not have been
+    /// presented as the caller's identity.
     pub(super) fn metadata(&mut self, slot: usize) -> Metadata {
         let call = self.w.calls.get(slot);
         let mut metadata = call.metadata.take();
@@ -429,7 +435,7 @@ impl Server<'_> {
         metadata
     }
 
-    /// Gives the next bytes of an answer's body.
+    /// Writes the next bytes of a call's response body to `sink`.
     pub(super) fn give(&mut self, wire: &mut dyn Wire, slot: usize, sink: &mut impl Put) -> Body {
         let call = self.w.calls.get(slot);
         if call.json.is_some() {
@@ -449,7 +455,7 @@ impl Server<'_> {
         }
     }
 
-    /// So many bytes of what is queued on a call are on their way.
+    /// Records that `bytes` bytes of a call's queued output have been passed to the connection.
     pub(super) fn taken(&mut self, slot: usize, bytes: usize) {
         let call = self.w.calls.get(slot);
         call.sent += bytes;
@@ -461,19 +467,19 @@ impl Server<'_> {
         note_sent(&mut self.w.inbox, call, bytes);
     }
 
-    /// So much more of answers waits to be sent.
+    /// Adds `bytes` to the counts of unsent response bytes.
     pub(super) fn owes(&mut self, bytes: u64) {
         self.c.queued += bytes as usize;
         add(&self.w.shared.answers_queued, bytes);
     }
 
-    /// So much less: the client has taken it, or wants it no more.
+    /// Subtracts `bytes` from the counts of unsent response bytes, because they were sent or discarded.
     pub(super) fn answered(&mut self, bytes: u64) {
         self.c.queued -= bytes as usize;
         sub(&self.w.shared.answers_queued, bytes);
     }
 
-    /// The request is over: frees its slot, and tells Python if that comes as a surprise.
+    /// Frees the slot of a closed request. Reports a cancellation to Python if the call was announced and not finished.
     pub fn forget(&mut self, slot: usize) {
         self.drop_request(slot);
         let call = self.w.calls.get(slot);
@@ -497,7 +503,7 @@ impl Server<'_> {
         }
     }
 
-    /// Hands over the complete messages of a streaming call.
+    /// Passes the complete messages of a streaming call to Python.
     fn stream_messages(&mut self, ops: &mut Ops, slot: usize) {
         let max = self.w.shared.config.max_message_bytes;
         let mut at = 0;
@@ -565,7 +571,8 @@ impl Server<'_> {
         }
     }
 
-    /// Puts the plain message in the place of the compressed one that a unary call has sent.
+    /// Replaces the compressed request message of a unary call with its decompressed form. Fails the call if the
+    /// connection's buffered requests would exceed `most` bytes.
     fn decompress(&mut self, ops: &mut Ops, slot: usize, most: usize) {
         let len = self.w.calls.get(slot).received.len();
         match self.plain(slot, grpc::PREFIX_BYTES..len) {
@@ -585,8 +592,10 @@ impl Server<'_> {
         }
     }
 
-    /// The message in a part of what a call has sent. A little may stand for very much, and the inbox is asked for room only
-    /// between rounds: so there is a bound for a round, too.
+    /// Decompresses the message in the range `part` of a call's received bytes.
+    ///
+    /// A small input can expand enormously, and the inbox limit is otherwise checked only between rounds. This method
+    /// therefore also applies that limit within a round.
     fn plain(&mut self, slot: usize, part: Range<usize>) -> Result<Vec<u8>, (u32, String)> {
         let config = &self.w.shared.config;
         if self.w.inbox.bytes > config.max_inbox_bytes {
@@ -606,7 +615,7 @@ impl Server<'_> {
 /// How long a client has to answer the first, graceful GOAWAY before the final one is sent anyway.
 pub const GOAWAY_NOTICE: Duration = Duration::from_millis(500);
 
-/// Whether a reply's header lines can be sent by either version of HTTP.
+/// Returns whether a reply's headers are valid in both HTTP/1.1 and HTTP/2.
 pub fn headers_are_safe(reply: &HttpReply) -> bool {
     http1::is_field_safe(&reply.content_type)
         && reply

@@ -1,13 +1,13 @@
-//! What Python's threads and the reactor share: two queues, and some counters.
+//! The state that Python's threads and the reactor share: two queues and some counters.
 //!
-//! Both queues are double-buffered batches. The reactor collects what has arrived in a private [`Inbox`] and publishes
-//! it once per round; `poll` takes the whole of it. Python's calls append to an [`Outbox`]; the I/O thread takes the
-//! whole of that. A lock is held for a swap or a copy of small bytes, never while Python objects are made, and never
-//! while the network is touched. Message bytes lie in one arena per batch, so that a message costs no allocation; large
-//! ones keep the buffer they came in.
+//! Both queues are double-buffered batches. The reactor collects arrivals in a private [`Inbox`] and publishes it once
+//! per round, and `poll` takes the whole inbox. Python's calls append to an [`Outbox`], and the reactor takes the whole
+//! outbox. A lock is held only for a swap or a small copy, and never while creating Python objects or doing network
+//! I/O. Message bytes are stored in one arena per batch, so a message needs no allocation. Large messages keep the
+//! buffer in which they arrived.
 //!
-//! Wake-ups are edge-shaped in both directions: the I/O thread notifies the condition variable only when a poll waits,
-//! and Python writes the event fd only when the I/O thread sleeps. Under load neither happens.
+//! Wake-ups are sent only when needed. The I/O thread notifies the condition variable only while a poll is waiting, and
+//! Python writes the eventfd only while the I/O thread sleeps. Under load, neither happens.
 
 use super::gauge::StreamGauge;
 use super::grpc;
@@ -23,17 +23,17 @@ use std::time::{Duration, Instant};
 
 /// Messages of at least this size keep their own buffer instead of being copied to the arena.
 const LARGE_MESSAGE_BYTES: usize = 32 << 10;
-/// The same for messages that are to be sent: what owns its buffer is not copied again.
+/// Outgoing messages of at least this size get their own buffer, which avoids a second copy when they are sent.
 const FRAMED_MESSAGE_BYTES: usize = 4 << 10;
 /// An arena that grew beyond this in a burst is freed after use instead of being kept.
 const KEPT_ARENA_BYTES: usize = 4 << 20;
 
-// Who waits for the kernel.
+// Values of `Shared::sleeper`: the thread that is blocked waiting for socket events.
 const NOBODY: u8 = 0;
 const IO_THREAD: u8 = 1;
 const POLLER: u8 = 2;
 
-/// Bounds and intervals; see `_engine.pyi` for their meaning.
+/// Limits and intervals of the transport. `_engine.pyi` documents each of them.
 pub struct Config {
     pub max_connections: usize,
     pub reserved_descriptors: u64,
@@ -57,14 +57,16 @@ pub struct Config {
     pub idle_http1_timeout: Duration,
     pub peer_backoff_min: Duration,
     pub peer_backoff_max: Duration,
-    /// Header names to hand to Python, lower case.
+    /// Lower-case names of the request headers to pass to Python.
     pub capture: Vec<Vec<u8>>,
-    /// First bytes of the peer frames that may wait (see [`Deferral`]).
+    /// A peer frame is deferrable if its first byte is one of these (see [`Deferral`]).
     pub deferrable_frames: Vec<u8>,
 }
 
-/// A message's bytes: in the arena of its batch, or in a buffer of its own; `Framed` with gRPC's prefix before it, so that
-/// a large answer is sent from where it was copied to first. `Part` is a piece of one, the first with the prefix before it.
+/// The bytes of one message, stored in its batch's arena or in a separate buffer.
+///
+/// `Framed` includes the gRPC prefix, so that a large response is sent from the buffer it was first copied to. `Part`
+/// is one piece of a message, and the first piece includes the prefix.
 pub enum Message {
     Arena { start: usize, len: usize },
     Owned { buf: Vec<u8>, start: usize },
@@ -96,7 +98,7 @@ impl Message {
     }
 }
 
-/// The bytes of a batch's messages, end to end.
+/// The concatenated bytes of a batch's messages.
 #[derive(Default)]
 pub struct Arena(Vec<u8>);
 
@@ -113,7 +115,7 @@ impl Arena {
             len: bytes.len(),
         }
     }
-    /// As `put`, of a message that is to be sent to a client.
+    /// Stores a message that will be sent to a client. A large message gets its own buffer, with the gRPC prefix.
     pub fn put_framed(&mut self, bytes: &[u8]) -> Message {
         if bytes.len() < FRAMED_MESSAGE_BYTES {
             return self.put(bytes);
@@ -123,7 +125,8 @@ impl Arena {
         buf.extend_from_slice(bytes);
         Message::Framed(buf)
     }
-    /// As `put` of `buf[start..]`, taking the buffer itself when that is cheaper. Leaves `buf` empty.
+    /// Stores `buf[start..]` as a message, and leaves `buf` empty. A large message takes over the buffer instead of
+    /// being copied.
     pub fn take(&mut self, buf: &mut Vec<u8>, start: usize) -> Message {
         if buf.len() - start >= LARGE_MESSAGE_BYTES {
             let buf = std::mem::take(buf);
@@ -141,7 +144,8 @@ impl Arena {
     }
 }
 
-/// Stands in `Config::capture` for whose certificate a client has shown. No header is called so.
+/// The pseudo-header name in `Config::capture` for the common name of the client's certificate. No real header has this
+/// name.
 pub const COMMON_NAME: &[u8] = b":common-name";
 
 /// Captured request headers in the order of `Config::capture`; None when there are none.
@@ -200,20 +204,20 @@ pub enum Event {
     },
 }
 
-/// A plain HTTP request, by whatever version it came.
+/// A plain HTTP request, received over any HTTP version.
 #[derive(Default)]
 pub struct HttpRequest {
     pub method: String,
     pub path: String,
     pub body: Vec<u8>,
     pub metadata: Metadata,
-    /// How long the client waits, if it says so.
+    /// The client's timeout, if it specified one.
     pub timeout: Option<Duration>,
-    /// By HTTP/1.1 or later: an answer may come in chunks.
+    /// The client uses HTTP/1.1 or later, so the response may be chunked.
     pub takes_chunks: bool,
 }
 
-/// What has arrived and waits for a poll.
+/// The calls, events and peer frames that have arrived and wait for a poll.
 #[derive(Default)]
 pub struct Inbox {
     pub arena: Arena,
@@ -221,10 +225,10 @@ pub struct Inbox {
     pub unary: Vec<UnaryGroup>,
     pub events: Vec<Event>,
     pub peer: Vec<(u64, Vec<Message>)>,
-    /// Bytes and number of all that is in here, for the bounds.
+    /// Total size and number of the items in this inbox, for enforcing the limits.
     pub bytes: usize,
     pub count: usize,
-    /// How many of them may wait.
+    /// Number of items that are deferrable peer frames.
     pub deferrable: usize,
 }
 
@@ -323,7 +327,7 @@ impl Inbox {
     }
 }
 
-/// What Python asks of the I/O thread.
+/// A request from Python to the reactor.
 pub enum Command {
     Reply {
         call: u64,
@@ -338,7 +342,7 @@ pub enum Command {
         call: u64,
         message: Message,
     },
-    /// A unary call is answered by one message that is sent in parts.
+    /// Switches a unary call to a response whose single message is sent in parts.
     ReplyInParts {
         call: u64,
         gauge: Arc<StreamGauge>,
@@ -386,7 +390,7 @@ pub struct HttpReply {
     pub body: Vec<u8>,
 }
 
-/// Where an outgoing link goes to, and what it says first.
+/// The destination of an outbound link, and the hello that it sends first.
 pub struct PeerTarget {
     pub host: String,
     pub port: u16,
@@ -413,7 +417,8 @@ impl Outbox {
     }
 }
 
-/// Bytes that wait to be sent on a link (with their framing), as Python sees them. The epoch counts connections, so that frames for an earlier one are not sent on the next.
+/// A link's state as Python sees it, including its queued bytes with their framing. The epoch counts connections, so
+/// that frames for an earlier connection are not sent on the next one.
 #[derive(Default)]
 pub struct LinkGauge {
     pub state: Mutex<LinkState>,
@@ -430,7 +435,7 @@ pub struct LinkState {
 
 macro_rules! counters {
     ($($name:ident),* $(,)?) => {
-        /// Plain counters; written by the I/O thread, read by `Engine.stats`.
+        /// The atomic counters that `Engine.stats` reports.
         #[derive(Default)]
         pub struct Counters { $(pub $name: AtomicU64),* }
         impl Counters {
@@ -474,7 +479,7 @@ counters!(
     inbox_full,
 );
 
-/// Adds to a counter that only one thread writes.
+/// Adds `n` to a counter, with relaxed ordering.
 pub fn add(counter: &AtomicU64, n: u64) {
     counter.fetch_add(n, Ordering::Relaxed);
 }
@@ -483,8 +488,11 @@ pub fn sub(counter: &AtomicU64, n: u64) {
     counter.fetch_sub(n, Ordering::Relaxed);
 }
 
-/// What a poll says of frames that may wait: alone they end it when more than `frames` are there, or when the first of
-/// them has waited for so long. A caller that knows how many it needs before it can do anything saves turns by this.
+/// A poll's policy for deferrable peer frames.
+///
+/// Such frames alone end the poll only when more than `frames` have arrived, or when the first has waited for the
+/// timeout `patience`. A caller that needs a known number of frames before it can act saves event-loop iterations this
+/// way.
 #[derive(Clone, Copy, Default)]
 pub struct Deferral {
     pub frames: usize,
@@ -497,12 +505,12 @@ struct InboxState {
     waiting: bool,
     woken: bool,
     deferral: Deferral,
-    /// When the first of the frames that may wait arrived, while any are there.
+    /// Arrival time of the oldest deferrable frame in the inbox. `None` if there is no such frame.
     deferred_since: Option<Instant>,
 }
 
 impl InboxState {
-    /// Whether a poll has something to return with.
+    /// Returns whether a poll should return now.
     fn ready(&self) -> bool {
         let Inbox {
             count, deferrable, ..
@@ -513,7 +521,7 @@ impl InboxState {
             || self.deferred_for() == Duration::ZERO
     }
 
-    /// For how much longer what is there may wait; MAX when nothing is there.
+    /// Returns how much longer the deferrable frames may wait, or `Duration::MAX` if there are none.
     fn deferred_for(&self) -> Duration {
         match self.deferred_since {
             None => Duration::MAX,
@@ -522,7 +530,7 @@ impl InboxState {
     }
 }
 
-/// How the I/O thread is doing.
+/// The state of the I/O thread.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Health {
     Running,
@@ -534,13 +542,13 @@ pub struct Shared {
     pub config: Config,
     pub counters: Counters,
     pub streams: Mutex<HashMap<u64, Arc<StreamGauge>>>,
-    /// Bytes that wait to be sent on all of them.
+    /// Bytes queued on all streaming calls.
     pub streams_queued: Arc<AtomicI64>,
-    /// Bytes that wait to be sent as answers to unary calls.
+    /// Unsent bytes of the responses to unary calls.
     pub answers_queued: AtomicU64,
     pub links: Mutex<HashMap<u64, Arc<LinkGauge>>>,
     pub handshakes: Handshakes,
-    /// Whether Python wants to know whose certificates clients have shown.
+    /// Whether the common names of client certificates are passed to Python.
     pub names_told: AtomicBool,
     /// One bit for each entry of `Config::capture` that is currently not captured from HTTP/2 requests.
     pub paused_metadata: AtomicU64,
@@ -548,20 +556,21 @@ pub struct Shared {
     arrived: Condvar,
     outbox: Mutex<Outbox>,
     waker: mio::Waker,
-    /// Who waits for the kernel, if anybody does.
+    /// The thread that is blocked waiting for socket events: `NOBODY`, `IO_THREAD` or `POLLER`.
     sleeper: AtomicU8,
     inbox_full: AtomicBool,
-    /// The thread that polls runs the rounds.
+    /// Whether the polling thread runs the reactor's rounds.
     inline: AtomicBool,
-    /// Microseconds from `began` to when that thread last left its poll; 0 while it is in one.
+    /// The time at which the polling thread last left `poll`, in microseconds since `began`. 0 while it is in `poll`.
     left_us: AtomicU64,
     began: Instant,
     health: Mutex<Health>,
-    /// The I/O thread has ended: nothing takes commands any more.
+    /// The reactor has stopped, so new commands are discarded.
     closed: AtomicBool,
 }
 
-/// Locks; a poisoned lock means that a thread died of a bug, and its data are plain queues: go on with them.
+/// Locks `mutex` and ignores poisoning. A poisoned lock means that a thread panicked, but the protected data are plain
+/// queues that remain usable.
 pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex
         .lock()
@@ -599,9 +608,9 @@ impl Shared {
         paused.checked_shr(capture_index as u32).unwrap_or(0) & 1 == 1
     }
 
-    // Python's side.
+    // Methods for Python's threads.
 
-    /// Waits for something to arrive, a wake-up or the timeout, and swaps what there is with `empty`.
+    /// Waits for an arrival, a wake-up or the timeout. Then swaps the shared inbox with `empty`.
     pub fn take_inbox(&self, empty: &mut Inbox, timeout: Duration) {
         let deadline = Instant::now() + timeout;
         let mut state = lock(&self.inbox);
@@ -629,7 +638,7 @@ impl Shared {
         }
     }
 
-    /// Makes the poll that waits, or the next one, return.
+    /// Makes the current poll, or else the next one, return immediately.
     pub fn wake_python(&self) {
         let mut state = lock(&self.inbox);
         state.woken = true;
@@ -640,14 +649,15 @@ impl Shared {
         }
     }
 
-    /// Counts what is about to be queued on a stream; what `stream_send` says of it.
+    /// Counts `bytes` that are about to be queued on the stream `call`. Returns the queue size for `stream_send` to
+    /// report, or -1 if the stream no longer exists.
     pub fn count_queued(&self, call: u64, bytes: usize) -> i64 {
         let streams = lock(&self.streams);
         let gauge = streams.get(&call);
         gauge.map_or(-1, |gauge| gauge.add(bytes, &self.config))
     }
 
-    /// Gives commands to the I/O thread: `fill` runs under the lock and must only copy.
+    /// Submits commands to the reactor. `fill` runs under the outbox lock and must only copy data.
     pub fn submit(&self, fill: impl FnOnce(&mut Outbox)) {
         if self.closed.load(Ordering::SeqCst) {
             return;
@@ -656,14 +666,14 @@ impl Shared {
         self.wake_sleeper();
     }
 
-    /// Wakes whoever waits for the kernel, if anybody does.
+    /// Wakes the thread that is blocked waiting for socket events, if there is one.
     fn wake_sleeper(&self) {
         if self.sleeper.swap(NOBODY, Ordering::SeqCst) != NOBODY {
             let _ = self.waker.wake();
         }
     }
 
-    /// Makes the wait for the kernel that is under way, or the next one, return.
+    /// Makes the reactor's current or next wait for socket events return immediately.
     pub fn wake_io(&self) {
         let _ = self.waker.wake();
     }
@@ -672,7 +682,7 @@ impl Shared {
         *lock(&self.health)
     }
 
-    // Who runs the rounds (see `driver`).
+    // State that decides which thread runs the rounds (see `driver`).
 
     pub fn inline(&self) -> bool {
         self.inline.load(Ordering::SeqCst)
@@ -682,18 +692,18 @@ impl Shared {
         self.inline.store(inline, Ordering::SeqCst);
     }
 
-    /// The thread that polls has come back to it.
+    /// Records that the polling thread has entered `poll`.
     pub fn is_back(&self) {
         self.left_us.store(0, Ordering::SeqCst);
     }
 
-    /// The thread that polls goes about its own business.
+    /// Records that the polling thread is leaving `poll`.
     pub fn leaves(&self) {
         let us = self.began.elapsed().as_micros() as u64;
         self.left_us.store(us.max(1), Ordering::SeqCst);
     }
 
-    /// For how long it has been away.
+    /// Returns how long the polling thread has been outside `poll`, or zero while it is inside.
     pub fn away_for(&self) -> Duration {
         match self.left_us.load(Ordering::SeqCst) {
             0 => Duration::ZERO,
@@ -704,24 +714,24 @@ impl Shared {
         }
     }
 
-    /// What the poll that begins says of frames that may wait.
+    /// Sets the policy for deferrable frames for the poll that is starting.
     pub fn defer(&self, deferral: Deferral) {
         lock(&self.inbox).deferral = deferral;
     }
 
-    /// Whether a poll has something to return with.
+    /// Returns whether a poll should return now.
     pub fn has_arrived(&self) -> bool {
         lock(&self.inbox).ready()
     }
 
-    /// For how much longer what has arrived may wait; MAX when nothing has.
+    /// Returns how much longer the deferrable frames may wait, or `Duration::MAX` if there are none.
     pub fn deferred_for(&self) -> Duration {
         lock(&self.inbox).deferred_for()
     }
 
-    // The reactor's side.
+    // Methods for the reactor.
 
-    /// Publishes `local` (and empties it).
+    /// Moves the contents of `local` to the shared inbox, and wakes a waiting poll if necessary.
     pub fn publish(&self, local: &mut Inbox) {
         let mut state = lock(&self.inbox);
         if state.inbox.is_empty() {
@@ -732,15 +742,15 @@ impl Shared {
         }
         let full = state.inbox.bytes > self.config.max_inbox_bytes
             || state.inbox.count > self.config.max_inbox_events;
-        // The poll that waits has a shorter wait from now on.
+        // The first deferrable frame shortens the timeout of a waiting poll, which must be woken to recompute it.
         let began_to_defer = state.inbox.deferrable > 0 && state.deferred_since.is_none();
         if began_to_defer {
             state.deferred_since = Some(Instant::now());
         }
         if full {
-            // What may wait has no room to wait in.
+            // Stop deferring, because the inbox has no space left.
             state.deferral = Deferral::default();
-            // Under the lock: whoever empties the inbox after us sees it.
+            // Set this under the lock, so that the next thread to empty the inbox sees it.
             self.inbox_full.store(true, Ordering::SeqCst);
             add(&self.counters.inbox_full, 1);
         }
@@ -751,12 +761,12 @@ impl Shared {
         }
     }
 
-    /// Whether sockets must not be read until Python has taken what waits. The waker tells when that is over.
+    /// Returns whether reading must pause until Python has emptied the inbox. The waker signals when it has.
     pub fn inbox_is_full(&self) -> bool {
         self.inbox_full.load(Ordering::SeqCst)
     }
 
-    /// Whether something was asked for that is not done yet.
+    /// Returns whether the outbox holds commands that have not been executed.
     pub fn has_commands(&self) -> bool {
         !lock(&self.outbox).commands.is_empty()
     }
@@ -765,7 +775,8 @@ impl Shared {
         std::mem::swap(&mut *lock(&self.outbox), empty);
     }
 
-    /// Called before blocking, by the thread that polls or the other one: announces it, and says whether that is right.
+    /// Records that the calling thread is about to block waiting for socket events. `poller` is true for the polling
+    /// thread. Returns false if there is pending work, in which case the thread must not block.
     pub fn about_to_sleep(&self, poller: bool) -> bool {
         let who = if poller { POLLER } else { IO_THREAD };
         self.sleeper.store(who, Ordering::SeqCst);
@@ -776,7 +787,8 @@ impl Shared {
         self.sleeper.store(NOBODY, Ordering::SeqCst);
     }
 
-    /// The last word of whoever ran the rounds; the first one counts.
+    /// Records the reactor's final state, discards pending commands and wakes Python. Only the first recorded state is
+    /// kept.
     pub fn set_health(&self, health: Health) {
         let mut state = lock(&self.health);
         if *state == Health::Running {

@@ -1,7 +1,7 @@
-//! A non-blocking socket, plain or under TLS, with what waits to be written on it.
+//! A non-blocking socket, plaintext or TLS, with its write buffer.
 //!
-//! Sockets are registered edge-triggered for both directions once, so no system call is spent on changing interest. The
-//! price is that the owner must read until there is nothing more; [`Sock::read`] says so, and remembers.
+//! Sockets are registered once, edge-triggered for both directions, so no system call is spent on changing interest. In
+//! exchange, the owner must read until no data is left. [`Sock::read`] reports that condition and remembers it.
 
 use super::handshakes::Reporter;
 use super::stream::Stream;
@@ -18,21 +18,22 @@ const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
 pub struct Sock {
     pub stream: Stream,
     tls: Option<Box<Session>>,
-    /// The other side may speak without TLS: its first byte will tell. Until then nothing is said to it.
+    /// The other side may use plaintext, which its first byte will show. Nothing is sent until that byte arrives.
     or_plain: bool,
-    /// Under TLS: who hears of a handshake that fails.
+    /// With TLS, the reporter for a failed handshake.
     pub reporter: Option<Box<Reporter>>,
-    /// Under TLS: plain bytes, gathered so that small frames share a record.
+    /// With TLS, plaintext that awaits encryption. It is collected so that small frames share a record.
     plain: Vec<u8>,
     out: Vec<u8>,
     written: usize,
-    /// Whether the kernel may have bytes for us.
+    /// Whether the kernel may have unread data.
     pub readable: bool,
-    /// The other side has closed; a short read does not mean that all has been read.
+    /// The other side has closed the connection. A short read then does not mean that reading can stop, because the EOF
+    /// is still to be read.
     pub hung_up: bool,
 }
 
-/// What a read brought.
+/// The result of a read.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Got {
     Bytes(usize),
@@ -40,8 +41,10 @@ pub enum Got {
     End,
 }
 
-/// Sets what every connection wants: no delay of small packets, and an end to dead peers. Best effort: a socket that
-/// refuses an option still works. `user_timeout`: how long sent data may stay unacknowledged.
+/// Sets the options for every TCP connection: `TCP_NODELAY`, and keep-alive to detect dead peers.
+///
+/// `user_timeout` is how long sent data may stay unacknowledged. Errors are ignored, because the socket works without
+/// these options.
 pub fn tune(tcp: &TcpStream, user_timeout: Option<Duration>) {
     let socket = socket2::SockRef::from(tcp);
     let _ = socket.set_tcp_nodelay(true);
@@ -68,12 +71,13 @@ impl Sock {
         }
     }
 
-    /// Takes a connection without TLS, too, if that is how the other side begins.
+    /// Allows the other side to use plaintext instead of TLS. Its first byte decides.
     pub fn accept_plain(&mut self) {
         self.or_plain = self.tls.is_some();
     }
 
-    /// Looks at the first byte, and leaves it where it is. `None`: it is known now how the other side speaks.
+    /// Peeks at the first byte to detect TLS or plaintext. Returns `None` once the protocol is known, and otherwise the
+    /// result for the read to return.
     fn tell_apart(&mut self) -> io::Result<Option<Got>> {
         let mut first = [0];
         loop {
@@ -106,22 +110,24 @@ impl Sock {
             .is_some_and(|tls| tls.protocol() == Some(b"h2"))
     }
 
-    /// Under TLS: whose certificate the other side has shown, and been checked by. (The handshake is over.)
+    /// Returns the common name of the other side's verified TLS certificate, if there is one. The handshake must be
+    /// complete.
     pub fn common_name(&self) -> Option<Vec<u8>> {
         self.tls.as_ref()?.common_name().map(String::into_bytes)
     }
 
-    /// Whether the other side has presented a certificate that was accepted.
+    /// Returns whether the other side has presented a certificate that was accepted.
     pub fn is_authenticated(&self) -> bool {
         self.tls.as_ref().is_some_and(|tls| tls.is_authenticated())
     }
 
-    /// Bytes that wait to be written.
+    /// Returns the number of bytes that wait to be written.
     pub fn pending(&self) -> usize {
         self.plain.len() + self.out.len() - self.written
     }
 
-    /// Reads plain bytes into `buf`. `Nothing` means that the kernel has no more for now.
+    /// Reads plaintext into `buf`, decrypting it if TLS is in use. `Got::Nothing` means that no more data is available
+    /// for now.
     pub fn read(&mut self, buf: &mut [u8]) -> io::Result<Got> {
         if self.or_plain {
             if !self.readable {
@@ -181,7 +187,7 @@ impl Sock {
         }
     }
 
-    /// Says goodbye under TLS.
+    /// Queues a TLS close_notify alert. Does nothing on a plaintext connection.
     pub fn send_close(&mut self) {
         if self.or_plain {
             return;
@@ -191,7 +197,7 @@ impl Sock {
         }
     }
 
-    /// Turns the gathered bytes into records. They keep waiting until the handshake is complete.
+    /// Encrypts the queued plaintext into TLS records. The plaintext stays queued until the handshake is complete.
     fn encrypt(&mut self) -> io::Result<()> {
         let (Some(tls), false) = (&mut self.tls, self.or_plain) else {
             return Ok(());
@@ -213,7 +219,8 @@ impl Sock {
         }
     }
 
-    /// Writes what the kernel takes; says how much that was. What is left waits for a writable event.
+    /// Writes as much as the kernel accepts, and returns the number of bytes written. The rest waits for a writable
+    /// event.
     pub fn flush(&mut self) -> io::Result<usize> {
         let encrypted = self.encrypt();
         let written = self.write_out(); // also after a TLS failure, whose alert tells the other side the cause
@@ -256,7 +263,7 @@ impl Sock {
             match self.stream.read(buf) {
                 Ok(0) => return Ok(Got::End),
                 Ok(n) => {
-                    // A short read has emptied the kernel's buffer (epoll(7)); what comes later raises an event.
+                    // A short read has emptied the kernel's buffer (see epoll(7)). Later data raises a new event.
                     self.readable = n == buf.len() || self.hung_up;
                     return Ok(Got::Bytes(n));
                 }

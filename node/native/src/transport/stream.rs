@@ -45,7 +45,7 @@ impl Stream {
         }
     }
 
-    /// The socket's options and state.
+    /// Returns a handle for accessing the socket's options and state.
     pub fn socket(&self) -> SockRef<'_> {
         SockRef::from(self)
     }

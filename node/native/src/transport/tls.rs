@@ -34,9 +34,9 @@ pub const HTTP2: Alpn = b"\x02h2";
 pub const HTTP1: Alpn = b"\x08http/1.1";
 pub const NO_ALPN: Alpn = b"";
 
-/// The OpenSSL contexts that one set of files results in.
+/// The OpenSSL contexts and trust settings built from one set of files.
 struct Material {
-    /// None without an own certificate.
+    /// `None` if no certificate is configured.
     server: Option<SslContext>,
     client: SslContext,
     /// None without a CA file.
@@ -80,7 +80,8 @@ impl ServerTls {
     }
 }
 
-/// Where a server session keeps its listener's protocols. Listeners of different kinds share one context.
+/// Returns the ex-data index under which a server session stores its listener's ALPN protocols. This is needed because
+/// listeners of different kinds share one context.
 fn protocols_index() -> Result<Index<Ssl, Alpn>, ErrorStack> {
     static INDEX: Mutex<Option<Index<Ssl, Alpn>>> = Mutex::new(None);
     let mut index = lock(&INDEX);
@@ -122,7 +123,7 @@ impl ClientTls {
     }
 }
 
-/// Certificates and TLS settings for listeners and links; see the type stub.
+/// Certificates and TLS settings for listeners and links. `_engine.pyi` documents the parameters.
 #[pyclass(frozen, module = "raftkv_node._engine")]
 pub struct TlsConfig {
     slot: Slot,
@@ -296,7 +297,8 @@ impl TlsConfig {
         })
     }
 
-    /// For connections to `host`. A configured server name takes precedence over `host` in verification.
+    /// Returns the TLS settings for connections to `host`. A configured server name takes precedence over `host` in
+    /// verification.
     pub fn client(&self, host: &str, protocols: Alpn) -> PyResult<ClientTls> {
         let material = self.material();
         if material.trust.is_none() && !material.trust_any_server {

@@ -1,15 +1,15 @@
-//! A timer wheel for deadlines that mostly do not come true.
+//! A timer wheel for deadlines that rarely expire.
 //!
-//! Nearly every call ends long before its deadline, so setting a timer must cost next to nothing and taking it back must
-//! cost nothing at all: a timer is never removed, it fires and its owner finds that it means nothing any more. Timers
-//! beyond one turn of the wheel are looked at once per turn. Resolution: [`TICK_MS`].
+//! Nearly every call finishes long before its deadline, so setting a timer must be very cheap and cancelling one must
+//! be free. Timers are therefore never removed. A stale timer fires, and its owner ignores it. A timer more than one
+//! revolution ahead is examined once per revolution. The resolution is [`TICK_MS`].
 
 use std::time::{Duration, Instant};
 
 const TICK_MS: u64 = 8;
 const SLOTS: usize = 1024;
 
-/// Whose timer it is. Ids are never used twice, so a stale timer finds nothing.
+/// Identifies the owner of a timer. Ids are never reused, so a stale timer matches nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Timer {
     Call(u64),
@@ -22,7 +22,7 @@ pub enum Timer {
 
 pub struct Wheel {
     start: Instant,
-    /// The first tick that has not been looked at.
+    /// The first tick that has not been processed.
     next_tick: u64,
     slots: Vec<Vec<(u64, Timer)>>,
     /// One bit per slot that is not empty.
@@ -39,7 +39,7 @@ impl Wheel {
         }
     }
 
-    /// Fires at `at` or up to a tick later.
+    /// Schedules `timer` to fire at `at`, or up to one tick later.
     pub fn set(&mut self, at: Instant, timer: Timer) {
         let ms = at.saturating_duration_since(self.start).as_millis() as u64;
         self.insert(self.next_tick.max(ms / TICK_MS + 1), timer);
@@ -51,7 +51,7 @@ impl Wheel {
         self.occupied[slot / 64] |= 1 << (slot % 64);
     }
 
-    /// How long until a slot with timers in it comes up.
+    /// Returns the time until the next non-empty slot is due, or `None` if there are no timers.
     pub fn next(&self, now: Instant) -> Option<Duration> {
         let first = self.next_tick as usize % SLOTS;
         let ahead = (0..=SLOTS / 64).find_map(|i| {
@@ -69,10 +69,10 @@ impl Wheel {
         Some(at.saturating_duration_since(now))
     }
 
-    /// Moves on to `now`; what is due goes to `due`.
+    /// Advances the wheel to `now`, and appends the expired timers to `due`.
     pub fn advance(&mut self, now: Instant, due: &mut Vec<Timer>) {
         let end = now.saturating_duration_since(self.start).as_millis() as u64 / TICK_MS + 1;
-        // After a long pause one turn looks at every slot; more would find nothing.
+        // After a long pause, one revolution covers every slot. Further revolutions would find nothing.
         let first = self.next_tick.max(end.saturating_sub(SLOTS as u64));
         self.next_tick = end.max(self.next_tick);
         for tick in first..end {

@@ -1,13 +1,14 @@
-//! What an answer is written to: a session of HTTP/2 ([`Ops`]), or the one answer that HTTP/1.1 gives at a time.
+//! The destinations of a response: an HTTP/2 session ([`Ops`]), or the single current response of an HTTP/1.1
+//! connection.
 
 use super::h2::{Header, Ops};
 use super::http1;
 use std::io::Write;
 
-/// A piece of a body that HTTP/1.1 sends at a time.
+/// Maximum size of one piece of an HTTP/1.1 response body.
 const PIECE_BYTES: usize = 16 << 10;
 
-/// Frames of answers; see [`Ops`].
+/// The response operations that HTTP/2 and HTTP/1.1 share. [`Ops`] documents them.
 pub trait Wire {
     fn respond(&mut self, stream_id: i32, key: usize, headers: &[Header<'_>], has_body: bool);
     fn resume(&mut self, stream_id: i32);
@@ -26,12 +27,12 @@ impl Wire for Ops {
     }
 }
 
-/// Takes bytes of a body, as many as there is room for; says how many that was.
+/// A destination for body bytes. `put` accepts as many bytes as fit, and returns their number.
 pub trait Put {
     fn put(&mut self, bytes: &[u8]) -> usize;
 }
 
-/// A piece of a body that goes out by HTTP/1.1.
+/// A buffer for one piece of an HTTP/1.1 response body.
 #[derive(Default)]
 pub struct Piece(Vec<u8>);
 
@@ -43,20 +44,20 @@ impl Put for Piece {
     }
 }
 
-/// An answer of HTTP/1.1.
+/// The state of an HTTP/1.1 response.
 #[derive(Default)]
 pub struct Answer {
-    /// The connection goes on after it.
+    /// The connection stays open after this response.
     pub keep_alive: bool,
-    /// The client reads bodies whose length is not told before (it speaks 1.1, not 1.0).
+    /// The client supports chunked bodies, because it uses HTTP/1.1 and not 1.0.
     pub takes_chunks: bool,
-    /// Its head is written; the body may follow.
+    /// The response head has been written, so the body may follow.
     pub has_begun: bool,
-    /// It cannot be brought to an end: the connection must not look as if it had been.
+    /// The response cannot be completed. The connection must be closed, so that the response does not appear complete.
     pub is_broken: bool,
     pub has_body: bool,
     in_chunks: bool,
-    /// What is to be sent now.
+    /// Serialized bytes that are ready to be sent.
     pub text: Vec<u8>,
 }
 
@@ -83,7 +84,7 @@ impl Wire for Answer {
         if self.in_chunks {
             text.extend_from_slice(b"Transfer-Encoding: chunked\r\n");
         } else if !has_length && has_body {
-            self.keep_alive = false; // it ends with the connection
+            self.keep_alive = false; // closing the connection marks the end of the body
         } else if !has_length {
             text.extend_from_slice(b"Content-Length: 0\r\n");
         }
@@ -94,21 +95,21 @@ impl Wire for Answer {
         self.has_begun = true;
         self.has_body = has_body;
     }
-    fn resume(&mut self, _: i32) {} // it is asked for more at the end of each round
+    fn resume(&mut self, _: i32) {} // the body is polled at the end of each round anyway
     fn reset(&mut self, _: i32, _: u32) {
         self.is_broken = true;
     }
 }
 
 impl Answer {
-    /// A request has come.
+    /// Prepares for the response to a new request.
     pub fn expect(&mut self, keep_alive: bool, takes_chunks: bool) {
         self.keep_alive = keep_alive;
         self.takes_chunks = takes_chunks;
         self.has_begun = false;
     }
 
-    /// The next piece of the body is to be sent; the last one, if `ends`.
+    /// Moves `piece` to the output, with chunk framing if needed. `ends` marks the last piece of the body.
     pub fn send(&mut self, piece: &mut Piece, ends: bool) {
         let size = piece.0.len();
         if self.in_chunks && size > 0 {

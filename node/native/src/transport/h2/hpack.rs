@@ -1,28 +1,28 @@
-//! A safe wrapper of nghttp2's HPACK decoder, for a client that frames HTTP/2 itself.
+//! A safe wrapper around nghttp2's HPACK decoder, for a client that implements HTTP/2 framing itself.
 
 use libnghttp2_sys as ng;
 use std::ffi::c_int;
 use std::ptr;
 
-/// The decoding half of one connection; blocks must be given in the order in which they arrived.
+/// The HPACK decoder of one connection. Header blocks must be passed in the order in which they arrived.
 pub struct Inflater {
     raw: *mut ng::nghttp2_hd_inflater,
 }
 
-/// A block that cannot be decoded: the connection is of no more use.
+/// The error for a header block that cannot be decoded. The connection is unusable afterwards.
 #[derive(Debug, PartialEq, Eq)]
 pub struct BadBlock;
 
 impl Inflater {
     pub fn new() -> Self {
         let mut raw = ptr::null_mut();
-        // SAFETY: writes one pointer, to a local.
+        // SAFETY: the call only writes one pointer, to a local variable.
         let result = unsafe { ng::nghttp2_hd_inflate_new(&mut raw) };
         assert!(result == 0 && !raw.is_null(), "out of memory");
         Inflater { raw }
     }
 
-    /// Decodes a whole header block; `field` is given each name and value.
+    /// Decodes a complete header block, and calls `field` with each name and value.
     pub fn block(
         &mut self,
         mut block: &[u8],
@@ -53,8 +53,9 @@ impl Inflater {
                 .and_then(|taken| block.get(taken..))
                 .ok_or(BadBlock)?;
             if flags & ng::NGHTTP2_HD_INFLATE_EMIT as c_int != 0 {
-                // SAFETY: with EMIT both strings are valid until the next call on this inflater; `field` cannot make one
-                // because self is borrowed, and gets them only for the time of its call. Their pointers are never null.
+                // SAFETY: with EMIT set, both pointers are non-null and valid until the next call on this inflater.
+                // `field` cannot make such a call because `self` is borrowed, and it cannot keep the slices after it
+                // returns.
                 let (name, value) = unsafe {
                     (
                         std::slice::from_raw_parts(nv.name, nv.namelen),
@@ -69,7 +70,7 @@ impl Inflater {
                 return Ok(());
             }
             if flags & ng::NGHTTP2_HD_INFLATE_EMIT as c_int == 0 && block.is_empty() {
-                return Err(BadBlock); // ends within a field
+                return Err(BadBlock); // the block ends in the middle of a field
             }
         }
     }
@@ -77,7 +78,7 @@ impl Inflater {
 
 impl Drop for Inflater {
     fn drop(&mut self) {
-        // SAFETY: made by nghttp2_hd_inflate_new, freed once.
+        // SAFETY: nghttp2_hd_inflate_new created the inflater, and it is freed once.
         unsafe { ng::nghttp2_hd_inflate_del(self.raw) };
     }
 }

@@ -1,4 +1,4 @@
-//! The wrapper against hand-made frames.
+//! Tests the nghttp2 wrapper with manually constructed frames.
 
 use super::*;
 
@@ -13,7 +13,7 @@ fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     out
 }
 
-/// HPACK without tables: every field a literal.
+/// Encodes `fields` as an HPACK block of literals, without using the tables.
 fn headers(fields: &[(&str, &str)]) -> Vec<u8> {
     let mut out = Vec::new();
     for (name, value) in fields {
@@ -36,7 +36,7 @@ fn request() -> Vec<u8> {
     ])
 }
 
-/// Type, flags, stream and payload of each frame.
+/// Splits `bytes` into frames, each as (type, flags, stream id, payload).
 fn frames(mut bytes: &[u8]) -> Vec<(u8, u8, u32, Vec<u8>)> {
     let mut out = Vec::new();
     while !bytes.is_empty() {
@@ -191,7 +191,7 @@ fn a_parked_body_waits_for_resume() {
     assert!(f.drain().is_empty());
     f.session.ops().resume(1);
     assert_eq!(f.drain().len(), 2);
-    f.session.ops().resume(1); // gone: ignored
+    f.session.ops().resume(1); // ignored, because the stream is closed
     assert!(f.drain().is_empty());
 }
 
@@ -266,6 +266,6 @@ fn every_truncation_is_survived() {
         session.receive(&whole[..n], &mut recorder).unwrap();
         while session.pull(&mut recorder).unwrap().is_some() {}
         assert!(!recorder.log.iter().any(|line| line == "10 end"));
-        drop(session); // with a stream open, perhaps
+        drop(session); // possibly with an open stream
     }
 }

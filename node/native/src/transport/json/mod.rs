@@ -1,4 +1,4 @@
-//! Protobuf messages as JSON, both ways, by what their descriptors say: [`read`] requests, [`print`] answers.
+//! Descriptor-driven conversion between protobuf and JSON. [`read`] parses requests, and [`print`] formats responses.
 
 pub mod print;
 pub mod read;

@@ -1,10 +1,11 @@
-//! From protobuf to JSON text, while the bytes of a message pass by.
+//! Streaming conversion from protobuf to JSON text.
 //!
-//! An answer may be of any size, and may be here only in part: a [`Printer`] takes what there is, as much as there is room
-//! for, and goes on from there. It keeps nothing of a message but where it stands in it.
+//! A response may have any size, and only part of it may be available. A [`Printer`] converts the available input until
+//! its output limit is reached, and later resumes from there. It keeps only its position in the message, and no message
+//! data.
 //!
-//! Messages are expected as every library writes them, the items of a list side by side. Fields without a value are left
-//! out, names are those of the protocol file.
+//! The items of a repeated field must be adjacent, which is how every protobuf library writes them. Fields without a
+//! value are omitted. Field names are those in the `.proto` file.
 
 use base64::prelude::{Engine, BASE64_STANDARD};
 use prost_reflect::{DescriptorPool, FieldDescriptor, Kind};
@@ -12,16 +13,16 @@ use std::borrow::Cow;
 use std::collections::HashMap;
 use std::fmt::Write;
 
-/// Bytes that are turned into base64 at a time; groups of three.
+/// Number of bytes that are base64-encoded at a time. It must be a multiple of three.
 const BLOCK_BYTES: usize = 12 << 10;
-/// As deep as prost reads.
+/// Maximum nesting depth, which matches the limit of prost.
 const MOST_NESTED: usize = 100;
 
-/// These bytes are no message of that kind.
+/// The error for bytes that are not a valid message of the expected type.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Malformed;
 
-/// All kinds of messages of a pool; those of fields are named by their place.
+/// The field layouts (shapes) of all message types in a descriptor pool. A field refers to its message type by index.
 pub struct Shapes {
     places: HashMap<String, usize>,
     shapes: Vec<Vec<Field>>,
@@ -29,20 +30,20 @@ pub struct Shapes {
 
 struct Field {
     number: u32,
-    /// `"name":`
+    /// The JSON key with its colon: `"name":`.
     label: String,
     is_list: bool,
-    /// Its own one in [`Frame::printed`]; none is left for the 65th.
+    /// This field's bit in [`Frame::printed`]. It is 0 from the 65th field on.
     bit: u64,
-    /// Zero is a value, not the lack of one.
+    /// The field tracks presence, so a zero value is printed and not treated as unset.
     has_presence: bool,
     kind: Kind,
-    /// The place of its shape, if it is a message.
+    /// Index of the field's shape, if the field is a message.
     shape: usize,
 }
 
 impl Shapes {
-    /// Maps are not printed, and refused here.
+    /// Builds the shapes of all messages in `pool`. Returns an error for map and group fields, which cannot be printed.
     pub fn new(pool: &DescriptorPool) -> Result<Self, String> {
         let messages = pool.all_messages().enumerate();
         let places: HashMap<_, _> = messages
@@ -76,35 +77,35 @@ impl Shapes {
         Ok(Shapes { places, shapes })
     }
 
-    /// The place of a kind of message.
+    /// Returns the shape index of the message type `full_name`.
     pub fn place(&self, full_name: &str) -> Option<usize> {
         self.places.get(full_name).copied()
     }
 }
 
-/// A message that has begun and not ended.
+/// The state of one message, possibly nested, that is being printed.
 struct Frame {
     shape: usize,
-    /// Bytes of it that are not here yet, or not looked at.
+    /// Number of bytes of the message that have not been processed yet.
     left: usize,
-    /// The number of the list that is open.
+    /// Field number of the repeated field whose JSON array is open.
     list: Option<u32>,
-    /// The fields that were printed.
+    /// Bit set of the fields that have been printed.
     printed: u64,
     is_empty: bool,
 }
 
-/// Where the printing of a message stands.
+/// The state of an incremental conversion of one message to JSON.
 #[derive(Default)]
 pub struct Printer {
     frames: Vec<Frame>,
-    /// Within a field of bytes of which so many are left.
+    /// Number of bytes remaining in the `bytes` field that is being printed, if there is one.
     bytes_left: Option<usize>,
-    /// With a space after each comma, as Go's library does it.
+    /// Whether to print a space after each comma, as Go's library does.
     is_spaced: bool,
 }
 
-/// What stands before a field's value, or is it.
+/// The wire value of a numeric field, or the length of a length-delimited field.
 enum Raw {
     Number(u64),
     Length(usize),
@@ -118,12 +119,12 @@ impl Printer {
         }
     }
 
-    /// Whether a message has begun and not ended.
+    /// Returns whether a message has been started and is not completely printed.
     pub fn is_open(&self) -> bool {
         !self.frames.is_empty()
     }
 
-    /// A message of so many bytes begins.
+    /// Starts printing a message of type `shape` whose encoding has `bytes` bytes.
     pub fn begin(&mut self, shape: usize, bytes: usize, text: &mut String) {
         text.push('{');
         self.frames.push(Frame {
@@ -135,7 +136,8 @@ impl Printer {
         });
     }
 
-    /// Prints what has come of the message, until the text is as long as `most`; how much of `input` that was.
+    /// Prints the available `input` of the current message until `text` reaches the length `most`. Returns the number
+    /// of input bytes consumed.
     pub fn print(
         &mut self,
         shapes: &Shapes,
@@ -178,8 +180,8 @@ impl Printer {
         Ok(at)
     }
 
-    /// Prints a field, or its beginning if it is a message or bytes. Returns its length, or that of what comes before;
-    /// 0 when it is not here yet.
+    /// Prints one field, or only its opening if it is a message or `bytes` field. Returns the number of input bytes
+    /// consumed, which is 0 if more input is needed.
     fn field(
         &mut self,
         shapes: &Shapes,
@@ -259,7 +261,7 @@ impl Printer {
 }
 
 impl Frame {
-    /// What stands before a value.
+    /// Prints the text that precedes a value of `field`: separators, array brackets and the key, as needed.
     fn label(&mut self, field: &Field, comma: &str, text: &mut String) -> Result<(), Malformed> {
         if self.list == Some(field.number) {
             text.push_str(comma);
@@ -272,7 +274,7 @@ impl Frame {
             text.push_str(comma);
         }
         if self.printed & field.bit != 0 {
-            return Err(Malformed); // it would stand there twice
+            return Err(Malformed); // the key would appear twice
         }
         self.printed |= field.bit;
         text.push_str(&field.label);
@@ -284,12 +286,12 @@ impl Frame {
     }
 }
 
-/// A text as JSON has it.
+/// Returns `text` as a quoted and escaped JSON string.
 pub fn quoted(text: &str) -> Cow<'static, str> {
     serde_json::to_string(text).map_or(Cow::Borrowed("\"\""), Cow::Owned)
 }
 
-/// The number of a field, and its value or the value's length. None when that is not all here.
+/// Decodes a field number, and the field's value or length. Returns `None` if the input is incomplete.
 fn raw_field(rest: &mut &[u8]) -> Result<Option<(u32, Raw)>, Malformed> {
     let Some(tag) = varint(rest)? else {
         return Ok(None);
@@ -316,7 +318,7 @@ fn packed_number(kind: &Kind, rest: &mut &[u8]) -> Result<u64, Malformed> {
     bits.ok_or(Malformed)
 }
 
-/// None when it is not all here.
+/// Decodes a varint. Returns `None` if the input is incomplete.
 fn varint(rest: &mut &[u8]) -> Result<Option<u64>, Malformed> {
     let mut value = 0;
     for (i, byte) in rest.iter().take(10).enumerate() {
@@ -338,7 +340,8 @@ fn fixed<const N: usize>(rest: &mut &[u8]) -> Option<[u8; N]> {
     Some(*first)
 }
 
-/// Numbers of 64 bits are strings: not every reader has room for them.
+/// Prints a numeric, bool or enum value. 64-bit integers are printed as strings, because some JSON parsers cannot
+/// represent them as numbers.
 fn number_text(kind: &Kind, bits: u64, text: &mut String) -> Result<(), Malformed> {
     let unfolded = (bits >> 1) as i64 ^ -((bits & 1) as i64);
     // Writing to a String cannot fail.
@@ -375,7 +378,7 @@ mod tests {
     use super::super::{read, samples};
     use super::*;
 
-    /// Prints a message that comes in pieces of a size, with so much room at a time.
+    /// Prints `message`, supplying `piece` input bytes and allowing `room` output bytes at a time.
     fn print(message: &[u8], piece: usize, room: usize) -> Result<String, Malformed> {
         let shapes = Shapes::new(&samples::pool()).unwrap();
         let mut printer = Printer::default();

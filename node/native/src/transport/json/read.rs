@@ -1,8 +1,8 @@
-//! From JSON to protobuf, as strictly as Go's library is: unknown fields are skipped, names may be of either kind, numbers
-//! strings.
+//! Conversion from JSON to protobuf, with the same leniency as Go's library.
 //!
-//! `prost-reflect` does it. Added here: line breaks within base64, which some encoders put there and Go's decoder skips,
-//! and a refusal that names the field.
+//! Unknown fields are skipped, field names may be in proto or JSON spelling, and numbers may be strings.
+//! `prost-reflect` does the conversion. This module adds error messages that name the field. It also accepts line
+//! breaks within base64, which some encoders insert and Go's decoder skips.
 
 use prost_reflect::prost::Message;
 use prost_reflect::{DeserializeOptions, DynamicMessage, FieldDescriptor, Kind, MessageDescriptor};
@@ -11,12 +11,12 @@ use serde_json::value::RawValue;
 use serde_json::{Map, Value};
 use std::slice;
 
-/// More values, of any kind, are not looked at: each costs memory, however few bytes it has.
+/// Maximum number of JSON values in a message. Each value costs memory, however short its text is.
 const MOST_VALUES: usize = 1 << 18;
-/// In a longer text the value at fault is not searched for.
+/// Maximum length of a text in which the offending value is located for an error message.
 const MOST_SEARCHED_BYTES: usize = 64 << 10;
 
-/// The JSON texts that stand one after the other in a body, up to the first that is none.
+/// Splits `body` into its consecutive JSON documents. Yields an error at the first invalid one.
 pub fn texts(body: &[u8]) -> impl Iterator<Item = Result<&str, String>> {
     let texts = serde_json::Deserializer::from_slice(body).into_iter::<&RawValue>();
     texts.map(|text| match text {
@@ -26,7 +26,8 @@ pub fn texts(body: &[u8]) -> impl Iterator<Item = Result<&str, String>> {
     })
 }
 
-/// A message, encoded; or what is wrong with the text.
+/// Converts the JSON `text` to an encoded protobuf message of type `kind`. Returns an error message if the text is
+/// invalid.
 pub fn message(kind: &MessageDescriptor, text: &str) -> Result<Vec<u8>, String> {
     let values = text.bytes().filter(|b| matches!(b, b',' | b'{' | b'['));
     if values.count() > MOST_VALUES {
@@ -61,7 +62,7 @@ fn named(kind: &MessageDescriptor, name: &str) -> Option<FieldDescriptor> {
     field.or_else(|| kind.get_field_by_name(name))
 }
 
-/// Takes line breaks out of bytes. Whether there were any.
+/// Removes line breaks from the base64 values of all `bytes` fields. Returns whether there were any.
 fn unfold(kind: &MessageDescriptor, message: &mut Value) -> bool {
     let mut found = false;
     for (name, value) in message.as_object_mut().into_iter().flatten() {
@@ -86,7 +87,7 @@ fn unfold(kind: &MessageDescriptor, message: &mut Value) -> bool {
     found
 }
 
-/// What Go's library says of a value that does not fit its field, with the place where it begins.
+/// Formats `error` in the wording of Go's library, with the invalid value, its field and the position where it starts.
 fn explain(kind: &MessageDescriptor, text: &str, error: &serde_json::Error) -> String {
     let searched = Some(text).filter(|text| text.len() <= MOST_SEARCHED_BYTES);
     let value = searched.and_then(|text| serde_json::from_str::<Value>(text).ok());
@@ -94,7 +95,7 @@ fn explain(kind: &MessageDescriptor, text: &str, error: &serde_json::Error) -> S
         return format!("proto: {error}");
     };
     let value = value.to_string();
-    // The library stops behind the value.
+    // The parser reports the position at the end of the value.
     let place = match error.column().checked_sub(value.len()) {
         Some(before) if error.line() > 0 => format!("(line {}:{}): ", error.line(), before + 1),
         _ => String::new(),
@@ -103,7 +104,7 @@ fn explain(kind: &MessageDescriptor, text: &str, error: &serde_json::Error) -> S
     format!("proto: {place}invalid value for {kind} field {name}: {value}")
 }
 
-/// The innermost value that does not fit its field.
+/// Returns the innermost value that is invalid for its field, together with that field.
 fn misfit<'a>(
     kind: &MessageDescriptor,
     message: &'a Value,
@@ -164,7 +165,7 @@ mod tests {
     use super::super::samples;
     use super::*;
 
-    /// What a text comes to, field by field.
+    /// Converts `text` to protobuf and back to JSON, so that tests can compare the fields.
     fn read(text: &str) -> Result<String, String> {
         let kind = samples::kind("sample.All");
         let bytes = message(&kind, text)?;

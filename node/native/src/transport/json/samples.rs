@@ -1,4 +1,4 @@
-//! A protocol with fields of every kind, for tests and fuzz targets.
+//! A sample protobuf schema with fields of every kind, for tests and fuzz targets.
 
 use prost_reflect::prost_types::field_descriptor_proto::{Label, Type};
 use prost_reflect::prost_types::{
@@ -11,7 +11,7 @@ pub fn kind(name: &str) -> MessageDescriptor {
     pool().get_message_by_name(name).unwrap()
 }
 
-/// `sample.All`, which may hold itself.
+/// Returns a descriptor pool with the recursive message type `sample.All`.
 pub fn pool() -> DescriptorPool {
     let of = |number, name: &str, kind: Type, label| FieldDescriptorProto {
         name: Some(name.to_owned()),

@@ -38,7 +38,7 @@ impl Files {
         Ok(bytes)
     }
 
-    /// Returns at least one certificate.
+    /// Reads the PEM certificates in `path`. Returns an error if there are none.
     pub fn certificates(&mut self, path: &str) -> Result<Vec<X509>, String> {
         let certificates = X509::stack_from_pem(&self.read(path, "certificates from")?)
             .map_err(|_| format!("cannot read certificates from {path}: malformed PEM data"))?;

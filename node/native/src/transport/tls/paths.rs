@@ -17,7 +17,8 @@ pub fn names_issuer(certificate: &X509Ref, issuer: &X509Ref) -> bool {
     matches!(order, Ok(Ordering::Equal))
 }
 
-/// Each path begins with `leaf` and cannot be extended with another certificate of `sent`.
+/// Returns the candidate certificate paths. Each starts with `leaf` and cannot be extended with another certificate of
+/// `sent`.
 pub fn candidates<'a>(
     leaf: &'a X509Ref,
     sent: impl Iterator<Item = &'a X509Ref>,

@@ -23,7 +23,8 @@ pub struct Protocol {
 }
 
 impl Protocol {
-    /// `suites` has IANA names. Suites that are unavailable or broken are skipped, which only narrows the selection.
+    /// Validates the TLS versions and cipher suites. `suites` holds IANA names. Suites that are unavailable or insecure
+    /// are skipped, which only narrows the selection.
     pub fn new(min_version: &str, max_version: &str, suites: &[String]) -> Result<Self, String> {
         let mut protocol = Protocol {
             min_version: parse_version(min_version, SslVersion::TLS1_2)?,
@@ -49,11 +50,12 @@ impl Protocol {
         Ok(protocol)
     }
 
-    /// A context without a trust store: each session verifies the other side with [`super::trust::Trust`].
+    /// Builds a context without a trust store. Each session verifies the other side with [`super::trust::Trust`]
+    /// instead.
     pub fn context(&self, identity: Option<&Identity>) -> Result<SslContextBuilder, ErrorStack> {
         let mut context = SslContextBuilder::new(SslMethod::tls())?;
-        // The lists below and `Trust` set the floor. A higher level would also refuse to load an own certificate that is
-        // signed with SHA-1, which is for the clients to judge.
+        // The lists below and `Trust` set the minimum strength. A higher level would also refuse to load this member's
+        // own certificate if it is signed with SHA-1, which is for the clients to judge.
         context.set_security_level(0);
         context.set_min_proto_version(Some(self.min_version))?;
         context.set_max_proto_version(Some(self.max_version))?;
@@ -90,7 +92,8 @@ fn parse_version(name: &str, default: SslVersion) -> Result<SslVersion, String> 
     }
 }
 
-/// OpenSSL's name for a TLS 1.2 suite that authenticates the server and encrypts with AES or ChaCha20.
+/// Returns OpenSSL's name for a TLS 1.2 suite. Returns `None` unless the suite is available, authenticates the server,
+/// and encrypts with AES or ChaCha20.
 fn tls12_suite(name: &str) -> Option<&'static str> {
     let (exchange, cipher) = name.split_once("_WITH_")?;
     let is_usable = matches!(exchange, "TLS_RSA" | "TLS_ECDHE_RSA" | "TLS_ECDHE_ECDSA")

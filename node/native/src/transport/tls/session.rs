@@ -90,8 +90,10 @@ impl Verifier {
             Some(chain) => (self.verify)(chain),
             None => Err(Refusal::new("no certificate")),
         });
-        drop(ErrorStack::get()); // left by attempts with other anchors
-                                 // The binding exposes all certificates that were sent only after the handshake, so that decision is postponed.
+        // Discard the errors that attempts with other anchors have left.
+        drop(ErrorStack::get());
+        // The binding exposes the full list of sent certificates only after the handshake. A refusal that another path
+        // might avoid is therefore postponed until then.
         let chain = context.chain();
         let is_final = |refusal: &&Refusal| !chain.is_some_and(|c| refusal.depends_on_path(c));
         let refusal = verdict.as_ref().err().filter(is_final);
@@ -99,7 +101,8 @@ impl Verifier {
         refusal.is_none()
     }
 
-    /// The final decision. Returns whether the other side has presented a certificate.
+    /// Makes the final verification decision. Returns whether the other side has presented a certificate, or the reason
+    /// for rejecting it.
     fn after_handshake(&self, ssl: &SslRef) -> Result<bool, Refusal> {
         let Some(leaf) = ssl.peer_certificate() else {
             return Ok(false);
@@ -126,7 +129,7 @@ pub struct Session {
 }
 
 impl Session {
-    /// A session that does not verify the other side.
+    /// Creates a session that does not verify the other side.
     pub fn unverified(ssl: Ssl) -> Result<Self, ErrorStack> {
         Ok(Session {
             stream: SslStream::new(ssl, Records::default())?,
@@ -137,7 +140,7 @@ impl Session {
         })
     }
 
-    /// A session in which `verify` decides on the other side's certificate chain.
+    /// Creates a session in which `verify` accepts or rejects the other side's certificate chain.
     pub fn verified(
         mut ssl: Ssl,
         mode: SslVerifyMode,
@@ -158,7 +161,7 @@ impl Session {
         self.stage == Stage::Established
     }
 
-    /// Whether the other side has begun a handshake that is not complete.
+    /// Returns whether the other side has started a handshake that is not complete.
     pub fn is_mid_handshake(&self) -> bool {
         self.stage == Stage::Handshaking && self.first_byte.is_some()
     }
@@ -167,12 +170,12 @@ impl Session {
         self.stream.ssl().selected_alpn_protocol()
     }
 
-    /// Whether the other side has presented a certificate that was accepted.
+    /// Returns whether the other side has presented a certificate that was accepted.
     pub fn is_authenticated(&self) -> bool {
         self.is_authenticated
     }
 
-    /// The common name of the other side's accepted certificate.
+    /// Returns the common name of the other side's accepted certificate.
     pub fn common_name(&self) -> Option<String> {
         let certificate = self.stream.ssl().peer_certificate();
         trust::common_name(certificate.filter(|_| self.is_authenticated())?.as_ref())
@@ -247,7 +250,8 @@ impl Session {
         })
     }
 
-    /// The log text for an error, in Go's wording where there is one. None for an error after a successful handshake.
+    /// Returns the log text for a handshake error, in Go's wording where Go has one. Returns `None` for an error after
+    /// a successful handshake.
     fn handshake_failure(&self, error: &Error) -> Option<String> {
         let verdict = self.verifier.as_ref().and_then(|v| v.first_verdict.get());
         if let Some(Err(refusal)) = verdict {

@@ -88,7 +88,7 @@ impl Refusal {
         }
     }
 
-    /// Whether another path through the intermediates might be accepted.
+    /// Returns whether another path through the intermediates might be accepted.
     pub fn depends_on_path(&self, chain: &Chain) -> bool {
         let (Ok(leaf), Ok(now)) = (leaf(chain), Asn1Time::days_from_now(0)) else {
             return false;
@@ -98,7 +98,8 @@ impl Refusal {
         chain.len() > 1 && is_leaf_current && (is_outdated || is_unknown_issuer(self.result))
     }
 
-    /// Uses Go's wording for the common causes, which is what people search their logs for.
+    /// Converts an OpenSSL result to a refusal. Uses Go's wording for the common causes, because operators search their
+    /// logs for it.
     fn from_result(result: X509VerifyResult) -> Self {
         let cause = match result.as_raw() {
             code::NOT_YET_VALID | code::EXPIRED => "certificate has expired or is not yet valid",
@@ -183,7 +184,7 @@ impl Trust {
         for anchor in self.authorities.iter().filter(|a| may_anchor(a, chain)) {
             match verify_against(Some(anchor), chain, purpose, host)? {
                 Ok(path) => return Ok(path),
-                // The failure with the real issuer is more informative than one with its namesake.
+                // A failure with the real issuer is more informative than one with another CA of the same name.
                 Err(result) if failure.is_none_or(is_unknown_issuer) => failure = Some(result),
                 Err(_) => {}
             }
@@ -217,7 +218,10 @@ impl Trust {
         Ok(())
     }
 
-    /// A list is trusted as local configuration. Its signature and dates are ignored, so an outdated list still revokes.
+    /// Returns whether any revocation list contains the certificate's serial number.
+    ///
+    /// The lists are trusted as local configuration. Their signatures and dates are ignored, so an outdated list still
+    /// revokes.
     fn is_revoked(&self, certificate: &X509Ref) -> bool {
         let serial = certificate.serial_number();
         let lists = |list: &X509Crl| !matches!(list.get_by_serial(serial), CrlStatus::NotRevoked);
@@ -229,7 +233,7 @@ fn leaf(chain: &Chain) -> Result<&X509Ref, Refusal> {
     chain.get(0).ok_or_else(|| Refusal::new("no certificate"))
 }
 
-/// Whether verification against this anchor is worth trying.
+/// Returns whether `anchor` is in `chain` or is named as an issuer in it, so that verification is worth trying.
 fn may_anchor(anchor: &X509Ref, chain: &Chain) -> bool {
     (chain.iter()).any(|one| names_issuer(one, anchor) || anchor == one)
 }
@@ -284,7 +288,7 @@ fn extended_usage_allows(certificate: &X509Ref, role: Role) -> bool {
     }
 }
 
-/// The subject's common name. If there are several, the last one counts, as in Go.
+/// Returns the subject's common name. If there are several, the last one is used, as in Go.
 pub fn common_name(certificate: &X509Ref) -> Option<String> {
     let names = certificate.subject_name().entries_by_nid(Nid::COMMONNAME);
     let name = names.last()?.data().to_string().ok()?;
