@@ -302,7 +302,7 @@ class Member:
             term_begins=self._term_begins,
         )
 
-    # -- what it is ---------------------------------------------------------------------------------------------------
+    # -- state ---------------------------------------------------------------------------------------------------------
 
     @property
     def configuration(self) -> Configuration:
@@ -378,7 +378,7 @@ class Member:
         """Returns the attributes (name and client URLs) that members have published, by member ID."""
         return {one: rpc_pb2.Member.FromString(encoded) for one, encoded in self.store.members.items()}
 
-    # -- what introductions need (introductions.py) -------------------------------------------------------------------
+    # -- the `Surroundings` interface (introductions.py) ---------------------------------------------------------------
 
     def keep(self, identity: Identity) -> None:
         """Durably saves an updated identity, with the same IDs, before anything depends on the change."""
@@ -424,7 +424,7 @@ class Member:
         self.keep_alives.abandon(error)
         self.stepped.abandon(error)
 
-    # -- the turn -----------------------------------------------------------------------------------------------------
+    # -- event loop ----------------------------------------------------------------------------------------------------
 
     def receive(self, batches: Sequence[tuple[int, list[bytes]]], now: float) -> None:
         """Decodes the frames received from other members and processes their Raft messages."""
@@ -785,7 +785,7 @@ class Member:
             self._logger.info("the log has recovered", alarm=name)
         self._log_alarms = frozenset(alarms)
 
-    # -- snapshots and the end of the log -----------------------------------------------------------------------------
+    # -- snapshots and log truncation ----------------------------------------------------------------------------------
 
     def _open_store(self, folder: Path, start_thread: bool = True) -> Store:
         return Store.open(
@@ -859,7 +859,7 @@ class Member:
             self._released = released
             self.raft.entries_released(released)
 
-    # -- what it publishes --------------------------------------------------------------------------------------------
+    # -- published attributes ------------------------------------------------------------------------------------------
 
     def _publish(self, now: float) -> None:
         """Proposes this member's name and client URLs, and retries until the store has them."""
@@ -870,7 +870,7 @@ class Member:
             self._publish_at = now + PUBLISH_RETRY_SECONDS
             self.writes.accept(commands.MEMBER_ATTRIBUTES, [NOBODY], [self._own_attributes], now)
 
-    # -- the end ------------------------------------------------------------------------------------------------------
+    # -- shutdown ------------------------------------------------------------------------------------------------------
 
     def transfer_target(self) -> int:
         """Returns the connected voter with the highest match index, or 0 if there is none or this is not the leader."""

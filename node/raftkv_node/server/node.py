@@ -263,7 +263,7 @@ class Node:
         self.retiring = identity
         self.stopping = True
 
-    # -- the turn -----------------------------------------------------------------------------------------------------
+    # -- event loop ----------------------------------------------------------------------------------------------------
 
     def run(self, until: Callable[[], bool] | None = None) -> None:
         """Runs the event loop until the node must stop or, if ``until`` is given, until it returns True."""

@@ -179,7 +179,7 @@ class Applier:
         applied_at = monotonic()
         call_ids = proposal.call_ids
         if all(type(result) is bytes for result in results) and NOBODY not in call_ids:
-            self._answers.ok(call_ids, results)  # type: ignore[arg-type]  # all are bytes: just seen
+            self._answers.ok(call_ids, results)  # type: ignore[arg-type]  # checked above to be bytes
         else:
             for call_id, kind, result in zip(call_ids, proposal.kinds, results, strict=True):
                 self._answer_one(call_id, kind, result)

@@ -276,7 +276,7 @@ class KeepAlives:
         for call_id in round_.calls:
             self.end(call_id, error)
 
-    # -- for other members --------------------------------------------------------------------------------------------
+    # -- forwarded rounds ----------------------------------------------------------------------------------------------
 
     def renew_for(self, call: Call, message: bytes, now: float) -> None:
         """Renews a round that another member has forwarded. Responds with `NOT_LEADER` if the lessor cannot renew

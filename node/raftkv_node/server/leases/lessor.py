@@ -119,7 +119,7 @@ class Lessor:
         """Number of leases that this member has expired."""
         self.renewed_total = 0
 
-    # -- office -------------------------------------------------------------------------------------------------------
+    # -- leadership ----------------------------------------------------------------------------------------------------
 
     def leads(self, now: float) -> bool:
         """Returns True if this member is the leader and manages the leases. Starts or stops managing them as needed.
@@ -227,7 +227,7 @@ class Lessor:
             ordered += [lease for lease in ttls if lease not in placed]
         return [lease for lease in ordered if lease in ttls]
 
-    # -- the turn -----------------------------------------------------------------------------------------------------
+    # -- event loop ----------------------------------------------------------------------------------------------------
 
     def tick(self, now: float) -> None:
         """Confirms the quorum, and proposes due expiries and checkpoints. Called once per heartbeat interval."""
@@ -340,7 +340,7 @@ class Lessor:
         """Returns True if this member has been the leader, and has managed the leases, without a break in `term`."""
         return self._raft.is_leader and self._raft.term == term == self._term
 
-    # -- the end ------------------------------------------------------------------------------------------------------
+    # -- expiry --------------------------------------------------------------------------------------------------------
 
     def _end_some(self, now: float) -> None:
         """Proposes the expiry of overdue leases within the rate limits, the most recently overdue first."""
@@ -418,7 +418,7 @@ class Lessor:
             self._tell(outdated, self._now)
         return settled and not outdated
 
-    # -- what is left of long leases (E6) -----------------------------------------------------------------------------
+    # -- TTL checkpoints of long leases (E6) ---------------------------------------------------------------------------
 
     def _all(self) -> Iterator[int]:
         """Yields the leases in the slots. A lease may have left its slot by the time it is yielded."""

@@ -1,1 +1,1 @@
-"""The other members: finding them, the links to them, and whether they, and this one, may take part."""
+"""Peer communication: discovery, connections, and the checks that decide which members may take part in consensus."""

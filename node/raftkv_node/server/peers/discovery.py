@@ -1,8 +1,8 @@
-"""A member that was added by hand looks for its id: it asks the others which member has its URL.
+"""Lets a manually added member discover its ID, by asking the other members which member has its peer URL.
 
-With ``--initial-cluster-state existing`` the flags do not say which ids MemberAdd has given. The node connects to the
-other members of ``--initial-cluster`` with an ASKING hello; each answers with cluster id and configuration. Until one
-of them has a member with one of this node's peer URLs, it asks again.
+With ``--initial-cluster-state existing``, the flags do not contain the IDs that MemberAdd has assigned. The node
+connects to the other members in ``--initial-cluster`` with an ASKING hello. Each responds with the cluster ID and the
+configuration. The node retries until a configuration has a member with one of its peer URLs.
 """
 
 from __future__ import annotations
@@ -25,11 +25,11 @@ from raftkv_node.server.process.versions import RAFTKV_VERSION
 
 ASK_AGAIN_SECONDS = 1.0
 FIRST_LINK_ID = 1 << 31
-"""Link ids of questions; those of members lie below."""
+"""The first link ID for discovery connections. Links to members use lower IDs."""
 
 
 class Discovery:
-    """Asks until the answer is there."""
+    """Queries the other members until one of them reports this node's identity."""
 
     def __init__(
         self,
@@ -53,7 +53,7 @@ class Discovery:
         self._said = ""
 
     def tick(self, now: float) -> None:
-        """Ask (again) where no answer is under way."""
+        """Sends a query to each member that has none in progress, at most once per `ASK_AGAIN_SECONDS`."""
         if now < self._ask_at:
             return
         self._ask_at = now + ASK_AGAIN_SECONDS
@@ -69,7 +69,7 @@ class Discovery:
                 self._next_link += 1
 
     def close(self) -> None:
-        """Forget all links."""
+        """Closes all discovery connections."""
         for link in list(self._links):
             self._drop(link)
 
@@ -78,14 +78,14 @@ class Discovery:
             self._transport.peer_disconnect(link)
 
     def handle(self, event: tuple[Any, ...]) -> None:
-        """An EV_PEER_* event; nobody can talk to a node that does not know who it is."""
+        """Handles an EV_PEER_* event. Inbound connections are rejected, because this node has no identity yet."""
         if event[0] == _engine.EV_PEER_INBOUND:
             self._transport.peer_reject(event[1], b"this node has no identity yet")
         elif event[0] in (_engine.EV_PEER_DOWN, _engine.EV_PEER_REJECTED):
             self._drop(event[1])
 
     def receive(self, batches: Sequence[tuple[int, list[bytes]]]) -> Identity | None:
-        """The identity, once an answer names this node's URL."""
+        """Processes responses. Returns the identity once a response lists this node's URL, and None until then."""
         for link, frames in batches:
             if link not in self._links:
                 continue

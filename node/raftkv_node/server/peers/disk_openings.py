@@ -1,13 +1,16 @@
-"""What members know of each other's disks: the newest opening of each, kept durably, and told to the others (M5).
+"""Durably records the latest log generation of each peer, and shares these records with the other members (M5).
 
-A member whose disk is older than one that it has shown before (a volume restored from a snapshot) has forgotten votes
-and entries. Its peers find it out by the generation of its log, which only grows, and say so; it must then end for
-good, since each start has a higher generation and would be believed at last.
+Each time a member opens its log, the log gets a higher generation and a random nonce. The code calls this pair an
+"opening".
 
-An opening that was accepted is written by a worker, since the turn waits for no disk, and counts as *stored* once that
-is done. Then everybody who is connected is told all that is stored here (:class:`Told`). So each member learns who has
-stored its own opening, which `gate.py` waits for, and what others know of third ones: a member that comes later knows
-the openings that were told before it came.
+A member whose disk is older than one that it has presented before, such as a volume restored from a snapshot, has
+forgotten votes and entries. Its peers detect this from the generation, and reject it. The member must then stop
+permanently, because each restart raises the generation and it would eventually be accepted.
+
+A worker writes an accepted opening to disk, so that the event loop never waits for the disk. The opening then counts as
+*stored*, and all stored openings are sent to every connected member (:class:`Told`). Each member thus learns which
+peers have stored its own opening, which `gate.py` waits for. It also learns the openings of third members, including
+those from before it joined.
 """
 
 from __future__ import annotations
@@ -29,21 +32,21 @@ from raftkv_node.server.process.identity import IdentityError
 FILE_NAME = "openings"
 FILE_FORMAT = 1
 MAX_TOLD = 4096
-"""Ids in one list of a message; more make no sense in a cluster of 50 members."""
+"""Maximum number of IDs in one list of a message. A cluster of 50 members never needs more."""
 _HEAD = struct.Struct("<BQ")
 _COUNT = struct.Struct("<H")
 _OPENING = struct.Struct("<QQQ")
 
 Opening = tuple[int, int]
-"""Generation and nonce."""
+"""The (generation, nonce) pair that identifies one opening of a member's log."""
 
 
 @dataclass(frozen=True, slots=True)
 class Told:
-    """What a member tells the others: who votes, as far as it knows, and the openings that it has stored durably."""
+    """The body of an OPENINGS frame: the voters that the sender knows, and the log generations that it has stored."""
 
     asks: bool = False
-    """The receiver is to answer with the same."""
+    """Whether the receiver must respond with its own OPENINGS frame."""
     configuration_index: int = 0
     voters: frozenset[int] = frozenset()
     voters_outgoing: frozenset[int] = frozenset()
@@ -59,7 +62,7 @@ class Told:
 
     @classmethod
     def decode(cls, data: bytes) -> Told:
-        """Parse what ``encode`` gave. Raises :class:`HelloError` for anything else."""
+        """Parses the output of ``encode``. Raises :class:`HelloError` for any other input."""
         try:
             asks, index = _HEAD.unpack_from(data)
             offset = _HEAD.size
@@ -87,7 +90,7 @@ def _counted(data: bytes, offset: int) -> int:
 
 
 class Jobs(Protocol):
-    """The part of the workers that is needed."""
+    """The part of the worker pool that `DiskOpenings` needs."""
 
     done: deque[Callable[[], None]]
 
@@ -95,11 +98,13 @@ class Jobs(Protocol):
 
 
 class DiskOpenings:
-    """Member id to the newest opening heard, and what of it is on disk."""
+    """The latest log generation and nonce of each peer. `known` is the state in memory, and `stored` is on disk."""
 
     def __init__(self, folder: Path, workers: Jobs, stored: Callable[[], None], warn: Callable[[str], None]) -> None:
-        """Reads the file; ``stored`` is called in the turn when more is on disk. Raises :class:`IdentityError` for a
-        damaged one, and :class:`Newer`."""
+        """Reads the file. ``stored`` is called on the event loop thread after each successful write.
+
+        Raises :class:`IdentityError` if the file is damaged, and :class:`Newer` if a newer release wrote it.
+        """
         self._path = folder / FILE_NAME
         self._files = Files()
         self._workers = workers
@@ -118,7 +123,7 @@ class DiskOpenings:
         self.stored: Mapping[int, Opening] = dict(self.known)
 
     def note(self, member_id: int, generation: int, nonce: int) -> bool:
-        """Remember an opening that was accepted, now and, soon, over a restart; whether it is a newer one."""
+        """Records an accepted log generation in memory, and schedules a write to disk. Returns True if it is new."""
         if self.known.get(member_id) == (generation, nonce):
             return False
         self.known[member_id] = (generation, nonce)
@@ -126,12 +131,15 @@ class DiskOpenings:
         return True
 
     def forget(self, removed: Collection[int]) -> None:
-        """Members that were removed are refused for that; nothing else needs to be known of them."""
+        """Discards the records of removed members. They are rejected as removed, whatever their generation."""
         for one in removed:
             self.known.pop(one, None)
 
     def write(self) -> None:
-        """Have a worker write what is known, if it is not on disk. One write at a time; to be called again later."""
+        """Submits a worker job that writes the known generations, if they differ from the stored ones.
+
+        Only one write runs at a time. The caller must call this again later, to retry after a failure.
+        """
         if self._under_way or self.known == self.stored:
             return
         try:
@@ -141,7 +149,7 @@ class DiskOpenings:
             self._warn("too much to do")
 
     def _write(self, openings: Mapping[int, Opening]) -> None:
-        """On a worker."""
+        """Writes the file. Runs on a worker thread."""
         members = {f"{one:016x}": [at[0], f"{at[1]:016x}"] for one, at in sorted(openings.items())}
         failure = ""
         with self._writing:
@@ -152,7 +160,7 @@ class DiskOpenings:
         self._workers.done.append(partial(self._written, openings, failure))
 
     def _written(self, openings: Mapping[int, Opening], failure: str) -> None:
-        """In the turn again. What could not be written is tried again with the next tick."""
+        """Handles the result of a write on the event loop thread. A failed write is retried at the next tick."""
         self._under_way = False
         if failure:
             self._warn(failure)

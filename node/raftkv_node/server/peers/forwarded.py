@@ -1,4 +1,4 @@
-"""A call that another member has sent on for one of its clients."""
+"""Calls that another member has forwarded on behalf of its clients."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from raftkv_node.store.errors import EtcdError
 
 
 class PeerCall:
-    """Another member's, for one of its clients."""
+    """A forwarded call. Its response is sent on the peer connection on which the call arrived."""
 
     forwarded = True
 

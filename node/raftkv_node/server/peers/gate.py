@@ -1,23 +1,26 @@
-"""The gate before a member's votes and acknowledgements: has its disk been shown to be the newest? (M5)
+"""Blocks a member's votes and acknowledgements until its disk is shown to be the newest one (M5).
 
-A volume that was restored from a snapshot, or a copy of a disk, is a member with amnesia: it has forgotten votes and
-entries, and must not vote or acknowledge again. `docs/decisions/0005-openings.md` has the argument and the traces; in
-short a member takes part once one of these holds:
+A member on a volume that was restored from a snapshot, or on a copy of a disk, has forgotten votes and entries. It must
+never vote or acknowledge again. `docs/decisions/0005-openings.md` has the full argument and the traces. In short, a
+member takes part once one of these conditions holds:
 
-1. **Its ring proves it.** It recovered from a ring in use (not marked clean), in memory outside of its disk: the ring
-   cannot be older than the disk, and rows 5 to 7 and 12 of the decision table show that the disk is not older either.
-2. **It is the only voter**: nobody else has anything of its.
-3. **A quorum of voters, itself not counted, has stored its opening** durably (where there are fewer others: all). Any
-   earlier opening was stored by a quorum less one of the others at least; that many and a quorum are more than all
-   others, so one of those who answer knows of a newer opening, if there ever was one, and refuses.
-4. **Others are missing for good**, and it is asked to go on: for ``patience_seconds`` no quorum of the others could be
-   had, and a quorum with itself has stored the opening. That is what a crash of this member needs while the cluster
-   lives with as many members missing as it can bear; to go on is safe unless, beside those, this disk was restored,
-   which is one failed disk more than the cluster is made for. Patience 0 waits for ever instead.
+1. **Its log buffer proves it.** The member recovered from a log buffer that was in use (not marked clean), in memory
+   outside its disk. That buffer cannot be older than the disk. Rows 5 to 7 and 12 of the decision table show that the
+   disk is not older either.
+2. **It is the only voter.** No other member depends on its promises.
+3. **A quorum of voters, not counting itself, has durably stored its log generation.** If there are fewer other voters
+   than a quorum, all of them must have. Any earlier generation was stored by at least (quorum - 1) of the other voters.
+   That set and a quorum of the others must overlap. So if a newer generation ever existed, one of the responding voters
+   knows it and rejects the member.
+4. **Other voters stay unavailable**, and the member is configured to proceed. No quorum of the others was reachable for
+   ``patience_seconds``, and a quorum that includes this member has stored the generation. A member needs this rule to
+   recover from a crash while the cluster has as many members down as it can tolerate. Proceeding is safe unless this
+   disk was also restored, which is one more disk failure than the cluster is designed for. With a value of 0, the
+   member waits indefinitely instead.
 
-A member that does not vote needs a quorum of the voters: it may have voted before.
+A non-voter needs a quorum of the voters too, because it may have voted in the past.
 
-The gate is closed at each start, and once open stays open for the life of the process.
+The gate is closed at each start. Once open, it stays open for the life of the process.
 """
 
 from __future__ import annotations
@@ -30,14 +33,14 @@ from raftkv_node.raft.quorum import majority
 
 
 class Electorate(NamedTuple):
-    """The voters that count; both sets while the change between them is under way."""
+    """The voters whose confirmation counts. During a joint configuration, both sets are non-empty."""
 
     voters: frozenset[int] = frozenset()
     voters_outgoing: frozenset[int] = frozenset()
 
 
 class Reason(StrEnum):
-    """Why a gate is open."""
+    """The reason why the gate is open."""
 
     RING = "the log buffer proves that the disk is the newest"
     ALONE = "there is no other voter"
@@ -46,25 +49,25 @@ class Reason(StrEnum):
 
 
 def others_needed(own: int, voters: Collection[int]) -> int:
-    """How many of the other voters must have stored an opening: a quorum, or all where they are fewer."""
+    """Returns how many other voters must store this member's log generation: a quorum, or all if there are fewer."""
     others = len(voters) - (own in voters)
     return min(majority(len(voters)), others)
 
 
 def others_borne(own: int, voters: Collection[int]) -> int:
-    """How many must at least, once members are given up: a quorum together with this member."""
+    """Returns how many other voters suffice after the timeout: enough to form a quorum together with this member."""
     return majority(len(voters)) - (own in voters)
 
 
 class Gate:
-    """Whether this process may take part as its member."""
+    """Decides whether this process may take part in consensus, based on evidence that its disk is the newest."""
 
     def __init__(self, own: int, ring_proof: bool, patience_seconds: float) -> None:
         self._own = own
         self._patience = patience_seconds
         self._closed_since: float | None = None
         self.stored_by: set[int] = set()
-        """Members that have said that they have stored this opening."""
+        """Members that have reported that they stored this member's current log generation."""
         self.reason: Reason | None = Reason.RING if ring_proof else None
 
     @property
@@ -72,7 +75,10 @@ class Gate:
         return self.reason is not None
 
     def look(self, electorate: Electorate, now: float) -> bool:
-        """Open the gate if it is time; whether it has just been opened. Without voters nothing is known yet."""
+        """Opens the gate if one of its conditions holds. Returns True only if this call opened it.
+
+        An electorate without voters means that the configuration is not known yet.
+        """
         if self.is_open or not electorate.voters:
             return False
         sets = [one for one in electorate if one]
@@ -84,7 +90,8 @@ class Gate:
             self.reason = Reason.STORED
         elif (
             0 < self._patience <= now - self._closed_since
-            # between two sets it must vote in one; in the other the quorum of others is what rule 3 asks for anyway
+            # In a joint configuration, this member must be a voter in one of the sets. For a set without it, the check
+            # below requires the same quorum of others as rule 3.
             and any(self._own in one for one in sets)
             and all(self._stored(one) >= others_borne(self._own, one) for one in sets)
         ):

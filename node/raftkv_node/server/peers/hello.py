@@ -1,16 +1,18 @@
-"""What two members say to each other before anything else: who they are, and on which disk (M4, M5).
+"""The peer handshake ("hello"), in which two members state their identities and their disks (M4, M5).
 
-A hello opens each connection; the answer is a hello, too. Format, little-endian::
+Each connection begins with a hello, and the response is a hello too. The format is little-endian::
 
     magic "RKVH" | version u16 | kind u16 | cluster id u64 | from id u64 | to id u64 |
     disk uuid 16 bytes | generation u64 | nonce u64 | term u64 | last index u64 | url length u16 | url (UTF-8)
 
-``kind`` is MEMBER, or ASKING for a node that was started by hand with ``--initial-cluster-state existing`` and looks
-for its own id: it names neither cluster nor ids, and is answered with the configuration.
+``kind`` is MEMBER or ASKING. ASKING comes from a standalone node that was started with ``--initial-cluster-state
+existing`` and needs to discover its own ID. It carries no cluster ID and no member IDs, and is answered with the
+configuration.
 
-The URL's fragment says what the speaker runs (L1, docs/internals/releases.md): ``#release=0.2.0&level=1``, and
-``&new`` behind it where its log was empty when its present process opened it. Later releases may add more behind that.
-Release 0.1.0 has no fragment, and looks at nobody's.
+The URL's fragment states the sender's release and highest feature level (L1, docs/internals/releases.md), for example
+``#release=0.2.0&level=1``. It is followed by ``&new`` if the log was empty when the current process opened it, or was
+created by a release that supports this level. Later releases may append more fields. Release 0.1.0 sends no fragment,
+and ignores those of others.
 """
 
 from __future__ import annotations
@@ -32,24 +34,24 @@ _RUNS = re.compile(r"release=([\w.+-]{1,40})&level=(\d{1,4})(&new)?(?:&.*)?", re
 
 OLDER_DISK = "shows an older disk"
 RUNS_TWICE = "runs twice on generation"
-"""What a refusal says when the speaker's disk is not the newest that was seen of it (M5)."""
+"""With `OLDER_DISK`, the text in a rejection that means that the sender's disk is not the newest one seen (M5)."""
 REMOVED = "has been permanently removed from the cluster"
-"""What a removed member is told (M4), in etcd's words."""
+"""The text with which a removed member is rejected (M4), in etcd's wording."""
 BOOTSTRAPPED = "has already been bootstrapped"
-"""What a member is told whose id has another disk (M4, M6), in etcd's words."""
+"""The text with which a member is rejected if its ID is bound to another disk (M4, M6), in etcd's wording."""
 
 
 def with_fragment(url: str, runs: Runs) -> str:
-    """The URL of a hello that also tells what the speaker runs."""
+    """Returns the URL for a hello, with a fragment that states the sender's release and feature level."""
     return f"{url}#release={runs.release}&level={runs.level}{'&new' if runs.new else ''}"
 
 
 class HelloError(ValueError):
-    """Bytes that are no hello of this version."""
+    """Raised for data that is not a valid handshake message of this protocol version."""
 
 
 class HelloKind(IntEnum):
-    """Who speaks."""
+    """The kind of sender: a member, or a node that asks for its own ID."""
 
     MEMBER = 1
     ASKING = 2
@@ -57,29 +59,32 @@ class HelloKind(IntEnum):
 
 @dataclass(frozen=True, slots=True)
 class Hello:
-    """A member's introduction on one connection."""
+    """The handshake message with which a member identifies itself on one connection."""
 
     kind: HelloKind
     cluster_id: int
     from_id: int
     to_id: int
-    """The member that the speaker believes to talk to."""
+    """ID of the member that the sender expects to reach."""
     disk_uuid: bytes
     generation: int
-    """The opening of the log that the speaker lives on."""
+    """The current generation of the sender's log."""
     nonce: int
-    """Random per opening: a second process on a copy of the disk has another one."""
+    """A random value for each generation. A second process that runs on a copy of the disk has a different one."""
     url: str
-    """Where the speaker listens for members, and what it runs."""
+    """The sender's peer URL, with its release and feature level in the fragment."""
     term: int = 0
-    """The speaker's term when it opened its log."""
+    """The sender's term when it opened its log."""
     last_index: int = 0
-    """The last entry that it had then."""
+    """The sender's last index when it opened its log."""
 
     @property
     def runs(self) -> Runs:
-        """What the speaker runs. A fragment that makes no sense tells nothing: that keeps the feature level down, where
-        an error would keep a member out."""
+        """The sender's release and feature level, parsed from the URL's fragment.
+
+        A malformed fragment is treated as absent. That only holds back the feature level, whereas an error would lock
+        the member out.
+        """
         found = _RUNS.fullmatch(self.url.partition("#")[2])
         return Runs() if found is None else Runs(found[1], int(found[2]), found[3] is not None)
 
@@ -107,7 +112,7 @@ class Hello:
 
     @classmethod
     def decode(cls, data: bytes) -> Hello:
-        """Parse what ``encode`` gave. Raises :class:`HelloError` for anything else."""
+        """Parses the output of ``encode``. Raises :class:`HelloError` for any other input."""
         if len(data) < _HEAD.size:
             raise HelloError("a hello is cut short")
         magic, version, kind, cluster, sender, receiver, disk, *numbers, length = _HEAD.unpack_from(data)
@@ -128,23 +133,23 @@ class Hello:
 
 @dataclass(frozen=True, slots=True)
 class Judge:
-    """What a node knows when it judges another's hello."""
+    """The local state against which a node validates a peer's hello."""
 
     cluster_id: int
     own_id: int
     removed: Collection[int]
-    """Ids whose removal is committed here."""
+    """IDs of the members whose removal this node knows to be committed."""
     bindings: Mapping[int, bytes]
-    """Member id to disk uuid, as far as known."""
+    """The known disk UUIDs, by member ID."""
     openings: Mapping[int, tuple[int, int]]
-    """Member id to the newest (generation, nonce) heard."""
+    """The latest known (generation, nonce), by member ID."""
     receipts: Mapping[int, tuple[int, int, int]] = field(default_factory=dict)
-    """Member id to the generation of its last hello, and the newest (term, index) that it has promised since."""
+    """For each member, the generation of its last hello and the latest (term, index) that it has acknowledged since."""
     level: int = 0
-    """The feature level that whoever is heard must be able to do (L4)."""
+    """The feature level that a peer must support to be accepted (L4)."""
 
     def refusal(self, hello: Hello) -> str | None:
-        """Why the speaker is not heard, or None. An unknown id of the same cluster is heard (M4)."""
+        """Returns the reason for rejecting a hello, or None. An unknown ID from the same cluster is accepted (M4)."""
         if hello.cluster_id != self.cluster_id:
             return f"cluster ID mismatch: {hello.cluster_id:x} is not {self.cluster_id:x}"
         if hello.to_id != self.own_id:
@@ -164,7 +169,11 @@ class Judge:
         return self._broken_promise(hello) or self._too_old(hello)
 
     def _too_old(self, hello: Hello) -> str | None:
-        """L4. Judged last: whoever must end for good is to hear that, and this passes with another release."""
+        """Returns a reason for rejection if the sender's release lacks the cluster's feature level (L4), or None.
+
+        This check comes last. An upgrade resolves it, whereas a member that must stop permanently has to learn that
+        first.
+        """
         runs = hello.runs
         if runs.level >= self.level:
             return None
@@ -174,10 +183,10 @@ class Judge:
         )
 
     def _broken_promise(self, hello: Hello) -> str | None:
-        """Whether the disk lacks what it has promised here in an earlier opening.
+        """Returns a reason for rejection if the sender's disk lacks what it acknowledged in an earlier generation.
 
-        In a term nothing takes away what was acknowledged to that term's leader. So a copy is found out that was taken
-        in the middle of an opening, where the generation says nothing.
+        Within a term, nothing removes entries that were acknowledged to that term's leader. This check detects a copy
+        that was taken in the middle of a generation, which the generation number alone cannot reveal.
         """
         since, term, index = self.receipts.get(hello.from_id, (0, 0, 0))
         if since < hello.generation and (hello.term < term or (hello.term == term and hello.last_index < index)):

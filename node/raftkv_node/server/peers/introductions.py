@@ -1,12 +1,14 @@
-"""Who this member is to the others, and who they are to it: hellos, disks, and when it may take part.
+"""Peer admission: builds and validates hellos, tracks the peers' disks, and decides when this member may take part.
 
-A connection begins with a hello (hello.py). Whoever speaks is judged by what is known of its disk: the one that the
-configuration or an earlier hello binds to its id (M4, M6), and the newest opening of it that anybody has stored (M5,
-disk_openings.py). In turn this member learns from the others what they have stored of its own opening: that an older
-disk of it was shown before (then it ends for good), or that theirs suffices to take part (gate.py). Until then nothing
-of the others' consensus reaches this member, and it stands for no election.
+A connection begins with a hello (hello.py). The sender is checked against what is known about its disk. That is the
+disk UUID that the configuration or an earlier hello has bound to its ID (M4, M6), and the latest log generation that
+any member has stored for it (M5, disk_openings.py).
 
-A hello also tells what its speaker runs, which holds until its connection ends (L1, docs/internals/releases.md).
+This member in turn learns what the others have stored about its own log generation. If they know a newer disk, it stops
+permanently. If enough of them have stored its current generation, it may take part (gate.py). Until then it processes
+no Raft messages and starts no election.
+
+A hello also states the sender's release, which is valid until its connection closes (L1, docs/internals/releases.md).
 """
 
 from __future__ import annotations
@@ -42,33 +44,33 @@ from raftkv_node.server.process.versions import RAFTKV_VERSION
 
 
 class Surroundings(Protocol):
-    """What a member has beside its introductions, once all of it is there."""
+    """The parts of a member that `Introductions` uses once the member is fully constructed."""
 
     identity: Identity
-    """As it is kept on disk."""
+    """The member's identity as it is stored on disk."""
 
     def keep(self, identity: Identity) -> None:
-        """Keep it so, durably, before anything depends on it. Raises OSError."""
+        """Durably saves `identity`, before anything depends on the change. Raises OSError."""
 
     @property
     def connected(self) -> Collection[int]:
-        """Members that can be told something."""
+        """IDs of the members to which messages can currently be sent."""
 
     def tell(self, to: int, openings: bytes) -> None:
-        """Tell one of them."""
+        """Sends the log generations that this member has stored (`openings`) to the member `to`."""
 
     def receipt(self, member: int) -> tuple[int, int]:
-        """The newest (term, index) that a member has promised since its last hello; (0, 0): none."""
+        """Returns the latest (term, index) that `member` has acknowledged since its last hello, or (0, 0) if none."""
 
     def forget_receipt(self, member: int) -> None:
-        """The member has said hello with another opening."""
+        """Discards the last acknowledgement of `member`, which has reconnected with a different log generation."""
 
     def was_removed(self) -> None:
-        """A member says that this one was removed."""
+        """Handles a peer's report that this member was removed from the cluster."""
 
 
 class Introductions:
-    """See the module's text. For the turn."""
+    """Validates the peers' hellos, and decides whether this member may vote. Runs on the event loop thread."""
 
     def __init__(
         self,
@@ -93,7 +95,7 @@ class Introductions:
         self._openings = openings
         self._told = Told()
         self._heard: dict[int, Hello] = {}
-        """Member id to its last hello that was accepted."""
+        """The last accepted hello of each member, by member ID."""
         new = not raft.durable_index or identity.began_level >= FEATURE_LEVEL
         self._runs = Runs(RAFTKV_VERSION, FEATURE_LEVEL, new)
         self._bindings: Mapping[int, bytes] = MappingProxyType({})
@@ -106,56 +108,63 @@ class Introductions:
 
     @property
     def may_vote(self) -> bool:
-        """M5, M6: whether this member takes part in consensus at all."""
+        """Whether this member may take part in consensus at all (M5, M6)."""
         return self._gate.is_open and self._founders_known
 
     @property
     def _founders_known(self) -> bool:
-        """M6: a founder by hand takes part once all founders have shown their disks."""
-        if not self._founders_shown:  # asked in every turn, and what was bound stays bound
+        """Whether all other initial members of a standalone cluster have presented their disks (M6).
+
+        An initial member takes part only after that.
+        """
+        if not self._founders_shown:  # cached, because this is read in every turn and bindings are permanent
             self._founders_shown = self._founders <= self._identity.bindings.keys()
         return self._founders_shown
 
     @property
     def generations(self) -> dict[int, int]:
-        """The newest opening of each member's log that was heard of, the own one among them."""
+        """The latest known log generation of each member, including this one."""
         heard = {one: generation for one, (generation, _) in self._openings.known.items()}
         return {**heard, self._identity.member_id: self._log.generation}
 
     @property
     def runs(self) -> dict[int, Runs]:
-        """L1: what the present processes of the connected members run, and this one."""
+        """The release and feature level of this member and of each connected member's current process (L1)."""
         connected = self._surroundings.connected
         told = {one: hello.runs for one, hello in self._heard.items() if one in connected}
         return {**told, self._identity.member_id: self._runs}
 
     @property
     def _needed_level(self) -> int:
-        """L4: what others must be able to do to be heard. The leader asks for it from the append on, so that nobody is
-        started who could not follow; the others from the commit on, for an entry that is rolled back must cut nobody
-        off."""
+        """The feature level that a peer must support to be accepted (L4).
+
+        The leader enforces a level as soon as its entry is appended, so that no member joins that could not follow. The
+        other members enforce it only once it is committed, because an entry that is rolled back must not disconnect any
+        member.
+        """
         raft = self._raft
         configuration = raft.configuration if raft.is_leader else raft.committed_configuration[1]
         return settings(configuration.settings).feature_level
 
     @property
     def too_old(self) -> list[int]:
-        """Members that were let in before they had to be able to do more than they can."""
+        """Members that were accepted earlier but do not support the feature level that is now required."""
         level = self._needed_level
         return [one for one, hello in self._heard.items() if hello.runs.level < level]
 
     def configured(self, configuration: Configuration) -> None:
-        """Another configuration is in force: its bindings hold beside those that were kept by hand."""
+        """Updates the disk bindings from a new configuration, in addition to those saved in the identity file."""
         self._bindings = MappingProxyType({**self._identity.bindings, **bindings(configuration)})
 
     def forget(self, removed: Collection[int]) -> None:
-        """These members are gone for good."""
+        """Discards the state of members that were permanently removed."""
         self._openings.forget(removed)
         for one in removed:
             self._heard.pop(one, None)
 
     def tick(self, now: float) -> None:
-        """One heartbeat interval has passed."""
+        """Retries pending writes and, while the gate is closed, queries the peers. Called once per heartbeat
+        interval."""
         self._openings.write()
         if not self._gate.is_open:
             self.look_at_gate(now)
@@ -164,7 +173,7 @@ class Introductions:
     # -- hellos -------------------------------------------------------------------------------------------------------
 
     def hello(self, to_id: int) -> Hello:
-        """The own hello, for this member."""
+        """Returns this member's hello for the member `to_id`."""
         return Hello(
             HelloKind.MEMBER,
             self._identity.cluster_id,
@@ -178,7 +187,7 @@ class Introductions:
         )
 
     def refusal(self, hello: Hello) -> str | None:
-        """Why the speaker is not heard, or None; an accepted hello is remembered."""
+        """Returns the reason for rejecting a peer's hello, or None. An accepted hello is recorded."""
         if hello.to_id == 0:
             hello = replace(hello, to_id=self._identity.member_id)
         judge = Judge(
@@ -202,17 +211,18 @@ class Introductions:
         return reason
 
     def _bind(self, hello: Hello) -> str | None:
-        """M6: keep the disk uuid that a member has shown, before anything depends on it; why that cannot be, if so.
+        """Durably saves the disk UUID that a member has presented, before anything depends on it (M6).
 
-        By hand nobody else writes it down. A member that lost its disk finds its id again by its URL, but not its
-        votes: with another disk it must be added again.
+        Returns a reason for rejection if it cannot be saved, or None. In a standalone cluster, nothing else records the
+        binding. A member that has lost its disk derives the same ID from its URL, but has lost its votes. With a new
+        disk it must be added again.
         """
         waiting = not self._founders_known
         known = {**self._identity.bindings, hello.from_id: hello.disk_uuid}
         try:
             self._surroundings.keep(replace(self._identity, bindings=MappingProxyType(known)))
         except OSError as error:
-            # a disk that is full, say, ends no member for it: whoever speaks will try again
+            # An error such as a full disk must not stop this member. The peer will retry.
             self._logger.warn("a member's disk cannot be noted", id=shown(hello.from_id), reason=error.strerror)
             return f"member {self._identity.member_id:x} cannot note that disk now ({error.strerror}): try again"
         self._bindings = MappingProxyType({**self._bindings, hello.from_id: hello.disk_uuid})
@@ -221,10 +231,11 @@ class Introductions:
         return None
 
     def rejected(self, by: int, reason: str) -> None:
-        """A member does not hear this one. M5: whoever has an older disk than one that it has shown ends for good.
-        M4: a member that was removed learns it here, for the entry does not reach it.
+        """Handles a peer's rejection of this member's hello.
 
-        Raises :class:`Refused` for the former.
+        Raises :class:`Refused` if this disk is older than one that was presented before, which stops the member
+        permanently (M5). It also does so if a bootstrapping member's ID is already bound to another disk. A removed
+        member learns of its removal here, because the log entry does not reach it (M4).
         """
         if OLDER_DISK in reason or RUNS_TWICE in reason:
             self._surroundings.keep(replace(self._identity, disowned=True))
@@ -239,25 +250,29 @@ class Introductions:
             self._surroundings.was_removed()
 
     def members_frame(self) -> bytes | None:
-        """Cluster id and configuration for a node that asks for its own id."""
+        """Returns the cluster ID and configuration for a node that asks for its own ID, or None if there is none
+        yet."""
         configuration = self._raft.committed_configuration[1]
         return members_frame(self._identity.cluster_id, configuration.encode()) if configuration.members else None
 
-    # -- openings (disk_openings.py, gate.py) -------------------------------------------------------------------------
+    # -- log generations (disk_openings.py, gate.py) -------------------------------------------------------------------
 
     def openings(self, asks: bool = False) -> bytes:
-        """What this member has stored of the others' disks, for them to know."""
+        """Encodes the voters and the peers' log generations that this member has stored, for an OPENINGS frame."""
         index, committed = self._raft.committed_configuration
         return Told(asks, index, committed.voters, committed.voters_outgoing, self._openings.stored).encode()
 
     def tell_openings(self, asks: bool = False) -> None:
-        """Tell all who are connected, and ask for theirs."""
+        """Sends the stored log generations to all connected members. If `asks` is set, requests theirs in return."""
         frame = self.openings(asks)
         for one in self._surroundings.connected:
             self._surroundings.tell(one, frame)
 
     def told(self, by: int, data: bytes) -> None:
-        """A member says what it has stored. Raises :class:`Refused` when that shows that this disk is an older one."""
+        """Processes the log generations that the member `by` has stored.
+
+        Raises :class:`Refused` if they show that this member's disk is not the newest.
+        """
         told = Told.decode(data)
         own = self._identity.member_id
         current = self._log.generation, self._nonce
@@ -282,7 +297,7 @@ class Introductions:
         return int.from_bytes(self._log.nonce[:8], "little")
 
     def look_at_gate(self, now: float) -> None:
-        """M5, M6: open the gate when enough others have stored this opening."""
+        """Opens the gate once enough other members have stored this member's current log generation (M5, M6)."""
         if self._gate.is_open or not self._founders_known:
             return
         if self._founds and not self._founders <= self._gate.stored_by:

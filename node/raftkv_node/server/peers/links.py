@@ -1,20 +1,21 @@
-"""The links to the other members: who is connected, who is heard, and the frames that travel.
+"""Manages the connections to the other members, and encodes and decodes the frames on them.
 
-Each member keeps one link of its own to every other and sends on it; what it accepts from others it only listens to,
-except that an answer to a member it has no working link to takes the way that the question came.
+Each member keeps one outbound connection (a "link") to every other member, and sends on it. Inbound connections are
+normally used only for receiving. If there is no working link to a member, responses use that member's inbound
+connection.
 
-A frame is a kind (one byte) and a body:
+A frame consists of a kind (one byte) and a body:
 
-    RAFT      raft messages, each with its length (u32)
-    ACKS      the same, and all of them are acknowledgements: the receiver may let them wait for each other
-    REQUEST   id u64 | method u16 | message        a client's request for the leader, from a member that is not
-    USERS     the length of a name u16 | name | REQUEST's body    the same of a user who has logged in
+    RAFT      Raft messages, each preceded by its length (u32)
+    ACKS      like RAFT, but only acknowledgements, which the receiver may defer in order to batch them
+    REQUEST   id u64 | method u16 | message        a client's request, forwarded to the leader
+    USERS     name length u16 | name | body of REQUEST    a forwarded request of an authenticated user
     RESPONSE  id u64 | gRPC status u8 | message, or the error's text
-    PING      8 bytes that come back as PONG
-    MEMBERS   cluster id u64 | the configuration    the answer to an ASKING hello
-    OPENINGS  who votes, and what is stored of the members' disks (disk_openings.py)
+    PING      8 bytes that are echoed in a PONG
+    MEMBERS   cluster id u64 | the configuration    the response to an ASKING hello
+    OPENINGS  the voters, and the members' stored log generations (disk_openings.py)
 
-All integers little-endian. A frame that makes no sense closes the link that it came from.
+All integers are little-endian. A malformed frame closes the connection on which it arrived.
 """
 
 from __future__ import annotations
@@ -43,14 +44,14 @@ _RESPONSE: Final = struct.Struct("<QB")
 _CLUSTER: Final = struct.Struct("<Q")
 PING_INTERVAL_SECONDS: Final = 5.0
 REFUSED_PAUSE_SECONDS: Final = 1.0
-"""A member that is not let in, for its release say, is not connected to again with every tick."""
+"""Delay before reconnecting to a member whose hello was rejected, for example because of its release."""
 REFUSALS_REPEATED_SECONDS: Final = 60.0
-"""A refusal is logged once in so long: whoever is refused tries again many times a second."""
+"""Interval at which the same rejection is logged again. A rejected peer retries many times per second."""
 MAX_REFUSALS_KEPT: Final = 1000
 
 
 class FrameKind(IntEnum):
-    """First byte of a frame."""
+    """The type of a frame, which is its first byte."""
 
     RAFT = 1
     REQUEST = 2
@@ -68,11 +69,11 @@ _ACKS_KIND: Final = int(FrameKind.ACKS)
 _RAFT: Final = bytes((FrameKind.RAFT,))
 _ACKS: Final = bytes((FrameKind.ACKS,))
 DEFERRABLE_FRAMES: Final = (int(FrameKind.ACKS),)
-"""For the engine's ``deferrable_frames``."""
+"""The frame kinds that the engine may hold back for batching (its ``deferrable_frames`` option)."""
 
 
 class ForwardedRequest(NamedTuple):
-    """A client's request that another member hands to the leader."""
+    """A client's request that another member has forwarded to this one."""
 
     connection: int
     request_id: int
@@ -82,7 +83,7 @@ class ForwardedRequest(NamedTuple):
 
 
 class ForwardedResponse(NamedTuple):
-    """The leader's answer."""
+    """The response to a request that this member has forwarded."""
 
     request_id: int
     status: int
@@ -103,30 +104,30 @@ class Transport(Protocol):
 
 @dataclass(slots=True)
 class Link:
-    """The own link to a member."""
+    """This member's outbound connection to another member."""
 
     member_id: int
     url: str
     address: str | None = None
-    """What the engine was told to connect to; None while the name has no address."""
+    """The address that the engine connects to. None while the host name has no address."""
     up: bool = False
     last_refusal: str = ""
 
 
 @dataclass(frozen=True)
 class PeerTls:
-    """Files for links; the server's name is the host of each URL."""
+    """The TLS settings for outbound peer connections. The server name is the host of each peer URL."""
 
     cert_file: Path | None
     key_file: Path | None
     ca_file: Path | None
     kept: PortCertificates | None = None
-    """What they hold, renewed while links use it."""
+    """The loaded certificates, which are renewed while connections use them."""
     mode: str = "url"
-    """That of ``--peer-tls``."""
+    """The value of ``--peer-tls``."""
 
     def to(self, url: Address) -> _engine.TlsConfig | None:
-        """How to connect to a member at this URL; None: without TLS."""
+        """Returns the TLS configuration for connecting to the member at `url`, or None for plaintext."""
         return tls_for(url, self.mode, self._client(url.host) if url.tls or self.mode != "url" else None)
 
     def _client(self, host: str) -> _engine.TlsConfig:
@@ -137,29 +138,29 @@ class PeerTls:
 
 
 class Introduction(Protocol):
-    """What a node says and judges at the beginning of a connection."""
+    """The handshake logic that `Peers` runs at the start of each connection."""
 
     def hello(self, to_id: int) -> Hello:
-        """The own hello, for this member."""
+        """Returns this member's hello for the member `to_id`."""
 
     def refusal(self, hello: Hello) -> str | None:
-        """Why the speaker is not heard, or None; an accepted hello is remembered."""
+        """Returns the reason for rejecting a peer's hello, or None. An accepted hello is recorded."""
 
     def rejected(self, by: int, reason: str) -> None:
-        """A member does not hear this node."""
+        """Handles the rejection of this node's hello by the member `by`."""
 
     def openings(self) -> bytes:
-        """What this node has stored of the members' disks (:class:`Told`)."""
+        """Returns the members' log generations that this node has stored, as an encoded :class:`Told`."""
 
     def told(self, by: int, data: bytes) -> None:
-        """What a member says that it has stored. Raises :class:`HelloError` for nonsense."""
+        """Processes the log generations that the member `by` has stored. Raises :class:`HelloError` if malformed."""
 
     def members_frame(self) -> bytes | None:
-        """Cluster id and configuration for a node that asks for its own id; None: not known yet."""
+        """Returns the cluster ID and configuration for a node that asks for its own ID, or None if not known yet."""
 
 
 class Peers:
-    """Links by member, inbound connections by member, and the way of frames."""
+    """Tracks each member's outbound link and inbound connections, and routes frames over them."""
 
     def __init__(
         self,
@@ -183,7 +184,7 @@ class Peers:
         self._inbound: dict[int, int] = {}
         self._inbound_of: dict[int, int] = {}
         self._generation_of: dict[int, int] = {}
-        """Connection, of either kind, to the opening of the log that the speaker at its end lives on."""
+        """The peer's log generation for each inbound and outbound connection."""
         self._way: dict[int, int] = {}
         self._urls: dict[int, str] = {}
         self._unreachable: dict[int, str] = {}
@@ -194,29 +195,30 @@ class Peers:
         self.requests: list[ForwardedRequest] = []
         self.responses: list[ForwardedResponse] = []
         self.dropped: set[int] = set()
-        """Members that messages were lost to: their queue is full, or the way to them is gone. The core is to know."""
+        """Members to which messages were lost because of a full queue or a lost connection. They must be reported to
+        the Raft core."""
 
-    # -- who is connected ---------------------------------------------------------------------------------------------
+    # -- connections ---------------------------------------------------------------------------------------------------
 
     @property
     def connected(self) -> frozenset[int]:
-        """Members that frames can be sent to now."""
+        """IDs of the members to which frames can currently be sent."""
         return frozenset(self._way)
 
     @property
     def known(self) -> frozenset[int]:
-        """Members that a link is kept to."""
+        """IDs of the members to which this member tries to keep a link."""
         return frozenset(self._urls)
 
     def link_ids(self) -> dict[int, int]:
-        """Member to the id of the own link, for the engine's counters."""
+        """Returns the ID of the outbound link to each member, for looking up the engine's counters."""
         return {link.member_id: link_id for link_id, link in self._links.items()}
 
     def set_members(self, urls: Mapping[int, str]) -> None:
-        """Keep links to exactly these members.
+        """Keeps links to exactly the members in `urls`.
 
-        One that will move is told of before it does: its link stays for as long as it works. The answer to whoever told
-        of it may be on its way there.
+        A member's URL is updated before the member moves, so its old link is kept for as long as it works. The response
+        to the update request may still be in flight on that link.
         """
         if urls == self._urls:
             return
@@ -230,7 +232,7 @@ class Peers:
         self._connect_missing()
 
     def _connect_missing(self) -> None:
-        """Connect where there is no link, or where a name has another address now and the link is down."""
+        """Connects to members that have no link, or whose link is down and whose address has changed."""
         for member_id, url in self._urls.items():
             if self._refused_until.get(member_id, 0.0) > self._last_tick:
                 continue
@@ -240,7 +242,11 @@ class Peers:
                 self._cannot_connect(member_id, url, str(error))
 
     def _connect(self, member_id: int, url: str) -> None:
-        """Raises ValueError where no link can be made: an https URL without certificates, a name that TLS refuses."""
+        """Creates or replaces the link to one member, if that is needed.
+
+        Raises ValueError if no link is possible, for example for an https URL without certificates, or for a host name
+        that TLS rejects.
+        """
         link_id = self._link_of.get(member_id)
         address = parse_url(url)
         target = self._resolver.address(address.host)
@@ -261,7 +267,7 @@ class Peers:
         self._unreachable.pop(member_id, None)
 
     def _cannot_connect(self, member_id: int, url: str, reason: str) -> None:
-        """Say so once; it is tried again with every tick, since files may appear."""
+        """Logs once that no link can be created. It is retried on every tick, because missing files may appear."""
         if self._unreachable.get(member_id) != reason:
             self._unreachable[member_id] = reason
             self._log.warn("peer cannot be connected to", peer=member(member_id), url=url, reason=reason)
@@ -275,13 +281,13 @@ class Peers:
             self._choose_way(member_id)
 
     def refuse_removed(self, removed: Iterable[int]) -> None:
-        """Close what is still open from members whose removal is now committed here (M4)."""
+        """Closes the remaining inbound connections of members whose removal is now committed (M4)."""
         for member_id in removed:
             for connection in self._inbound_from(member_id):
                 self._transport.peer_disconnect(connection)
 
     def cut_off(self, members: Iterable[int]) -> None:
-        """Hear nothing more of these members on the connections that there are; new ones are judged anew."""
+        """Closes all existing connections with these members. New connections go through the handshake again."""
         for member_id in members:
             for connection in self._inbound_from(member_id):
                 self._transport.peer_disconnect(connection)
@@ -289,15 +295,15 @@ class Peers:
             self._drop_link(member_id)
 
     def _inbound_from(self, member_id: int) -> list[int]:
-        """All connections that a member has made: an earlier one may not have ended yet."""
+        """Returns all inbound connections from a member. An earlier one may still be open."""
         return [connection for connection, speaker in self._inbound.items() if speaker == member_id]
 
     def _heard_anew(self, connection: int, hello: Hello) -> None:
-        """M5: a member was let in; what an earlier opening of its disk has still under way is not heard any more.
+        """Records an accepted hello, and closes the member's connections from earlier log generations (M5).
 
-        Where a disk was copied and both run, the older process may have voted in a term in which the newer one, which
-        does not know it, votes otherwise. It is told soon that it is the older one (`Member.told`), but what it sent
-        before that must not count beside what the newer one sends.
+        If a disk was copied and both copies run, the older process may have voted in a term in which the newer one
+        votes differently. The older process soon learns that it is outdated (`Introductions.told`). The messages that
+        it sent before then must not count alongside those of the newer process.
         """
         member_id = hello.from_id
         self._generation_of[connection] = hello.generation
@@ -310,7 +316,7 @@ class Peers:
             self._drop_link(member_id)
 
     def _choose_way(self, member_id: int) -> None:
-        """Send by the own link when it is up, else by the connection that the member made."""
+        """Selects the connection for sending to a member: the outbound link if it is up, or else the inbound one."""
         link_id = self._link_of.get(member_id)
         if link_id is not None and self._links[link_id].up:
             self._way[member_id] = link_id
@@ -324,7 +330,7 @@ class Peers:
     # -- events -------------------------------------------------------------------------------------------------------
 
     def handle(self, event: tuple[Any, ...]) -> None:
-        """One EV_PEER_* event."""
+        """Handles one EV_PEER_* event from the engine."""
         kind, connection = event[0], event[1]
         if kind == _engine.EV_PEER_INBOUND:
             self._introduced(connection, event[2], event[3])
@@ -354,7 +360,8 @@ class Peers:
         except HelloError as error:
             self._refuse(connection, str(error), address)
             return
-        if hello.kind == HelloKind.ASKING:  # of whatever release: too old a one hears that when it speaks as a member
+        # Any release may ask. One that is too old is rejected when it connects as a member.
+        if hello.kind == HelloKind.ASKING:
             frame = self._introduction.members_frame()
             if frame is None:
                 self._refuse(connection, "this member has no configuration yet", address)
@@ -379,7 +386,7 @@ class Peers:
             self._log.warn("peer is not heard", address=address, reason=reason)
 
     def _is_news(self, reason: str) -> bool:
-        """Whether a refusal was not logged lately."""
+        """Returns True, and remembers `reason`, if this rejection has not been logged recently."""
         if reason in self._refusals or len(self._refusals) >= MAX_REFUSALS_KEPT:
             return False
         self._refusals.add(reason)
@@ -414,7 +421,7 @@ class Peers:
         self.tell(link.member_id, self._introduction.openings())
 
     def tick(self, now: float) -> None:
-        """Resolve names again where links are down; measure round trips now and then."""
+        """Resolves names again and reconnects where links are down, and periodically measures round-trip times."""
         self._last_tick = now
         if len(self._link_of) < len(self._urls) or not all(link.up for link in self._links.values()):
             self._connect_missing()
@@ -431,7 +438,10 @@ class Peers:
     # -- frames -------------------------------------------------------------------------------------------------------
 
     def receive(self, batches: Iterable[tuple[int, list[bytes]]], now: float) -> list[Message]:
-        """Raft messages of the frames, in order; requests and responses are left in ``requests`` and ``responses``."""
+        """Decodes frames, and returns their Raft messages in order.
+
+        Forwarded requests and their responses are appended to ``requests`` and ``responses``.
+        """
         messages: list[Message] = []
         for connection, frames in batches:
             sender = self._sender(connection)
@@ -487,7 +497,7 @@ class Peers:
             raise MessageError(f"frame kind {kind} is not known")
 
     def send(self, messages: Sequence[Message]) -> None:
-        """Send raft messages; what cannot be sent is lost, as on any network."""
+        """Sends Raft messages. A message that cannot be sent is dropped, and its recipient is added to `dropped`."""
         frames: dict[int, list[bytes]] = {}
         way = self._way
         for message in messages:
@@ -509,20 +519,23 @@ class Peers:
                 self._not_queued(queued[at][0])
 
     def _not_queued(self, connection: int) -> None:
-        """Frames for a connection are lost."""
+        """Records that the frames for a connection were dropped."""
         sender = self._sender(connection) or 0
         self.dropped.add(sender)
         failures = self._metrics.peer_sent_failures
         failures[sender] = failures.get(sender, 0) + 1
 
     def tell(self, to: int, openings: bytes) -> None:
-        """Tell a member what is stored here; what cannot be sent is asked for again by whoever waits for it."""
+        """Sends the stored log generations to a member. If the frame is lost, a member that waits for it asks again."""
         connection = self._way.get(to)
         if connection is not None:
             self._transport.peer_send([(connection, bytes((FrameKind.OPENINGS,)) + openings)])
 
     def forward(self, to: int, request_id: int, method: int, message: bytes, user: str = "") -> bool:
-        """Hand a client's request to a member; whether it was queued. Users log in only where all members know them."""
+        """Forwards a client's request to a member. Returns True if it was queued.
+
+        A USERS frame is safe to send, because users can log in only once all members support auth.
+        """
         connection = self._way.get(to)
         if connection is None:
             return False
@@ -535,13 +548,17 @@ class Peers:
         return self._transport.peer_send([(connection, frame)])[0] >= 0
 
     def respond(self, connection: int, request_id: int, status: int, message: bytes) -> None:
-        """Answer a forwarded request on the connection it came from."""
+        """Responds to a forwarded request on the connection on which it arrived."""
         frame = bytes((FrameKind.RESPONSE,)) + _RESPONSE.pack(request_id, status) + message
         self._transport.peer_send([(connection, frame)])
 
 
 def _take_messages(frame: bytes, sender: int, messages: list[Message]) -> None:
-    """Append the messages of a frame. A member speaks for itself only: its hello proved nothing of others (M4)."""
+    """Appends a frame's Raft messages to `messages`.
+
+    Raises `MessageError` for a message from any member other than `sender`, because the hello proved only the sender's
+    own identity (M4).
+    """
     for message in messages_of_frame(frame, 1):
         if message.sender != sender:
             raise MessageError(f"a message of member {message.sender:x}")
@@ -549,12 +566,12 @@ def _take_messages(frame: bytes, sender: int, messages: list[Message]) -> None:
 
 
 def members_frame(cluster_id: int, configuration: bytes) -> bytes:
-    """The body of a MEMBERS frame."""
+    """Encodes the body of a MEMBERS frame."""
     return _CLUSTER.pack(cluster_id) + configuration
 
 
 def parse_members_frame(frame: bytes) -> tuple[int, bytes]:
-    """Cluster id and encoded configuration of a MEMBERS frame. Raises :class:`HelloError`."""
+    """Returns the cluster ID and the encoded configuration of a MEMBERS frame. Raises :class:`HelloError`."""
     if frame[:1] != bytes((FrameKind.MEMBERS,)) or len(frame) < 1 + _CLUSTER.size:
         raise HelloError("the answer is no list of members")
     return _CLUSTER.unpack_from(frame, 1)[0], frame[1 + _CLUSTER.size :]

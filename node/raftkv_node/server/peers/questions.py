@@ -1,4 +1,4 @@
-"""What this member has asked others for its clients, until it is answered or its time is up."""
+"""Tracks the requests that this member has sent to other members, until they are answered or time out."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ class _Question:
 
 
 class Questions:
-    """By number. An answer that comes too late finds nobody."""
+    """The pending requests to other members, by request number. A response that arrives too late is ignored."""
 
     def __init__(self, peers: Peers) -> None:
         self._peers = peers
@@ -27,7 +27,7 @@ class Questions:
         self._next_number = 1
 
     def ask(self, member: int, method: int, message: bytes, deadline: float, done: Done, user: str = "") -> bool:
-        """Hand a call to a member; false: there is no way to it now, and `done` will not be called."""
+        """Sends a request to `member`. Returns False if it is unreachable, and `done` is then never called."""
         number = self._next_number
         if not member or not self._peers.forward(member, number, method, message, user):
             return False
@@ -36,7 +36,7 @@ class Questions:
         return True
 
     def take_answers(self) -> None:
-        """Pass on what other members have answered."""
+        """Delivers the received responses to their callbacks."""
         answers, self._peers.responses = self._peers.responses, []
         for answer in answers:
             question = self._asked.pop(answer.request_id, None)
@@ -48,6 +48,6 @@ class Questions:
                 question.done(EtcdError(answer.status, answer.message.decode(errors="replace")))
 
     def tick(self, now: float) -> None:
-        """End what has waited for too long."""
+        """Fails the requests whose deadline has passed."""
         for number in [one for one, question in self._asked.items() if question.deadline <= now]:
             self._asked.pop(number).done(TIMEOUT)

@@ -1,8 +1,8 @@
-"""From a member's host name to what the engine connects to.
+"""Resolves a member's host name to the address that the engine connects to.
 
-``dns``: the engine resolves names itself, off the turn, again for each attempt to connect. ``hosts-file:PATH``: names
-come from a file in the form of ``/etc/hosts``, which is read again when it has changed; a name that it lacks has no
-address yet. (The playground's pods find each other so.)
+With ``dns``, the engine resolves the name itself for each connection attempt, off the event loop thread. With
+``hosts-file:PATH``, names come from a file in the format of ``/etc/hosts``, which is reread when it changes. A name
+that is not in the file has no address yet. The playground's pods find each other this way.
 
 Address hints take precedence over both. Cluster DNS serves the address of a deleted pod for up to 30 seconds, so the
 operator sends the pods' current addresses with each ``Describe`` call. A wrong hint only delays a connection, as a
@@ -27,7 +27,7 @@ MAX_HINTS: Final = 256
 
 
 class Resolver:
-    """Resolves by the system's names: hands the name on to the engine."""
+    """The default resolver. Unless there is a hint, it passes the name to the engine for system name resolution."""
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
@@ -40,7 +40,7 @@ class Resolver:
         self._hints_expire_at = self._clock() + HINT_LIFETIME_SECONDS
 
     def address(self, host: str) -> str | None:
-        """What to connect to for this name, or None when it has no address yet."""
+        """Returns the address or name to connect to for `host`, or None if it has no address yet."""
         hint = self._hints.get(host.lower())
         return hint if hint is not None and self._clock() < self._hints_expire_at else self._look_up(host)
 
@@ -49,7 +49,7 @@ class Resolver:
 
 
 class HostsFileResolver(Resolver):
-    """Resolves by a hosts file. A stat of the file per call; meant for the tick, not for each message."""
+    """Resolves names from a hosts file. Each lookup stats the file, so it is meant for ticks, not for each message."""
 
     def __init__(self, path: Path) -> None:
         super().__init__()
@@ -85,5 +85,5 @@ def _is_ip_address(text: str) -> bool:
 
 
 def make_resolver(text: str) -> Resolver:
-    """The resolver that ``--resolver`` names."""
+    """Creates the resolver that the value of ``--resolver`` selects."""
     return HostsFileResolver(Path(text.removeprefix(HOSTS_FILE))) if text.startswith(HOSTS_FILE) else Resolver()

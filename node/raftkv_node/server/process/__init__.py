@@ -1,1 +1,1 @@
-"""What every floor of the server uses: identity, log, metrics, certificates, threads, descriptors."""
+"""Utilities for all layers of the server: identity, logging, metrics, certificates, threads and file descriptors."""

@@ -1,7 +1,7 @@
-"""Answers of a turn, gathered and handed to the engine in one call each.
+"""Collects the responses of one turn, and passes them to the engine in one call for replies and one for errors.
 
-A member also calls itself: it ends leases. Such calls go the way of all others, with ids below 0 in place of the
-engine's, and are answered here at the end of the turn.
+A member also issues calls to itself, for example to expire leases. These internal calls take the same path as client
+calls, but have negative IDs. Their callbacks run at the end of the turn.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ class Replier(Protocol):
 
 
 class Answers:
-    """Replies and errors until :meth:`flush`. Calls that are gone meanwhile are the engine's to ignore."""
+    """Buffers replies and errors until :meth:`flush`. The engine ignores those for calls that have already ended."""
 
     def __init__(self, engine: Replier) -> None:
         self._engine = engine
@@ -36,33 +36,33 @@ class Answers:
         self._from_workers: Final[deque[tuple[int, Answer]]] = deque()
 
     def expect(self, done: Done) -> int:
-        """The id of a call that this member makes itself; `done` gets its answer."""
+        """Allocates and returns the ID for an internal call. `done` receives the call's response."""
         self._own_calls += 1
         self._own[-self._own_calls] = done
         return -self._own_calls
 
     def ok(self, call_ids: Sequence[int], messages: Sequence[bytes]) -> None:
-        """Answers calls with OK."""
+        """Queues a successful response for each call."""
         self._ids += call_ids
         self._messages += messages
 
     def error(self, call_id: int, error: EtcdError) -> None:
-        """Ends a call with an error."""
+        """Queues an error response for one call."""
         self._errors.append((call_id, error.grpc_code, error.message))
 
     def errors(self, errors: Sequence[tuple[int, EtcdError]]) -> None:
-        """Ends calls with errors."""
+        """Queues error responses for several calls."""
         self._errors += [(call_id, error.grpc_code, error.message) for call_id, error in errors]
 
     def ok_now(self, call_id: int, message: bytes) -> None:
-        """Answers a call at once; from any thread."""
+        """Sends a successful response without waiting for :meth:`flush`. Safe to call from any thread."""
         if call_id < 0:
             self._from_workers.append((call_id, message))
         else:
             self._engine.reply((call_id,), (message,))
 
     def many_ok_now(self, call_ids: Sequence[int], messages: Sequence[bytes]) -> None:
-        """The same for several."""
+        """Sends several successful responses without waiting for :meth:`flush`. Safe to call from any thread."""
         if min(call_ids) >= 0:
             self._engine.reply(call_ids, messages)
             return
@@ -70,14 +70,17 @@ class Answers:
             self.ok_now(call_id, message)
 
     def error_now(self, call_id: int, error: EtcdError) -> None:
-        """Ends a call at once; from any thread."""
+        """Sends an error response without waiting for :meth:`flush`. Safe to call from any thread."""
         if call_id < 0:
             self._from_workers.append((call_id, error))
         else:
             self._engine.reply_errors([(call_id, error.grpc_code, error.message)])
 
     def flush(self) -> bool:
-        """Hands everything to the engine; whether calls of this member's own were answered: more may follow from it."""
+        """Passes all buffered responses to the engine, and runs the callbacks of internal calls.
+
+        Returns True if an internal call was answered, which may create more work.
+        """
         own = self._take_own() if self._own else []
         if self._ids:
             self._engine.reply(self._ids, self._messages)
@@ -92,7 +95,7 @@ class Answers:
         return bool(own)
 
     def _take_own(self) -> list[tuple[int, Answer]]:
-        """The answers to this member's own calls, taken out of all that there are."""
+        """Removes the responses to internal calls from the buffers, and returns them."""
         own: list[tuple[int, Answer]] = []
         if any(call_id < 0 for call_id in self._ids):
             kept = [(one, message) for one, message in zip(self._ids, self._messages, strict=True) if one >= 0]

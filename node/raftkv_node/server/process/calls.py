@@ -1,5 +1,7 @@
-"""A rare call that is answered on its own: from a client, or from another member on a client's behalf
-(`peers/forwarded.py`)."""
+"""Infrequent unary calls, which are answered individually.
+
+A call comes from a client, or from another member on a client's behalf (`peers/forwarded.py`).
+"""
 
 from __future__ import annotations
 
@@ -11,13 +13,13 @@ from raftkv_node.store.errors import EtcdError
 
 
 class Call(Protocol):
-    """Where an answer goes; exactly one of the two methods is called, once."""
+    """The destination of a response. Exactly one of `ok` and `error` must be called, once."""
 
     method: int
     forwarded: bool
-    """Whether another member sent it here; it is not sent on again."""
+    """Whether another member forwarded the call. Such a call is not forwarded again."""
     user: str
-    """Who has logged in for it; empty: nobody."""
+    """The authenticated user. Empty for an anonymous call."""
 
     def ok(self, message: bytes) -> None:
         """Answers with a message."""
@@ -27,7 +29,7 @@ class Call(Protocol):
 
 
 def answer(call: Call, given: bytes | EtcdError) -> None:
-    """Passes on what somebody else has answered."""
+    """Responds to `call` with `given`, which is an encoded response or an error."""
     if isinstance(given, EtcdError):
         call.error(given)
     else:
@@ -35,7 +37,7 @@ def answer(call: Call, given: bytes | EtcdError) -> None:
 
 
 class ClientCall:
-    """A client's own."""
+    """A unary call that a client sent directly to this member."""
 
     forwarded = False
 

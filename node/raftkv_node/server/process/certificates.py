@@ -1,11 +1,12 @@
-"""Certificates that are renewed while the node runs.
+"""Reloads TLS certificates that are renewed while the node runs.
 
-A thread of its own looks every few seconds whether the files have changed, and has the engine use what they hold from
-the next handshake on: for clients, for members that connect, and for this member's own links. Connections go on.
+A background thread checks the files for changes every few seconds. The engine uses the new contents from the next
+handshake on, for clients, for inbound peers and for this member's outbound connections. Existing connections stay open.
 
-Whoever renews them does it in steps: certificate and key are replaced one after the other, a file is empty before it is
-written, a folder is swapped as a whole (Kubernetes does that with a Secret). So what does not fit together, cannot be
-read or does not hold at this time leaves everything as it was, and is looked at again. It is said when that goes on.
+A renewal is not atomic. The certificate and the key may be replaced one after the other, a file may be empty before it
+is written, or a whole directory may be swapped, as Kubernetes does for a Secret. If the files do not match, cannot be
+read or are not currently valid, the old certificates stay in use and the files are checked again. A warning is logged
+if the problem persists.
 """
 
 from __future__ import annotations
@@ -26,13 +27,13 @@ from raftkv_node.threads import daemon
 
 LOOK_SECONDS: Final = 2.0
 PATIENCE_SECONDS: Final = 10.0
-"""For so long files may not fit together before that is said: they are being replaced."""
+"""Grace period before unusable files are logged, because they may be in the middle of a renewal."""
 
 Stamp = tuple[int, ...] | None
 
 
 class PortCertificates:
-    """The certificates of one port, as they were last fit for use."""
+    """The most recent usable certificates of one port."""
 
     def __init__(self, port: str, settings: TlsSettings) -> None:
         """Raises ValueError if a file cannot be used. If there is only a CA file, it may remain unusable until this
@@ -41,12 +42,12 @@ class PortCertificates:
         self._settings = settings
         self._stamps = self._look_at_files()
         self._again = True
-        """To be read at the next look, whatever the files' stamps say."""
+        """Whether to reload the files at the next check, even if their metadata has not changed."""
         self._unfit_since: float | None = None
         self._said = ""
         self._said_expired: set[tuple[str, int]] = set()
         self.tls: _engine.TlsConfig | None = None
-        """What listeners and links were given; its content changes."""
+        """The TLS configuration that listeners and peer connections share. A renewal updates it in place."""
         try:
             self.tls = self._settings.load()
         except ValueError:
@@ -57,7 +58,7 @@ class PortCertificates:
         return [_stamp(path) for path in self._settings.files]
 
     def expirations(self) -> Iterator[tuple[str, int]]:
-        """Until when the own certificate holds, and the last of the authorities: Unix time."""
+        """Yields (kind, Unix time) for the expiry of this port's certificate and of its last CA to expire."""
         if self.tls is not None:
             for kind, validity in (
                 ("certificate", self.tls.validity),
@@ -67,12 +68,13 @@ class PortCertificates:
                     yield kind, validity[1]
 
     def look(self, now: float, logger: Logger) -> None:
-        """Takes up what has changed in the files."""
+        """Reloads the files if they have changed, and logs certificates that have expired."""
         stamps = self._look_at_files()
         changed = stamps != self._stamps
         if changed or self._again:
             self._stamps = stamps
-            # A file that has just changed may have been read before it was complete, and its stamp need not tell.
+            # Reload once more. A file that has just changed may have been read before it was complete, and its metadata
+            # may not show that.
             self._again = changed
             try:
                 self._take_up(logger)
@@ -114,7 +116,7 @@ class PortCertificates:
 
 def _stamp(path: Path) -> Stamp:
     try:
-        status = path.stat()  # of what a link leads to
+        status = path.stat()  # follows symbolic links
     except OSError:
         return None
     return status.st_dev, status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns
@@ -138,10 +140,10 @@ def _unprotected_urls(config: NodeConfig) -> list[str]:
 
 
 class Certificates:
-    """Those of all ports."""
+    """The certificates of the client, peer and metrics ports."""
 
     def __init__(self, config: NodeConfig) -> None:
-        """Raises ValueError where one cannot be used."""
+        """Loads the certificates. Raises ValueError if one cannot be used."""
         client, peer = client_settings(config), peer_settings(config)
         metrics = metrics_settings(config, client)
         self.client = PortCertificates("client", client) if client else None
@@ -153,7 +155,7 @@ class Certificates:
         return (one for one in (self.client, self.peer, self.metrics) if one is not None)
 
     def start(self, engine: _engine.Engine, logger: Logger, metrics: Metrics) -> None:
-        """Begins to look after the files, and to tell who was refused; for as long as the process lives."""
+        """Starts the thread that reloads the files and logs failed handshakes. It runs until the process exits."""
         certificates, handshakes = list(self), HandshakeLog(engine, logger)
 
         for url in self._unprotected:

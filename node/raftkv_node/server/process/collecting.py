@@ -1,11 +1,11 @@
-"""Keeps the interpreter's garbage collector from ever having much to look at.
+"""Keeps the pauses of Python's garbage collector short.
 
-Reference counts free nearly everything; a full collection would only walk the index, in one long pause. So what has
-lived for a while is put out of the collector's sight.
+Reference counting frees nearly everything. A full collection would only traverse the index, in one long pause. Objects
+that have survived for a while are therefore frozen, which hides them from the collector.
 
-Left to itself it begins when more objects were made than freed. One that takes the place of another in a table
-counts as none: such gather unseen, and the next collection takes a second for a million of them. So the young ones are
-collected by the clock.
+By default a collection starts when allocations exceed deallocations by a threshold. An object that replaces another one
+in a table does not raise that count. Such objects accumulate, and the next collection takes a second per million of
+them. The young generation is therefore collected on a timer.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ FREEZE_SECONDS: Final = 30.0
 
 
 class Collecting:
-    """For the thread that takes turns. All that there is when this is made is taken to stay."""
+    """Schedules garbage collection on the event loop thread. All objects that exist at its creation are frozen."""
 
     def __init__(self, now: float) -> None:
         gc.collect()
@@ -27,7 +27,7 @@ class Collecting:
         self._collected_at = self._frozen_at = now
 
     def look(self, now: float) -> None:
-        """Between two turns: collects, if it is time."""
+        """Runs a collection if one is due. Called between turns."""
         if now - self._collected_at < YOUNG_SECONDS:
             return
         self._collected_at = now

@@ -1,8 +1,7 @@
-"""File descriptors: as many as the system allows, word of clients that are turned away for lack of them, and a log that
-waits for one.
+"""Handles the file descriptor limit: raises it, logs rejected clients, and lets the Raft log wait for a descriptor.
 
-The engine keeps some for the log, the backend and the other members (``room.rs``). All the same there may be none for a
-while: the whole machine has run out, or somebody has lowered the limit.
+The engine reserves descriptors for the log, the backend and the peers (``room.rs``). They can still run out
+temporarily, if the whole host has none left or the limit was lowered.
 """
 
 from __future__ import annotations
@@ -21,15 +20,18 @@ from raftkv_node.server.process.log import Logger
 Result = TypeVar("Result")
 
 MOST: Final = 1 << 20
-"""More are not asked for: what the kernel allows a process by default."""
+"""The highest limit that is requested. It is the kernel's default maximum for a process."""
 LOOK_SECONDS: Final = 1.0
 QUIET_SECONDS: Final = 10.0
-"""The shortage is over when there is room and nobody was turned away for so long: clients come back with pauses."""
+"""Time without a rejected connection after which a shortage counts as over, provided that there is capacity. Clients
+pause between reconnection attempts."""
 
 
 def raise_limit() -> None:
-    """Allow this process as many open files as it may allow itself; the usual 1,024 are made for programs that use
-    select()."""
+    """Raises the soft limit on open files to the hard limit, up to `MOST`.
+
+    The usual default of 1,024 exists for programs that use select().
+    """
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = MOST if hard == resource.RLIM_INFINITY else min(hard, MOST)
     if soft != resource.RLIM_INFINITY and soft < wanted:
@@ -38,14 +40,17 @@ def raise_limit() -> None:
 
 
 NONE_LEFT: Final = frozenset({errno.EMFILE, errno.ENFILE})
-"""The process has no more descriptors, or the machine has none. Nothing was opened and nothing was made."""
+"""Error codes for a process or a host that is out of descriptors. The failed call opened and created nothing."""
 WAIT_SECONDS: Final = 60.0
 PAUSE_SECONDS: Final = 0.05
 
 
 class WaitingFiles(Files):
-    """The log's files. What needs a descriptor while the member runs waits for one: a log that cannot have its next
-    file must end the node. A start is refused at once and says why."""
+    """File operations for the Raft log that wait up to `wait_seconds` for a free descriptor.
+
+    A running member waits, because the node must stop if the log cannot open its next file. During startup the wait is
+    0, so the start fails immediately with the reason.
+    """
 
     def __init__(self) -> None:
         self.wait_seconds = 0.0
@@ -71,13 +76,13 @@ class WaitingFiles(Files):
 
 
 class Connections(Protocol):
-    """The part of the engine that knows who was let in."""
+    """The part of the engine that reports connection statistics."""
 
     def stats(self) -> dict[str, int]: ...
 
 
 class ClientRoom:
-    """Says once that clients are turned away, and once that it is over."""
+    """Logs once when clients start to be rejected for lack of descriptors, and once when that is over."""
 
     def __init__(self, connections: Connections, logger: Logger) -> None:
         self._connections = connections
@@ -88,7 +93,7 @@ class ClientRoom:
         self._last: float | None = None
 
     def tick(self, now: float) -> None:
-        """Look whether somebody was turned away since the last time."""
+        """Checks whether connections were rejected since the last check, and logs a change."""
         if now < self._next_look:
             return
         self._next_look = now + LOOK_SECONDS

@@ -1,4 +1,5 @@
-"""Mistakes in the handling of one request: its caller is told, and everybody else is served on."""
+"""Contains internal errors in the handling of one request. Its caller gets an error, and other clients are
+unaffected."""
 
 from __future__ import annotations
 
@@ -11,13 +12,13 @@ from raftkv_node.store.errors import INTERNAL, EtcdError
 
 INTERNAL_FAULT = EtcdError(INTERNAL, "raftkv: this request met an error in the node; its log has more")
 REQUEST_FAULTS = (ArithmeticError, AttributeError, DecodeError, LookupError, TypeError, ValueError)
-"""What a mistake in the handling of one request raises. Before a write is proposed such a mistake concerns its caller
-alone, and must not end the node: the client would try it on every other member, too. What tells of a broken invariant,
-log or store is none of these, and does end it."""
+"""Exception types that indicate a bug in the handling of one request. Before a write is proposed, such a bug affects
+only its caller. It must not stop the node, because the client would retry the request on every other member. A broken
+invariant, log or store raises none of these types, and does stop the node."""
 
 
 class RequestFault(Exception):
-    """A worker met one of them; the caller has been told."""
+    """Reports that a worker hit one of `REQUEST_FAULTS`. The request's caller has already received an error."""
 
     def __init__(self, method: int, error: Exception) -> None:
         super().__init__(method, error)
@@ -27,7 +28,11 @@ class RequestFault(Exception):
 
 @contextmanager
 def faults_told(method: int, tell: Callable[[EtcdError], object]) -> Iterator[None]:
-    """On a worker: what handles one request, whose caller is to be told of a fault by `tell`. Raises `RequestFault`."""
+    """Context manager for the code that handles one request on a worker thread.
+
+    On one of `REQUEST_FAULTS`, it passes `INTERNAL_FAULT` to `tell` for the request's caller, and raises
+    `RequestFault`.
+    """
     try:
         yield
     except REQUEST_FAULTS as error:

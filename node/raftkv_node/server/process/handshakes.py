@@ -1,7 +1,7 @@
-"""Tells whose TLS handshake came to nothing, and why, in the words that etcd has for it.
+"""Logs failed TLS handshakes with the remote address and the reason, in etcd's wording.
 
-All clients may fail at once, and each many times a second: whoever fails for the same reason is told once a minute, at
-most so many lines are written in it, and what was left out is counted.
+All clients may fail at once, each many times per second. Each combination of host and reason is therefore logged once
+per minute, with at most `MAX_LINES_A_MINUTE` lines in total. Suppressed failures are counted.
 """
 
 from __future__ import annotations
@@ -48,13 +48,13 @@ REMEDIES: Final = {
 
 
 class Engine(Protocol):
-    """Who gathers them."""
+    """The part of the engine that collects failed handshakes."""
 
     def failed_handshakes(self) -> tuple[list[tuple[str, str, str, int]], int]: ...
 
 
 class HandshakeLog:
-    """Writes them to the log."""
+    """Writes failed handshakes to the log, with rate limiting."""
 
     def __init__(self, engine: Engine, logger: Logger) -> None:
         self._engine = engine
@@ -64,7 +64,7 @@ class HandshakeLog:
         self._minute_ends = 0.0
 
     def look(self, now: float) -> None:
-        """Writes of what has failed since the last look."""
+        """Logs the handshakes that have failed since the last call."""
         if now >= self._minute_ends:
             if self._left_out:
                 self._logger.warn("more connections failed at TLS in the last minute", times=self._left_out)

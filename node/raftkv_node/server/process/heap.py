@@ -1,7 +1,7 @@
-"""What glibc does with memory that is free: kept while the member works, given back when it has come to rest.
+"""Tunes glibc's allocator to keep free memory while the member is busy, and to release it when the member is idle.
 
-By default it gives large blocks back at once, and a third of a large range's time goes into getting the same pages
-again, zeroed. Other C libraries are left alone.
+By default glibc releases large blocks immediately. A third of the time of a large range request is then spent on
+getting the same pages back, zeroed. Other C libraries are not tuned.
 """
 
 from __future__ import annotations
@@ -10,11 +10,11 @@ import ctypes
 from time import process_time
 
 KEPT_FREE_BYTES = 32 << 20
-"""Free memory at the end of a heap that the system does not get back, and the largest block that is taken from a heap
-(glibc allows no more)."""
+"""Amount of free memory at the top of a heap that is not returned to the system. It is also the largest block that is
+allocated from a heap, and the maximum that glibc allows for that."""
 LOOK_SECONDS = 1.0
 BUSY_PROCESSORS = 0.1
-"""A process that uses more is busy; heartbeats of one at rest take a fifth of that."""
+"""CPU usage, in cores, above which the process counts as busy. An idle member's heartbeats use a fifth of this."""
 _M_TRIM_THRESHOLD = -1
 _M_MMAP_THRESHOLD = -3
 
@@ -28,7 +28,7 @@ def _glibc() -> ctypes.CDLL | None:
 
 
 def keep_free_blocks() -> None:
-    """What a large answer was made in stays for the next one."""
+    """Configures glibc to keep the memory of a large response for reuse by the next one."""
     library = _glibc()
     if library is not None:
         library.mallopt(_M_MMAP_THRESHOLD, KEPT_FREE_BYTES)
@@ -36,7 +36,10 @@ def keep_free_blocks() -> None:
 
 
 class Trimming:
-    """Gives back once after each spell of work. That takes milliseconds, which no client should have to wait for."""
+    """Returns free memory to the system once after each busy period.
+
+    Trimming takes milliseconds, so it is done only when the process is idle and no client has to wait for it.
+    """
 
     def __init__(self, now: float) -> None:
         self._library = _glibc()
@@ -44,7 +47,7 @@ class Trimming:
         self._worked = True
 
     def look(self, now: float) -> None:
-        """Between two turns."""
+        """Trims the heap if the process has become idle. Called between turns."""
         if now - self._looked_at < LOOK_SECONDS or self._library is None:
             return
         busy = process_time() - self._used > BUSY_PROCESSORS * (now - self._looked_at)

@@ -1,16 +1,18 @@
-"""Large pages for what a node keeps in memory: index and cached values, found by hash, all over hundreds of megabytes.
+"""Backs the node's in-memory index and value cache with transparent huge pages.
 
-Each look there misses the processor's caches, and with pages of 4 KiB its page tables as well: with a million keys that
-took a quarter of the time of a put (docs/internals/performance.md). The interpreter takes its memory in pieces that the
-kernel would not back with large pages by itself. So a thread looks through the anonymous memory of the process now and
-then, and has the kernel collapse each aligned 2 MiB that are nearly full already: what it covers grows by a ninth at
-most.
+These are hash tables that span hundreds of megabytes. Each lookup misses the CPU caches and, with 4 KiB pages, the TLB
+too. With a million keys, that took a quarter of the time of a put (docs/internals/performance.md). The interpreter
+allocates memory in blocks that the kernel would not back with huge pages by itself. A thread therefore scans the
+process's anonymous memory periodically. It asks the kernel to collapse each aligned 2 MiB region that is already nearly
+resident, which increases the region's memory use by at most a ninth.
 
-To collapse takes the kernel up to some milliseconds, in which the process can map no other memory, nor use this; so it
-is done one at a time, with rests that leave a twentieth of a processor to it, and a hundredth while the process is
-busy: what it costs the turn is seen in the slowest of a hundred puts (docs/internals/performance.md). (The thread is
-not nicer than others, since the turn may wait for it.) The call would do it whatever the system's setting, so that is
-looked at here: ``never`` in `ENABLED` is obeyed.
+A collapse takes up to a few milliseconds. During that time the process can neither map other memory nor access the
+region. Regions are therefore collapsed one at a time, with pauses that limit the work to a twentieth of a CPU. The
+limit is a hundredth while the process is busy, because the delay to the event loop shows in the 99th percentile of put
+latency (docs/internals/performance.md). The thread runs at normal priority, because the event loop may have to wait for
+it.
+
+The system call ignores the system's huge page setting, so this module checks it and obeys ``never`` in `ENABLED`.
 """
 
 from __future__ import annotations
@@ -31,30 +33,30 @@ ENABLED = Path("/sys/kernel/mm/transparent_hugepage/enabled")
 HUGE_BYTES = 2 << 20
 PAGE_BYTES = 4 << 10
 PRESENT_PAGES = 460
-"""Of the 512: a part of memory that is emptier is left as it is, since collapsed it would be full."""
+"""Minimum number of a region's 512 pages that must be resident. A collapse makes all of them resident."""
 INTERVAL_SECONDS = 5.0
 REST_PER_WORK = 19.0
-"""For how long to rest after a collapse, as a multiple of what it took."""
+"""Length of the pause after a collapse, as a multiple of the time that the collapse took."""
 BUSY_REST_PER_WORK = 99.0
-"""The same, while the process has work."""
+"""Replaces `REST_PER_WORK` while the process is busy."""
 MIN_REST_SECONDS = 0.01
 MAX_COLLAPSES = 1000
-"""In one pass: 2 GiB."""
+"""Maximum number of collapses in one pass, which is about 2 GiB."""
 FORGET_PASSES = 12
-"""After so many passes all memory is looked at again: what was collapsed may have been given back and taken anew."""
+"""Number of passes after which all memory is rescanned. A collapsed region may have been freed and allocated again."""
 TRIES = 8
-"""So many that the kernel refuses, and none ever that it did not: it does not do it here."""
+"""Number of failed collapses, with no success at all, after which the kernel is assumed not to support them."""
 _MADV_COLLAPSE = 25
 _ENTRY_BYTES = 8
 _NONE_TO_SPARE = (errno.ENOMEM, errno.EBUSY)
 
 
 class Refused(Exception):
-    """The kernel does not do this here."""
+    """Raised when the kernel does not support collapsing memory into huge pages on this host."""
 
 
 def anonymous_ranges(maps: str) -> Iterator[tuple[int, int]]:
-    """The aligned ranges of private writable memory without a file, of the text of ``/proc/self/maps``."""
+    """Yields the huge-page-aligned ranges of private, writable, anonymous memory in the text of ``/proc/self/maps``."""
     for line in maps.splitlines():
         span, mode, _, _, inode, *name = line.split(maxsplit=5)
         if mode[:2] != "rw" or mode[3] != "p" or inode != "0" or (name and name[0] != "[heap]"):
@@ -66,19 +68,19 @@ def anonymous_ranges(maps: str) -> Iterator[tuple[int, int]]:
 
 
 def present_pages(entries: bytes) -> int:
-    """How many pages are in memory, of their entries in ``/proc/self/pagemap``: bit 63 of each says it."""
+    """Counts the resident pages in entries from ``/proc/self/pagemap``. Bit 63 of an entry marks a resident page."""
     flags = entries[_ENTRY_BYTES - 1 :: _ENTRY_BYTES]
     return sum(flags.count(bytes((flag,))) for flag in set(flags) if flag & 0x80)
 
 
 def huge_bytes(smaps: str) -> int:
-    """How much is in huge pages, of the text of ``/proc/self/smaps_rollup``."""
+    """Returns the size of anonymous huge pages, in bytes, from the text of ``/proc/self/smaps_rollup``."""
     line = next((line for line in smaps.splitlines() if line.startswith("AnonHugePages:")), "AnonHugePages: 0")
     return int(line.split()[1]) << 10
 
 
 def wanted() -> bool:
-    """Whether the system's setting leaves it to the process."""
+    """Returns True if the system's transparent huge page setting can be read and is not ``never``."""
     try:
         return "[never]" not in ENABLED.read_text()
     except OSError:
@@ -86,7 +88,7 @@ def wanted() -> bool:
 
 
 class HugePages:
-    """The passes. ``start`` begins them on a thread of their own, for as long as the process lives."""
+    """Collapses memory into huge pages in periodic passes. ``start`` runs them on a thread until the process exits."""
 
     def __init__(self, logger: Logger, metrics: Metrics) -> None:
         self._logger = logger
@@ -95,10 +97,10 @@ class HugePages:
         self._collapsed: set[int] = set()
         self._passes = self._refused = 0
         self._works = False
-        """Whether the kernel has ever done it."""
+        """Whether any collapse has succeeded."""
 
     def start(self) -> None:
-        """Begins, if this system has such pages at all."""
+        """Starts the background thread if the system has 4 KiB pages and transparent huge pages."""
         if os.sysconf("SC_PAGE_SIZE") == PAGE_BYTES and ENABLED.exists():
             daemon("huge-pages", self._run).start()
 
@@ -113,7 +115,10 @@ class HugePages:
                 return
 
     def run_pass(self) -> int:
-        """Collapses what is due; how much that was. Raises `Refused` or `OSError` where that cannot be had at all."""
+        """Collapses the eligible regions and returns their number.
+
+        Raises `Refused` or `OSError` if collapsing is not possible on this host.
+        """
         self._passes += 1
         if self._passes % FORGET_PASSES == 0:
             self._collapsed.clear()
@@ -137,15 +142,19 @@ class HugePages:
         return done
 
     def _rest(self, took: float) -> None:
-        """After a collapse that took so long; longer, if the process was busy meanwhile."""
+        """Sleeps after a collapse that lasted `took` seconds, and sleeps longer if the process is busy."""
         rest, used = max(MIN_REST_SECONDS, REST_PER_WORK * took), process_time()
         sleep(rest)
         if process_time() - used > BUSY_PROCESSORS * rest:
             sleep((BUSY_REST_PER_WORK - REST_PER_WORK) * took)
 
     def _go_on(self, error: int) -> bool:
-        """After a failure: whether others may fare better. Memory may have been unmapped meanwhile, be shared, or be in
-        use just now, or in a way that forbids it; but the system, or the control group, may have none to spare."""
+        """Returns True if the pass should continue with other regions after a collapse has failed with `error`.
+
+        One region can fail because it was unmapped, is shared, is in use or is used in a way that forbids a collapse.
+        The pass ends if the system or the cgroup has no memory to spare. Raises `Refused` after `TRIES` failures
+        without any success.
+        """
         if error in _NONE_TO_SPARE:
             return False
         if error != errno.EAGAIN:
@@ -155,7 +164,7 @@ class HugePages:
         return True
 
     def _nearly_full(self) -> Iterator[int]:
-        """Addresses of the memory that may be collapsed and was not yet."""
+        """Yields the addresses of the nearly resident regions that have not been collapsed yet."""
         maps = Path("/proc/self/maps").read_text()
         size = HUGE_BYTES // PAGE_BYTES * _ENTRY_BYTES
         with Path("/proc/self/pagemap").open("rb", buffering=0) as pagemap:

@@ -1,12 +1,12 @@
-"""Who this node is: the identity file, and ids as etcd derives them for members started by hand (M1, M6).
+"""The node's identity file, and etcd's derivation of IDs for standalone members (M1, M6).
 
-An empty node gives its disk a random uuid and writes it down before anything else. Under the operator it then waits:
-ids are issued by ``Bootstrap`` or ``Join``, once, and are never derived. By hand they follow from the flags as with
-etcd: a member's id from its peer URLs and the token, the cluster's from the members' ids.
+An empty node generates a random disk UUID, and saves it before anything else. Under the operator it then waits. Its IDs
+are issued once, by ``Bootstrap`` or ``Join``, and are never derived. A standalone member derives them from the flags as
+etcd does. The member ID comes from the peer URLs and the cluster token, and the cluster ID comes from the member IDs.
 
-The file is one line ``raftkv-identity VERSION CRC32`` and a JSON object; it is replaced atomically (write, fsync,
-rename, fsync of the folder). Once issued, ids never change: :meth:`Identity.issue` accepts the same content again and
-refuses any other.
+The file consists of the line ``raftkv-identity VERSION CRC32`` and a JSON object. It is replaced atomically (write,
+fsync, rename, fsync of the directory). Issued IDs never change: :meth:`Identity.issue` accepts the same content again,
+and rejects any other.
 """
 
 from __future__ import annotations
@@ -32,48 +32,51 @@ from raftkv_node.store import install
 FILE_NAME = "identity"
 FILE_VERSION = 1
 RESTORING = "restoring"
-"""A folder that is there while a data folder is made from a backup (`backup/restore.py`)."""
+"""A subdirectory that exists while the data directory is being restored from a backup (`backup/restore.py`)."""
 DISOWNED = (
     "this member's disk is older than one that it has shown, or a copy: was a volume restored? Replace the member"
 )
 _OF_A_MEMBER = frozenset(
     {MANIFEST_FILE, SEGMENT_FOLDER, install.BACKEND, install.REPLACED, install.WHOLE, install.PARTIAL}
 )
-"""Names in a data folder that tell of a member, whatever has become of its identity."""
+"""Entries in a data directory that show that it belongs to a member, even if the identity file is missing."""
 _HEAD = re.compile(rb"raftkv-identity (\d+) ([0-9a-f]{8})\n")
 
 
 class IdentityError(Exception):
-    """The identity file is damaged, or contradicts what is asked of the node."""
+    """Raised when the identity file is damaged, or conflicts with what the node is asked to do."""
 
     exit_code = EXIT_CORRUPT
 
 
 class IdentityTooNew(Newer, IdentityError):
-    """A newer release wrote the file. Its first line, with the checksum of all behind it, is as in this version."""
+    """Raised when a newer release wrote the file. All versions share the first line, with the checksum of the rest."""
 
 
 class ForeignFolder(IdentityError):
-    """The folder is somebody else's: another one is to be given, and nothing of it is damaged or lost."""
+    """Raised when the directory holds data that is not a member's.
+
+    Nothing in it is damaged or lost. The user must specify another directory.
+    """
 
     exit_code = EXIT_USAGE
 
 
 def member_id(peer_urls: Iterable[str], token: str, unix_seconds: int | None = None) -> int:
-    """etcd's id of a member: from its peer URLs, the cluster's token and, when it is added later, the time."""
+    """Derives a member ID as etcd does: from the peer URLs, the cluster token and, if added later, the time."""
     text = "".join(sorted(peer_urls)) + token + ("" if unix_seconds is None else str(unix_seconds))
     return int.from_bytes(hashlib.sha1(text.encode()).digest()[:8], "big")
 
 
 def cluster_id(member_ids: Iterable[int]) -> int:
-    """etcd's id of a cluster: from the ids of its first members."""
+    """Derives a cluster ID as etcd does, from the IDs of the initial members."""
     digest = hashlib.sha1(b"".join(member.to_bytes(8, "big") for member in sorted(member_ids)))
     return int.from_bytes(digest.digest()[:8], "big")
 
 
 @dataclass(frozen=True, slots=True)
 class Peer:
-    """Another member as known when the identity was issued: enough to find it."""
+    """The information needed to reach another member, as it was known when the identity was issued."""
 
     member_id: int
     peer_url: str
@@ -82,7 +85,7 @@ class Peer:
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """The content of the identity file. Without ids (0) the node waits for them."""
+    """The content of the identity file. The IDs are 0 while the node waits for them."""
 
     disk_uuid: bytes
     number: int = 0
@@ -94,34 +97,40 @@ class Identity:
     zone: str = ""
     operated: bool = False
     founding: bytes = b""
-    """The encoded first configuration for a member that founds the cluster; empty for one that joins."""
+    """The encoded initial configuration, for a member that bootstraps the cluster. Empty for a member that joins."""
     peers: tuple[Peer, ...] = ()
-    """Members known at the time; later ones are found in the replicated configuration."""
+    """The members known when the identity was issued. Later ones are in the replicated configuration."""
     bindings: Mapping[int, bytes] = field(default_factory=lambda: MappingProxyType({}))
-    """By hand: the disk uuids that other members have shown (M6). The node votes once it has all founders'."""
+    """For a standalone member, the disk UUIDs that other members have presented (M6). The member votes only once it has
+    those of all initial members."""
     begun: bool = False
-    """The member's log was opened once. A disk that has only this file left has lost a log: it never starts empty."""
+    """Whether the log has ever been opened. If it has and only this file is left, the log is lost, and the member must
+    never start with an empty one."""
     began_level: int = 0
-    """The highest feature level that the release could do which opened it first (L3); 0: an older release did."""
+    """The highest feature level of the release that first opened the log (L3). 0 if that release did not record it."""
     disowned: bool = False
-    """A member has said that this disk is older than one that it had seen (M5): a person must look (D10)."""
+    """Whether a peer has reported that this disk is older than one it had seen (M5). An administrator must intervene
+    (D10)."""
     forcing: tuple[int, int] | None = None
-    """The cluster id and member id that this disk is being given (`--force-new-cluster`, force.py)."""
+    """The new cluster ID and member ID that this disk is being converted to (`--force-new-cluster`, force.py)."""
     forcing_disk: bytes = b""
-    """Besides, the disk's new uuid, where the operator has issued the ids (anew.py); empty by hand."""
+    """The new disk UUID that goes with `forcing` if the operator issued the IDs (anew.py). Empty if standalone."""
     forced_from: int = 0
-    """The cluster that this one was made of so; 0: of none."""
+    """ID of the cluster from which this one was created by such a conversion. 0 if there is none."""
     origin: str = ""
-    """What the first member of an operated cluster was made of, in the operator's words; empty: of nothing."""
+    """The operator's description of the data source for a managed cluster's first member. Empty if it started empty."""
     retired: bool = False
-    """The operator has ordered the wipe of ring and disk; it may have been interrupted (M10)."""
+    """Whether the operator has ordered a wipe of the log buffer and the disk. The wipe may be incomplete (M10)."""
 
     @property
     def issued(self) -> bool:
         return self.member_id != 0
 
     def issue(self, wanted: Identity) -> Identity:
-        """This identity with the ids of ``wanted``: idempotent for the same content, refused for any other (M1)."""
+        """Returns this identity with the IDs of ``wanted`` (M1).
+
+        A repeat with the same content is idempotent. Raises :class:`IdentityError` for any other content.
+        """
         if wanted.disk_uuid != self.disk_uuid:
             raise IdentityError(f"this disk is {self.disk_uuid.hex()}, not {wanted.disk_uuid.hex()}")
         if not wanted.cluster_id or not wanted.member_id:
@@ -177,7 +186,7 @@ class Identity:
 
     @classmethod
     def decode(cls, data: bytes) -> Identity:
-        """Parse what ``encode`` gave. Raises :class:`IdentityError` for anything else."""
+        """Parses the output of ``encode``. Raises :class:`IdentityError` for any other input."""
         head = _HEAD.match(data)
         if head is None:
             raise IdentityError("the identity file has no valid first line")
@@ -223,7 +232,7 @@ class Identity:
 
 
 def _release(body: bytes) -> str:
-    """The release that wrote the file, where it says so in a way that this one understands."""
+    """Returns the release that wrote the file, or an empty string if the file does not name it in a known way."""
     try:
         return str(json.loads(body)["release"])
     except (ValueError, KeyError, TypeError, RecursionError):
@@ -238,12 +247,12 @@ def _pair(ids: list[str]) -> tuple[int, int] | None:
 
 
 def save(folder: Path, identity: Identity) -> None:
-    """Replace the identity file atomically and durably."""
+    """Replaces the identity file atomically and durably."""
     replace_file(Files(), folder / FILE_NAME, identity.encode())
 
 
 def _not_ours(folder: Path, names: list[str]) -> IdentityError:
-    """What is to be said of a folder that holds these, and no identity."""
+    """Returns the error for a directory that contains `names` but no identity file."""
     if RESTORING in names:
         return ForeignFolder(
             f"a restore to {folder} was cut off or has failed: run `raftkv snapshot restore` again, or empty the folder"
@@ -270,12 +279,13 @@ def holds_member(folder: Path) -> bool:
 
 
 def load_or_format(folder: Path, number: int, name: str, ignored: Collection[str] = ()) -> Identity:
-    """The identity in the folder; an empty folder is formatted with a random disk uuid first.
+    """Loads the identity in `folder`. An empty directory is first initialized with a random disk UUID.
 
     Entries named in `ignored` do not count as content.
 
-    Raises :class:`IdentityError` for a damaged file, or for a folder that has content but no identity (its content
-    belongs to somebody, and an identity is never guessed); :class:`ForeignFolder` where that is no member of RaftKV.
+    Raises :class:`IdentityError` if the file is damaged, or if the directory has content but no identity, because an
+    identity is never guessed for existing data. The error is a :class:`ForeignFolder` if the content is not a RaftKV
+    member's.
     """
     path = folder / FILE_NAME
     try:

@@ -1,4 +1,4 @@
-"""Keeps the feature level noted in the data folder (L6). A worker writes it, since the turn waits for no disk."""
+"""Records the feature level in the data directory (L6). A worker writes it, so the event loop never waits for disk."""
 
 from __future__ import annotations
 
@@ -14,26 +14,30 @@ from raftkv_node.server.process.workers import Workers
 
 
 class LevelNote:
-    """For the turn. No file is written in a format that belongs to a level above `level`, but for the log, whose own
-    configuration tells it."""
+    """Keeps the feature level file up to date. Runs on the event loop thread.
+
+    No file may be written in the format of a level above `level`. The log is the exception, because its own
+    configuration records the level.
+    """
 
     def __init__(self, data_dir: Path, workers: Workers, logger: Logger) -> None:
-        """Raises what `noted_level` raises."""
+        """Reads the recorded level. Propagates the exceptions of `noted_level`."""
         self._data_dir = data_dir
         self._workers = workers
         self._logger = logger
         self.level = noted_level(data_dir)
-        """What is noted, durably."""
+        """The level that is durably recorded."""
         self._wanted = self.level
         self._under_way = self._told = False
 
     def raised(self, level: int) -> None:
-        """The cluster has come to this level, or was there when the member started."""
+        """Schedules recording `level`, which the cluster has just reached or already had when the member started."""
         self._wanted = max(self._wanted, level)
         self.write()
 
     def write(self) -> None:
-        """Have a worker note what is not noted yet; to be called again with each tick, which tries again."""
+        """Submits a worker job if the recorded level is out of date. Must be called on every tick, to retry
+        failures."""
         if self._under_way or self._wanted == self.level:
             return
         try:
@@ -43,7 +47,7 @@ class LevelNote:
             self._tell("the workers have too much to do")
 
     def _write(self, level: int) -> None:
-        """On a worker."""
+        """Writes the level to disk. Runs on a worker thread."""
         failure = ""
         try:
             note_level(Files(), self._data_dir, level)
@@ -52,7 +56,7 @@ class LevelNote:
         self._workers.done.append(partial(self._written, level, failure))
 
     def _written(self, level: int, failure: str) -> None:
-        """In the turn again."""
+        """Handles the result of a write. Runs on the event loop thread."""
         self._under_way = False
         if failure:
             self._tell(failure)
@@ -61,7 +65,7 @@ class LevelNote:
         self.write()
 
     def _tell(self, why: str) -> None:
-        """Once, until it has worked: it is tried several times a second."""
+        """Logs a failure only once until a write succeeds, because the write is retried several times per second."""
         if not self._told:
             self._told = True
             self._logger.warn("the feature level cannot be noted yet", reached=self._wanted, reason=why)

@@ -14,13 +14,13 @@ from raftkv_node.config import Address, NodeConfig
 from raftkv_node.server.process.certificates import Certificates
 
 ABSENT: Final = frozenset({errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL})
-"""This machine has no such address, or no addresses of its family."""
+"""Error codes that mean that this host does not have the address, or has no addresses of its family."""
 PROBE_PATHS: Final = ("/health", "/livez", "/readyz")
 """The paths of the metrics port that never require a client certificate."""
 
 
 class Listen(Protocol):
-    """One of the engine's ways to listen."""
+    """One of the engine's listen methods."""
 
     def __call__(self, host: str, port: int | None, tls: _engine.TlsConfig | None = None) -> int: ...
 
@@ -99,7 +99,10 @@ def _remove_stale_socket(path: str) -> None:
 
 
 def tls_for(url: Address, mode: str, certificates: _engine.TlsConfig | None) -> _engine.TlsConfig | None:
-    """How a URL is listened on, or connected to, in a mode of ``--client-tls`` or ``--peer-tls``; None: without TLS."""
+    """Returns the TLS configuration for listening on or connecting to `url`, or None for plaintext.
+
+    `mode` is the value of ``--client-tls`` or ``--peer-tls``.
+    """
     if mode == "url":
         return certificates if url.tls else None
     return certificates.or_plain() if mode == "both" and certificates is not None else certificates
@@ -108,11 +111,11 @@ def tls_for(url: Address, mode: str, certificates: _engine.TlsConfig | None) -> 
 def listen_everywhere(
     url: Address, listen: Listen, tls: _engine.TlsConfig | None, bound: set[tuple[str, int, bool]]
 ) -> None:
-    """Listen on all addresses of a URL but those in ``bound``, which other URLs of the same service have brought.
+    """Listens on all addresses of a URL, except those in ``bound``, which the service's other URLs already cover.
 
     Raises:
-        OSError: when the name is unknown, the machine has none of its addresses, or the port is taken on one of them:
-            a client that tries that one first would meet somebody else.
+        OSError: if the name is unknown, the host has none of its addresses, or the port is in use on any of them.
+            A client that tried that address first would reach another process.
     """
     found = socket.getaddrinfo(url.host.encode(), url.port, type=socket.SOCK_STREAM)
     port, listening, absent = url.port, False, None

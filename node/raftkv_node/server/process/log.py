@@ -1,6 +1,6 @@
-"""Log lines: one event, one line, as text or as JSON. Nothing on the way of a request is logged.
+"""The process logger, which writes one line per event as text or JSON. Nothing is logged on the request path.
 
-Where lines go nobody is held up by them: `output` sees to that.
+A slow destination never blocks the caller (see `output`).
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ class Logger:
 
     @property
     def dropped_lines(self) -> int:
-        """Lines that nobody could read in time."""
+        """Number of lines that were dropped because their destination did not accept them in time."""
         return sum(output.dropped_lines for output in self._outputs)
 
     def debug(self, event: str, **fields: Any) -> None:
@@ -61,8 +61,8 @@ class Logger:
             return
         line = self._line(level, event, fields) + "\n"
         for stream in self._streams:
-            # nobody reads the log any more (a closed pipe, a full disk), or a signal's handler writes in the middle of
-            # a line ("reentrant call"): that must not stop the node
+            # A failed write must not stop the node. The cause can be a closed pipe, a full disk, or a signal handler
+            # that logs in the middle of another line ("reentrant call").
             with contextlib.suppress(OSError, RuntimeError):
                 stream.write(line)
                 stream.flush()
@@ -82,5 +82,5 @@ def _word(value: Any) -> str:
 
 
 def member(identifier: int) -> str:
-    """A member's or cluster's id as etcd writes it."""
+    """Formats a member ID or a cluster ID in hexadecimal, as etcd does."""
     return f"{identifier:x}"

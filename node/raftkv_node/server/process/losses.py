@@ -1,8 +1,8 @@
-"""A member that has lost what it promised: noted for good, and told with the way out.
+"""Handles a member that has lost acknowledged data: records the loss permanently, and explains how to recover.
 
-Under the operator a lost member is replaced, and its refusal says no more than the log does. Whoever runs members by
-hand may have nobody to replace it from: then the refusal says what is lost, and names `--force-new-cluster` (force.py),
-which goes on with what the disk holds.
+The operator replaces a lost member, so under the operator the startup error adds no remedy to the log's own. A
+standalone member may have no peer to be rebuilt from. Its error therefore says what is lost, and names
+`--force-new-cluster` (force.py), which continues with the data on disk.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from raftkv_node.store.recovery import committed
 
 
 def check(config: NodeConfig, identity: Identity) -> None:
-    """Refused (*proven lost*): this member has noted a loss at an earlier start, whatever has changed since."""
+    """Raises `Refused` (*proven lost*) if an earlier run recorded a loss, regardless of what has changed since."""
     reason = noted_loss(config.data_dir, identity.member_id) if identity.issued else None
     if reason is not None:
         finding = f"the log of this member is proven lost, and stays so ({reason})"
@@ -29,18 +29,20 @@ def check(config: NodeConfig, identity: Identity) -> None:
 
 
 def note(config: NodeConfig, identity: Identity, reason: str) -> None:
-    """Before the process ends. OSError: it is not noted.
+    """Records a proven loss before the process exits. Raises OSError if it cannot be recorded.
 
-    Without a manifest there is nothing to note: a folder that holds an identity alone tells the loss at each start, and
-    with one more file earlier versions would call it corrupt.
+    Nothing is recorded if there is no manifest. A directory with only an identity file reveals the loss at every start,
+    and earlier versions would report it as corrupt if it had one more file.
     """
     if (config.data_dir / MANIFEST_FILE).exists() and noted_loss(config.data_dir, identity.member_id) is None:
         note_loss(Files(), config.data_dir, identity.member_id, reason)
 
 
 def keep_log_buffer(config: NodeConfig) -> None:
-    """The disk is damaged: what lies in this member's log buffer is kept, though it was drained. Either file on the
-    disk may tell whose it is."""
+    """Marks this member's log buffer to be kept, even if it was drained, because the disk is damaged.
+
+    Either the identity file or the manifest can identify the buffer's owner.
+    """
     if config.adr_path is None:
         return
     owners = set()
@@ -57,8 +59,10 @@ def keep_log_buffer(config: NodeConfig) -> None:
 
 
 def explained(config: NodeConfig, identity: Identity, refused: Refused) -> Refused:
-    """The refusal with what is lost and what can be done; the operator is told how far the disk is, in case it is all
-    that is left."""
+    """Returns `refused` with added information about what is lost and how to recover.
+
+    For an operator-managed member it adds the disk's applied index and term, in case this disk is the only one left.
+    """
     if not refused.disk_is_left and refused.kind != Refusal.MISMATCH:
         return refused
     held = committed(config.data_dir / install.BACKEND)

@@ -1,8 +1,9 @@
-"""Numbers that the turn counts, and their form for Prometheus.
+"""The counters that the event loop maintains, and their export to Prometheus.
 
-The turn only adds to plain integers and floats, once per batch: no lock, no label lookup, no object per observation.
-:class:`Collector` turns them into metric families when somebody scrapes, on another thread. etcd's names are kept where
-the meaning is etcd's, so that existing dashboards work; ours stand beside them with buckets from microseconds.
+The event loop only adds to plain integers and floats, once per batch. It needs no lock, no label lookup and no object
+per observation. At scrape time, :class:`Collector` converts the values into metric families on another thread. Metrics
+that mean the same as in etcd keep etcd's names, so that existing dashboards work. RaftKV's own metrics have buckets
+that start at microseconds.
 """
 
 from __future__ import annotations
@@ -18,7 +19,7 @@ from raftkv_node.api.methods import BY_NUMBER
 
 _PROCESS = ProcessCollector(registry=None)
 STAGES = ("queue", "append", "replicate", "quorum", "apply", "reply")
-"""The way of a write; docs/reference/metrics.md says where each stage begins and ends."""
+"""The stages of a write. docs/reference/metrics.md defines where each stage begins and ends."""
 
 COMMIT_BUCKETS = (
     5e-6, 10e-6, 20e-6, 50e-6, 100e-6, 200e-6, 500e-6,
@@ -32,10 +33,10 @@ BATCH_BUCKETS = tuple(float(2**power) for power in range(13))
 
 
 class Histogram:
-    """Counts per bucket; adding costs a bisection and two additions, whatever the weight.
+    """A histogram with fixed buckets. An observation costs a binary search and two additions, whatever its weight.
 
-    The bisection is spelled out: compiled, this loop is faster than a call of `bisect_left`, which has to be handed
-    objects.
+    The binary search is written out, because the compiled loop is faster than `bisect_left`, which needs boxed
+    arguments.
     """
 
     __slots__ = ("bounds", "counts", "total")
@@ -63,7 +64,7 @@ class Histogram:
         return sum(self.counts)
 
     def buckets(self) -> list[tuple[str, float]]:
-        """Cumulative counts with their upper bounds, as the exposition format has them."""
+        """Returns (upper bound, cumulative count) pairs, as the Prometheus exposition format requires."""
         cumulative = 0
         result: list[tuple[str, float]] = []
         for bound, count in zip((*(repr(float(bound)) for bound in self.bounds), "+Inf"), self.counts, strict=True):
@@ -73,7 +74,7 @@ class Histogram:
 
 
 class MethodCounters:
-    """grpc_server_* of one method; handled by status code."""
+    """The grpc_server_* counters of one method. `handled` is keyed by status code."""
 
     __slots__ = ("handled", "received", "sent", "started")
 
@@ -88,7 +89,7 @@ SNAPSHOT_BUCKETS = tuple(0.1 * 2**power for power in range(10))
 
 
 class SnapshotMetrics:
-    """Snapshots sent and received, by member."""
+    """Metrics for sent and received snapshots. The dictionaries are keyed by member ID."""
 
     def __init__(self) -> None:
         self.sending: dict[int, int] = {}
@@ -101,29 +102,29 @@ class SnapshotMetrics:
         self.receive_failures: dict[int, int] = {}
         self.receive_seconds: dict[int, Histogram] = {}
         self.install_seconds = Histogram(SNAPSHOT_BUCKETS)
-        """From the first piece to the new state."""
+        """Time from the first chunk of a snapshot until it is installed."""
         self.sync_seconds = Histogram(SNAPSHOT_BUCKETS)
         self.sent_bytes = 0
         self.received_bytes = 0
 
     def count(self, counts: dict[int, int], peer: int) -> None:
-        """One more for a member."""
+        """Increments the counter of `peer` in `counts`."""
         counts[peer] = counts.get(peer, 0) + 1
 
     def took(self, durations: dict[int, Histogram], peer: int, seconds: float) -> None:
-        """A transfer from or to a member took so long."""
+        """Records the duration of a transfer to or from `peer`."""
         if peer not in durations:
             durations[peer] = Histogram(SNAPSHOT_BUCKETS)
         durations[peer].add(seconds)
 
 
 class Metrics:
-    """Everything the turn counts."""
+    """All counters and histograms that the node updates while it runs."""
 
     def __init__(self) -> None:
         self.stages = {stage: Histogram(COMMIT_BUCKETS) for stage in STAGES}
         self.commit = Histogram(COMMIT_BUCKETS)
-        """From receipt to commit, of this member's own clients' writes."""
+        """Time from receipt to commit, for the writes of this member's own clients."""
         self.append = Histogram(APPEND_BUCKETS)
         self.turn = Histogram(TURN_BUCKETS)
         self.batch_requests = Histogram(BATCH_BUCKETS)
@@ -144,9 +145,9 @@ class Metrics:
         self.health_failures = 0
         self.huge_page_bytes = 0
         self.collapse_seconds = 0.0
-        """Of a thread beside the turn, to make them."""
+        """Time that a background thread has spent on collapsing memory into huge pages."""
         self.certificates: dict[tuple[str, str], int] = {}
-        """Port and kind to the Unix time at which it expires."""
+        """Expiry of each certificate as Unix time, by (port, kind)."""
         self.snapshots = SnapshotMetrics()
 
     def method(self, method_id: int) -> MethodCounters:
@@ -156,22 +157,22 @@ class Metrics:
         return counters
 
     def handled(self, method_id: int, code: int, number: int = 1) -> None:
-        """Counts calls that were answered with a status."""
+        """Counts `number` calls that completed with the status `code`."""
         handled = self.method(method_id).handled
         handled[code] = handled.get(code, 0) + number
 
 
 Labelled = dict[str, tuple[tuple[str, ...], Mapping[tuple[str, ...], float]]]
-"""Family name to label names, and values by label values."""
+"""Maps a metric family's name to its label names and to its values, which are keyed by label values."""
 
 
 @dataclass
 class Gauges:
-    """What the node says of itself at the moment of a scrape; names are metric names."""
+    """The values that are read from the node's state at scrape time, keyed by metric name."""
 
     values: dict[str, float] = field(default_factory=dict)
     counters: dict[str, float] = field(default_factory=dict)
-    """Totals, named without ``_total``."""
+    """Counter values. Their names omit the ``_total`` suffix."""
     labelled: Labelled = field(default_factory=dict)
     labelled_counters: Labelled = field(default_factory=dict)
     histograms: dict[str, Histogram] = field(default_factory=dict)
@@ -185,7 +186,7 @@ GRPC_CODES = (
 
 
 class Collector(PrometheusCollector):
-    """Metric families of a node."""
+    """The Prometheus collector that produces a node's metric families."""
 
     def __init__(self, metrics: Metrics, gauges: Callable[[], Gauges]) -> None:
         self._metrics = metrics
@@ -270,7 +271,11 @@ class Collector(PrometheusCollector):
         yield disconnections
 
     def _snapshots(self) -> Iterator[Metric]:
-        """etcd's names, to the letter: some of its counters have no ``_total``, which only a gauge can leave out."""
+        """Yields the snapshot metrics under etcd's exact names.
+
+        Some of etcd's counters lack the ``_total`` suffix. They are exported as gauges, because only a gauge can omit
+        it.
+        """
         snapshots = self._metrics.snapshots
         for label, kind, inflight, succeeded, failed, seconds in (
             ("To", "send", snapshots.sending, snapshots.sent, snapshots.send_failures, snapshots.send_seconds),

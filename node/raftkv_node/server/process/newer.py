@@ -1,7 +1,8 @@
-"""What a newer release has left in log and store: found before anything is changed.
+"""Detects data from a newer release in the log and the store, before anything on disk is changed.
 
-Of itself each file tells it when it is read, and `feature-level` before all others (L6). But the store is opened behind
-the log, whose opening changes the disk; and what the configuration says is the server's to know.
+Each file's format is checked when the file is read, and the `feature-level` file is read first (L6). That is not
+enough, for two reasons. The store is opened after the log, and opening the log changes the disk. Also, only the server
+can interpret the settings in the configuration.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ _WHAT = "the cluster's configuration"
 
 
 def check_store(data_dir: Path) -> None:
-    """Newer: the backend, or a snapshot that is to take its place, is of a later format or feature level."""
+    """Raises `Newer` if the backend, or a snapshot that will replace it, has a later format or feature level."""
     for name in (install.BACKEND, install.WHOLE):
         held = committed(data_dir / name)
         if held is not None and held.configuration:
@@ -30,7 +31,10 @@ def check_store(data_dir: Path) -> None:
 
 
 def check_configuration(encoded: bytes) -> None:
-    """Newer: its cluster has come to a feature level that this release cannot do. Refused (*corrupt*): it is none."""
+    """Checks that this release can use an encoded configuration.
+
+    Raises `Newer` if its format or feature level is not supported, and `Refused` (*corrupt*) if it cannot be decoded.
+    """
     try:
         settings = admin_pb2.Settings.FromString(Configuration.decode(encoded).settings)
     except ConfigurationTooNew as error:

@@ -1,10 +1,10 @@
-"""Standard output and standard error that never hold up who writes to them.
+"""Non-blocking standard output and standard error.
 
-A pipe that nobody reads (a stalled log reader, a paused container runtime) is full after some 64 KiB, a terminal can be
-stopped, and a file may wait for its disk: the next write then waits as long as it takes. The thread that takes turns
-must not: the member would neither vote nor answer. So a thread for each descriptor writes, and whoever has something
-to say, be it the log, a warning or a traceback, only hands it over. Of what waits for too long the newest is kept; how
-many lines were dropped is told in their place, once writing goes on.
+A write can block indefinitely. An unread pipe (a stalled log reader, a paused container runtime) fills after about 64
+KiB, a terminal can be stopped, and a file can wait for its disk. The event loop thread must never block, because the
+member would neither vote nor respond. Each descriptor therefore has a writer thread, and log lines, warnings and
+tracebacks are only queued for it. If the queue overflows, the oldest data is dropped. The number of dropped lines is
+reported in their place when writing resumes.
 """
 
 from __future__ import annotations
@@ -27,9 +27,9 @@ if TYPE_CHECKING:
     from _typeshed import ReadableBuffer
 
 MAX_WAITING_BYTES = 1 << 20
-"""So much waits for a reader at most, and the write that passes it."""
+"""Maximum amount of queued output. A single write that is larger is still kept."""
 SETTLE_SECONDS = 1.0
-"""For so long the end of the process waits until everything is out."""
+"""Maximum time that the process waits at exit for queued output to be written."""
 _LOG_FILES: list[Output] = []
 """Outputs besides the standard streams that `settle` waits for."""
 
@@ -39,24 +39,24 @@ def _told(lines: int) -> str:
 
 
 class Output(io.RawIOBase):
-    """Writes to a descriptor, which stays open, on a thread of its own. For any thread, and for signal handlers."""
+    """Writes to a descriptor from a dedicated thread, and never closes it. Safe for any thread and signal handlers."""
 
     def __init__(self, descriptor: int, limit_bytes: int = MAX_WAITING_BYTES) -> None:
         self._descriptor = descriptor
         self._limit_bytes = limit_bytes
-        # A signal's handler may write while the thread that it interrupts does.
+        # The lock is reentrant because a signal handler may write while the interrupted thread is writing.
         self._changed = threading.Condition(threading.RLock())
         self._waiting: deque[bytes] = deque()
         self._waiting_bytes = 0
         self._writing = False
         self._untold = 0
         self.dropped_lines = 0
-        """Lines that nobody will read."""
+        """Total number of lines that were dropped."""
         self.told: Callable[[int], str] = _told
-        """The line that says how many were dropped."""
+        """Formats the line that reports the number of dropped lines."""
         daemon("output", self._run).start()
 
-    # What a text stream asks of what is beneath it.
+    # The methods that a text stream requires of its underlying buffer.
 
     def writable(self) -> bool:
         return True
@@ -68,7 +68,7 @@ class Output(io.RawIOBase):
         return os.isatty(self._descriptor)
 
     def write(self, data: ReadableBuffer, /) -> int:
-        """Hands over all of it; never waits."""
+        """Queues all of `data` and returns its length. Never blocks."""
         given = bytes(data)
         with self._changed:
             self._waiting.append(given)
@@ -81,7 +81,7 @@ class Output(io.RawIOBase):
         return len(given)
 
     def settle(self, seconds: float = SETTLE_SECONDS) -> bool:
-        """Waits until everything is written, for so long at most; whether it is."""
+        """Waits up to `seconds` for the queue to be written. Returns True if everything was written."""
         deadline = monotonic() + seconds
         with self._changed:
             while self._waiting or self._writing:
@@ -89,7 +89,7 @@ class Output(io.RawIOBase):
                     return False
         return True
 
-    # The thread.
+    # The writer thread.
 
     def _run(self) -> None:
         while True:
@@ -107,7 +107,7 @@ class Output(io.RawIOBase):
                     self._write_all(f"{self.told(untold)}\n".encode(errors="backslashreplace"))
                     untold = 0
                 self._write_all(data)
-            except OSError:  # a closed pipe, a full disk: no reason to end the node, and the next line may get out
+            except OSError:  # A closed pipe or a full disk must not stop the node, and the next write may succeed.
                 with self._changed:
                     self._untold += untold
                     self._drop(data)
@@ -122,7 +122,7 @@ class Output(io.RawIOBase):
         while view:
             try:
                 view = view[os.write(self._descriptor, view) :]
-            except BlockingIOError:  # whoever shares the pipe has made it so that writes do not wait
+            except BlockingIOError:  # another process that shares the pipe has made it non-blocking
                 poll = select.poll()
                 poll.register(self._descriptor, select.POLLOUT)
                 poll.poll()
@@ -130,7 +130,7 @@ class Output(io.RawIOBase):
 
 @contextlib.contextmanager
 def outputs() -> Iterator[None]:
-    """Whatever Python writes to standard output and standard error goes this way until the end, which waits for it."""
+    """Routes `sys.stdout` and `sys.stderr` through writer threads, and waits for queued output on exit."""
     kept = sys.stdout, sys.stderr
     sys.stdout, sys.stderr = _beside(sys.stdout), _beside(sys.stderr)
     try:
@@ -143,7 +143,7 @@ def outputs() -> Iterator[None]:
 def _beside(stream: TextIO) -> TextIO:
     try:
         descriptor = stream.fileno()
-    except (AttributeError, OSError, ValueError):  # closed when the process was started, or no file at all
+    except (AttributeError, OSError, ValueError):  # the stream was closed at startup, or is not a file
         return stream
     return io.TextIOWrapper(
         Output(descriptor), encoding=stream.encoding, errors="backslashreplace", line_buffering=True
@@ -151,7 +151,7 @@ def _beside(stream: TextIO) -> TextIO:
 
 
 def settle() -> None:
-    """Waits until all that was said is out, `SETTLE_SECONDS` at most."""
+    """Waits up to `SETTLE_SECONDS` for all queued output to be written."""
     deadline = monotonic() + SETTLE_SECONDS
     for stream in (sys.stdout, sys.stderr):
         beneath = getattr(stream, "buffer", None)
@@ -163,18 +163,19 @@ def settle() -> None:
 
 
 def settle_at_exit(output: Output) -> None:
-    """Make `settle` also wait for this output."""
+    """Makes `settle` also wait for `output`."""
     _LOG_FILES.append(output)
 
 
 def descriptor_that_fails(stream: TextIO) -> int:
-    """For who writes by itself, as `faulthandler` does from a signal: where the stream is a pipe or a terminal, another
-    descriptor of it, whose writes fail when they would have to wait.
+    """Returns a descriptor for code that writes directly, as `faulthandler` does from a signal handler.
+
+    If `stream` is a pipe or a terminal, the result is a separate descriptor whose writes fail instead of blocking.
     """
     descriptor = stream.fileno()
     mode = os.fstat(descriptor).st_mode
     if stat.S_ISFIFO(mode) or stat.S_ISCHR(mode):
-        with contextlib.suppress(OSError):  # not Linux, or another user's
+        with contextlib.suppress(OSError):  # not on Linux, or the file belongs to another user
             flags = os.O_WRONLY | os.O_NONBLOCK | os.O_NOCTTY
             return os.open(f"/proc/self/fd/{descriptor}", flags)
     return descriptor

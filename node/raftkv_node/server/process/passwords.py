@@ -1,7 +1,7 @@
-"""Passwords as bcrypt hashes, which etcd has too: users can move between the two with what they know.
+"""Hashes passwords with bcrypt as etcd does, so that users keep their passwords when they move between the two.
 
-To hash takes long on purpose, and is nothing for the turn (`Workers.submit_long`). The library is loaded by the first
-who needs it: most clusters have no users.
+Hashing is deliberately slow, and must not run on the event loop thread (see `Workers.submit_long`). The library is
+imported on first use, because most clusters have no users.
 """
 
 from __future__ import annotations
@@ -9,13 +9,13 @@ from __future__ import annotations
 from raftkv_node.store.errors import UNKNOWN, EtcdError
 
 MAX_PASSWORD_BYTES = 72
-"""bcrypt takes no more."""
+"""Maximum password length that bcrypt accepts."""
 PASSWORD_TOO_LONG = EtcdError(UNKNOWN, "bcrypt: password length exceeds 72 bytes")
-"""To the letter as etcd passes it on."""
+"""The error for an overlong password, with the exact text that etcd returns."""
 
 
 def is_password(password: str, hashed: bytes) -> bool:
-    """Whether a hash is that of the password. Takes as long as to make it."""
+    """Returns True if `hashed` is the hash of `password`. Takes as long as hashing the password."""
     import bcrypt
 
     given = password.encode()
@@ -23,7 +23,7 @@ def is_password(password: str, hashed: bytes) -> bool:
 
 
 def hash_password(password: str, cost: int) -> str:
-    """A hash with a salt of its own. `cost`: each more doubles the time."""
+    """Returns a bcrypt hash with a new salt. Each increment of `cost` doubles the time."""
     import bcrypt
 
     hashed: bytes = bcrypt.hashpw(password.encode(), bcrypt.gensalt(cost, b"2a"))

@@ -1,9 +1,9 @@
-"""Tokens that say themselves whose they are: JSON Web Tokens with etcd's claims, signed with a key that members share.
+"""Signed auth tokens: JSON Web Tokens with etcd's claims, signed with a key that all members share.
 
-So a token is good at every member, and at one that was started again. It names the revision of users and roles at which
-its user has logged in: once that has changed, it is good for keys no more, as with etcd, and clients log in again.
+A token is therefore valid on every member, also after a restart. It carries the auth revision at which its user logged
+in. As in etcd, it no longer grants access to keys once that revision has changed, and the client logs in again.
 
-A token that was found good is remembered until it expires: to check a signature takes as long as a read.
+A verified token is cached until it expires, because checking a signature takes as long as a read.
 """
 
 from __future__ import annotations
@@ -37,11 +37,11 @@ _OPTIONS: Final[Any] = {
     "verify_signature": True,
     **dict.fromkeys(("verify_aud", "verify_iss", "verify_iat", "verify_sub", "verify_jti"), False),
 }
-"""As etcd's library: only the times from when and until when a token is good count."""
+"""JWT validation options. As in etcd's library, the only claims checked are the not-before and expiry times."""
 
 
 class SignedTokens:
-    """See the module's text. ``ValueError`` with a sentence where the keys cannot be used."""
+    """Signs and verifies auth tokens. The constructor raises ``ValueError`` if the keys cannot be used."""
 
     def __init__(self, wanted: AuthToken, *, wall: Callable[[], float] = time) -> None:
         self._method = wanted.method
@@ -49,23 +49,23 @@ class SignedTokens:
         self._wall = wall
         self._private, self._public = _keys(wanted)
         self.weakness = jwt.get_algorithm_by_name(wanted.method).check_key_length(self._public) or ""
-        """What is to be said of a key that is too short."""
+        """A warning about a key that is too short. Empty if the key is long enough."""
         warnings.filterwarnings("ignore", category=jwt.InsecureKeyLengthWarning)
         self._known: dict[bytes, tuple[bytes, float]] = {}
-        """What proves whose a token is, and until when."""
+        """Cache of verified tokens. Each maps to its proof of identity and its expiry time."""
 
     @property
     def signs(self) -> bool:
-        """Whether there is a key to make tokens with; else somebody else does."""
+        """Whether this member has a signing key. Without one, it only verifies tokens that are issued elsewhere."""
         return self._private is not None
 
     def sign(self, user: str, revision: int) -> str:
-        """A new token."""
+        """Returns a new token for `user` at the auth revision `revision`."""
         claims = {"username": user, "revision": revision, "exp": int(self._wall() + self._seconds)}
         return str(jwt.encode(claims, self._private, algorithm=self._method))
 
     def proof_of(self, token: bytes, now: float | None = None) -> bytes:
-        """Whose a token is, as `store.sessions` takes it; of one that is not good only its hash."""
+        """Returns a token's proof of identity in the format of `store.sessions`, or only its hash if it is invalid."""
         now = monotonic() if now is None else now
         known = self._known.get(token)
         if known is not None and known[1] > now:
@@ -85,7 +85,7 @@ class SignedTokens:
         try:
             claims: dict[str, Any] = jwt.decode(token, self._public, algorithms=[self._method], options=_OPTIONS)
         except (jwt.PyJWTError, ValueError, TypeError, OverflowError, RecursionError):
-            return None  # anybody may send anything
+            return None  # the token is untrusted input
         user: Any = claims.get("username")
         revision: Any = claims.get("revision")
         if not isinstance(user, str) or not user or not _is_count(revision):
@@ -99,7 +99,7 @@ def _is_count(value: Any) -> bool:
 
 
 def _keys(wanted: AuthToken) -> tuple[Any, Any]:
-    """What to sign with, if there is something, and what to check with."""
+    """Loads and returns the signing key, which may be None, and the verification key."""
     secret = _read(wanted.private_key)
     if wanted.method.startswith("HS"):
         if not secret:
@@ -150,7 +150,7 @@ def _public_key(path: Path | None, text: bytes) -> Any:
 
 
 def _of_kind(wanted: AuthToken, path: Path | None, found: Any) -> Any:
-    """The key, if the method can use it."""
+    """Returns the key `found` if it suits the signing method. Raises ValueError otherwise."""
     name, kinds = _KEYS[wanted.method[:2]]
     curve = _CURVES.get(wanted.method)
     if not isinstance(found, kinds):

@@ -1,8 +1,8 @@
-"""What a restore that did not come to its end leaves in a data folder (`backup/restore.py`).
+"""Cleans up after an unfinished restore in a data directory (`backup/restore.py`).
 
-An operator lets a node format its disk first, and then has a cluster restored to that very disk (M1). Meanwhile the
-identity of the waiting node lies in `restoring/`. So the disk can wait again, under the uuid that it has shown, when
-the restore fails or is not wished any more.
+The operator first lets a node format its disk, and then restores a cluster onto that same disk (M1). During the
+restore, the waiting node's identity file is kept in `restoring/`. If the restore fails or is no longer requested, the
+node can thus wait again with the disk UUID that it has already reported.
 """
 
 from __future__ import annotations
@@ -21,20 +21,23 @@ HARMLESS: Final = "lost+found"
 
 
 def clear(folder: Path) -> None:
-    """What a restore has made of a folder goes, all but the sign that there was one, and what the disk was before."""
+    """Deletes the files that a restore has created. Keeps the `restoring` directory and the saved identity file."""
     for path in [*folder.iterdir(), *(folder / RESTORING).iterdir()]:
         if path.name not in (RESTORING, HARMLESS) and path != folder / RESTORING / FILE_NAME:
             shutil.rmtree(path) if path.is_dir() else path.unlink()
 
 
 def set_aside(folder: Path) -> None:
-    """From here on the disk is none that waits."""
+    """Moves the identity file into `restoring`, so that the directory no longer belongs to a waiting node."""
     if (folder / FILE_NAME).exists():
         Files().rename(folder / FILE_NAME, folder / RESTORING / FILE_NAME)
 
 
 def put_back(folder: Path) -> None:
-    """The disk waits again, if it did before the restore; else the sign stays, and no member starts there."""
+    """Undoes a restore, and moves the saved identity file back so that the node waits again.
+
+    If no identity was saved, the `restoring` directory stays, and prevents a member from starting there.
+    """
     if (folder / RESTORING / FILE_NAME).exists():
         clear(folder)
         Files().rename(folder / RESTORING / FILE_NAME, folder / FILE_NAME)
@@ -43,7 +46,7 @@ def put_back(folder: Path) -> None:
 
 
 def give_up(folder: Path) -> None:
-    """Before a node starts: nobody goes on with the restore that has begun here. `Owned`: somebody does."""
+    """Abandons an unfinished restore before a node starts. Raises `Owned` if another process is still running it."""
     work = folder / RESTORING
     if not work.is_dir():
         return
@@ -55,5 +58,5 @@ def give_up(folder: Path) -> None:
             os.close(held)
         return
     (work / FILE_NAME).unlink(missing_ok=True)
-    with suppress(OSError):  # empty since the member is there; a name that is not ours stays
+    with suppress(OSError):  # It is empty once the member exists. If it holds an unknown file, it stays.
         work.rmdir()

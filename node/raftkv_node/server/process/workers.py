@@ -1,11 +1,12 @@
-"""A few threads for what must not hold up the turn: cold reads, old log entries, hashes, the text of /metrics.
+"""Worker threads for work that must not block the event loop: cold reads, old log entries, hashes and /metrics.
 
-Jobs are plain functions. What they find they put where the turn looks, or hand to the engine, which takes calls from
-any thread; then the turn is woken. A job's failure is kept for the turn, which decides whether the node can go on.
+Jobs are plain functions. A job queues its result for the event loop, or passes it to the engine, which accepts calls
+from any thread. The event loop is then woken. A job's exception is queued for the event loop, which decides whether the
+node can continue.
 
-Jobs that keep a processor busy for long, as hashing a password does on purpose, have a thread of their own, which gets
-half of what another thread gets. It starts with the first of them. Less would not do, since clients wait for their
-login: at a ninth it takes seconds on a busy machine, and Patroni gives its primary up after five.
+Long CPU-bound jobs, such as password hashing, run on a separate thread that starts with the first such job. That thread
+gets half the CPU share of a normal one. A lower share would not be enough, because clients wait for their login. At a
+ninth, a login takes seconds on a busy host, and Patroni demotes its primary after five.
 """
 
 from __future__ import annotations
@@ -19,23 +20,23 @@ from threading import Event, Thread
 from raftkv_node.threads import be_nice, daemon
 
 MAX_QUEUED_JOBS = 10_000
-"""Jobs that wait for a thread; one more is refused (``queue.Full``)."""
+"""Maximum number of queued jobs. Submitting another one raises ``queue.Full``."""
 MAX_QUEUED_LONG_JOBS = 100
-"""The same of long ones: some seconds of work."""
+"""Maximum number of queued long jobs, which amounts to several seconds of work."""
 
 NICE_WHEN_LONG = 3
-"""Half of another thread's time."""
+"""Nice value of the thread for long jobs. It gives the thread half the CPU share of a normal one."""
 
 Job = Callable[[], None]
 Queue = SimpleQueue[Job | None]
 
 
 class Ending(Exception):
-    """The process ends, and a job with it."""
+    """Raised in a long-running job to stop it when the process shuts down."""
 
 
 class Workers:
-    """A bounded pool."""
+    """A thread pool with bounded queues."""
 
     def __init__(self, threads: int, wake: Callable[[], None]) -> None:
         self._wake = wake
@@ -45,9 +46,9 @@ class Workers:
         self._apart: list[Thread] = []
         self._ending = Event()
         self.failures: deque[Exception] = deque()
-        """Unexpected errors of jobs."""
+        """Unexpected exceptions that jobs have raised, for the event loop to handle."""
         self.done: deque[Callable[[], None]] = deque()
-        """What jobs want to be done in the turn."""
+        """Callbacks that jobs have queued to run on the event loop thread."""
         self._threads = [daemon(f"worker-{number}", partial(self._run, self._queue)) for number in range(threads)]
         for thread in self._threads:
             thread.start()
@@ -59,7 +60,7 @@ class Workers:
         self._queue.put(job)
 
     def submit_long(self, job: Job) -> None:
-        """Queues a long job. For the turn; else as above."""
+        """Queues a long CPU-bound job. Raises ``queue.Full`` at the limit. Must be called on the event loop thread."""
         if self._long_queue.qsize() >= MAX_QUEUED_LONG_JOBS:
             raise Full
         if self._long_thread is None:
@@ -68,7 +69,7 @@ class Workers:
         self._long_queue.put(job)
 
     def run_apart(self, job: Job) -> None:
-        """Gives a job that may take minutes a thread of its own, which comes after all others. It must `rest` often."""
+        """Runs a job that may take minutes on its own low-priority thread. The job must call `rest` often."""
 
         def run() -> None:
             be_nice()
@@ -83,7 +84,7 @@ class Workers:
         self._apart[-1].start()
 
     def rest(self, seconds: float) -> None:
-        """For such a job: waits for so long, and ends the job (`Ending`) when the process ends."""
+        """Pauses a `run_apart` job for `seconds`. Raises `Ending` if the process is shutting down."""
         if self._ending.wait(seconds):
             raise Ending
 
@@ -100,7 +101,8 @@ class Workers:
             self._wake()
 
     def close(self, timeout_seconds: float = 5.0) -> None:
-        """Ends the threads after the jobs that are queued. Nobody waits any more for what takes long."""
+        """Stops the worker threads after their queued jobs, and interrupts `run_apart` jobs. Long jobs are not
+        awaited."""
         self._ending.set()
         for _ in self._threads:
             self._queue.put(None)

@@ -117,7 +117,7 @@ class AdminService(UnaryService):
         else:
             call.error(NO_TOKEN)
 
-    # -- what this node is --------------------------------------------------------------------------------------------
+    # -- node status ---------------------------------------------------------------------------------------------------
 
     def _describe(self, call: Call, request: admin_pb2.DescribeRequest, _now: float) -> None:
         host, member = self._host, self._host.member
@@ -339,7 +339,7 @@ class AdminService(UnaryService):
         number = member.tickets.grant(one, decided_at, now, done)
         answer.number = number
 
-    # -- another cluster ----------------------------------------------------------------------------------------------
+    # -- replication from another cluster ------------------------------------------------------------------------------
 
     def _follow(self, call: Call, request: admin_pb2.FollowStep, now: float) -> None:
         if self._host.member is None:
@@ -353,7 +353,7 @@ class AdminService(UnaryService):
         else:
             follow.tell_keys(self._host.member, call, request, now)
 
-    # -- the end ------------------------------------------------------------------------------------------------------
+    # -- retirement ----------------------------------------------------------------------------------------------------
 
     def _retire(self, call: Call, request: admin_pb2.RetireRequest, _now: float) -> None:
         """Retires this member if the request names it exactly (M10).

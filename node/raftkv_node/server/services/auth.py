@@ -208,7 +208,7 @@ class AuthService(MemberService):
         payload = encode_login(hash_token(token), user)
         self._answers.errors(self._member.writes.accept(commands.LOG_IN, [own_call], [payload], came))
 
-    # -- questions ----------------------------------------------------------------------------------------------------
+    # -- queries -------------------------------------------------------------------------------------------------------
 
     def _auth_status(self, call: ClientCall, _request: Message, now: float) -> None:
         def found() -> Message:

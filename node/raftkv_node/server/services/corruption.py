@@ -142,7 +142,7 @@ class CorruptionChecks:
             due = due or compacted > self._compared_at_compaction
         return due
 
-    # -- asking -------------------------------------------------------------------------------------------------------
+    # -- comparing hashes ----------------------------------------------------------------------------------------------
 
     def _begin_as_leader(self, now: float, error: EtcdError | None) -> None:
         """Starts the comparison after a linearizable read has confirmed that this leader is up to date."""
@@ -209,7 +209,7 @@ class CorruptionChecks:
             ).SerializeToString()
             member.writes.accept(commands.ALARM, [NOBODY], [request], monotonic(), member.as_root)
 
-    # -- at the start -------------------------------------------------------------------------------------------------
+    # -- check at startup ----------------------------------------------------------------------------------------------
 
     def _check_at_start(self, now: float) -> None:
         """Starts the check at startup once all other members are connected, or once the wait for them has timed out."""
@@ -235,7 +235,7 @@ class CorruptionChecks:
         self.serves = True
         self._logger.info("data are compared before clients are served", members=found.compared)
 
-    # -- answering ----------------------------------------------------------------------------------------------------
+    # -- serving hash requests -----------------------------------------------------------------------------------------
 
     def asked(self, call: Call, message: bytes, now: float) -> None:
         """Handles another member's request for this member's hash."""

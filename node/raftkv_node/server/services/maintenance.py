@@ -168,7 +168,7 @@ class MaintenanceService(MemberService):
         else:
             call.error(self._member.too_early("Alarm", commands.LEVELS[commands.ALARM]))
 
-    # -- what etcd has to do, and RaftKV has not -----------------------------------------------------------------------
+    # -- operations that etcd needs and RaftKV does not ----------------------------------------------------------------
 
     def _defragment(self, call: Call, _request: rpc_pb2.DefragmentRequest, _now: float) -> None:
         """Responds with success and does nothing, because LMDB reuses free pages first.
@@ -205,7 +205,7 @@ class MaintenanceService(MemberService):
         else:
             self.answer_when_current(call, answer, now)
 
-    # -- the lead -----------------------------------------------------------------------------------------------------
+    # -- leadership transfer -------------------------------------------------------------------------------------------
 
     def _move_leader(self, call: Call, request: rpc_pb2.MoveLeaderRequest, now: float) -> None:
         raft = self._member.raft

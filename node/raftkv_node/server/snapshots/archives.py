@@ -129,7 +129,7 @@ class ArchiveReads:
 
         self._submit(call, work)
 
-    # -- what fills the member ----------------------------------------------------------------------------------------
+    # -- usage statistics ----------------------------------------------------------------------------------------------
 
     def contents(
         self, call: Call, request: admin_pb2.ContentsRequest, store: Store, watched: list[Watched], watches: int

@@ -114,7 +114,7 @@ class SnapshotReceiver:
         """Whether a snapshot is being received or installed."""
         return self._incoming is not None or self.preparing or self.prepared is not None or self.swapping
 
-    # -- pieces -------------------------------------------------------------------------------------------------------
+    # -- chunks --------------------------------------------------------------------------------------------------------
 
     def receive(self, message: Message, now: float) -> None:
         """Validates and queues a snapshot chunk that the Raft core has accepted."""

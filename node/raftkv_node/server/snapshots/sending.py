@@ -127,7 +127,7 @@ class SnapshotSender:
         """Returns the lowest index of a snapshot being sent, or None. Its receiver will need the entries after it."""
         return min((one.source.index for one in self._running.values()), default=None)
 
-    # -- begin and end ------------------------------------------------------------------------------------------------
+    # -- starting and stopping transfers -------------------------------------------------------------------------------
 
     def wanted(self, peer: int, now: float) -> None:
         """Starts a transfer to `peer` at the Raft core's request. Reports a failure during backoff or at the limit."""
@@ -194,7 +194,7 @@ class SnapshotSender:
         for peer in list(self._running):
             self._close(peer)
 
-    # -- pieces -------------------------------------------------------------------------------------------------------
+    # -- chunks --------------------------------------------------------------------------------------------------------
 
     def _pump(self, out: Outgoing) -> None:
         """Sends as many chunks as the window allows, and reads ahead up to the maximum window size."""

@@ -214,7 +214,7 @@ class Watches:
             self.end(call_id, error)
 
     def tick(self, now: float) -> None:
-        """Runs the hub's periodic work: progress notifications, and catching up lagging watchers."""
+        """Sends the progress notifications that are due."""
         self.hub.tick(now)
 
     def listen(
