@@ -1,4 +1,4 @@
-"""The decision: a pure function from what is wished and what is seen to the one next thing to do."""
+"""The operator's decision logic: a pure function from the spec and the observed state to the next step."""
 
 from raftkv_operator.decide.actions import Action, Decision, Rest, Stall, Wait
 from raftkv_operator.decide.decide import decide

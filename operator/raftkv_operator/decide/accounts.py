@@ -1,4 +1,7 @@
-"""From the users and roles that are wished and those that are there to the next step; logging in is asked for last."""
+"""Computes the steps that reconcile a cluster's users and roles with ``spec.auth``.
+
+Authentication is enabled last.
+"""
 
 from __future__ import annotations
 
@@ -11,33 +14,39 @@ from raftkv_operator.decide.actions import Action, Wait
 from raftkv_operator.decide.picture import Picture
 
 MARK: Final = "declared-by-operator"
-"""A role without permissions that each declared user has: without it nobody could tell later whom to delete."""
+"""Marker role, without permissions, that is granted to every user declared in ``spec.auth``.
+
+It lets the operator recognize and delete its own users after they are removed from the spec.
+"""
 
 
 @dataclass(frozen=True, slots=True)
 class Accounts:
-    """What a cluster has."""
+    """The observed authentication state of a cluster: its users, its roles and whether authentication is enabled."""
 
     enabled: bool = False
     users: Mapping[str, frozenset[str]] = field(default_factory=dict)
     roles: Mapping[str, frozenset[Permission]] = field(default_factory=dict)
     wrong_passwords: tuple[str, ...] = ()
-    """Users who cannot log in with the password of their Secret."""
+    """Users that cannot log in with the password in their Secret."""
 
 
 def steps(auth: Auth, found: Accounts) -> Iterator[Step]:
-    """All that can be done now, in this order; what needs a role or a user comes when that is there."""
+    """Yields, in order, every step toward ``auth`` that is possible now.
+
+    Steps that depend on a missing role or user are yielded by a later call, after that role or user exists.
+    """
     if ROOT in found.wrong_passwords:
-        yield Step("SetPassword", ROOT)  # nothing else can be seen without
+        yield Step("SetPassword", ROOT)  # nothing else can be read without root's password
         return
     for role, wished in {MARK: frozenset[Permission](), **auth.roles}.items():
         if role not in found.roles:
             yield Step("AddRole", role)
             continue
         present = found.roles[role]
-        # First what is new: clients that work with both must not be refused in between.
+        # Grant before revoking, so that clients allowed by both the old and new permissions are never rejected.
         yield from (Step("Grant", role, permission=p) for p in sorted(wished - present))
-        # A permission is known by its keys: another access for the same ones replaces it.
+        # A permission is identified by its key range. Granting another access type on the same range replaces it.
         kept = {(one.key, one.end) for one in wished}
         yield from (Step("Revoke", role, permission=p) for p in sorted(present) if (p.key, p.end) not in kept)
     for user in auth.users:
@@ -73,24 +82,27 @@ _WORDS: Final[Mapping[StepKind, str]] = {
 
 @dataclass(frozen=True, slots=True)
 class ChangeAccounts(Action):
-    """Changes users, roles, or whether anybody has to log in."""
+    """Changes a user or a role, or enables or disables authentication."""
 
     step: Step
 
     @property
     def task(self) -> str:
-        """By what it is about: one that is refused does not keep the others waiting."""
+        """The failure-tracking key. It is specific to the step, so that one rejected step does not delay the others."""
         keys = (self.step.permission.key, self.step.permission.end) if self.step.permission else ""
         return f"{self.kind} {self.step.kind} {self.step.name} {self.step.role} {keys}".rstrip()
 
     def describe(self) -> str:
-        """One sentence."""
+        """Returns the description for logs, Events and the status."""
         return _WORDS[self.step.kind].format(self.step)
 
 
 def accounts(picture: Picture) -> Iterator[Action | Wait]:
-    """What is due, once clients are served. Logging in is asked for when nothing else is: it would lock out those who
-    are not there yet."""
+    """Yields the pending changes to users and roles, which are due only after the cluster serves clients.
+
+    Authentication is enabled only when no other step or problem remains. Enabling it earlier would lock out users that
+    have not been created yet.
+    """
     due, problem = picture.seen.accounts_due, picture.seen.accounts_problem
     if problem:
         yield Wait("Users", problem)

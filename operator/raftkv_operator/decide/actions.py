@@ -1,9 +1,14 @@
-"""The side effects that the operator knows, each a value that can describe itself.
+"""The decisions that the operator can make, as immutable values.
 
-A decision is one of: an ``Action`` (exactly one side effect), ``Wait`` (something must happen that the operator cannot
-make happen), ``Stall`` (a person must act) or ``Rest`` (all is as wished). ``describe()`` gives the words that stand in
-the log, in the Event and in ``status.currentOperation``. ``event`` names the Event that the action leaves when it
-succeeded; empty for the small steps that nobody wants to read about.
+A decision is one of:
+
+- ``Action``: perform exactly one side effect.
+- ``Wait``: wait for something that the operator cannot cause itself.
+- ``Stall``: a user must intervene.
+- ``Rest``: the cluster matches its spec.
+
+``describe()`` returns the text for the log, the Event and ``status.currentOperation``. ``event`` is the reason of the
+Event that is recorded when the action succeeds. It is empty for minor steps, which record no Event.
 """
 
 from __future__ import annotations
@@ -20,44 +25,53 @@ from raftkv_operator.observe.views import NodeIdentity, NotedConfiguration, Reti
 
 @dataclass(frozen=True, slots=True)
 class Rest:
-    """All is as wished."""
+    """The decision that the cluster matches its spec and nothing needs to be done."""
 
 
 @dataclass(frozen=True, slots=True)
 class Wait:
-    """Nothing to do until something changes; ``kind`` and ``member`` say in one word each what for, ``text`` in one
-    sentence."""
+    """The decision to do nothing until the observed state changes.
+
+    ``kind`` names the awaited event in one word, ``member`` names the member concerned, if any, and ``text`` explains
+    the wait in one sentence.
+    """
 
     kind: str
     text: str
     member: str = ""
 
     def describe(self) -> str:
-        """One sentence."""
+        """Returns the explanation of the wait."""
         return self.text
 
 
 @dataclass(frozen=True, slots=True)
 class Stall:
-    """Only a person can go on; ``reason`` is the condition's."""
+    """The decision that no progress is possible until a user intervenes.
+
+    ``reason`` becomes the reason of the ``Stalled`` condition.
+    """
 
     reason: str
     text: str
 
     def describe(self) -> str:
-        """One sentence."""
+        """Returns the explanation of the stall."""
         return self.text
 
 
 @dataclass(frozen=True, slots=True)
 class Action:
-    """One side effect."""
+    """Base class of the decisions that perform exactly one side effect."""
 
     event: ClassVar[str] = ""
     warning: ClassVar[bool] = False
     founding: ClassVar[bool] = False
-    """Whether later steps rest on what is written here: while it fails, nothing behind it is done. Any other action
-    that fails steps aside for the rest."""
+    """Whether later steps depend on this action's write.
+
+    While such an action fails, no action after it in rule order runs. Any other failing action backs off and lets the
+    following actions run.
+    """
 
     @property
     def kind(self) -> str:
@@ -66,22 +80,22 @@ class Action:
 
     @property
     def task(self) -> str:
-        """What a failure is remembered by: the same thing, tried again, has the same."""
+        """The key under which failures are tracked. Every retry of the same action has the same key."""
         return f"{self.kind} {self.subject}".rstrip()
 
     @property
     def subject(self) -> str:
-        """The member that it is about, or an empty string."""
+        """The name of the member that the action concerns, or an empty string."""
         return ""
 
     def describe(self) -> str:
-        """One sentence without the full stop."""
+        """Returns the description for logs, Events and the status: one sentence without a full stop."""
         raise NotImplementedError
 
 
 @dataclass(frozen=True, slots=True)
 class MemberAction(Action):
-    """One side effect about one member."""
+    """Base class of the actions that concern one member."""
 
     number: int
     member: str
@@ -92,7 +106,7 @@ class MemberAction(Action):
         return self.member
 
 
-# --- the latch: written by compare-and-swap on the resourceVersion that the decision was made on (M2) ---
+# --- cluster identity: written by compare-and-swap on the resourceVersion that the decision was based on (M2) ---
 
 Step = Literal[
     "IssueIdentity",
@@ -122,7 +136,7 @@ Step = Literal[
 
 @dataclass(frozen=True, slots=True)
 class WriteLatch(Action):
-    """Replaces the latch, if the custom resource is still as it was read."""
+    """Replaces the cluster identity (``status.identity``), if the custom resource has not changed since it was read."""
 
     founding: ClassVar[bool] = True
     step: Step
@@ -130,20 +144,20 @@ class WriteLatch(Action):
     words: str
     member: str = ""
     replaced: Condemned = ""
-    """The ground, where a member is given up with this step."""
+    """The reason for the replacement, if this step starts to replace a member. Otherwise empty."""
 
     @property
     def kind(self) -> str:
-        """The step's name."""
+        """The name of the step, which is reported instead of the class name."""
         return self.step
 
     @property
     def subject(self) -> str:
-        """The member's name, if the step is about one."""
+        """The name of the member that the step concerns, or an empty string."""
         return self.member
 
     def describe(self) -> str:
-        """One sentence."""
+        """Returns the description for logs, Events and the status."""
         return self.words
 
 
@@ -152,39 +166,39 @@ class WriteLatch(Action):
 
 @dataclass(frozen=True, slots=True)
 class ApplyShared(Action):
-    """Creates or puts right one of the objects that the members share."""
+    """Creates or corrects one of the Kubernetes objects that all members share, such as a Service."""
 
     key: str
 
     @property
     def task(self) -> str:
-        """By the object: one that is refused does not keep the others waiting."""
+        """The failure-tracking key. It is specific to the object, so that one failure does not delay the others."""
         return f"{self.kind} {self.key}"
 
     def describe(self) -> str:
-        """One sentence."""
+        """Returns the description for logs, Events and the status."""
         return f"putting {self.key} in place"
 
 
 @dataclass(frozen=True, slots=True)
 class DeleteShared(Action):
-    """Deletes one of the objects that the members share."""
+    """Deletes one of the Kubernetes objects that all members share, such as a Service."""
 
     key: str
 
     @property
     def task(self) -> str:
-        """By the object: one that is refused does not keep the others waiting."""
+        """The failure-tracking key. It is specific to the object, so that one failure does not delay the others."""
         return f"{self.kind} {self.key}"
 
     def describe(self) -> str:
-        """One sentence."""
+        """Returns the description for logs, Events and the status."""
         return f"deleting {self.key}"
 
 
 @dataclass(frozen=True, slots=True)
 class WriteCertificate(Action):
-    """Writes a Secret with a certificate, or with the authorities that are trusted."""
+    """Writes a Secret that holds a certificate or the trusted CAs."""
 
     event: ClassVar[str] = "CertificateWritten"
     secret: str
@@ -192,11 +206,11 @@ class WriteCertificate(Action):
 
     @property
     def task(self) -> str:
-        """By the Secret: one that is refused does not keep the others waiting."""
+        """The failure-tracking key. It is specific to the Secret, so that one failure does not delay the others."""
         return f"{self.kind} {self.secret}"
 
     def describe(self) -> str:
-        """One sentence."""
+        """Returns the description for logs, Events and the status."""
         return f"writing Secret {self.secret}: {self.why}"
 
 
@@ -206,60 +220,60 @@ class SetSecretOwners(Action):
 
     secret: SecretView
     claims: tuple[tuple[str, str], ...]
-    """Name and uid of each claim that is to own it."""
+    """Name and uid of each claim that should own the Secret."""
     controlled: bool
-    """Whether the custom resource is to be its controller."""
+    """Whether the custom resource should be the Secret's controller."""
 
     @property
     def task(self) -> str:
-        """Separate for each Secret, so that one failure does not delay the others."""
+        """The failure-tracking key. It is specific to the Secret, so that one failure does not delay the others."""
         return f"{self.kind} {self.secret.name}"
 
     def describe(self) -> str:
-        """One sentence."""
+        """Returns the description for logs, Events and the status."""
         verb = "adopting" if self.secret.inherited else "retaining"
         return f"{verb} Secret {self.secret.name} together with the disks"
 
 
 @dataclass(frozen=True, slots=True)
 class AskForCertificate(Action):
-    """Asks cert-manager for a certificate."""
+    """Requests a certificate from cert-manager."""
 
     role: Literal["authority", "members", "clients"]
 
     @property
     def task(self) -> str:
-        """By whom it is for."""
+        """The failure-tracking key. It is specific to the certificate's role: CA, members or clients."""
         return f"{self.kind} {self.role}"
 
     def describe(self) -> str:
-        """One sentence."""
+        """Returns the description for logs, Events and the status."""
         return f"asking cert-manager for a certificate for {self.role}"
 
 
 @dataclass(frozen=True, slots=True)
 class AllowEvictions(Action):
-    """Sets how many members the disruption budget lets a drain evict at a time."""
+    """Sets how many members the PodDisruptionBudget allows a node drain to evict at a time."""
 
     number: int
 
     def describe(self) -> str:
-        """One sentence."""
+        """Returns the description for logs, Events and the status."""
         return "allowing one eviction at a time" if self.number else "allowing no eviction while a member is stopped"
 
 
 @dataclass(frozen=True, slots=True)
 class CreateClaim(MemberAction):
-    """Creates the claim for a member's disk."""
+    """Creates the PersistentVolumeClaim for a member's disk."""
 
     def describe(self) -> str:
-        """One sentence."""
+        """Returns the description for logs, Events and the status."""
         return f"claiming the disk of {self.member}"
 
 
 @dataclass(frozen=True, slots=True)
 class StampClaim(MemberAction):
-    """Writes the identity that a disk is about to get onto its claim (M3)."""
+    """Annotates a member's claim with the identity that its disk is about to receive (M3)."""
 
     founding: ClassVar[bool] = True
     claim_uid: str
@@ -267,25 +281,25 @@ class StampClaim(MemberAction):
     member_id: int
     disk_uuid: str
     supersedes: tuple[int, ...] = ()
-    """Other clusters of this name, which are not to be taken for it when nothing but claims is left."""
+    """IDs of superseded clusters of the same name. They must not be mistaken for this cluster if only claims remain."""
 
     def describe(self) -> str:
-        """One sentence."""
+        """Returns the description for logs, Events and the status."""
         return f"writing the identity of {self.member} on its claim"
 
 
 @dataclass(frozen=True, slots=True)
 class NoteRecovery(MemberAction):
-    """Writes onto a claim what became of a person's word to give its cluster up (M3)."""
+    """Records the outcome of ``spec.recovery`` on a claim: the request was declined or the cluster abandoned (M3)."""
 
     founding: ClassVar[bool] = True
     claim_uid: str
     declined: str
     given_up: int
-    """The claim's own cluster id, or 0."""
+    """The claim's own cluster ID if that cluster was abandoned, otherwise 0."""
 
     def describe(self) -> str:
-        """One sentence."""
+        """Returns the description for logs, Events and the status."""
         what = f"that cluster {hex_id(self.given_up)} was given up" if self.given_up else "the state of spec.recovery"
         return f"writing {what} on the claim of {self.member}"
 
@@ -299,14 +313,17 @@ class RecordBootstrapRequests(MemberAction):
     requests: tuple[str, ...]
 
     def describe(self) -> str:
-        """One sentence."""
+        """Returns the description for logs, Events and the status."""
         return f"recording the origin of the data on the claim of {self.member}"
 
 
 @dataclass(frozen=True, slots=True)
 class NoteConfiguration(MemberAction):
-    """Writes the members and voters of the cluster onto a claim (M3), the oldest version possible, and whether
-    clients come with TLS."""
+    """Records cluster state on a claim, so that it survives the loss of the status (M3).
+
+    The state consists of the members and voters, the oldest version that can be started, and the TLS mode of the client
+    port.
+    """
 
     founding: ClassVar[bool] = True
     claim_uid: str
@@ -315,13 +332,16 @@ class NoteConfiguration(MemberAction):
     clients: str = ""
 
     def describe(self) -> str:
-        """One sentence."""
+        """Returns the description for logs, Events and the status."""
         return f"writing the configuration on the claim of {self.member}"
 
 
 @dataclass(frozen=True, slots=True)
 class GrowDisk(MemberAction):
-    """Asks for a larger disk in place, or notes that its storage class or the API server refuses that."""
+    """Requests an in-place expansion of a member's claim.
+
+    If the storage class or the API server rejects the new size, that is recorded on the claim instead.
+    """
 
     event: ClassVar[str] = "DiskGrows"
     claim_uid: str
@@ -329,7 +349,7 @@ class GrowDisk(MemberAction):
     size: str
 
     def describe(self) -> str:
-        """One sentence."""
+        """Returns the description for logs, Events and the status."""
         return f"growing the disk of {self.member} from {self.before} to {self.size}, if its storage class lets it"
 
 
@@ -338,17 +358,20 @@ class CreateStatefulSet(MemberAction):
     """Creates a member's StatefulSet."""
 
     preparation: Preparation | None = None
-    """What is to be done to its disk before its node starts."""
+    """The preparation to apply to the member's disk before the member starts, if any."""
 
     def describe(self) -> str:
-        """One sentence."""
+        """Returns the description for logs, Events and the status."""
         return f"starting {self.member}"
 
 
 @dataclass(frozen=True, slots=True)
 class UpdateStatefulSet(MemberAction):
-    """Brings a StatefulSet's template, number of pods, host and halt mark to what they should be, if it is still as it
-    was read: a decision that has grown old must not stop a member that has come back since."""
+    """Updates a StatefulSet's pod template, replica count, host and halt annotation.
+
+    The update fails if the StatefulSet has changed since it was read. A stale decision must not stop a member that has
+    recovered in the meantime.
+    """
 
     resource_version: str
     replicas: int
@@ -356,18 +379,18 @@ class UpdateStatefulSet(MemberAction):
     halted: str
     why: str
     pinned: bool = True
-    """Whether the member is to run on that host only."""
+    """Whether the member may run only on ``host``."""
     preparation: Preparation | None = None
-    """What is to be done to its disk before its node starts."""
+    """The preparation to apply to the member's disk before the member starts, if any."""
 
     def describe(self) -> str:
-        """One sentence."""
+        """Returns the description for logs, Events and the status."""
         return f"{self.why} {self.member}"
 
 
 @dataclass(frozen=True, slots=True)
 class TicketWish:
-    """What the leader is asked before a live member is restarted (M11)."""
+    """The request for a restart ticket, which is sent to the leader before a live member is restarted (M11)."""
 
     address: str
     decided_at: int
@@ -376,60 +399,63 @@ class TicketWish:
 
 @dataclass(frozen=True, slots=True)
 class RestartMember(MemberAction):
-    """Ends this very pod, so that it comes back from the current template: a live member by eviction under a ticket
-    from the leader, one that does not run (no ``wish``) by deletion."""
+    """Terminates the pod with ``pod_uid``, so that it is re-created from the current template.
+
+    If ``wish`` is set, the member is live, and its pod is evicted after the leader grants a restart ticket. Otherwise,
+    as for a member that is not running, the pod is deleted.
+    """
 
     event: ClassVar[str] = "MemberRestarted"
     pod_uid: str
     why: str
     wish: TicketWish | None = None
     pauses: bool = False
-    """Whether the cluster loses its quorum for it, as a person has asked (J10): that is announced first."""
+    """Whether this restart, which a user requested (J10), costs the quorum. If so, an Event announces it first."""
 
     def describe(self) -> str:
-        """One sentence."""
+        """Returns the description for logs, Events and the status."""
         return f"restarting {self.member}: {self.why}"
 
 
 @dataclass(frozen=True, slots=True)
 class DeleteStatefulSet(MemberAction):
-    """Deletes the StatefulSet of this very uid."""
+    """Deletes a member's StatefulSet, only if it still has the given uid."""
 
     name: str
     uid: str
 
     def describe(self) -> str:
-        """One sentence."""
+        """Returns the description for logs, Events and the status."""
         return f"stopping {self.member} for good"
 
 
 @dataclass(frozen=True, slots=True)
 class DeleteClaim(MemberAction):
-    """Deletes the claim of this very uid."""
+    """Deletes a member's claim, only if it still has the given uid."""
 
     name: str
     uid: str
 
     def describe(self) -> str:
-        """One sentence."""
+        """Returns the description for logs, Events and the status."""
         return f"deleting the disk of {self.member}"
 
 
 @dataclass(frozen=True, slots=True)
 class MakeLastBackup(Action):
-    """Asks for a backup of what a cluster has before it goes back."""
+    """Creates a ``RaftKVBackup`` of the cluster's current data before an in-place restore."""
 
     event: ClassVar[str] = "LastBackup"
     name: str
     number: int
     to: BackupLocation
     goal: str
-    """What the cluster is to go back to."""
+    """The target of the in-place restore."""
     opened: bool
-    """Whether that was opened already, for the backup before."""
+    """Whether the pod of the previous backup has already verified that the restore target can be opened."""
 
     def describe(self) -> str:
-        """One sentence."""
+        """Returns the description for logs, Events and the status."""
         return f"making the last backup {self.name} before this cluster goes back"
 
 
@@ -438,31 +464,31 @@ class MakeLastBackup(Action):
 
 @dataclass(frozen=True, slots=True)
 class StopWrites(Action):
-    """Has the members refuse writes, and serve reads."""
+    """Makes the members reject writes. They continue to serve reads."""
 
     event: ClassVar[str] = "WritesStopped"
     address: str
 
     def describe(self) -> str:
-        """One sentence."""
+        """Returns the description for logs, Events and the status."""
         return "stopping writes: this cluster is to go back"
 
 
 @dataclass(frozen=True, slots=True)
 class LetWrite(Action):
-    """Has them take writes again."""
+    """Makes the members accept writes again after ``StopWrites``."""
 
     event: ClassVar[str] = "WritesGoOn"
     address: str
 
     def describe(self) -> str:
-        """One sentence."""
+        """Returns the description for logs, Events and the status."""
         return "letting clients write again"
 
 
 @dataclass(frozen=True, slots=True)
 class Bootstrap(MemberAction):
-    """Makes the founder the first voter of the cluster."""
+    """Bootstraps the cluster with its first member as the only voter."""
 
     event: ClassVar[str] = "ClusterBootstrapped"
     address: str
@@ -470,26 +496,26 @@ class Bootstrap(MemberAction):
     settings: Settings
 
     def describe(self) -> str:
-        """One sentence."""
+        """Returns the description for logs, Events and the status."""
         return f"bootstrapping cluster {hex_id(self.identity.cluster_id)} on {self.member}"
 
 
 @dataclass(frozen=True, slots=True)
 class Join(MemberAction):
-    """Gives an added member's node its identity."""
+    """Sends its identity and its peers to a member that has been added to the Raft configuration."""
 
     address: str
     identity: NodeIdentity
     peers: tuple[NodeIdentity, ...]
 
     def describe(self) -> str:
-        """One sentence."""
+        """Returns the description for logs, Events and the status."""
         return f"letting {self.member} join"
 
 
 @dataclass(frozen=True, slots=True)
 class AddMember(MemberAction):
-    """Adds a learner to the configuration."""
+    """Adds a member to the Raft configuration as a learner."""
 
     event: ClassVar[str] = "MemberAdded"
     address: str
@@ -497,13 +523,16 @@ class AddMember(MemberAction):
     identity: NodeIdentity
 
     def describe(self) -> str:
-        """One sentence."""
+        """Returns the description for logs, Events and the status."""
         return f"adding {self.member} ({hex_id(self.identity.member_id)})"
 
 
 @dataclass(frozen=True, slots=True)
 class RemoveMember(MemberAction):
-    """Removes a member that has no vote any more, or burns an id that never was added (M10)."""
+    """Removes a non-voting member from the Raft configuration.
+
+    A member ID that was never added is recorded as removed as well, so that it can never be used (M10).
+    """
 
     event: ClassVar[str] = "MemberRemoved"
     address: str
@@ -511,20 +540,20 @@ class RemoveMember(MemberAction):
     member_id: int
 
     def describe(self) -> str:
-        """One sentence."""
+        """Returns the description for logs, Events and the status."""
         return f"removing {self.member} ({hex_id(self.member_id)})"
 
 
 @dataclass(frozen=True, slots=True)
 class SetSettings(Action):
-    """Tells the leader what is wished; it changes the roles."""
+    """Sends the desired settings to the leader, which then changes the members' roles to match."""
 
     address: str
     decided_at: int
     settings: Settings
 
     def describe(self) -> str:
-        """One sentence."""
+        """Returns the description for logs, Events and the status."""
         wish = self.settings
         leaving = f", taking the vote of {', '.join(hex_id(i) for i in wish.leaving)}" if wish.leaving else ""
         return f"setting {wish.replicas} members with at most {wish.max_voters} voters{leaving}"
@@ -532,30 +561,30 @@ class SetSettings(Action):
 
 @dataclass(frozen=True, slots=True)
 class MoveLeader(MemberAction):
-    """Hands leadership to this member."""
+    """Transfers leadership to this member."""
 
     event: ClassVar[str] = "LeaderMoved"
     address: str
     target_id: int
 
     def describe(self) -> str:
-        """One sentence."""
+        """Returns the description for logs, Events and the status."""
         return f"moving the leadership to {self.member}"
 
 
 @dataclass(frozen=True, slots=True)
 class Retire(MemberAction):
-    """Lets a removed member, or one of a deleted cluster, wipe its ring and disk."""
+    """Instructs a removed member, or a member of a deleted cluster, to wipe its log buffer and disk."""
 
     address: str
     retirement: Retirement
 
     def describe(self) -> str:
-        """One sentence."""
+        """Returns the description for logs, Events and the status."""
         return f"wiping the disk and log buffer of {self.member}"
 
 
 Answer = Action | Wait | Stall
-"""What a rule may say."""
+"""The results that a rule can produce."""
 
 Decision = Rest | Answer

@@ -1,9 +1,10 @@
-"""The disruption budget: how many members an administrator's drain may evict at a time.
+"""Rules for the PodDisruptionBudget, which limits how many members a node drain may evict at a time.
 
-Kubernetes counts the pods that a budget selects, and what the StatefulSets of those pods wish for. With one StatefulSet
-for each member, one without a pod is in neither number: ``maxUnavailable: 1`` would let a drain take a second voter. So
-it is 0 from before a voter is stopped until it has a pod again, else 1. It is 0, too, while the claim of a voter is
-being deleted: the disk goes with the pod.
+Kubernetes compares the pods that a budget selects with the replica counts of those pods' StatefulSets. Each member has
+its own StatefulSet, so a member without a pod appears in neither number, and ``maxUnavailable: 1`` would let a drain
+evict a second voter. The operator therefore sets the budget to 0 before it stops a voter, and back to 1 when the voter
+has a pod again. The budget is also 0 while a voter's claim is being deleted, because evicting the pod would delete the
+disk.
 """
 
 from __future__ import annotations
@@ -18,26 +19,29 @@ from raftkv_operator.decide.member import MemberView
 from raftkv_operator.decide.picture import Picture
 
 RESTARTING: Final = timedelta(seconds=10)
-"""A pod that was evicted is made anew within a moment; a member that is without one for longer cannot get any."""
+"""Time allowed for an evicted pod to be re-created. A member that has no pod for longer counts as stopped."""
 
 
 def voter_stopped(picture: Picture) -> bool:
-    """Whether a member that may have a vote has no pod, or one with which its disk would go (J8)."""
+    """Returns whether a possible voter is stopped, or would lose its disk if its pod terminated (J8)."""
     return any(_counts(picture, m) and (_stopped(picture, m) or vanishing(m)) for m in picture.present)
 
 
 def hold(picture: Picture) -> Action | None:
-    """Allows no eviction while a voter is stopped."""
+    """Blocks evictions while a voter is stopped."""
     return AllowEvictions(0) if picture.seen.evictions and voter_stopped(picture) else None
 
 
 def release(picture: Picture) -> Action | None:
-    """Allows one again when all voters have pods. Asked before members are restarted, which needs an eviction."""
+    """Allows one eviction at a time again when no voter is stopped.
+
+    This rule runs before the restart rules, because a restart requires an eviction.
+    """
     return AllowEvictions(1) if picture.seen.evictions == 0 and not voter_stopped(picture) else None
 
 
 def first_hold(picture: Picture, answer: Answer) -> Iterator[Answer]:
-    """An answer, and before one that stops a voter that no eviction be allowed."""
+    """Yields ``answer``. If it stops a voter, first yields an action that blocks evictions."""
     if isinstance(answer, UpdateStatefulSet) and not answer.replicas and picture.seen.evictions:
         member = next((m for m in picture.present if m.number == answer.number), None)
         if member is not None and member.set is not None and member.set.replicas and _counts(picture, member):
@@ -46,7 +50,7 @@ def first_hold(picture: Picture, answer: Answer) -> Iterator[Answer]:
 
 
 def _counts(picture: Picture, member: MemberView) -> bool:
-    """Whether the quorum of an opened cluster may need a member."""
+    """Returns whether the cluster is open to clients and its quorum may depend on this member."""
     return picture.latch.phase == "Opened" and picture.may_vote(member)
 
 

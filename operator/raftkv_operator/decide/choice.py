@@ -1,4 +1,4 @@
-"""The choice among what the rules say."""
+"""Selects one decision from the results of the rules."""
 
 from __future__ import annotations
 
@@ -9,9 +9,11 @@ from raftkv_operator.observe.views import Observed
 
 
 def first(seen: Observed, found: Iterable[Answer]) -> Decision:
-    """The first action that is not set aside, else the first stall, else the first wait, else rest.
+    """Returns the first action that is not backing off, else the first stall, else the first wait, else ``Rest``.
 
-    What is set aside is still to be done: a cluster does not rest on it, and one that is being deleted does not go.
+    An action that is backing off after a failure (``seen.set_aside``) is still pending and counts as a wait. The
+    cluster is therefore not reported as reconciled, and its deletion does not complete. If later steps depend on that
+    action (``founding``), the search ends there.
     """
     stall: Stall | None = None
     wait: Wait | None = None

@@ -26,7 +26,7 @@ class ProtectClaim(MemberAction):
     annotations: Mapping[str, str]
 
     def describe(self) -> str:
-        """One sentence."""
+        """Returns the description for logs, Events and the status."""
         return f"protecting the claim of {self.member} from pruning"
 
 
@@ -39,12 +39,12 @@ class DeleteUnboundClaim(MemberAction):
     access_mode: str
 
     def describe(self) -> str:
-        """One sentence."""
+        """Returns the description for logs, Events and the status."""
         return f"re-creating the unbound claim of {self.member} with access mode {self.access_mode}"
 
 
 def access_mode(spec: ClusterSpec, seen: Observed) -> str:
-    """The access mode for new claims. Empty if nothing indicates a mode, in which case the default applies."""
+    """Returns the access mode for new claims. Empty if nothing indicates a mode, in which case the default applies."""
     used = [claim.access_mode for _, claim in sorted(seen.claims.items()) if claim.volume or claim.stamped]
     return spec.access_mode or (used[-1] if used else seen.offered_access_mode)
 

@@ -1,20 +1,20 @@
-"""``decide``: the rules in their order.
+"""The ``decide`` function and the ordered list of rules that it evaluates.
 
 Theory of operation
 -------------------
-Every rule looks at the whole picture and answers with an action, with something to wait for, with a stall, or with
-nothing; a rule about several members gives an answer for each that needs one. The first action in the order of the
-rules is taken and everything is observed anew, so that no rule ever acts on what an earlier one has just changed. Only
-if no rule has an action, the first stall counts, then the first wait; and if there is none of them either, all is as
-wished. A member that cannot start therefore never keeps the others from being cared for.
+Each rule inspects the spec and the whole observed state. It returns an action, a wait, a stall or nothing. A rule that
+covers several members yields one result for each member that needs one. The operator performs the first action in rule
+order and then observes the cluster again, so no rule acts on state that an earlier action has just changed. If no rule
+has an action, the first stall is the decision, and otherwise the first wait. If there is neither, the cluster matches
+its spec. A member that cannot start therefore never blocks the reconciliation of the others.
 
-Nor does an action that fails: while it is set aside (``Observed.set_aside``) it is passed over, and the next one is
-taken. Only what is *founding*, a write of the latch or of an identity on a claim, ends the search, since all that comes
-behind it rests on it.
+A failing action does not block the others either. While it is backing off (``Observed.set_aside``), it is skipped and
+the next action runs. The exception is an action marked ``founding``, which writes the cluster identity or records it on
+a claim. Its failure ends the search, because all later steps depend on that write.
 
-Safety rests on the conditions of the single rules, not on their order: each states what must be *seen* before its side
-effect, and each side effect is idempotent or bound to what was seen (a resourceVersion, a uid, a configuration index).
-The rules M1 to M17 they keep are those of docs/internals/membership-rules.md.
+Safety depends on each rule's preconditions and not on the order of the rules. Each rule states what must be observed
+before its side effect. Each side effect is either idempotent or conditional on the observed state (a resourceVersion, a
+uid or a configuration index). The rules maintain the invariants M1 to M17 in docs/internals/membership-rules.md.
 """
 
 from __future__ import annotations
@@ -113,7 +113,7 @@ RULES: Final[tuple[Rule, ...]] = (
 
 
 def decide(spec: ClusterSpec, seen: Observed) -> Decision:
-    """The one next thing to do for a cluster; pure."""
+    """Returns the next step for a cluster. This function is pure."""
     if seen.deleting_since is not None:
         return deletion.decide_deletion(spec, seen)
     if spec.paused:
@@ -132,7 +132,7 @@ def decide(spec: ClusterSpec, seen: Observed) -> Decision:
 
 
 def answers(picture: Picture, rules: Sequence[Rule]) -> Iterator[Answer]:
-    """What the rules say, one after the other, each asked only when it is its turn."""
+    """Yields the results of the rules in order. A rule is evaluated only when its results are needed."""
     for rule in rules:
         found = rule(picture)
         for answer in (found,) if isinstance(found, Answer) else found or ():

@@ -1,10 +1,14 @@
-"""A cluster goes: the same loop, driven by the finalizer, one side effect at a time.
+"""Cluster deletion. The finalizer keeps the reconcile loop running, with one side effect per pass.
 
-Retention policy Retain keeps claims and rings as they are: each node shuts down cleanly, so that its ring is drained.
-Delete lets every node that can be reached wipe its ring and disk first (``Retire`` with ``cluster_deleted``: a deletion
-timestamp cannot be taken back, so no removal needs to be committed, and a cluster without a quorum can be deleted too),
-then deletes the claims. What was corrupt is kept whatever the policy says, and so is a claim that carries no identity,
-unless it is known to be empty. Credentials stay as long as a claim does (``secret_owners``).
+The retention policy ``Retain`` keeps the claims and log buffers. Each member shuts down cleanly, which drains its log
+buffer.
+
+The policy ``Delete`` first has every reachable member wipe its log buffer and disk (``Retire`` with
+``cluster_deleted``), and then deletes the claims. A deletion timestamp is irreversible, so no member removal needs to
+be committed. A cluster without a quorum can therefore be deleted too.
+
+Under either policy, the claim of a corrupt member is kept. A claim without an identity is also kept, unless it is known
+to be empty. Credential Secrets are kept as long as any claim exists (``secret_owners``).
 """
 
 from __future__ import annotations
@@ -28,18 +32,24 @@ from raftkv_operator.decide.choice import first
 from raftkv_operator.observe.views import NodePhase, Observed, Retirement, StatefulSetView
 
 WIPE_PATIENCE: Final = timedelta(seconds=30)
-"""So long after the deletion a node that does not answer is waited for; then it goes without wiping its ring."""
+"""Maximum time after the deletion to wait for members to wipe themselves. They are then stopped without wiping."""
 STOP_PATIENCE: Final = timedelta(minutes=3)
-"""A pod that is still there then is on a host that does not answer: nobody but a person knows whether it runs."""
+"""Time after the deletion at which a remaining pod is assumed to be on an unresponsive host.
+
+Only a user can determine whether such a pod is still running.
+"""
 
 
 def decide_deletion(spec: ClusterSpec, seen: Observed) -> Decision:
-    """The next step of taking a cluster away; ``Rest`` when nothing is left but what the retention policy keeps."""
+    """Returns the next step in deleting a cluster.
+
+    Returns ``Rest`` when only the objects that the retention policy keeps are left.
+    """
     return first(seen, _steps(spec, seen))
 
 
 def _steps(spec: ClusterSpec, seen: Observed) -> Iterator[Answer]:
-    """All steps that can be taken now: each stage begins when the one before has left nothing to do."""
+    """Yields the steps of the first unfinished stage. A stage starts only when the previous stage has no steps left."""
     names = Names(seen.namespace, seen.name)
     destroy = spec.when_deleted == "Delete"
     ours = {n: s for n, s in sorted(seen.sets.items()) if s.owner_uid == seen.uid}
@@ -58,7 +68,7 @@ def _steps(spec: ClusterSpec, seen: Observed) -> Iterator[Answer]:
 
 
 def _wipe(names: Names, seen: Observed, numbers: set[int]) -> Iterator[Answer]:
-    """Asks all nodes that answer, and waits for those that are at it."""
+    """Yields ``Retire`` for each reachable member, and a wait for each other member that has not wiped itself yet."""
     latch, since = seen.latch, seen.deleting_since
     if latch is None or since is None:
         return

@@ -1,5 +1,8 @@
-"""Disks grow in place where their storage class lets them. Where it does not, or another class is wished, members are
-replaced one by one (``Picture.replaced``)."""
+"""Rules for resizing the members' disks.
+
+Disks are expanded in place if their storage class allows it. If it does not, or if the spec names another storage
+class, the members are replaced one at a time (``Picture.replaced``).
+"""
 
 from __future__ import annotations
 
@@ -14,10 +17,11 @@ from raftkv_operator.observe.views import ClaimView, Observed
 
 
 def kept_size(spec: ClusterSpec, seen: Observed) -> tuple[ClusterSpec, str]:
-    """The spec with the size that the disks have, where its user says none or less, and the one that was refused.
+    """Returns the spec with the effective storage size, and the requested size if it was rejected (otherwise empty).
 
-    The next member would else get a disk that is too small for the data, and a line that is taken away would have disks
-    grow that nobody wishes to.
+    If ``storage.size`` is unset or smaller than the existing disks, the size of the smallest existing disk is used.
+    Otherwise a new member could get a disk that is too small for the data, and removing the field could expand disks
+    unintentionally.
     """
     least = min((one.granted for one in _holding(seen) if one.granted), key=quantity, default=spec.storage_size)
     if "storage.size" in spec.left_open:
@@ -28,8 +32,11 @@ def kept_size(spec: ClusterSpec, seen: Observed) -> tuple[ClusterSpec, str]:
 
 
 def _holding(seen: Observed) -> list[ClaimView]:
-    """The claims that tell how much room the data need: the members', or until there are any, those of the last members
-    of the cluster that was given up for this one. What was kept of removed members may be from before disks grew."""
+    """Returns the claims whose sizes indicate how much space the data needs.
+
+    These are the members' claims. While a recovered cluster has none, they are the claims of the last members of the
+    cluster that it replaces. Retained claims of removed members are excluded, because they may predate an expansion.
+    """
     if seen.member_claims or seen.latch is None or not seen.latch.given_up:
         return seen.member_claims
     former = [one for one in seen.claims.values() if one.cluster_id == seen.latch.given_up]
@@ -38,8 +45,11 @@ def _holding(seen: Observed) -> list[ClaimView]:
 
 
 def grow(picture: Picture) -> Iterator[GrowDisk]:
-    """Asks for larger disks, also in the place of still larger ones that were asked for by mistake. One that has no
-    volume yet cannot be changed, and gets one of its first size."""
+    """Yields an expansion for each claim that must request the size in the spec.
+
+    This also corrects an earlier request that was too large by mistake. An unbound claim cannot be changed, so it is
+    skipped and gets a volume of its original size.
+    """
     wished = picture.spec.storage_size
     for member in picture.present:
         claim = member.claim
@@ -50,8 +60,11 @@ def grow(picture: Picture) -> Iterator[GrowDisk]:
 
 
 def shrinking(picture: Picture) -> Stall | None:
-    """Refuses a size below that of the disks, which the API server does not know of where the line had been left out.
-    A cluster of release 0.1.0 is only told: its claims may have been enlarged by hand, and it was well so."""
+    """Stalls if ``storage.size`` is smaller than the existing disks.
+
+    The API server cannot reject this itself if the field was previously unset. A cluster created by release 0.1.0 gets
+    only a remark in its status, because its claims may have been expanded manually, and it was healthy that way.
+    """
     wished, size = picture.seen.refused_size, picture.spec.storage_size
     if not wished or not picture.latch.defaults:
         return None
@@ -61,8 +74,10 @@ def shrinking(picture: Picture) -> Stall | None:
 
 
 def growing(picture: Picture) -> Iterator[Wait]:
-    """Waits for disks that are smaller than what was asked for, in the words of who makes them grow. One that was asked
-    to be larger than is wished now is not waited for."""
+    """Yields a wait for each disk that has not reached its requested size, with the claim's resize message.
+
+    A disk that already has the size in the spec is not awaited, even if its claim requests more.
+    """
     for member in picture.present:
         claim = member.claim
         if claim is None or not claim.capacity or not claim.size:

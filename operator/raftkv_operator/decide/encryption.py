@@ -1,9 +1,12 @@
-"""TLS on a living cluster: certificates before anything that shows them, and one step at a time.
+"""Rules for enabling and disabling TLS on a running cluster.
 
-Members that listen without TLS and members that ask for it do not hear each other. Between the two all of them take
-both. How far a cluster is stands on its pods, in what they were made from: a step is taken when no pod is left that is
-two steps away, whoever looks, and however often an operator has died on the way. The restarts are those of any other
-change (M11).
+Certificates are issued before any member is configured to present them, and the TLS mode changes one step at a time. A
+member in mode ``Off`` and a member in mode ``Required`` cannot communicate, so all members pass through mode ``Both``,
+which accepts connections with and without TLS.
+
+Progress is read from the template settings recorded on the pods. The next step starts only when no pod is two steps
+away from it. This holds for any operator instance, however often the operator restarts during the change. Members
+restart as for any other configuration change (M11).
 """
 
 from __future__ import annotations
@@ -20,11 +23,11 @@ from raftkv_operator.decide.picture import Picture
 from raftkv_operator.observe.views import Observed
 
 FIRST_VERSION: Final = "0.2.0"
-"""The first whose members can take connections with and without TLS on one port."""
+"""The first version whose members accept connections with and without TLS on the same port."""
 
 
 def staged(spec: ClusterSpec, seen: Observed) -> ClusterSpec:
-    """The spec with what the members' ports take now."""
+    """Returns the spec with ``stage`` set to the TLS modes that the members' ports should use now."""
     pods = [Stage.read(pod.template.settings) for pod in seen.pods.values()]
     coming = [one for number, one in seen.sets.items() if number not in seen.pods]
     running = pods + [Stage.read(one.template.settings) for one in coming if one.replicas]
@@ -32,7 +35,7 @@ def staged(spec: ClusterSpec, seen: Observed) -> ClusterSpec:
     tls = spec.tls
     ready = seen.certificates is not None and seen.certificates.ready
     if tls is not None and not any(known) and ((known and not ready) or older(spec.version, FIRST_VERSION)):
-        return replace(spec, stage=Stage())  # it goes on without until there is something to show
+        return replace(spec, stage=Stage())  # stay without TLS until certificates and version allow it
     if tls is None:
         wished = Stage()
     else:
@@ -49,24 +52,28 @@ def staged(spec: ClusterSpec, seen: Observed) -> ClusterSpec:
 
 
 def _former_clients(seen: Observed) -> set[str]:
-    """What the client ports took, where no pod and no StatefulSet tells it; nothing for a new cluster."""
+    """Returns the previous TLS modes of the client port, for use when no pod or StatefulSet records them.
+
+    The set is empty for a new cluster.
+    """
     latch, claims = seen.latch, seen.member_claims
     noted = {one.clients for one in claims if one.clients}
     if noted or latch is None:
         return noted
     if latch.clients:
         return {latch.clients}
-    return {"Off"} if claims and not latch.defaults else set()  # release 0.1.0 notes neither, and has no TLS
+    # Release 0.1.0 records neither the mode nor the defaults, and has no TLS.
+    return {"Off"} if claims and not latch.defaults else set()
 
 
 def _next(wished: Mode, running: Collection[Mode]) -> Mode:
-    """The wish, or what all that run and those that are as wished understand."""
+    """Returns the desired mode, or ``Both`` while a running member is in the opposite mode."""
     opposite = {"Required": "Off", "Off": "Required"}.get(wished)
     return "Both" if opposite in running else wished
 
 
 def certificates(picture: Picture) -> Iterator[Answer]:
-    """Writes what is due."""
+    """Yields the certificate writes and cert-manager requests that are due, and reports what prevents TLS."""
     found = picture.seen.certificates
     if found is None:
         return

@@ -1,8 +1,11 @@
-"""On what ground a member may be given up: what is known of its disk and its host (J1 to J4), and for how long (J6).
+"""The evidence that justifies replacing a member (J1 to J4), and how long it must persist (J6).
 
-That its pod does not run is no ground. The disk of a member that waits for a host, for an image or for a right setting
-is as good as before, and what could not be looked at is not known. The grounds are weighed anew in each pass; only
-since when one has stood is remembered, in ``status.members[].missingSince``.
+Only facts about a member's disk or host count as evidence. A pod that is not running is not evidence, because the disk
+of a member that waits for a host, an image or a corrected setting is intact. State that the operator cannot read is not
+evidence either.
+
+The evidence is evaluated again in every pass. Only the time at which it first appeared is stored, in
+``status.members[].missingSince``.
 """
 
 from __future__ import annotations
@@ -18,31 +21,33 @@ from raftkv_operator.decide.member import MemberView, join
 from raftkv_operator.observe.views import Observed
 
 ELECTION: Final = timedelta(seconds=30)
-"""A cluster that has had no leader for longer than this has lost its quorum; before, it may only be electing one."""
+"""Time allowed for an election. A cluster that has no leader for longer is considered to have lost its quorum."""
 
 
 @dataclass(frozen=True, slots=True)
 class Ground:
-    """What speaks for giving a member up."""
+    """A reason to replace a member."""
 
     reason: Condemned
     words: str
     since: datetime | None = None
-    """When it came to be, if something says so."""
+    """When the cause arose, if that is known."""
     urgent: bool = False
-    """Whether no patience is due, though it can be taken back: the disk is still there, but not for long (J8)."""
+    """Whether the grace period is skipped although the cause is not final: the disk is about to be deleted (J8)."""
     open: bool = False
-    """Whether the member can still show by itself whether it is lost, on another host: until then only the time
-    counts."""
+    """Whether the member may still start on another host and thereby show whether its data is lost.
+
+    Until then, the elapsed time is recorded but the member is not replaced.
+    """
 
     @property
     def final(self) -> bool:
-        """Whether nothing can take it back (J4)."""
+        """Whether the cause is irreversible (J4)."""
         return self.reason in FINAL
 
 
 def ground(seen: Observed, member: MemberView) -> Ground | None:
-    """The ground on which a member may be given up, if there is one; patience is not asked here."""
+    """Returns the reason why a member may be replaced, or None. The grace period is not checked here."""
     pod = member.pod
     if not member.entry.bound or member.removed:
         return None
@@ -52,7 +57,7 @@ def ground(seen: Observed, member: MemberView) -> Ground | None:
     if member.carries_identity:
         return None
     code = seen.last_exit(pod) if pod is not None else None
-    # A node that runs again may have been repaired: its earlier word is no ground for what cannot be taken back.
+    # A member that is running again may have been repaired. Its earlier exit code must not cause an irreversible step.
     final = code if pod is not None and not pod.running else None
     if final == constants.EXIT_PROVEN_LOST:
         return Ground("ProvenLost", "acknowledged entries of its log buffer are lost")
@@ -66,13 +71,16 @@ def ground(seen: Observed, member: MemberView) -> Ground | None:
 
 
 def named(spec: ClusterSpec, member: MemberView) -> bool:
-    """Whether a person wants this very member replaced (J12)."""
+    """Returns whether ``spec.replaceMembers`` lists this member's ID (J12)."""
     return member.entry.bound and member.entry.member_id in spec.replace_members
 
 
 def outgrown(spec: ClusterSpec, seen: Observed, member: MemberView) -> Ground | None:
-    """Why a healthy member needs another disk, one of another class, one elsewhere or one that this one cannot grow to;
-    None if it does not. Nothing is lost meanwhile: it goes when its replacement serves."""
+    """Returns the reason why a healthy member needs another disk, or None.
+
+    The member is listed in ``spec.replaceMembers``, or its disk is on a host to be vacated, has the wrong storage
+    class, or cannot be resized. No data is at risk, because the member is removed only when its replacement is serving.
+    """
     if named(spec, member):
         return Ground("OtherDisk", "spec.replaceMembers names it")
     claim = member.claim
@@ -93,9 +101,9 @@ def outgrown(spec: ClusterSpec, seen: Observed, member: MemberView) -> Ground | 
 
 
 def vanishing(member: MemberView) -> bool:
-    """Whether the disk of a member goes when its pod ends, and an identity with it (J8).
+    """Returns whether a member's disk, and the identity on it, will be deleted when its pod terminates (J8).
 
-    Of a claim or volume that is gone already (somebody took a finalizer away) the data are there as long as the pod is.
+    If the claim or volume is already deleted because someone removed a finalizer, the data lasts as long as the pod.
     """
     claim = member.claim
     if claim is None or claim.lost:
@@ -104,7 +112,7 @@ def vanishing(member: MemberView) -> bool:
 
 
 def _away_from_home(seen: Observed, member: MemberView) -> bool:
-    """Whether a member misses its ring on another host than the one where the ring is, and could go there."""
+    """Returns whether a member's pod is on another host than its log buffer, and could return to that host."""
     home = member.set.host if member.set is not None else ""
     away = member.pod is not None and home not in ("", member.pod.host)
     return away and home in seen.hosts and seen.hosts[home].usable and not seen.is_occupied(home)
@@ -119,8 +127,12 @@ def _volume_gone(member: MemberView) -> Ground | None:
 
 
 def host_lost(seen: Observed, member: MemberView) -> Ground | None:
-    """Whether a host is gone or not ready on which the member depends: for its disk, its ring, or the pod that hangs
-    there, so that no other can start."""
+    """Returns a reason for replacement if a host that the member depends on is deleted or not ready, otherwise None.
+
+    A member depends on the hosts of its disk, its log buffer and its pod. A pod that is stuck on a host prevents a new
+    pod from starting. If the host's state is unknown, a pod that is still terminating after its grace period also
+    counts.
+    """
     pod, workload = member.pod, member.set
     needs = (
         (seen.disk_hosts.get(member.number, ""), "its disk lies there"),
@@ -138,10 +150,10 @@ def host_lost(seen: Observed, member: MemberView) -> Ground | None:
 
 
 def remember(spec: ClusterSpec, seen: Observed) -> Observed:
-    """The same picture, with since when there has been a ground to give each member up (J6): any break begins anew.
+    """Returns ``seen`` with an updated ``missing_since``: when each member's cause for replacement began (J6).
 
-    Time in which the cluster was paused or asleep, had no leader, or in which the member was not free to run, does not
-    count. An election is no break.
+    Any interruption restarts the timer. Time does not count while the cluster is paused, hibernated or without a
+    leader, or while the member is halted or scaled to 0. An election is not an interruption.
     """
     if seen.latch is None:
         return seen
@@ -157,24 +169,29 @@ def remember(spec: ClusterSpec, seen: Observed) -> Observed:
 
 
 def _was_unled(seen: Observed) -> bool:
-    """Whether a leader answers after a time in which none did, or in which nobody looked while another was elected."""
+    """Returns whether the cluster has a leader again after a leaderless period that restarts the replacement timers.
+
+    That is a period longer than an election, or a change of term that the operator did not observe.
+    """
     conf = seen.configuration
     if conf is None:
         return False
     if seen.unled_since is not None:
-        # The leader may have been lost for as long as nobody looked: what counts is when one was last seen.
+        # The leader may have been lost at any time since the last observation, so count from when it was last seen.
         return seen.led_at is None or seen.now - seen.led_at > ELECTION
     return conf.term != seen.told_term
 
 
 def due(spec: ClusterSpec, seen: Observed, member: MemberView) -> Ground | None:
-    """The ground on which a member is to be given up now: one that is final or urgent, or has stood long enough
-    (J6)."""
+    """Returns the reason why a member should be replaced now, or None.
+
+    The cause must be final, be urgent, or have persisted for ``replaceAfter`` (J6).
+    """
     found = ground(seen, member)
     if found is not None and (found.final or found.urgent):
         return found
     if seen.disk_hosts.get(member.number) in spec.leave_hosts and member.node is None and not member.active:
-        return outgrown(spec, seen, member)  # a person has said that it need not be waited for
+        return outgrown(spec, seen, member)  # scheduling.leaveHosts waives the grace period
     if found is None:
         return None
     if found.open:

@@ -1,8 +1,8 @@
-"""What brings a new cluster after a living one, and has it take over: run as long as there is something to do.
+"""Rules for the follower Deployment, which replicates a source cluster into a replica cluster and runs the cutover.
 
-How far the cluster is stands in its own log, so that nothing is done twice, whatever becomes of the status. A follower
-may be ended at any moment, but for one rule: once the cluster takes writes, it is run until it says that all is done,
-since no lease ends before that.
+The follower runs only while it has work to do. Its progress is stored in the replica cluster's own log, so no step is
+repeated even if the status is lost. The follower may be stopped at any time, with one exception. Once the replica
+cluster accepts writes, the follower must run until it reports completion, because no lease expires before then.
 """
 
 from __future__ import annotations
@@ -17,18 +17,18 @@ from raftkv_operator.decide.picture import Picture
 from raftkv_operator.observe.following import TRIES, FollowerView, Following, FollowPhase, stage
 
 FOLLOWING: Final = "Following"
-"""What a cluster waits for that follows another one, in a word."""
+"""The ``Wait.kind`` of a replica cluster that is following its source."""
 
 
 @dataclass(frozen=True, slots=True)
 class RunFollower(Action):
-    """Makes the follower's Deployment, or makes it anew."""
+    """Creates or re-creates the follower's Deployment."""
 
     plan: FollowerPlan
     present: FollowerView | None = None
 
     def describe(self) -> str:
-        """One sentence."""
+        """Returns the description for logs, Events and the status."""
         if self.present is not None and self.present.plan == self.plan:
             return "restarting the follower with changed settings or credentials"
         if self.plan.promote:
@@ -38,17 +38,17 @@ class RunFollower(Action):
 
 @dataclass(frozen=True, slots=True)
 class StopFollower(Action):
-    """Deletes it."""
+    """Deletes the follower's Deployment."""
 
     uid: str
 
     def describe(self) -> str:
-        """One sentence."""
+        """Returns the description for logs, Events and the status."""
         return "removing the follower, which has nothing more to do"
 
 
 def follower(picture: Picture) -> Iterator[Answer]:
-    """Puts the follower in place, or takes it away, and says what is awaited."""
+    """Creates, updates or deletes the follower's Deployment, and reports the replication stage as a wait or a stall."""
     found = picture.seen.following
     if found is None or picture.latch.phase != "Opened":
         return
@@ -64,17 +64,17 @@ def follower(picture: Picture) -> Iterator[Answer]:
 
 
 def asleep(picture: Picture) -> Action | None:
-    """No follower runs beside a cluster that sleeps."""
+    """Deletes the follower's Deployment while the cluster hibernates."""
     found = picture.seen.following
     return StopFollower(found.follower.uid) if found is not None and found.follower is not None else None
 
 
 def _plan(picture: Picture, found: Following) -> FollowerPlan | None:
-    """What the follower is to do; None: there is to be none."""
+    """Returns the desired configuration of the follower, or None if no follower should run."""
     follow, state, view = picture.spec.follow, found.state, found.follower
     present = view.plan if view is not None else None
     if state is None:
-        return present  # nobody says how far the cluster is
+        return present  # the replication state is unknown, so change nothing
     if not found.under_way:
         return None
     takes_over = state.phase is FollowPhase.TAKING_OVER
@@ -95,8 +95,11 @@ def _plan(picture: Picture, found: Following) -> FollowerPlan | None:
 
 
 def _members(picture: Picture, present: FollowerPlan | None) -> tuple[int, ...]:
-    """Whom it speaks to: it is not started anew for members that come, only where one of its own has gone. In a cutover
-    one that is left is enough."""
+    """Returns the numbers of the members that the follower connects to.
+
+    A change restarts the follower, so the list changes only when a listed member is gone and not when members are
+    added. During a cutover, the list is kept as long as one listed member remains.
+    """
     there = tuple(m.number for m in picture.sound if m.entry.bound)
     if present is None or not present.members:
         return there

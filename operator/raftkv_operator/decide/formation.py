@@ -1,4 +1,4 @@
-"""From an empty namespace to an opened cluster: numbers, bindings, one bootstrap, the opening (M1 to M3)."""
+"""Rules that create a cluster: reserve member numbers, bind disks, bootstrap once, and open to clients (M1 to M3)."""
 
 from __future__ import annotations
 
@@ -17,9 +17,9 @@ from raftkv_operator.observe.views import ClaimView, NodePhase
 
 
 def numbers(picture: Picture) -> Action | Stall | None:
-    """Reserves numbers for the members that are wished and missing; gives back numbers that nobody needs.
+    """Reserves numbers for missing members, and releases numbers that are not needed.
 
-    Only a number without a binding can simply be given back: it never had a member id, so nothing is to be burned.
+    Only an unbound number can be released directly. It never had a member ID, so no removal must be committed.
     """
     latch = picture.latch
     for member in picture.present:
@@ -37,7 +37,7 @@ def numbers(picture: Picture) -> Action | Stall | None:
         if taken:
             return Stall("NameConflict", f"an object of the name {member.name} belongs to another owner")
     if latch.phase == "Opened" and picture.configuration is None:
-        return None  # who counts is not known, and a new member could not join
+        return None  # the membership is unknown, and a new member could not join
     allowed = member_limit(picture) - len(picture.counted)
     missing = max(allowed, picture.spec.replicas - len(picture.counted))
     if allowed > 0:
@@ -52,8 +52,12 @@ def numbers(picture: Picture) -> Action | Stall | None:
 
 
 def _is_useless(picture: Picture, member: MemberView) -> bool:
-    """Whether a number that has no identity yet will not get one: its claim goes, its host has been lost for long, or
-    its disk was asked for in a way that is not wished any more, such as of a storage class that does not exist."""
+    """Returns whether an unbound member will never get an identity.
+
+    That is the case if its claim is being deleted or its host has been lost for ``replaceAfter``. It is also the case
+    if its claim has no volume and no longer matches the spec, for example because it names a storage class that does
+    not exist.
+    """
     claim, spec = member.claim, picture.spec
     if claim is not None and claim.deleting:
         return True
@@ -78,7 +82,7 @@ def _reserve(picture: Picture, missing: int) -> Action:
 
 
 def bind(picture: Picture) -> Action | None:
-    """Binds a waiting node's disk to a member id, then writes both on its claim (M1, M3)."""
+    """Binds the disk of a waiting member to a member ID, and in a later pass records both on its claim (M1, M3)."""
     for member in picture.sound:
         node, claim = member.node, member.claim
         if node is None or claim is None or claim.deleting or node.phase is not NodePhase.WAITING:
@@ -93,7 +97,7 @@ def bind(picture: Picture) -> Action | None:
 
 
 def stamp_claim(picture: Picture, member: MemberView, claim: ClaimView) -> Action:
-    """Writes a member's identity on its claim (M3)."""
+    """Returns the action that records a member's identity on its claim (M3)."""
     latch, entry = picture.latch, member.entry
     return StampClaim(
         member.number,
@@ -119,7 +123,10 @@ def _bind(picture: Picture, member: MemberView, disk_uuid: str) -> Action:
 
 
 def bootstrap(picture: Picture) -> Action | Wait | Stall | None:
-    """Bootstraps the founder: once, in phase Latched, while no node anywhere carries an identity (M1, M2)."""
+    """Bootstraps the first member.
+
+    This happens once, in phase ``Latched``, and only while no running member has an identity (M1, M2).
+    """
     latch = picture.latch
     if latch.phase != "Latched" or picture.configuration is not None:
         return None
@@ -146,7 +153,7 @@ def bootstrap(picture: Picture) -> Action | Wait | Stall | None:
     if not founder.empty or not founder.stamped:
         return Wait("Starting", f"waiting for {founder.name} to start", founder.name)
     if founding(picture, founder) is not None:
-        return None  # its pod does it
+        return None  # the pod's init container restores the backup and bootstraps the member
     waits = awaited(picture)
     if waits is not None:
         return waits
@@ -161,11 +168,12 @@ def bootstrap(picture: Picture) -> Action | Wait | Stall | None:
 
 
 def open_cluster(picture: Picture) -> Action | None:
-    """Opens the cluster to clients, once and for ever, when the wished voters are there (M2)."""
+    """Opens the cluster to clients when it has the desired number of voters (M2). This is irreversible."""
     conf, latch = picture.configuration, picture.latch
     if latch.phase != "Latched" or conf is None or conf.changing:
         return None
-    wished = 1 if latch.given_up else picture.spec.wished_voters  # its clients wait, and hosts may be lost
+    # A recovered cluster opens with one voter, because its clients are waiting and hosts may be lost.
+    wished = 1 if latch.given_up else picture.spec.wished_voters
     if len(conf.voters) < wished or conf.live_voters < len(conf.voters):
         return None
     words = f"opening the cluster with {len(conf.voters)} voters"

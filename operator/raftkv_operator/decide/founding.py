@@ -1,8 +1,9 @@
-"""A new cluster that begins with data: its founder's disk gets them before its first node knows who it is.
+"""Bootstraps a new cluster from a backup, which is restored onto the first member's disk before that member starts.
 
-The founder is chosen, bound and written on its claim as any other (M1, M3). Then its pod makes the member in place,
-under exactly the ids that were issued, where else the operator would call Bootstrap. The disk itself remembers what it
-was made of, and is never made of anything else; the latch has it from the first pod that runs on it.
+The first member is chosen, bound and recorded on its claim as in any other cluster (M1, M3). The operator does not call
+``Bootstrap``. Instead, the member's pod creates the member in place, with exactly the IDs that were issued. The disk
+records which backup it was restored from, and is never restored from another one. The cluster identity copies that
+origin from the first pod that runs on the disk.
 """
 
 from __future__ import annotations
@@ -23,11 +24,18 @@ from raftkv_operator.decide.rewinding import source
 from raftkv_operator.observe.views import NodeIdentity, Settings
 
 REVISION_STEP: Final = 1_000_000_000_000
-"""As a node takes it that founds a cluster anew: more than a cluster writes in half a year at 60,000 puts a second."""
+"""Amount by which the revision is raised when a cluster replaces another one.
+
+A member that re-creates a cluster from its own disk uses the same value. It exceeds half a year of writes at 60,000
+puts per second.
+"""
 
 
 def founding(picture: Picture, member: MemberView) -> Preparation | None:
-    """What the founder's disk is made of; None for any other member, and for one that is made already."""
+    """Returns the preparation that restores the backup onto the first member's disk.
+
+    Returns None for any other member, if there is nothing to restore, and after the restore has completed.
+    """
     latch, restore = picture.latch, source(picture)
     if restore is None or latch.phase != "Latched" or member.number != latch.founder or not member.stamped:
         return None
@@ -65,28 +73,34 @@ def _remedy(latch: Latch) -> str:
 
 
 def _revised(restore: Restore, latch: Latch) -> Restore:
-    """In the place of a cluster that is given up no revision may be served a second time, for other data."""
+    """Returns ``restore`` with a revision bump of at least ``REVISION_STEP`` if the cluster replaces an abandoned one.
+
+    No revision may be served a second time with different data.
+    """
     if not latch.given_up:
         return restore
     return replace(restore, bump_revision=max(restore.bump_revision, REVISION_STEP))
 
 
 def _served(latch: Latch) -> int:
-    """From where the revisions of a new cluster go on a step higher, however old its backup is."""
+    """Returns the revision from which the bump is counted if the backup's own revision is lower."""
     if not latch.given_up:
         return latch.last_revision
     return max(latch.last_revision, (latch.revision_steps - 1) * REVISION_STEP)
 
 
 def next_steps(latch: Latch) -> int:
-    """To how many steps revisions come when a cluster takes the place of this one."""
+    """Returns the value of ``revision_steps`` for a cluster that replaces this one."""
     times = len(latch.superseded)
-    # Release 0.2 wrote none down, and took one more step each time.
+    # Release 0.2 did not record the steps. Its first recovery added one step, its second added two, and so on.
     return max(latch.revision_steps, times * (times + 1) // 2) + 1
 
 
 def note_steps(picture: Picture) -> Action | None:
-    """Writes down how far revisions have come, in whole steps: when that is needed nobody may be left to tell."""
+    """Records the leader's revision in the cluster identity, in whole multiples of ``REVISION_STEP``.
+
+    A recovery needs this value at a time when no member may be left to report it.
+    """
     leader, latch = picture.leader, picture.latch
     if leader is None or leader.node is None or leader.node.revision // REVISION_STEP <= latch.revision_steps:
         return None
@@ -95,7 +109,10 @@ def note_steps(picture: Picture) -> Action | None:
 
 
 def awaited(picture: Picture) -> Wait | Stall | None:
-    """A backup that is not there yet, or not any more: the cluster does not begin without it."""
+    """Returns a wait or a stall while the backup to restore is unavailable, otherwise None.
+
+    The cluster does not bootstrap without the backup.
+    """
     restore = source(picture)
     if restore is None or restore.location is not None:
         return None
@@ -106,7 +123,7 @@ def awaited(picture: Picture) -> Wait | Stall | None:
 
 
 def note_origin(picture: Picture) -> Action | None:
-    """Writes down what the founder was made of, before its StatefulSet forgets it."""
+    """Records the source of the first member's data in the cluster identity, before its StatefulSet drops it."""
     latch = picture.latch
     founder = next((m for m in picture.present if m.number == latch.founder), None)
     if (latch.phase != "Latched" and not latch.given_up) or latch.origin or founder is None or founder.pod is None:
@@ -118,7 +135,7 @@ def note_origin(picture: Picture) -> Action | None:
 
 
 def first_settings(spec: ClusterSpec) -> Settings:
-    """The settings that a cluster begins with."""
+    """Returns the settings with which a cluster is bootstrapped."""
     return Settings(
         spec.replicas,
         spec.max_voters,
@@ -128,7 +145,7 @@ def first_settings(spec: ClusterSpec) -> Settings:
 
 
 def bootstrap_request(identity: NodeIdentity, settings: Settings) -> str:
-    """The ``BootstrapRequest`` of the administration protocol as JSON, where 64-bit numbers are texts."""
+    """Returns the admin API's ``BootstrapRequest`` as JSON, with 64-bit integers encoded as strings."""
     return json.dumps(
         {
             "identity": {

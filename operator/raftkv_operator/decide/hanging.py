@@ -1,4 +1,7 @@
-"""Pods that would never stop, because their host does not answer: only a person can say that it is switched off."""
+"""Detects pods that cannot terminate because their host is unresponsive.
+
+Only a user can confirm that such a host is powered off.
+"""
 
 from __future__ import annotations
 
@@ -10,11 +13,11 @@ from raftkv_operator.decide.picture import Picture
 from raftkv_operator.observe.views import PodView
 
 LATE: Final = timedelta(minutes=1)
-"""So long after its grace period a pod hangs, where nothing is known of its host."""
+"""Time after its termination grace period at which a pod counts as stuck, if the state of its host is unknown."""
 
 
 def hangs(picture: Picture, pod: PodView) -> bool:
-    """Whether a pod would still be shown long after it was to stop."""
+    """Returns whether a pod is stuck terminating, or would be if it were deleted."""
     host = picture.seen.hosts.get(pod.host)
     if host is not None:
         return not host.usable
@@ -22,18 +25,21 @@ def hangs(picture: Picture, pod: PodView) -> bool:
 
 
 def is_off(picture: Picture, wish: Recovery, pod: PodView) -> bool:
-    """Whether a person says that a pod's host is switched off, and nobody hears of it."""
+    """Returns whether ``spec.recovery.switchedOff`` lists a pod's host, and the host is not observed to be usable."""
     host = picture.seen.hosts.get(pod.host)
     return pod.host in wish.switched_off and (host is None or not host.usable)
 
 
 def way_on(pod: PodView) -> str:
-    """What a person can do about one that hangs."""
+    """Returns the message that explains how a user can resolve a stuck pod."""
     return f"host {pod.host} does not answer; if it is switched off, add it to spec.recovery.switchedOff"
 
 
 def held(picture: Picture, wish: Recovery) -> str:
-    """For which pod a cluster that is stopped would wait until a person answers, and how; empty if for none."""
+    """Returns a message about the first pod that cannot be stopped without user action, with the remedy.
+
+    The message is empty if there is no such pod.
+    """
     for number, pod in sorted(picture.seen.pods.items()):
         if hangs(picture, pod) and not is_off(picture, wish, pod):
             return f"{picture.names.member(number)} cannot be stopped: {way_on(pod)}"

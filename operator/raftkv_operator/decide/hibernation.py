@@ -1,8 +1,9 @@
-"""Sleep and waking (M17): ``replicas: 0`` stops every member and removes none; waking wakes all first, then scales.
+"""Rules for hibernating and waking a cluster (M17).
 
-The latch remembers that the members were put to sleep until all of them have been seen awake. Without that mark a
-cluster that wakes would look like one that has lost its members, and scaling would begin among those that happened to
-come up first.
+``replicas: 0`` stops every member and removes none. Waking starts all members first and only then scales the cluster.
+
+The cluster identity keeps the ``asleep`` flag until all members have been observed running again. Without it, a waking
+cluster would look as if it had lost members, and scaling would start among the members that came up first.
 """
 
 from __future__ import annotations
@@ -30,15 +31,18 @@ from raftkv_operator.decide.workloads import misplaced, workloads
 
 
 def mark(picture: Picture) -> Action | None:
-    """Writes down that the members are being put to sleep, before the first is."""
+    """Sets the ``asleep`` flag in the cluster identity before the first member is stopped."""
     if picture.latch.asleep:
         return None
     return WriteLatch("Hibernate", replace(picture.latch, asleep=True), "hibernating: every member is stopped")
 
 
 def stop(picture: Picture) -> Iterator[Action | Wait | Stall]:
-    """Stops every member, the leader last while there is one, and removes nothing; each shuts down cleanly, so that its
-    disk has all. One whose disk would go with its pod runs on, and a person is told (J8)."""
+    """Stops every member and removes nothing. The leader, if there is one, is stopped last.
+
+    Each member shuts down cleanly, so that all of its data is on its disk. A member whose disk would be deleted with
+    its pod keeps running, and the cluster stalls to report it (J8).
+    """
     leader = picture.leader
     for member in sorted(picture.members, key=lambda m: (leader is not None and m.number == leader.number, m.number)):
         workload = member.set
@@ -65,7 +69,7 @@ def stop(picture: Picture) -> Iterator[Action | Wait | Stall]:
 
 
 def awake(picture: Picture) -> Action | Wait | None:
-    """Takes the mark away once every member is awake; until then nothing is added, removed or told to leave."""
+    """Clears the ``asleep`` flag once every member is awake. Until then, no member is added, removed or demoted."""
     given_up = picture.doomed if picture.configuration is not None else ()
     for member in picture.sound:
         if member.number not in given_up and not _is_awake(picture, member):
@@ -74,7 +78,10 @@ def awake(picture: Picture) -> Action | Wait | None:
 
 
 def _is_awake(picture: Picture, member: MemberView) -> bool:
-    """Whether a member runs as itself and its leader hears it. One that never had an identity has nothing to wake."""
+    """Returns whether a member runs with its identity and is in contact with the leader.
+
+    A member that never had an identity, or that is halted, counts as awake.
+    """
     if not member.entry.bound or member.empty or (member.set is not None and member.set.halted):
         return True
     return member.carries_identity and picture.configuration is not None and (member.state is None or member.active)

@@ -1,24 +1,28 @@
-"""Whose cluster stands under this name: issuing an identity once, or adopting one that is there (M1 to M3).
+"""Issues the cluster identity once, or adopts the identity that already exists under this name (M1 to M3).
 
-The status is not the only witness. Claims, StatefulSets and nodes carry a cluster id, and while any of them does, no
-new one is issued: a custom resource that lost its status, or was created again over kept claims, must not start a
-second cluster under one name. What stands on the claims is enough to go on where the last operator stopped, *if* all
-agree on one cluster id and the disks of a quorum are among them; how many make one was written on each claim while the
-cluster lived. In any other case a person says whose data it is, in ``spec.bootstrap.identity``:
+The status is not the only record of the identity. Claims, StatefulSets and running members also carry a cluster ID, and
+no new ID is issued automatically while any of them does. A custom resource that lost its status, or that was re-created
+over retained claims, must not start a second cluster under the same name.
+
+The claims are sufficient to resume the cluster if they all agree on one cluster ID and include the disks of a quorum.
+The voters were recorded on each claim while the cluster was running. In every other case, the user must choose the data
+in ``spec.bootstrap.identity``:
 
 ``Adopt CLUSTER-ID``
-    that cluster goes on, with the claims that carry its id, be they a quorum or not;
+    Resumes that cluster with the claims that carry its ID, whether or not they form a quorum.
 ``New``
-    a new cluster begins beside the claims that are there, which nobody touches. It is obeyed once for a custom
-    resource: a claim that was issued for this very object says that the word has been taken. If the claims
-    came from the same request of an earlier custom resource, the cluster stalls (``reapplied``);
+    Creates a new cluster and leaves the existing claims untouched. It is applied once per custom resource. A claim that
+    was issued for this custom resource shows that it has been applied. If the claims came from the same request in an
+    earlier custom resource, the cluster stalls (``reapplied``).
 ``Supersede CLUSTER-ID``
-    like ``New``, but only while that cluster is the most recent one on the claims. It confirms a repeated request.
+    Like ``New``, but valid only while that cluster is the most recent one on the claims. It confirms a repeated
+    request.
 
-A cluster that was given up, by the word of its own claims, or superseded by that of another's, counts for nothing here:
-only ``Adopt`` brings it back.
+A cluster is ignored here if its own claims mark it as abandoned, or another cluster's claims mark it as superseded.
+Only ``Adopt`` resumes such a cluster.
 
-Other cluster ids that stood there at that moment are written into the latch as superseded, and no longer contradict it.
+Other cluster IDs that exist when the identity is issued or adopted are recorded in it as superseded. They no longer
+count as conflicts.
 """
 
 from __future__ import annotations
@@ -38,7 +42,7 @@ _WAY_OUT = (
 
 
 def conflict(seen: Observed) -> Stall | None:
-    """Whether something of this cluster's name carries an identity that contradicts the latched one."""
+    """Returns a stall if an object has this cluster's name but another owner or a conflicting cluster ID."""
     if seen.name_conflict:
         return Stall("NameConflict", seen.name_conflict)
     latch = seen.latch
@@ -55,7 +59,10 @@ def conflict(seen: Observed) -> Stall | None:
 
 
 def establish(spec: ClusterSpec, seen: Observed) -> Action | Stall:
-    """Issues an identity where nothing carries one, else adopts what is there, or says why a person must decide."""
+    """Issues a new cluster identity if no object carries one, or adopts the existing one.
+
+    Returns a stall with the reason if the user must choose.
+    """
     witnesses = dict(_witnesses(seen))
     if not witnesses:
         return _issue(seen, ())
@@ -68,7 +75,7 @@ def establish(spec: ClusterSpec, seen: Observed) -> Action | Stall:
     wish = spec.recovery
     lost = {c.cluster_id for c in _stamped(seen) if wish is not None and c.declined != wish.origin} - given_up
     if wish is not None and wish.cluster_id in lost:
-        return _adopt(seen, wish.cluster_id)  # to be given up, be its disks a quorum or not
+        return _adopt(seen, wish.cluster_id)  # adopted only to be abandoned, so no quorum is required
     stale = reapplied.repeated_adopt(seen, spec.adopt, ids) if spec.adopt is not None else ""
     if stale and not own:
         return Stall(IDENTITY_CONFLICT, stale)
@@ -95,7 +102,7 @@ def establish(spec: ClusterSpec, seen: Observed) -> Action | Stall:
 
 
 def _objection_to_new(spec: ClusterSpec, seen: Observed, current: list[int]) -> str:
-    """Why no new cluster is created beside the kept claims; empty if one is."""
+    """Returns the reason why a new cluster must not be created beside the retained claims. Empty if it may be."""
     named, newest = superseded_id(spec), reapplied.newest(seen, current)
     if named is None:
         return reapplied.repeated_new(spec, seen, current)
@@ -108,7 +115,7 @@ def _objection_to_new(spec: ClusterSpec, seen: Observed, current: list[int]) -> 
 
 
 def _witnesses(seen: Observed) -> Iterable[tuple[str, int]]:
-    """What carries a cluster id, and which."""
+    """Yields a description and the cluster ID of each claim, StatefulSet and running member that carries one."""
     for claim in _stamped(seen):
         yield f"claim {claim.name}", claim.cluster_id
     for workload in seen.sets.values():
@@ -124,7 +131,10 @@ def _stamped(seen: Observed) -> list[ClaimView]:
 
 
 def _runs(seen: Observed) -> bool:
-    """Whether anything beside claims is left: what still runs, or may be made to run, cannot be begun anew beside."""
+    """Returns whether a StatefulSet or a running member carries a cluster ID.
+
+    A new cluster must not be created beside members that are running or could be started.
+    """
     return any(workload.cluster_id for workload in seen.sets.values()) or any(
         node.cluster_id for node in seen.nodes.values()
     )
@@ -137,7 +147,7 @@ def _first(witnesses: dict[str, int]) -> str:
 
 
 def _no_quorum(seen: Observed, cluster_id: int) -> str:
-    """Why the claims of a cluster do not prove that a quorum of its disks is here; empty when they do."""
+    """Returns the reason why a cluster's claims do not prove that a quorum of its disks exists. Empty if they do."""
     claims = [claim for claim in _stamped(seen) if claim.cluster_id == cluster_id and not claim.deleting]
     noted = [claim.configuration for claim in claims if claim.configuration is not None]
     if not noted:
@@ -149,7 +159,7 @@ def _no_quorum(seen: Observed, cluster_id: int) -> str:
 
 
 def _issue(seen: Observed, superseded: tuple[int, ...]) -> Action:
-    """Latches a new cluster id; numbers begin above every number seen anywhere (M3)."""
+    """Returns the action that issues a new cluster ID. Member numbers start above every observed number (M3)."""
     cluster_id = next(one for one in seen.fresh_ids if one not in superseded)
     latch = Latch(
         cluster_id=cluster_id,
@@ -162,9 +172,10 @@ def _issue(seen: Observed, superseded: tuple[int, ...]) -> Action:
 
 
 def _adopt(seen: Observed, cluster_id: int) -> Action:
-    """Latches what the claims of this cluster say, as opened: clients may have been served.
+    """Returns the action that rebuilds the cluster identity from the claims with this cluster ID.
 
-    A claim of a member that a later configuration does not know is what a retention policy kept of a removed one.
+    The phase is ``Opened``, because the cluster may have served clients. A claim whose member is missing from the
+    newest recorded configuration is skipped. It is the retained claim of a removed member.
     """
     claims = [claim for claim in _stamped(seen) if claim.cluster_id == cluster_id]
     noted = [claim.configuration for claim in claims if claim.configuration is not None]

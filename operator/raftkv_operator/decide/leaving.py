@@ -1,4 +1,4 @@
-"""Who goes when there are more members than wished, or when one is given up (J5, J9)."""
+"""Selects the members to remove on scale-in or replacement (J5, J9)."""
 
 from __future__ import annotations
 
@@ -16,12 +16,20 @@ def surplus(
     doomed: Collection[int],
     outgrown: Collection[int] = (),
 ) -> tuple[MemberView, ...]:
-    """Those of the members that count for ``replicas`` who are too many.
+    """Returns the members in ``counted`` that exceed ``spec.replicas``.
 
-    In this order: those whose disk is lost or about to vanish (``doomed``), those that never joined, those that were
-    told to go and have given up their vote, those that the leader does not hear, those without a vote, those that need
-    another disk (``outgrown``), then the newest; the leader last. Where nobody scales in there are too many because a
-    member came back that was to be replaced: then its replacement goes, be the old one heard already or not.
+    Members are selected in this order:
+
+    1. Members whose disk is lost or about to be deleted (``doomed``).
+    2. Members that never joined.
+    3. Members that are already listed as leaving and are no longer active voters.
+    4. Members that are not in contact with the leader.
+    5. Non-voting members.
+    6. Members that need another disk (``outgrown``).
+    7. The newest members, and the leader last.
+
+    Without a scale-in, a surplus means that a member has recovered while it was being replaced. Its replacement is then
+    selected, whether or not the recovered member is in contact with the leader yet.
     """
     told = frozenset(conf.settings.leaving)
     scaling_in = spec.replicas < conf.settings.replicas
@@ -46,10 +54,11 @@ def surplus(
 def replaceable(
     spec: ClusterSpec, conf: Configuration, counted: Sequence[MemberView], given_up: Sequence[MemberView]
 ) -> tuple[MemberView, ...]:
-    """Those of the members that are given up who can go now.
+    """Returns those of the members being replaced (``given_up``) that can be removed now.
 
-    A voter goes when others suffice for the wished voters, so that a replacement is one swap and the number of voters
-    never shrinks on the way. One that still serves without a vote goes when its replacement serves, any other at once.
+    A voter is removed when the other members can fill the desired number of voters. The replacement is then a single
+    swap, and the number of voters never drops. A non-voting member that is still serving is removed when its
+    replacement is serving. Any other member is removed immediately.
     """
     told = frozenset(conf.settings.leaving)
     fit = sum(1 for m in counted if votes(m) or (m.active and m.state is not None and m.state.caught_up))

@@ -1,4 +1,4 @@
-"""One number in use, with all that is seen of it: its entry in the latch, its objects, its node, its place in Raft."""
+"""The observed state of one member: its entry in the cluster identity, its objects, its process and its Raft role."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from raftkv_operator.observe.views import (
 
 @dataclass(frozen=True, slots=True)
 class MemberView:
-    """One number in use, with all that is seen of it."""
+    """All observed state for one member number."""
 
     entry: LatchedMember
     name: str
@@ -33,17 +33,17 @@ class MemberView:
 
     @property
     def number(self) -> int:
-        """Its number."""
+        """The member's number."""
         return self.entry.number
 
     @property
     def address(self) -> str:
-        """Where its client port is; empty without a pod that has an address."""
+        """The address of the member's client port. Empty if the member has no pod or the pod has no IP address."""
         return self.pod.client_address if self.pod is not None else ""
 
     @property
     def empty(self) -> bool:
-        """Whether its node waits for the identity that is meant for it, on the very disk that it is bound to."""
+        """Whether the member process is waiting for its identity, on the disk that the member is bound to."""
         node = self.node
         return (
             node is not None
@@ -54,7 +54,7 @@ class MemberView:
 
     @property
     def other_disk(self) -> bool:
-        """Whether its node waits on another disk than the one it is bound to: absent by M1."""
+        """Whether the member process is waiting on a disk other than the bound one, and so counts as absent (M1)."""
         node = self.node
         return (
             node is not None
@@ -65,7 +65,7 @@ class MemberView:
 
     @property
     def carries_identity(self) -> bool:
-        """Whether its node runs as the member that was issued."""
+        """Whether the member process is running with the member ID and disk UUID that were issued to it."""
         node = self.node
         return (
             node is not None
@@ -76,12 +76,12 @@ class MemberView:
 
     @property
     def active(self) -> bool:
-        """Whether the leader has heard it within the last election timeout."""
+        """Whether the leader has heard from the member within the last election timeout."""
         return self.state is not None and self.state.recent_active
 
     @property
     def stamped(self) -> bool:
-        """Whether its claim carries its identity (M3)."""
+        """Whether the member's claim is annotated with the member's identity (M3)."""
         claim, entry = self.claim, self.entry
         if claim is None or not entry.bound:
             return False
@@ -89,13 +89,13 @@ class MemberView:
 
 
 def configuration_of(seen: Observed, latch: Latch) -> Configuration | None:
-    """The committed configuration, if its leader answered; never another cluster's."""
+    """Returns the committed Raft configuration, or None if no leader responded or it belongs to another cluster."""
     conf = seen.configuration
     return conf if conf is not None and conf.cluster_id == latch.cluster_id else None
 
 
 def join(seen: Observed, latch: Latch) -> tuple[MemberView, ...]:
-    """All numbers in use, in their order."""
+    """Returns a view of each member in the cluster identity, ordered by number."""
     names, conf = Names(seen.namespace, seen.name), configuration_of(seen, latch)
     return tuple(
         MemberView(
@@ -113,16 +113,16 @@ def join(seen: Observed, latch: Latch) -> tuple[MemberView, ...]:
 
 
 def votes(member: MemberView) -> bool:
-    """Whether a member votes in the committed configuration."""
+    """Returns whether a member is a voter in the committed configuration."""
     return member.state is not None and member.state.role is Role.VOTER
 
 
 def keeps_up(member: MemberView) -> bool:
-    """Whether the leader hears a member, and it is caught up."""
+    """Returns whether a member is in contact with the leader and is caught up."""
     return member.active and member.state is not None and member.state.caught_up
 
 
 def may_lead(member: MemberView) -> bool:
-    """Whether a member could take over the leadership now."""
+    """Returns whether a member could take over leadership now."""
     state = member.state
     return state is not None and state.role is Role.VOTER and state.recent_active and state.caught_up

@@ -1,4 +1,7 @@
-"""Members come and go (M7 to M10): learners are added and removed here, roles are the leader's."""
+"""Rules that add and remove members (M7 to M10).
+
+The operator adds learners and removes non-voting members. Only the leader changes roles.
+"""
 
 from __future__ import annotations
 
@@ -26,11 +29,14 @@ from raftkv_operator.decide.picture import Picture
 from raftkv_operator.observe.views import Configuration, NodePhase, Observed, Retirement, Role
 
 RETIRE_PATIENCE: Final = timedelta(seconds=60)
-"""So long a removed node is asked to wipe itself; then it goes without, and its ring file stays behind on its host."""
+"""Maximum time to wait for a removed member to wipe itself.
+
+The member is then stopped without wiping, and its log buffer file remains on its host.
+"""
 
 
 def settings(picture: Picture) -> Action | Wait | None:
-    """Keeps the replicated settings as wished; the leader then changes the roles by itself (M7)."""
+    """Updates the replicated settings to the desired values. The leader then changes the roles itself (M7)."""
     conf, wish = picture.configuration, picture.settings
     if conf is None or wish is None or conf.settings == wish:
         return None
@@ -40,7 +46,7 @@ def settings(picture: Picture) -> Action | Wait | None:
 
 
 def leader_stays(picture: Picture) -> Action | Wait | None:
-    """Moves the leadership off a member that is to go, before it loses its vote."""
+    """Transfers leadership away from a leaving member before that member loses its vote."""
     leader = picture.leader
     if leader is None or leader.number not in {m.number for m in picture.leaving}:
         return None
@@ -52,10 +58,10 @@ def leader_stays(picture: Picture) -> Action | Wait | None:
 
 
 def leader_wished(picture: Picture) -> Action | Wait | None:
-    """Hands the lead to the voter that a person has named, in the term that was named with it.
+    """Transfers leadership to the voter named in ``spec.consensus.moveLeader``, only during the term named there.
 
-    A wish that stood for longer would give the lead back, again and again, to a member that fails under it, and would
-    contend with restarts and with the leader's own preference.
+    A request that outlasted its term would repeatedly return leadership to a member that fails as leader. It would also
+    conflict with restarts and with the leader preference.
     """
     wish, conf, leader = picture.spec.move_leader, picture.configuration, picture.leader
     if wish is None or conf is None or leader is None or wish.term != conf.term or wish.member_id == conf.leader_id:
@@ -69,7 +75,10 @@ def leader_wished(picture: Picture) -> Action | Wait | None:
 
 
 def add(picture: Picture) -> Iterator[Action | Wait]:
-    """Adds as a learner each bound member whose empty node is up and whose claim is stamped (M1, M3, M7)."""
+    """Adds bound members to the Raft configuration as learners (M1, M3, M7).
+
+    A member is added once it is running on its empty disk and its claim records its identity.
+    """
     conf = picture.configuration
     if conf is None:
         return
@@ -84,7 +93,7 @@ def add(picture: Picture) -> Iterator[Action | Wait]:
 
 
 def join(picture: Picture) -> Iterator[Action]:
-    """Gives an added member's node its identity."""
+    """Sends its identity to each member that is in the Raft configuration but is still waiting on an empty disk."""
     if picture.configuration is None:
         return
     for member in picture.present:
@@ -95,7 +104,10 @@ def join(picture: Picture) -> Iterator[Action]:
 
 
 def remove(picture: Picture) -> Iterator[Action | Wait]:
-    """Removes members that are to go and have no vote any more; burns ids that never were added (M10)."""
+    """Removes leaving members once they are no longer voters.
+
+    A member ID that was never added is recorded as removed as well, so that it can never be used (M10).
+    """
     conf = picture.configuration
     if conf is None:
         return
@@ -111,10 +123,11 @@ def remove(picture: Picture) -> Iterator[Action | Wait]:
 
 
 def clean_up(picture: Picture) -> Iterator[Action | Wait]:
-    """Takes away what belonged to a member whose removal is committed, and only that (M10).
+    """Deletes the resources of members whose removal is committed, and of no other members (M10).
 
-    In this order: the node wipes itself (retention policy Delete), the StatefulSet, the claim, the number. What was
-    corrupt is kept for inspection, whatever the policy says, and so is a claim without the removed identity.
+    First the member wipes itself, if the retention policy is ``Delete``. Then its StatefulSet, its claim and its entry
+    in the cluster identity are deleted, in that order. Under either policy, the claim of a corrupt member is kept for
+    inspection. A claim that does not carry the removed member's identity is also kept.
     """
     return (_clean_up_one(picture, member) for member in picture.members if member.removed)
 
@@ -134,7 +147,7 @@ def _clean_up_one(picture: Picture, member: MemberView) -> Action | Wait:
 
 
 def _wipe(picture: Picture, member: MemberView) -> Action | Wait | None:
-    """Asks a removed node to wipe itself; None once it has, or when it has had its time."""
+    """Instructs a removed member to wipe itself. Returns None once it has, or after ``RETIRE_PATIENCE``."""
     node, conf = member.node, picture.configuration
     if conf is None or (node is not None and node.phase in (NodePhase.WAITING, NodePhase.RETIRED)):
         return None
@@ -148,11 +161,11 @@ def _wipe(picture: Picture, member: MemberView) -> Action | Wait | None:
 
 
 def recall(picture: Picture) -> Action | None:
-    """Enters a member again that the latch has forgotten with a lost status (M3): one that the configuration has, or
-    one that was about to be added to it and still has its StatefulSet.
+    """Restores the entry of a member that is missing from the cluster identity because the status was lost (M3).
 
-    It carries a number that was issued here, so it is one of ours. Without its claim its disk is gone: it is to be
-    replaced, as any member of a lost disk.
+    The member is either in the Raft configuration, or was about to be added to it and still has its StatefulSet. Its
+    number was issued for this cluster, so the operator manages it. If its claim is missing, its disk is lost, and the
+    member is marked for replacement.
     """
     conf, latch = picture.configuration, picture.latch
     if conf is None or conf.changing:
@@ -183,7 +196,7 @@ def _forgotten_newcomers(conf: Configuration, picture: Picture) -> Iterator[Latc
 
 
 def roles_reached(picture: Picture) -> Wait | None:
-    """Waits for what only the leader and the members can do: catching up, promotion, giving up votes."""
+    """Waits for the steps that only the leader and the members can perform: catching up, promotion and demotion."""
     conf = picture.configuration
     if conf is None:
         if picture.latch.phase == "Opened" or any(m.carries_identity for m in picture.present):

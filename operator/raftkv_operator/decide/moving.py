@@ -1,10 +1,13 @@
-"""A member leaves a host that takes no new pod of its cluster, or that ``scheduling.leaveHosts`` names: with its disk.
+"""Rules for moving a member, with its disk, off a host.
 
-Its log buffer stays behind. The proof that nothing is left in it is on the disk: a node that ends cleanly drains it
-and notes that in its manifest (D9), and only then does it go on elsewhere, with a new one (D8). Without that note it
-refuses (exit code 65), and goes back to where the buffer is. Here is only decided who may try.
+A host is vacated if it accepts no new pods of this cluster or is listed in ``scheduling.leaveHosts``.
 
-A disk that lies on the host cannot move: another member takes its place, which is the matter of ``evidence``.
+The log buffer stays on the old host, and the disk holds the proof that the buffer is empty. A member that shuts down
+cleanly drains its buffer and records that in its manifest (D9). Only then does it start on another host, with a new
+buffer (D8). Without that record, it exits with code 65 and returns to the host of its buffer. This module only decides
+which members may attempt the move.
+
+A node-local disk cannot move. Its member is replaced instead, which ``evidence`` decides.
 """
 
 from __future__ import annotations
@@ -21,19 +24,19 @@ from raftkv_operator.observe.views import StatefulSetView
 
 
 def is_to_move(picture: Picture, member: MemberView) -> bool:
-    """Whether a member runs on a host that is named to be left, and there is another one for it and its disk."""
+    """Returns whether a member runs on a host in ``leaveHosts`` and another host can take it and its disk."""
     pod = member.pod
     named = pod is not None and pod.host in picture.spec.leave_hosts
-    # One that does not run may have left something in its buffer: first it is to recover where that is.
+    # A member that is down may have entries left in its log buffer. It must first recover on the buffer's host.
     runs = member.node is not None or not picture.spec.ring_host_path
     return named and runs and bool(picture.seen.ways_out.get(member.number))
 
 
 def is_free_to_spread(picture: Picture, member: MemberView, workload: StatefulSetView) -> bool:
-    """Whether a member's next pod may go to another host, because its own host runs a majority of the voters.
+    """Returns whether a member's next pod may run on another host, because its own host runs a majority of the voters.
 
-    Nobody is restarted for this. A lifted pin stays lifted through an election and through the member's restart. It is
-    set again if the member misses its log buffer on the new host, or does not come back.
+    No member is restarted for this. An unpinned member stays unpinned through an election and through its own restart.
+    It is pinned again if it reports a missing log buffer on the new host, or does not come back.
     """
     if picture.spec.anti_affinity == "Required":
         return False
@@ -45,7 +48,10 @@ def is_free_to_spread(picture: Picture, member: MemberView, workload: StatefulSe
 
 
 def is_to_be_left(picture: Picture, host: str) -> bool:
-    """Whether a host is closed or named, and not lost: to a lost one nobody can go home."""
+    """Returns whether a host should be vacated, because it accepts no new pods or is listed in ``leaveHosts``.
+
+    Returns False for a lost host, because no member can return to it.
+    """
     view = picture.seen.hosts.get(host)
     if view is None:
         return host in picture.spec.leave_hosts
@@ -53,9 +59,11 @@ def is_to_be_left(picture: Picture, host: str) -> bool:
 
 
 def is_bound_home(picture: Picture, member: MemberView, home: str, *, pinned: bool) -> bool:
-    """Whether a member that does not run may start only on the host of its log buffer, though that is to be left.
+    """Returns whether a member that is down must stay pinned to its log buffer's host, which is being vacated.
 
-    A pin that was lifted stays lifted until the node misses its buffer: then its last stop was none of the clean ones.
+    If that host (``home``) accepts no new pods, the member stays pinned only while no other host can take it. Otherwise
+    an unpinned member stays unpinned until it reports a missing log buffer, which shows that its last shutdown was not
+    clean.
     """
     view = picture.seen.hosts.get(home)
     if view is not None and view.closed(picture.spec):
@@ -64,13 +72,13 @@ def is_bound_home(picture: Picture, member: MemberView, home: str, *, pinned: bo
 
 
 def misses_buffer(member: MemberView, home: str) -> bool:
-    """Whether a node says on another host that its log buffer is not there."""
+    """Returns whether a member exited on a host other than ``home`` because its log buffer is missing there."""
     pod = member.pod
     return pod is not None and pod.host not in ("", home) and pod.exit_code == constants.EXIT_ABSENT
 
 
 def held(picture: Picture) -> Iterator[Wait]:
-    """Says what a person can do for members that cannot leave their host, or cannot go on where they are."""
+    """Yields a wait, with the remedy, for each member that can neither leave its host nor continue to run on it."""
     for member in picture.sound:
         if member.number in picture.replaced:
             continue
@@ -89,7 +97,7 @@ def _held_by_host(picture: Picture, member: MemberView) -> str:
         return ""
     waits = f"waiting for host {home}, which {why}"
     back = f"kubectl uncordon {home} lets it go back" if view.cordoned else "it goes back when that is put right"
-    # Without a leader nobody can take a place, and the quorum may need this very disk.
+    # Suggest a replacement only if there is a leader. Without one it is impossible, and the quorum may need this disk.
     given_up = ""
     if misses_buffer(member, home):
         if picture.configuration is not None:

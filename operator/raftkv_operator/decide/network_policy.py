@@ -15,10 +15,13 @@ class SyncNetworkPolicy(Action):
     enabled: bool
 
     def describe(self) -> str:
-        """One sentence."""
+        """Returns the description for logs, Events and the status."""
         return "applying the NetworkPolicy" if self.enabled else "deleting the NetworkPolicy"
 
 
 def sync(picture: Picture) -> Action | None:
-    """Runs before members are created, so that a new cluster is never exposed while the policy can be applied."""
+    """Reconciles the NetworkPolicy.
+
+    This rule runs before members are created, so that a new cluster is never exposed while the policy can be applied.
+    """
     return SyncNetworkPolicy(picture.spec.network_policy is not None) if picture.seen.policy_differs else None

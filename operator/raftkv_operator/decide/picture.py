@@ -1,4 +1,4 @@
-"""Spec and observation joined per member: the vocabulary in which the rules are written."""
+"""Combines the spec and the observed state into the per-member views and member sets that the rules use."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from raftkv_operator.observe.views import Configuration, NodeIdentity, Observed,
 
 @dataclass(frozen=True)
 class Picture:
-    """A cluster with an identity, as the rules see it."""
+    """The input of the rules: the spec, the observed state and the identity of a cluster that has one."""
 
     spec: ClusterSpec
     seen: Observed
@@ -25,17 +25,17 @@ class Picture:
 
     @cached_property
     def names(self) -> Names:
-        """The names of its objects."""
+        """The names of the cluster's Kubernetes objects."""
         return Names(self.seen.namespace, self.seen.name)
 
     @cached_property
     def configuration(self) -> Configuration | None:
-        """The committed configuration, if its leader answered; never another cluster's."""
+        """The committed Raft configuration. None if no leader responded or it belongs to another cluster."""
         return configuration_of(self.seen, self.latch)
 
     @cached_property
     def members(self) -> tuple[MemberView, ...]:
-        """All numbers in use, in their order."""
+        """All members in the cluster identity, ordered by number."""
         return join(self.seen, self.latch)
 
     @cached_property
@@ -45,21 +45,25 @@ class Picture:
 
     @cached_property
     def sound(self) -> tuple[MemberView, ...]:
-        """The present members that are not condemned."""
+        """The members that are neither removed nor marked for replacement (``condemned``)."""
         return tuple(m for m in self.present if not m.entry.condemned)
 
     @cached_property
     def doomed(self) -> Mapping[int, Ground]:
-        """The sound members that cannot stay, and why: each is given up when its turn comes."""
+        """The reasons, by member number, why unmarked members (``sound``) are due for replacement.
+
+        A listed member may still have to wait until another replacement has finished.
+        """
         grounds = {m.number: due(self.spec, self.seen, m) for m in self.sound}
         return {number: why for number, why in grounds.items() if why is not None}
 
     @cached_property
     def replaced(self) -> Mapping[int, Ground]:
-        """The sound members that are to be replaced, and why, though they may still run (J5).
+        """The reasons, by member number, for the replacements in progress of unmarked members (J5).
 
-        That is no decision that was once taken: it is so for as long as there is a ground for it, and a leader. One
-        voter at a time, those first that the leader does not hear, or a host would be needed for each at once.
+        These members may still be running. A replacement is not a stored decision. It holds only while the cause
+        persists and the cluster has a leader. Voters are replaced one at a time, because each replacement needs a host.
+        Members that are not in contact with the leader come first.
         """
         if self.configuration is None:
             return {}
@@ -75,15 +79,17 @@ class Picture:
 
     @cached_property
     def outgrown(self) -> Mapping[int, Ground]:
-        """The sound members that need another disk, and why."""
+        """The reasons, by member number, why unmarked members (``sound``) need another disk."""
         grounds = {m.number: outgrown(self.spec, self.seen, m) for m in self.sound}
         return {number: why for number, why in grounds.items() if why is not None}
 
     @cached_property
     def _renewed(self) -> Mapping[int, Ground]:
-        """The healthy member that is replaced for another disk now, the leader last: begun only while all are well, or
-        there would be a risk that nothing demands. One that a person has named need not be well itself, and goes first
-        if it is not (J12)."""
+        """The healthy member, if any, that is being replaced now to get another disk, with the reason.
+
+        The leader is replaced last. A replacement starts only while all members are healthy, to avoid unnecessary risk.
+        A member in ``spec.replaceMembers`` need not be healthy itself, and is replaced first if it is not (J12).
+        """
         conf, under_way = self.configuration, len(self.sound) > self.spec.replicas
         if conf is None or not self.outgrown or self.latch.phase != "Opened":
             return {}
@@ -105,12 +111,12 @@ class Picture:
 
     @cached_property
     def counted(self) -> tuple[MemberView, ...]:
-        """The members that count for ``spec.replicas``."""
+        """The members that count toward ``spec.replicas``."""
         return tuple(m for m in self.sound if m.number not in self.replaced)
 
     @cached_property
     def leader(self) -> MemberView | None:
-        """The leader, if the configuration is known and it is one of ours."""
+        """The leader. None if the configuration is unknown, or the leader is not a managed member with an address."""
         if self.configuration is None:
             return None
         wanted = self.configuration.leader_id
@@ -118,14 +124,17 @@ class Picture:
 
     @cached_property
     def unled(self) -> bool:
-        """Whether an opened cluster has had no leader for longer than an election takes."""
+        """Whether the cluster is open to clients and has had no leader for longer than an election takes."""
         since = self.seen.unled_since
         opened = self.latch.phase == "Opened" and self.configuration is None
         return opened and since is not None and self.seen.now - since > ELECTION
 
     def may_vote(self, member: MemberView) -> bool:
-        """Whether a member votes. Without a leader that is what any node has in its log or any claim has noted (M3);
-        where no node tells, every member that has an identity is taken for a voter."""
+        """Returns whether a member is a voter, or may be one if there is no leader.
+
+        Without a leader, a member may be a voter if any member's log or the newest record on the claims lists it as one
+        (M3). If no member reports its voters, every member that has an identity is assumed to be a voter.
+        """
         if self.configuration is not None:
             return votes(member)
         return member.entry.bound and (not self._voters or member.entry.member_id in self._voters)
@@ -136,12 +145,13 @@ class Picture:
         noted = max((c.configuration for c in claims if c.configuration), key=lambda one: one.index, default=None)
         said = [node.voters for node in self.seen.nodes.values() if node.cluster_id == self.latch.cluster_id]
         if not any(said):
-            return frozenset()  # claims alone may be old: the leader moves votes while no operator looks
+            # The claims alone may be stale, because the leader changes voters while no operator is running.
+            return frozenset()
         return frozenset[int]().union(noted.voters if noted is not None else (), *said)
 
     @cached_property
     def leaving(self) -> tuple[MemberView, ...]:
-        """The members that should go now: those that are too many, and those that are given up and can be spared."""
+        """The members to remove now: surplus members, and members being replaced that are no longer needed."""
         conf = self.configuration
         if conf is None:
             return ()
@@ -154,16 +164,16 @@ class Picture:
 
     @cached_property
     def staying(self) -> tuple[MemberView, ...]:
-        """The members that count and are not leaving."""
+        """The members that count toward ``spec.replicas`` and are not leaving."""
         going = {m.number for m in self.leaving}
         return tuple(m for m in self.counted if m.number not in going)
 
     @cached_property
     def settings(self) -> Settings | None:
-        """The settings that should be in the configuration now; None without a configuration.
+        """The settings that the Raft configuration should have now. None if the configuration is unknown.
 
-        A larger ``replicas`` is set only when all members it counts have been added, so that the leader fills vacancies
-        with members that exist; a smaller one at once.
+        A larger ``replicas`` is set only after all new members have been added, so that the leader fills vacancies with
+        members that exist. A smaller value is set immediately.
         """
         conf = self.configuration
         if conf is None:
@@ -183,7 +193,10 @@ class Picture:
         )
 
     def _zones(self, conf: Configuration) -> tuple[tuple[int, str], ...]:
-        """The zones of the members: of the hosts their pods run on; the last one known where there is none now."""
+        """Returns sorted pairs of member ID and zone.
+
+        A member's zone is the zone of its pod's host. If that is unknown, the last known zone is kept.
+        """
         found = {}
         for member in self.present:
             if member.state is None:
@@ -195,10 +208,12 @@ class Picture:
         return tuple(sorted(found.items()))
 
     def _finalize_after_seconds(self, conf: Configuration) -> int:
-        """0 while members wait to go back: there must be a way until they have.
+        """Returns the delay after which the leader may finalize an upgrade, where 0 means never.
 
-        A leader of release 0.1.0 does not keep this setting: to tell it would change the configuration in each pass,
-        for ever.
+        The delay is 0 while members are waiting to be rolled back, so that the rollback stays possible.
+
+        A leader of release 0.1.0 does not store this setting, so its current value is returned. Sending another value
+        would change the configuration in every pass, indefinitely.
         """
         node = self.leader.node if self.leader is not None else None
         if node is None or not node.highest_feature_level:
@@ -207,7 +222,7 @@ class Picture:
         return 0 if goes_back else self.spec.finalize_after_seconds
 
     def identity(self, member: MemberView) -> NodeIdentity:
-        """The identity that a bound member gets; the same words every time."""
+        """Returns the identity of a bound member. The result is the same in every pass."""
         host = self.names.host(member.number)
         return NodeIdentity(
             cluster_id=self.latch.cluster_id,
@@ -217,5 +232,5 @@ class Picture:
             name=member.name,
             peer_url=f"http://{host}:{constants.PEER_PORT}",
             client_urls=(f"http://{host}:{constants.CLIENT_PORT}",),
-            # its zone may change, and is in the settings
+            # The zone is omitted because it can change. It is part of the settings.
         )

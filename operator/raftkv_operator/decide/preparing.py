@@ -1,9 +1,10 @@
-"""Disks that are prepared before a node starts on them: once, by an init container of its pod (``api.preparation``).
+"""Rules for preparing a disk once, in an init container, before the member starts on it (``api.preparation``).
 
-The wish is a pure function of what is seen. It is there while a node waits on its disk, and stays until that node shows
-what was made of it: not seeing a node for a moment is no news. Then the StatefulSet's next pod has no init container,
-and the one that runs is left alone, unless it keeps a volume from others that it needs no more: that is given back
-before anybody is served.
+The desired preparation is a pure function of the observed state. It applies from when a member waits on its disk until
+the member reports the result. A member that is briefly unreachable does not change it.
+
+Afterwards, the StatefulSet's next pod has no init container. The running pod is not restarted, unless it holds a volume
+that it no longer needs and that other pods may need. That volume is released before the cluster serves clients.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from raftkv_operator.decide.restore_placement import passed_over, placement, uns
 
 
 def wished(picture: Picture, member: MemberView) -> Preparation | None:
-    """What is to be done to a member's disk before its node starts."""
+    """Returns the preparation to apply to a member's disk before the member starts, or None."""
     return (
         passed_over(picture, member)
         or founding(picture, member)
@@ -30,7 +31,10 @@ def wished(picture: Picture, member: MemberView) -> Preparation | None:
 
 
 def prepare(picture: Picture) -> Iterator[Answer]:
-    """Lets pods begin that do as is wished, and says why a preparation fails: the kubelet tries it again by itself."""
+    """Restarts pods that do not have the desired preparation, and reports the progress or failure of a preparation.
+
+    The kubelet retries a failed preparation itself.
+    """
     for member in picture.present:
         pod, workload, wish = member.pod, member.set, wished(picture, member)
         title = wish.title if wish is not None else ""

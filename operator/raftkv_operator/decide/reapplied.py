@@ -38,7 +38,7 @@ def record(picture: Picture) -> Action | None:
 
 
 def _before_recovery(picture: Picture) -> list[str]:
-    """The request that presumably created a cluster which was recovered before any claim had a record.
+    """Returns the request that presumably created a cluster which was recovered before any claim had a record.
 
     A recovery replaces the origin in the status, so only the spec is left. A wrong guess costs one confirmation.
     """
@@ -53,7 +53,7 @@ def _new_key(spec: ClusterSpec) -> str:
 
 
 def _carried_out(picture: Picture) -> list[str]:
-    """The requests that created this cluster. The spec alone is no evidence, because it can be edited afterwards."""
+    """Returns the requests that created this cluster. The spec alone is no evidence, because it can be edited later."""
     spec, latch = picture.spec, picture.latch
     keys = [adopt_key(latch.cluster_id)] if spec.adopt == latch.cluster_id else []
     if latch.origin:
@@ -65,7 +65,7 @@ def _carried_out(picture: Picture) -> list[str]:
 
 
 def repeated_new(spec: ClusterSpec, seen: Observed, current: Collection[int]) -> str:
-    """Why ``identity: New`` is not carried out; empty on its first use.
+    """Returns the reason why ``identity: New`` is not carried out. Empty on its first use.
 
     ``current`` holds the IDs of the kept clusters that no other cluster has superseded.
     """
@@ -83,7 +83,10 @@ def repeated_new(spec: ClusterSpec, seen: Observed, current: Collection[int]) ->
 
 
 def repeated_adopt(seen: Observed, cluster_id: int, current: Collection[int]) -> str:
-    """Why ``identity: Adopt`` is not carried out; empty unless another cluster replaced the adopted one afterwards."""
+    """Returns the reason why ``identity: Adopt`` is not carried out.
+
+    The reason is empty unless the cluster was already adopted and another cluster replaced it afterwards.
+    """
     successors = [
         claim
         for claim in _claims(seen)
@@ -100,14 +103,14 @@ def repeated_adopt(seen: Observed, cluster_id: int, current: Collection[int]) ->
 
 
 def newest(seen: Observed, current: Collection[int]) -> int:
-    """The ID of the most recent kept cluster; 0 without claims. Member numbers only grow."""
+    """Returns the ID of the most recent kept cluster, or 0 without claims. Member numbers only grow."""
     claims = _claims(seen)
     candidates = [claim for claim in claims if claim.cluster_id in current] or claims
     return candidates[-1].cluster_id if candidates else 0
 
 
 def choices(spec: ClusterSpec, seen: Observed, current: Collection[int]) -> str:
-    """The two values of ``spec.bootstrap.identity`` that resolve the conflict."""
+    """Returns a message with the two values of ``spec.bootstrap.identity`` that resolve the conflict."""
     cluster_id = hex_id(newest(seen, current))
     again = "restore the backup again" if spec.restore is not None else "create another cluster"
     return (

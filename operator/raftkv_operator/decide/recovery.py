@@ -1,29 +1,33 @@
-"""The way back when the quorum is gone for good, by a person's word (``spec.recovery``; M2).
+"""Recovery from a permanent loss of quorum, at the user's request (``spec.recovery``, M2).
 
-A new cluster goes on with what one member has, or with a backup.
+The old cluster is abandoned, and a new cluster continues with the data of one member or of a backup. This is the only
+way in which an opened cluster gets another identity, and it can lose acknowledged writes. Each step is therefore
+deliberately conservative:
 
-It is the only way in which an opened cluster gets another identity, and what has been acknowledged may be lost by it.
-So each step asks for more than it needs:
+1. The cluster must have had no leader for longer than an election takes. If a leader responds, the request is declined,
+   and that is recorded. The request may remain in Git, and must not take effect during a brief loss of quorum much
+   later. The members of a newly adopted cluster must have run before the absence of a leader counts.
+2. Every member is stopped, and its pod is observed to be gone. Members behind a network partition could otherwise
+   continue to acknowledge writes. A pod that is stuck on an unresponsive host counts as stopped only if the user has
+   listed that host as switched off.
+3. A single write of the cluster identity (M2) issues a new cluster ID, member ID and disk UUID, and abandons the old
+   cluster. The old ID is recorded as superseded (M3), so its claims are never touched again. Those claims are marked as
+   abandoned before the new cluster opens.
+4. The new identity is recorded on the claim of the chosen disk (M3). An init container then creates the new cluster in
+   place from the data on that disk, before the member starts (`preparing`). All other members join with empty disks.
+   The new cluster does not accept members of the old one.
 
-1. No leader answers, for longer than an election takes. Where one does, the word is declined, and that is written down:
-   it may stay in somebody's Git, and must not be obeyed when a quorum is away for a minute next year. Members that were
-   only adopted do not run yet: they have to, before it counts that no leader answers.
-2. Every member is stopped, and seen to be gone. Those behind a cut network would go on acknowledging. A pod that hangs
-   on a host that does not answer is taken for stopped only where a person has named the host as switched off.
-3. One write of the latch (M2) gives cluster, member and disk new ids, all issued here, and gives the old cluster up:
-   its id is superseded (M3), so that its claims are left alone for ever. They say so themselves
-   before the new one opens.
-4. The claim of the chosen disk says so, too (M3). Then a pod makes the new cluster of what is there, in place, before
-   the node starts on it (`preparing`), and all others join it, empty. Members of the old one are strangers to it.
+The chosen disk may turn out to be unreadable only in step 4. Until the new cluster has been created, the same request
+may be changed to name another member of the abandoned cluster.
 
-A disk may turn out to be unreadable only then. Until the new cluster was made, the same word may name another member of
-the one that was given up.
+A recovery from a backup bootstraps like any other restore (`founding`), but opens to clients as soon as its first
+member is the leader.
 
-From a backup the new cluster begins as any (`founding`), but is opened as soon as its founder leads.
+A healthy cluster is abandoned with a separate field, ``spec.recovery.backTo``. In that case `rewinding` replaces step
+1.
 
-A cluster that is well is given up by a word of its own, ``spec.recovery.backTo``. `rewinding` has 1's place then.
-
-A disk that was copied under another name is a member of a lost cluster as well: its node refuses the place.
+A disk that was copied under another cluster name also counts as a member of a lost cluster, because the member refuses
+to start under the new name.
 """
 
 from __future__ import annotations
@@ -47,11 +51,11 @@ from raftkv_operator.decide.picture import Picture
 from raftkv_operator.observe.views import ClaimView, PodView
 
 _OTHER_PLACE: Final = "the data folder belongs to cluster "
-"""In the words of a node on a disk that was copied under another name."""
+"""Text in the exit message of a member whose disk was copied under another cluster name."""
 
 
 def wanted(picture: Picture) -> bool:
-    """Whether this very cluster is to be given up, and the word was not declined."""
+    """Returns whether ``spec.recovery`` requests that this cluster be abandoned now, and has not been declined."""
     wish, latch = picture.spec.recovery, picture.latch
     if wish is None or wish.origin == latch.declined or latch.untried:
         return False
@@ -59,18 +63,18 @@ def wanted(picture: Picture) -> bool:
         return _unfounded(picture) and wish.member not in ("", picture.names.member(latch.founder))
     if rewinding.wished(picture) is not None:
         return latch.rewinding
-    return latch.phase == "Opened" or bool(latch.given_up)  # one that never opened has promised nothing
+    return latch.phase == "Opened" or bool(latch.given_up)  # A cluster that never opened has acknowledged no writes.
 
 
 def _unfounded(picture: Picture) -> bool:
-    """Whether the cluster that ``spec.recovery`` names was given up, and the new one was not made of its data yet."""
+    """Returns whether the cluster in ``spec.recovery`` is abandoned, but its successor has not been created yet."""
     wish, latch = picture.spec.recovery, picture.latch
     given_up = wish is not None and wish.cluster_id == latch.given_up
     return given_up and latch.phase == "Opened" and not latch.origin
 
 
 def decline(picture: Picture) -> Action | None:
-    """Writes down that there was no need."""
+    """Records that ``spec.recovery`` is declined because the cluster has a leader."""
     wish = picture.spec.recovery
     if wish is None or wish.back_to is not None or picture.configuration is None:
         return None
@@ -82,15 +86,18 @@ def decline(picture: Picture) -> Action | None:
 
 
 def _stands(picture: Picture) -> bool:
-    """Whether the word that was declined is still in the spec."""
+    """Returns whether the declined recovery request is still in the spec."""
     wish, latch = picture.spec.recovery, picture.latch
     return bool(latch.declined) and wish is not None and wish.origin == latch.declined
 
 
 def note(picture: Picture) -> Action | None:
-    """Writes on the claims what must be known when nothing else is left: that the word was declined, and which cluster
-    was given up, also for one that a person has taken back. Its disks would otherwise be taken for a cluster that goes
-    on, with old data."""
+    """Records the outcome of a recovery request on the claims, so that it survives the loss of the status.
+
+    A claim records that the request was declined, or that the claim's cluster was abandoned. This includes a cluster
+    that was abandoned because the user returned to the cluster that it had superseded. Without the mark, its disks
+    could be adopted as the current cluster, with stale data.
+    """
     latch = picture.latch
     declined = latch.declined if _stands(picture) else ""
     for number, claim in sorted(picture.seen.claims.items()):
@@ -109,8 +116,11 @@ def note(picture: Picture) -> Action | None:
 
 
 def tried(picture: Picture) -> Action | None:
-    """Writes down that the members of an adopted cluster have run: with a leader, or for long enough without one. Nodes
-    that refuse a copy's place never run, and are not waited for."""
+    """Clears the ``untried`` flag once the members of an adopted cluster have run.
+
+    They have run if there is a leader, or if a member has been running without one for longer than an election takes.
+    Members that refuse to start on a copied disk never run, so they are not awaited.
+    """
     if not picture.latch.untried:
         return None
     ran = picture.configuration is not None or (picture.unled and any(_ran(picture, one) for one in picture.members))
@@ -130,7 +140,10 @@ def _is_copy(member: MemberView) -> bool:
 
 
 def forget_declined(picture: Picture) -> Action | None:
-    """A word that is gone from the spec can be given anew. The claims have forgotten it by then (``note``)."""
+    """Clears the record of a declined request once it is removed from the spec, so that it can be made again.
+
+    ``note`` has already cleared the record on the claims by then.
+    """
     latch = picture.latch
     if not latch.declined or _stands(picture):
         return None
@@ -138,8 +151,11 @@ def forget_declined(picture: Picture) -> Action | None:
 
 
 def give_up(picture: Picture) -> Iterator[Answer]:
-    """The steps in their order, each only when the one before has nothing more to say: an action would else go before
-    what is waited for."""
+    """Yields the results of the first unfinished step in abandoning the cluster.
+
+    A step runs only when the previous step yields nothing. Otherwise its action would take precedence over a wait of
+    the previous step.
+    """
     for step in (_doubt, _stop, _stopped, _begin):
         found = list(step(picture))
         if found:
@@ -163,7 +179,7 @@ def _stop(picture: Picture) -> Iterator[Answer]:
 
 
 def _doubt(picture: Picture) -> Iterator[Answer]:
-    """What speaks against it, as far as it can be seen."""
+    """Yields a result if the observed state does not allow the cluster to be abandoned now."""
     wish = picture.spec.recovery
     assert wish is not None
     promised = picture.latch.phase == "Opened" and not _unfounded(picture)
@@ -184,7 +200,7 @@ def _doubt(picture: Picture) -> Iterator[Answer]:
 
 
 def _impossible(picture: Picture, wish: Recovery) -> str:
-    """Why a cluster cannot go on from this member; empty if it can."""
+    """Returns the reason why the requested member or backup cannot be used for the recovery. Empty if it can."""
     if wish.back_to is not None:
         return rewinding.lacking(wish.back_to)
     if not wish.member:
@@ -200,7 +216,7 @@ def _impossible(picture: Picture, wish: Recovery) -> str:
 
 
 def _disks(picture: Picture) -> list[ClaimView]:
-    """The disks of the cluster that is given up; not those that were kept of members that it had removed."""
+    """Returns the claims of the cluster named in ``spec.recovery``, without retained claims of its removed members."""
     wish, latch = picture.spec.recovery, picture.latch
     found = [one for _, one in sorted(picture.seen.claims.items()) if wish and one.cluster_id == wish.cluster_id]
     members = {entry.member_id for entry in latch.members}
@@ -213,7 +229,7 @@ def _chosen(picture: Picture) -> ClaimView | None:
 
 
 def _stopped(picture: Picture) -> Iterator[Answer]:
-    """Waits until nothing of the old cluster can run any more."""
+    """Waits until no member of the old cluster can run any more."""
     wish = picture.spec.recovery
     assert wish is not None
     for number, pod in sorted(picture.seen.pods.items()):
@@ -236,11 +252,11 @@ def _way_on(picture: Picture, pod: PodView, is_chosen: bool) -> str:
 
 
 def _begin(picture: Picture) -> Iterator[Answer]:
-    """The one write that gives the old cluster up."""
+    """Yields the single write of the cluster identity that abandons the old cluster and issues the new IDs."""
     latch, wish, chosen = picture.latch, picture.spec.recovery, _chosen(picture)
     assert wish is not None
     restore = wish.back_to or picture.spec.restore
-    saved = wish.back_to is not None or latch.phase == "Latched"  # one that was never opened has served nothing
+    saved = wish.back_to is not None or latch.phase == "Latched"  # a cluster that never opened has served nothing
     known = {latch.cluster_id, *latch.superseded, *(m.entry.member_id for m in picture.members)}
     cluster_id, member_id, *disk = [one for one in picture.seen.fresh_ids if one not in known][:4]
     founder = (LatchedMember(chosen.number, member_id, "".join(map(hex_id, disk))),) if chosen is not None else ()
@@ -275,7 +291,7 @@ RULES: Final = (decline, give_up)
 
 
 def _founder(picture: Picture) -> MemberView | None:
-    """The member whose disk the new cluster is made of, until it has been."""
+    """Returns the member from whose disk the recovered cluster is being created, or None if none is pending."""
     latch = picture.latch
     if not latch.given_up or latch.origin or latch.phase != "Opened":
         return None
@@ -283,7 +299,7 @@ def _founder(picture: Picture) -> MemberView | None:
 
 
 def stamp(picture: Picture) -> Action | None:
-    """Writes the new identity on the claim, before the disk gets it (M3)."""
+    """Records the new identity on the chosen member's claim, before the disk receives it (M3)."""
     founder = _founder(picture)
     if founder is None or founder.claim is None or founder.stamped:
         return None
@@ -291,7 +307,10 @@ def stamp(picture: Picture) -> Action | None:
 
 
 def refounding(picture: Picture, member: MemberView) -> Preparation | None:
-    """What is done to the chosen disk before its node starts. There is no moment in which a pod could start without."""
+    """Returns the preparation that creates the new cluster from the chosen disk. None for any other member.
+
+    It applies from the moment the new identity is written, so no pod can start on that disk without it.
+    """
     founder, spec, latch = _founder(picture), picture.spec, picture.latch
     if founder is None or member.number != founder.number or founder.carries_identity:
         return None

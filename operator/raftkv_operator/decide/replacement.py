@@ -1,9 +1,13 @@
-"""A member is given up last, and not for ever (J4, J5, J7).
+"""Rules for replacing members (J4, J5, J7).
 
-Most of it is no step of its own: a member with a ground against it (``Picture.replaced``) does not count for
-``replicas``, so that a new number is reserved, joins, and takes the vote in one step, while the old one runs on; when
-the ground goes it counts again, and the new one leaves. Only where the old one has to be *stopped* first is that
-written into the latch, and what was not final is taken back there.
+A replacement is the last resort, and is reversible unless the loss is final.
+
+Most replacements need no step of their own. A member that is being replaced (``Picture.replaced``) does not count
+toward ``replicas``. A new number is therefore reserved, and the new member joins and takes over the vote in one step
+while the old member keeps running. If the cause disappears, the old member counts again and the new member leaves.
+
+The old member is marked for replacement in the cluster identity only if it must be stopped first. The mark is removed
+again if the loss was not final.
 """
 
 from __future__ import annotations
@@ -22,10 +26,11 @@ MISSING: Final = "Missing"
 
 
 def condemn(picture: Picture) -> Action | None:
-    """Stops a member for good whose log is proven lost or whose files are corrupt, and one that only stands in the way.
+    """Marks a member for replacement in the cluster identity, which causes it to be stopped.
 
-    The first at once, since it must never vote again; the second, whose disk may still come back, only where its
-    replacement finds no host as long as it has one. One voter at a time, and none that the quorum needs.
+    A member whose log is proven lost or whose files are corrupt is marked immediately, because it must never vote
+    again. A member whose disk may still come back is marked only if it occupies a host while its replacement cannot be
+    scheduled. Voters are marked one at a time, and never if the quorum needs them.
     """
     if picture.configuration is None:
         return None
@@ -46,7 +51,7 @@ def condemn(picture: Picture) -> Action | None:
 
 
 def _in_the_way(picture: Picture, member: MemberView) -> bool:
-    """Whether a member's pod holds a usable host while a new member finds none."""
+    """Returns whether a member's pod occupies a usable host while a new member cannot be scheduled."""
     pod = member.pod
     if pod is None or not pod.host or pod.deleting or pod.host in picture.spec.leave_hosts:
         return False
@@ -59,8 +64,11 @@ def _finds_no_host(member: MemberView) -> bool:
 
 
 def pardon(picture: Picture) -> Action | None:
-    """Takes back that a member was given up for a disk or a host that was not there: it runs, or could, or no leader
-    answers without it. What was proven lost or corrupt stays given up (J4)."""
+    """Unmarks a member that was marked for replacement because its disk or host was missing.
+
+    The mark is removed if the member is running, if it could run again, or if the cluster has no leader without it. A
+    member whose data is proven lost or corrupt stays marked (J4).
+    """
     for member in picture.present:
         if not member.entry.condemned or member.entry.final:
             continue
@@ -82,7 +90,10 @@ def _pardon(picture: Picture, member: MemberView) -> str:
 
 
 def missing(picture: Picture) -> Iterator[Wait]:
-    """Says which member is given up, or will be, and for what; and where a new one needs a host."""
+    """Yields a wait, with the reason, for each member that is or will be replaced.
+
+    The wait also reports if the replacement cannot be scheduled.
+    """
     for member in picture.sound:
         why = picture.replaced.get(member.number) or ground(picture.seen, member)
         if why is None or why.final:
@@ -103,7 +114,7 @@ def missing(picture: Picture) -> Iterator[Wait]:
 
 
 def postponed(picture: Picture) -> Wait | None:
-    """Says why nothing is done yet about members that a person has named (J12)."""
+    """Returns a wait that explains why the members in ``spec.replaceMembers`` are not being replaced yet (J12)."""
     names = [m.name for m in picture.sound if named(picture.spec, m)]
     if not names or picture.replaced or picture.configuration is None:
         return None

@@ -1,4 +1,4 @@
-"""Restarts for a new configuration, one member at a time (M11), and the one that only a person can ask for (J10)."""
+"""Rules for rolling restarts, one member at a time (M11), and for the restart that only a user can allow (J10)."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ from raftkv_operator.decide.versions import refusal
 from raftkv_operator.observe.views import PodView
 
 KEPT_OUT: Final = "existing pods anti-affinity"
-"""The scheduler's words for a host whose pods want no other one of the cluster beside them."""
+"""Text in the scheduler's message for a host on which an existing pod's anti-affinity excludes the new pod."""
 
 
 def revive(picture: Picture) -> Iterator[Action]:
-    """Brings those that do not run to the current template, which may be what they need."""
+    """Restarts outdated members that are down, because the current template may fix them."""
     for member in _outdated(picture):
         if member.pod is not None and not member.pod.deleting and _dead(member, picture.configuration is not None):
             yield _restart(member, "it does not run", None)
@@ -28,9 +28,9 @@ def revive(picture: Picture) -> Iterator[Action]:
 
 
 def _reschedule(picture: Picture) -> Iterator[Action]:
-    """Re-creates Pending pods that another pod's anti-affinity kept out, once a host has a newer pod that admits them.
+    """Re-creates Pending pods that another pod's anti-affinity excluded, once a host has a newer pod that admits them.
 
-    The scheduler may not look at such a pod again for five minutes.
+    The scheduler may not retry such a pod for five minutes.
     """
     pods = [m.pod for m in picture.sound if m.pod is not None]
     admitting = [pod.created for pod in pods if pod.host and not pod.keeps_apart and pod.created is not None]
@@ -43,11 +43,11 @@ def _reschedule(picture: Picture) -> Iterator[Action]:
 
 
 def restart(picture: Picture) -> Answer | None:
-    """Brings live pods of an older template to the current one: standbys, then followers, the leader last.
+    """Restarts the next live member that has an outdated template: standbys first, then followers, and the leader last.
 
-    A live member restarts only when all others are ready and caught up and a quorum of live voters stays without it;
-    whether that is so the leader says once more, at the last moment (M11). The only voter of a cluster restarts too:
-    the pause is then part of the wish. None restarts while the wished version is too old to be started.
+    A live member restarts only if all other members are ready and caught up, and a quorum of live voters remains
+    without it. The leader checks this again immediately before the restart (M11). A sole voter also restarts, because
+    the change implies that pause. No member restarts while the version in the spec is too old to start.
     """
     refused = refusal(picture)
     if refused is not None:
@@ -57,7 +57,11 @@ def restart(picture: Picture) -> Answer | None:
 
 
 def _outdated(picture: Picture) -> list[MemberView]:
-    """One whose disk would go with its pod keeps its configuration until it is replaced (J8)."""
+    """Returns the members whose pods must be re-created from the current template or on another host.
+
+    A member whose disk would be deleted with its pod is excluded, and keeps its configuration until it is replaced
+    (J8).
+    """
     return [
         m
         for m in picture.sound
@@ -70,12 +74,12 @@ def _outdated(picture: Picture) -> list[MemberView]:
 
 
 def _cannot_pull(picture: Picture, pod: PodView) -> bool:
-    """Whether a pod is held up, and its next one would have other Secrets to pull the image with."""
+    """Returns whether a pod is blocked from starting, and the current template has different image pull Secrets."""
     return bool(pod.held_up) and not pod.running and pod.template.pull_secrets != picture.seen.template.pull_secrets
 
 
 def _leaves(picture: Picture, member: MemberView) -> bool:
-    """Whether its next pod would go to another host, as is wished."""
+    """Returns whether a member should leave its host and is unpinned, so that its next pod would run elsewhere."""
     return member.set is not None and not member.set.pinned_to and is_to_move(picture, member)
 
 
@@ -95,7 +99,7 @@ def _restart_live(picture: Picture, old: list[MemberView]) -> Answer:
     if not all(_well(m) for m in others) or (member.pod is not None and member.pod.deleting):
         return waiting
     if picture.seen.evictions == 0:
-        return waiting  # it would take an eviction, and the leader's ticket for nothing
+        return waiting  # the budget would reject the eviction, which would waste the leader's ticket
     if len(conf.voters) > 1:
         if votes(member) and conf.live_voters - 1 < conf.quorum:
             return waiting
@@ -115,7 +119,7 @@ def _restart_live(picture: Picture, old: list[MemberView]) -> Answer:
 
 
 def _can_wait(picture: Picture, member: MemberView) -> bool:
-    """Whether a restart may go ahead although this member has no host.
+    """Returns whether a restart may proceed although this member has no host.
 
     The quorum must not depend on the member, and its pod must not take the host that the restart frees. The restart of
     a sole voter pauses the cluster, so J10 applies to it.
@@ -129,9 +133,10 @@ def _can_wait(picture: Picture, member: MemberView) -> bool:
 
 
 def _by_request(picture: Picture, old: list[MemberView]) -> Action | Stall | None:
-    """J10: a member's old anti-affinity keeps another member from finding a host, and M11 does not allow its restart.
+    """Handles a member whose outdated anti-affinity blocks another member, and whose restart M11 does not allow (J10).
 
-    Only a person can allow it. The annotation holds for this member and this configuration.
+    Only a user can allow that restart, with an annotation that is valid for this member and this template. Returns the
+    restart if the annotation is set, a stall with the command if it is not, and None if no member is blocked this way.
     """
     if picture.spec.anti_affinity == "Required":
         return None
@@ -171,9 +176,10 @@ def _restart(member: MemberView, why: str, wish: TicketWish | None) -> Action:
 
 
 def _dead(member: MemberView, leader_known: bool) -> bool:
-    """Whether restarting a member takes nothing away: it does not run as a member, or its leader does not hear it.
+    """Returns whether a member is down, so that restarting it costs no availability.
 
-    Without a leader every pod is unready, so that readiness alone says nothing: then only the node's own state counts.
+    A member is down if it is not running with its identity, or if it is unready and not in contact with the leader.
+    Without a leader every pod is unready, so only the member's own state counts.
     """
     pod = member.pod
     if pod is None or member.carries_identity:

@@ -34,7 +34,7 @@ _VOLUME_CONFLICTS = ("volume node affinity conflict", "PersistentVolume's node a
 
 
 def member_limit(picture: Picture) -> int:
-    """The number of members that may be created now."""
+    """Returns the maximum number of members that may exist now."""
     restore, replicas = source(picture), picture.spec.replicas
     if restore is None or not _pending(picture):
         return replicas
@@ -44,7 +44,7 @@ def member_limit(picture: Picture) -> int:
 
 
 def placement(picture: Picture, member: MemberView) -> Preparation | None:
-    """The backup's volume for the pod of the future first member; None for any other pod."""
+    """Returns the placement that adds the backup's volume to the future first member's pod. None for other members."""
     location = _backup_on_claim(picture)
     if location is None:
         return None
@@ -56,7 +56,7 @@ def placement(picture: Picture, member: MemberView) -> Preparation | None:
 
 
 def passed_over(picture: Picture, member: MemberView) -> Preparation | None:
-    """The mark for a member whose disk is on another host than the backup's volume; None for any other member."""
+    """Returns the mark for a member whose disk is on another host than the backup's volume. None for other members."""
     location = _backup_on_claim(picture)
     if location is None or member.set is None:
         return None
@@ -66,7 +66,7 @@ def passed_over(picture: Picture, member: MemberView) -> Preparation | None:
     pod, restore = member.pod, source(picture)
     current = (restore.title if restore is not None else "", Preparation.placement(location.claim_name, ()).title)
     if pod is None or pod.preparation not in current:
-        return None  # the pod was made for another backup
+        return None  # the pod was created for another backup
     attempts_left = len(marked) + 1 < picture.spec.replicas + MAX_EXTRA_MEMBERS
     return mark if attempts_left and unschedulable(picture, member) and _only_obstacle(picture, pod) else None
 
@@ -74,7 +74,8 @@ def passed_over(picture: Picture, member: MemberView) -> Preparation | None:
 def change_first_member(picture: Picture) -> Action | None:
     """Chooses another first member, once the previous choice has shown that its disk was never restored (M2).
 
-    Its node must report the empty disk from a pod that restores nothing, and its next pod must restore nothing either.
+    The previous choice must report its empty disk from a pod that restores nothing. Its next pod must restore nothing
+    either.
     """
     latch = picture.latch
     old = next((m for m in picture.present if m.number == latch.founder), None)
@@ -90,7 +91,7 @@ def change_first_member(picture: Picture) -> Action | None:
 
 
 def unschedulable(picture: Picture, member: MemberView) -> Wait | None:
-    """Explains a pod whose disk is already bound to another host than the backup's volume."""
+    """Returns a wait if a pod is unschedulable because its disk and the backup's volume are on different hosts."""
     pod, claim = member.pod, member.claim
     if pod is None or pod.host or not pod.borrows or claim is None or not claim.volume:
         return None
@@ -105,7 +106,7 @@ def unschedulable(picture: Picture, member: MemberView) -> Wait | None:
 
 
 def _only_obstacle(picture: Picture, pod: PodView) -> bool:
-    """Whether the volume conflict concerns the member's own host.
+    """Returns whether the volume conflict concerns the member's own host.
 
     The scheduler also reports the conflict, for all other hosts, while a host that has both volumes is down or full.
     """
@@ -118,7 +119,7 @@ def _only_obstacle(picture: Picture, pod: PodView) -> bool:
 
 
 def _backup_on_claim(picture: Picture) -> BackupLocation | None:
-    """The location of a backup that is on a claim and has not been restored yet."""
+    """Returns the location of the backup if it is on a claim and has not been restored yet, otherwise None."""
     restore = source(picture)
     location = restore.location if restore is not None and _pending(picture) else None
     return location if location is not None and location.claim_name else None

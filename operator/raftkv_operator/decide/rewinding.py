@@ -1,19 +1,21 @@
-"""The way back of a cluster that is well, to a backup or a moment of an archive (``spec.recovery.backTo``).
+"""In-place restore of a healthy cluster to a backup or to a point in an archive (``spec.recovery.backTo``).
 
-What clients have written since is given up by it, so nothing begins before that is saved:
+The restore discards all later writes, so they are saved first:
 
-1. A last backup is made while clients go on writing. Its pod first opens what is gone back to: as long as one of both
-   fails nothing else happens.
-2. An alarm stops writes. A member that shows it will never come to another revision: if the backup has that one,
-   nothing is missing in it. Else clients have written since, and another one is made, in which nothing can be missing.
-3. That is written down (``Latch.rewinding``), with the revision. From then on the way is that of a cluster without a
-   quorum (`recovery`): every member is stopped and seen to be gone, and another cluster begins with what is wished.
+1. A last backup is taken while clients continue to write. Its pod first verifies that the restore target can be opened.
+   Nothing else happens until both have succeeded.
+2. An alarm stops writes. The revision of a member that reports the alarm no longer changes, so a backup at that
+   revision is complete. If clients have written since the backup, another backup is taken, which is then complete.
+3. ``Latch.rewinding`` and the revision are recorded in the cluster identity. The remaining steps are those of a
+   recovery from quorum loss (`recovery`). Every member is stopped and observed to be gone, and a new cluster is
+   bootstrapped from the restore target.
 
-Until the cluster is given up in 3 the word can be taken away: its members start again, and clients may write. The same
-happens by itself where the way would end at a question to a person: the backup is gone, or a host does not answer.
+Until the cluster is abandoned in step 3, removing the request cancels the restore. The members then start again and
+accept writes. The restore is also canceled automatically if it could not finish without user action, because the backup
+is missing or a host is unresponsive.
 
-Users and roles have no revision, and no alarm stops them: a change of them that is made meanwhile is on the old disks
-only.
+Changes to users and roles have no revision, and the alarm does not block them. Such a change that is made during the
+restore exists only on the old disks.
 """
 
 from __future__ import annotations
@@ -34,15 +36,18 @@ from raftkv_operator.decide.picture import Picture
 from raftkv_operator.observe.views import parse_time
 
 MAX_BACKUPS: Final = 10
-"""So many of one cluster may be there. More are made only if somebody lets clients write in between."""
+"""Maximum number of last backups of one cluster. Repeats are needed only if someone re-enables writes in between."""
 START_LIMIT: Final = timedelta(minutes=5)
-"""A backup whose pod does not run by then keeps clients from writing no longer."""
+"""Maximum time for a last backup's pod to start running. After that, writes are allowed again."""
 PATIENCE: Final = 4
-"""Nor does one that takes so many times as long as the one before, which had the same to save, beside that."""
+"""Maximum duration of a last backup, as a multiple of the previous backup's duration, in addition to ``START_LIMIT``.
+
+The previous backup saved about the same data. After this time, writes are allowed again.
+"""
 
 
 def wished(picture: Picture) -> Recovery | None:
-    """The word by which this very cluster is to go back."""
+    """Returns ``spec.recovery`` if it requests an in-place restore of this opened cluster, otherwise None."""
     wish, latch = picture.spec.recovery, picture.latch
     if wish is None or wish.back_to is None or wish.cluster_id != latch.cluster_id or latch.phase != "Opened":
         return None
@@ -50,8 +55,11 @@ def wished(picture: Picture) -> Recovery | None:
 
 
 def source(picture: Picture) -> Restore | None:
-    """What a new cluster begins with. One that is made in the place of another which has gone back never begins with
-    what is said for the first of this name."""
+    """Returns the backup from which a new cluster is bootstrapped, or None.
+
+    A cluster that is created by an in-place restore uses ``spec.recovery.backTo``. It never uses
+    ``spec.bootstrap.restore``, which applies to the first cluster of this name.
+    """
     wish, latch = picture.spec.recovery, picture.latch
     if not latch.rewinding:
         return picture.spec.restore
@@ -59,14 +67,14 @@ def source(picture: Picture) -> Restore | None:
 
 
 def lacking(back_to: Restore) -> str:
-    """Why a cluster cannot go back there, as far as it can be seen before; empty if nothing speaks against it."""
+    """Returns the reason why the restore target is unavailable. Empty if no problem is known in advance."""
     if back_to.location is None:
         return back_to.problem or f"there is no RaftKVBackup {back_to.backup} in this namespace that is completed"
     return ""
 
 
 def prepare(picture: Picture) -> Answer | None:
-    """The steps while the cluster is served."""
+    """Returns the next step of an in-place restore while the cluster is still serving clients, or None."""
     wish = wished(picture)
     if wish is None or wish.back_to is None:
         return _stay(picture)
@@ -86,7 +94,7 @@ def prepare(picture: Picture) -> Answer | None:
 
 
 def _save(picture: Picture, leader: MemberView, back_to: Restore) -> Answer:
-    """Until all that clients have written is in a backup, and they write no more."""
+    """Returns the next step toward stopping writes and having a backup that contains all of them."""
     last, node = picture.seen.last_backup, leader.node
     assert node is not None and back_to.location is not None
     to = back_to.location.beside(picture.seen.name)
@@ -120,7 +128,7 @@ def _save(picture: Picture, leader: MemberView, back_to: Restore) -> Answer:
 
 
 def _late(picture: Picture, last: LastBackup) -> str:
-    """Why clients wait for it no longer; empty as long as they may, or do not."""
+    """Returns the reason why an unfinished last backup is overdue and must stop blocking writes. Empty if it is not."""
     asked = parse_time(last.asked_at)
     passed = picture.seen.now - asked if asked is not None else timedelta()
     if last.phase != "Running":
@@ -154,7 +162,7 @@ def _next(
 
 
 def _stay(picture: Picture) -> Action | None:
-    """The word was taken away, or is about another cluster: this one is served again."""
+    """Cancels an in-place restore and allows writes again, because the request was removed or names another cluster."""
     latch = picture.latch
     if latch.rewinding and latch.phase == "Opened":
         return _keep(latch, "going on with this cluster: nobody wants it to go back any more")
@@ -167,8 +175,11 @@ def _let_write(leader: MemberView | None) -> Action | None:
 
 
 def doubt(picture: Picture, wish: Recovery) -> Action | None:
-    """While members are being stopped: whether that would leave clients without any cluster until a person acts, or
-    whether they have written after all, since somebody has let them."""
+    """Cancels an in-place restore that must not continue while the members are being stopped. Returns None otherwise.
+
+    The restore is canceled if it would leave clients without a cluster until a user intervenes. It is also canceled if
+    someone has re-enabled writes, because the last backup may then be incomplete.
+    """
     latch, leader = picture.latch, picture.leader
     against = (lacking(wish.back_to) if wish.back_to is not None else "") or held(picture, wish)
     if against:

@@ -1,4 +1,4 @@
-"""Credentials live as long as the disks that they unlock.
+"""Keeps the credential Secrets for as long as the disks that they give access to.
 
 Each credential Secret is owned by the custom resource, as its controller, and by every claim that carries an identity.
 The garbage collector deletes an object only after all of its owners are deleted. A Secret therefore survives the custom

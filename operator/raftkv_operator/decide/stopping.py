@@ -1,7 +1,7 @@
-"""The one guard before a member is stopped (J7, J8), and who is stopped to make room for another (J5).
+"""The safety check before any member is stopped (J7, J8), and the choice of members to stop to free a host (J5).
 
-Whatever the reason for a stop (a restart, a halt, a replacement, sleep) and whatever was decided earlier, two things
-are not taken away for it: the vote without which there is no quorum, and a disk that goes when its pod ends.
+The check applies to every kind of stop (restart, halt, replacement or hibernation), regardless of earlier decisions. A
+stop must not remove a vote that the quorum needs, and must not cause a disk to be deleted with its pod.
 """
 
 from __future__ import annotations
@@ -19,10 +19,10 @@ RESTART_TIMEOUT: Final = timedelta(minutes=3)
 
 
 def objection(picture: Picture, member: MemberView, *, pause: bool = False) -> str:
-    """Why a member must not be stopped now, as a clause; empty if it may be.
+    """Returns the reason why a member must not be stopped now, as a clause. Empty if it may be stopped.
 
-    ``pause``: the quorum does not count, because the pause is what is wished (sleep, a person's word) or because the
-    member does not run and is started again at once. Its disk counts all the same.
+    ``pause`` skips the quorum check. It is set if the outage is intended (hibernation or a user's request), or if the
+    member is down and is restarted immediately. The disk check always applies.
     """
     if vanishing(member):
         return "the claim of its disk is being deleted, and the disk would go with its pod"
@@ -38,10 +38,10 @@ def objection(picture: Picture, member: MemberView, *, pause: bool = False) -> s
 
 
 def stays_stopped(picture: Picture, member: MemberView, *, guest: bool) -> bool:
-    """Whether a member that is to be stopped is to have no pod now.
+    """Returns whether a member that should be stopped is to have no pod now.
 
-    One that runs is stopped only if nothing speaks against it. One that was stopped is started again when the quorum is
-    lost and it may have a vote, but for a loss that is final (J4).
+    A running member is stopped only if ``objection`` allows it. A stopped member is started again if the quorum is lost
+    and it may be a voter, unless its loss is final (J4) or it was stopped to free another member's host (``guest``).
     """
     if member.set is not None and member.set.replicas:
         return not objection(picture, member, pause=guest)
@@ -49,10 +49,11 @@ def stays_stopped(picture: Picture, member: MemberView, *, guest: bool) -> bool:
 
 
 def guests(picture: Picture) -> frozenset[int]:
-    """The numbers that cannot run where they are and keep a member from the host where its own disk or ring lies.
+    """Returns the numbers of members that cannot run on their current host and keep another member off it.
 
-    A member whose host is lost tries others (see ``workloads``); where its node says that its ring is missing it is in
-    the way of whoever is at home there, with or without a leader, and takes nothing from the quorum by leaving.
+    The other member needs that host because its disk or log buffer is there. A member whose host is lost tries other
+    hosts (see ``workloads``). If it reports a missing log buffer on such a host, it only blocks the member that belongs
+    there. Stopping it does not affect the quorum, with or without a leader.
     """
     wanted = {_place(picture, m) for m in picture.present if _needs_host(m)}
     usable = {host for host in wanted if host in picture.seen.hosts and picture.seen.hosts[host].usable}
@@ -68,13 +69,14 @@ def guests(picture: Picture) -> frozenset[int]:
 
 
 def making_room(picture: Picture) -> frozenset[int]:
-    """The numbers that have no vote and, while there is no leader, leave their hosts to voters that need one.
+    """Returns the numbers of non-voting members that must stay stopped, so that other members can have their hosts.
 
-    Such a host may be the one on which a voter's disk or ring lies, or any, where the voter found none. They are
-    started again when a leader answers; to remove them needs one, too (M10).
+    While there is no leader, non-voting members yield their hosts to voters that need one. A voter may need the host of
+    its disk or log buffer, or any host if it could not be scheduled. The stopped members are started again when a
+    leader responds. Removing them would also require a leader (M10).
 
-    Nor does one that has no identity yet start while the cluster wakes. It could take the host of one that is waited
-    for, and nobody joins or leaves until that one is awake (M17).
+    A member without an identity also stays stopped while the cluster wakes. It could take the host of a member that is
+    being awaited, and no member joins or leaves until that member is awake (M17).
     """
     new = frozenset(m.number for m in picture.present if picture.latch.asleep and not m.entry.bound)
     new |= _after_rolling_restart(picture)
@@ -82,10 +84,11 @@ def making_room(picture: Picture) -> frozenset[int]:
 
 
 def _after_rolling_restart(picture: Picture) -> frozenset[int]:
-    """New members that found no host, while the others restart from ``antiAffinity: Required`` to ``Preferred``.
+    """Returns the unschedulable new members to hold back while ``antiAffinity`` changes to ``Preferred``.
 
-    Their pods would all go to the first host that admits them, and a node-local volume would keep them there. They are
-    held back only while that rolling restart can finish without them.
+    The other members are restarting from ``Required``. The new members' pods would all be scheduled on the first host
+    that admits them, and a node-local volume would keep them there. They are held back only while that rolling restart
+    can finish without them.
     """
     if picture.spec.anti_affinity == "Required" or picture.doomed or len(picture.sound) < len(picture.present):
         return frozenset()
@@ -109,7 +112,7 @@ def _giving_way(picture: Picture) -> frozenset[int]:
     found = stopped | {m.number for m in idle if not _host(m)}
     places = [_place(picture, m) for m in waiting]
     found |= {m.number for m in idle if _host(m) in places}
-    # A voter that can go anywhere needs one host only.
+    # A voter that can run on any host needs only one host to be freed.
     others = sorted((m.number for m in idle if m.number not in found), reverse=True)
     return frozenset(found | set(others[: max(0, places.count("") - len(stopped))]))
 
@@ -127,6 +130,6 @@ def _host(member: MemberView) -> str:
 
 
 def _place(picture: Picture, member: MemberView) -> str:
-    """The only host on which a member can run; empty if it can go anywhere."""
+    """Returns the only host on which a member can run. Empty if it can run on any host."""
     pinned = member.set.pinned_to if member.set is not None else ""
     return picture.seen.disk_hosts.get(member.number) or pinned

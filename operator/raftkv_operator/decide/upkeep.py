@@ -1,4 +1,4 @@
-"""Keeping shared objects and claims as they should be, and saying which member is not well."""
+"""Rules that maintain the shared objects and the claims' annotations, and that report unhealthy members."""
 
 from __future__ import annotations
 
@@ -20,12 +20,15 @@ from raftkv_operator.observe.views import NotedConfiguration
 
 
 def shared_objects(picture: Picture) -> Iterator[Action]:
-    """Puts Secret, Services and disruption budget in place."""
+    """Creates or corrects the shared Secret, Services and PodDisruptionBudget."""
     return (ApplyShared(key) for key in picture.seen.drift)
 
 
 def token(picture: Picture) -> Wait | None:
-    """Says which members refuse the operator, before anything that only follows from it."""
+    """Returns a wait that lists the members that reject the operator's token.
+
+    This rule runs early, so that the cause is reported instead of its symptoms.
+    """
     if not picture.seen.refusing:
         return None
     names = ", ".join(map(picture.names.member, sorted(picture.seen.refusing)))
@@ -37,12 +40,12 @@ def token(picture: Picture) -> Wait | None:
 
 
 def orphans(picture: Picture) -> Iterator[Action]:
-    """Takes away what belongs to numbers that were given back before they had an identity.
+    """Deletes the StatefulSets and claims of member numbers that were released before they had an identity.
 
-    A claim is an orphan only if it was made for this custom resource and never had an identity. One that says nothing
-    may have lost its annotations, and one with an identity is data that a retention policy kept. A StatefulSet beside
-    the latter is an orphan only if the identity's removal is committed (M10), or if its cluster was given up: no member
-    of that is to run again.
+    A claim is an orphan only if it was created for this custom resource and never had an identity. A claim without
+    annotations may have lost them, and a claim with an identity holds data that a retention policy kept. The
+    StatefulSet of a claim with an identity is an orphan only if that member's removal is committed (M10), or if its
+    cluster was abandoned. No member of an abandoned cluster may run again.
     """
     latch, seen, names = picture.latch, picture.seen, picture.names
     removed = picture.configuration.removed if picture.configuration is not None else frozenset()
@@ -59,8 +62,11 @@ def orphans(picture: Picture) -> Iterator[Action]:
 
 
 def stamps(picture: Picture) -> Action | None:
-    """Writes a member's identity on its claim again if somebody has taken it away (M3): the node that runs on the disk
-    says whose it is. A claim that is newer than the pod is another disk's."""
+    """Restores the identity annotations on a member's claim if they were removed (M3).
+
+    The member that runs on the disk proves whose disk it is. A claim that is newer than the pod belongs to another disk
+    and is skipped.
+    """
     for member in picture.present:
         claim, pod = member.claim, member.pod
         if claim is None or claim.deleting or claim.lost or pod is None or not member.carries_identity:
@@ -73,9 +79,12 @@ def stamps(picture: Picture) -> Action | None:
 
 
 def witnesses(picture: Picture) -> Action | None:
-    """Writes on each member's claim what must be known when nothing but the claims is left: the next number, before
-    anything of the numbers below it exists, who votes (M3), the oldest version that can be started, and whether
-    clients come with TLS. A change of settings alone is not worth it."""
+    """Records on each member's claim the state that is needed if only the claims remain (M3).
+
+    That state is the next member number, the members and voters, the oldest version that can be started, and the TLS
+    mode of the client port. The next number is recorded before any object of a newly reserved number is created. A
+    configuration change that affects only the settings causes no write.
+    """
     conf, latch, clients = picture.configuration, picture.latch, picture.spec.stage.clients
     for member in picture.present:
         claim = member.claim
@@ -96,7 +105,10 @@ def witnesses(picture: Picture) -> Action | None:
 
 
 def failing(picture: Picture) -> Wait | None:
-    """Says which node does not come up, and its last words, before anything that only follows from it."""
+    """Returns a wait for the first member that fails to start, with its exit code and message.
+
+    This rule precedes the general waits, so that the cause is reported instead of its symptoms.
+    """
     for member in picture.sound:
         pod = member.pod
         if pod is not None and pod.exit_code and not member.carries_identity:

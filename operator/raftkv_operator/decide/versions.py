@@ -1,9 +1,9 @@
-"""What the members run when the wished version can no longer be started, or no node would start with its settings.
+"""Chooses the version and options that members run if those in the spec cannot be started.
 
-Once the cluster's feature level has risen, a release that cannot do it ends as soon as it is started. So an older
-``spec.version`` is refused before anything follows from it. All else that is wished goes on to hold: members come back,
-come and go with the version that they have. Only restarts for a new configuration wait until a person has put the
-version right, since nobody wants some members to move on while others are meant to go back.
+After the cluster's feature level has been raised, a release that does not support it exits at startup. An older
+``spec.version`` is therefore rejected before it has any effect. The rest of the spec still applies: members recover,
+join and leave with their current version. Only rolling restarts wait until the user corrects the version, so that no
+member moves forward while a rollback is intended.
 """
 
 from __future__ import annotations
@@ -21,14 +21,14 @@ from raftkv_operator.observe.views import Observed
 
 
 def startable(spec: ClusterSpec, seen: Observed) -> tuple[ClusterSpec, str]:
-    """The spec with a version that can be started, and the one that was refused for it."""
+    """Returns the spec with a startable version, and the requested version if it was rejected (otherwise empty)."""
     if not seen.too_old(spec.version):
         return spec, ""
     return replace(spec, version=_present(seen)), spec.version
 
 
 def usable(spec: ClusterSpec, seen: Observed) -> tuple[ClusterSpec, str]:
-    """The spec with options that a node can be started with, and why others were refused."""
+    """Returns the spec with valid options, and the reason if the requested options were rejected (otherwise empty)."""
     complaint = spec.options.complaint
     if not complaint:
         return spec, ""
@@ -38,13 +38,13 @@ def usable(spec: ClusterSpec, seen: Observed) -> tuple[ClusterSpec, str]:
 
 
 def _present(seen: Observed) -> str:
-    """What most members are to run; the oldest possible version where none of them has one that can be started."""
+    """Returns the most common startable version among the StatefulSets, or else the oldest startable version."""
     counts = Counter(one.version for one in seen.sets.values() if one.version and not seen.too_old(one.version))
     return latest([one for one, count in counts.items() if count == max(counts.values())]) or seen.oldest_version
 
 
 def refusal(picture: Picture) -> Stall | None:
-    """Says what is wrong with the wished options, or which version is the oldest possible."""
+    """Returns a stall if the options in the spec are invalid or its version is too old, otherwise None."""
     seen = picture.seen
     if seen.refused_options:
         return Stall(constants.REASON_OPTIONS, f"{seen.refused_options}; no member was restarted for it")

@@ -1,8 +1,8 @@
-"""One claim and one StatefulSet for each member: whether it runs, and on which host.
+"""Maintains one claim and one StatefulSet per member, and decides whether and on which host the member runs.
 
-A member with a ring is pinned to the host of its ring. When that host is lost, but not the disk, or another member runs
-there, the pin is lifted: what was drained runs elsewhere, and of what was not the node says so itself (exit code 65),
-which is better than a guess.
+A member with a log buffer is pinned to the buffer's host. It is unpinned if that host is lost but the disk is not, or
+if another member runs on that host. A member whose buffer was drained can then run elsewhere. A member whose buffer was
+not drained reports that itself with exit code 65, so the operator does not have to guess.
 """
 
 from __future__ import annotations
@@ -33,11 +33,14 @@ HALTING: Final[dict[int, str]] = {
     constants.EXIT_DURABILITY: "DurabilityTooWeak",
     constants.EXIT_NEWER: constants.REASON_NEWER,
 }
-"""Exit codes that starting again cannot cure, and the reason that the condition gives for them."""
+"""Exit codes that a restart cannot fix, each with the reason that the condition reports."""
 
 
 def workloads(picture: Picture) -> Iterator[Action | Stall]:
-    """Gives each present member its claim and its StatefulSet, pinned to the host of its ring once there is one."""
+    """Creates and updates each member's claim and StatefulSet, and stalls for members that cannot start.
+
+    A member is pinned to the host of its log buffer once it has one.
+    """
     room, away = making_room(picture), guests(picture)
     for member in picture.present:
         step = _workload(picture, member, gives_way=member.number in room, guest=member.number in away)
@@ -58,7 +61,7 @@ def _workload(picture: Picture, member: MemberView, *, gives_way: bool, guest: b
         if workload.deleting:
             return None
         return _change(picture, member, workload, gives_way=gives_way, guest=guest)
-    # The claim of a bound member is not made anew: an empty one would only keep the old one from coming back.
+    # The claim of a bound member is not re-created. An empty claim would only prevent the old one from being restored.
     if member.entry.condemned or member.claim is None or member.claim.deleting:
         return None
     return CreateStatefulSet(member.number, member.name, wished(picture, member))
@@ -67,10 +70,11 @@ def _workload(picture: Picture, member: MemberView, *, gives_way: bool, guest: b
 def _change(
     picture: Picture, member: MemberView, workload: StatefulSetView, *, gives_way: bool, guest: bool
 ) -> Action | None:
-    """The update that a StatefulSet needs, if any.
+    """Returns the update that a member's StatefulSet needs, or None.
 
-    A member whose node says that starting again is of no use is halted: scaled to 0, with the reason on the
-    StatefulSet, until what the node is started with changes, by the spec or by another release of the operator.
+    A member that exits with an error that a restart cannot fix is halted. Its StatefulSet is scaled to 0 and annotated
+    with the reason. It stays halted until the pod template changes, through the spec or through another operator
+    release.
     """
     current = workload.template == picture.seen.template
     halted = (workload.halted if current else "") or _refusal(picture, member)
@@ -113,28 +117,28 @@ def _change(
 
 
 def _refusal(picture: Picture, member: MemberView) -> str:
-    """Why starting a node again is of no use, by its own word."""
+    """Returns ``REASON: message`` if a member exited with an error that a restart cannot fix. Otherwise empty."""
     pod = member.pod
     if pod is None or member.carries_identity or pod.exit_code not in HALTING or not pod.restarts:
         return ""
     if picture.seen.template.outdates(pod.template):
-        return ""  # it may be what the spec has changed since
+        return ""  # the current template may already fix the error
     return f"{HALTING[pod.exit_code]}: {pod.exit_message or f'its node exited with code {pod.exit_code}'}"
 
 
 def _place(picture: Picture, member: MemberView, workload: StatefulSetView) -> tuple[str, bool]:
-    """The host on which a member's ring is, and whether the member is to run there only."""
+    """Returns the host of a member's log buffer, and whether the member is pinned to that host."""
     seen, pod, host = picture.seen, member.pod, workload.host
     if not picture.spec.ring_host_path:
         return host, bool(host)
     if pod is not None and pod.host and (not host or member.node is not None):
-        # A node that answers has its ring with it, or needs none.
+        # A member that responds has its log buffer on its current host, or does not need the old buffer.
         return pod.host, not (is_to_move(picture, member) or is_free_to_spread(picture, member, workload))
     view = seen.hosts.get(host)
     if seen.disk_hosts.get(member.number) == host:
         return host, bool(host)
     if refounding(picture, member) is not None and (view is None or view.usable):
-        # A new cluster is made of what there is, and elsewhere no node would refuse for what only the ring has.
+        # A recovery uses whatever data it finds. On another host it would silently lose the entries in the log buffer.
         return host, bool(host)
     if is_to_be_left(picture, host):
         return host, is_bound_home(picture, member, host, pinned=bool(workload.pinned_to))
@@ -147,8 +151,10 @@ def _place(picture: Picture, member: MemberView, workload: StatefulSetView) -> t
 
 
 def misplaced(picture: Picture) -> Iterator[Action]:
-    """Deletes pods that do not run and were made for another host than their member is to run on now: a StatefulSet
-    does not replace them by itself."""
+    """Deletes pods that are not running and were created for a different host than their member should now use.
+
+    A StatefulSet does not replace such pods itself.
+    """
     for member in picture.present:
         pod, workload = member.pod, member.set
         if pod is None or workload is None or pod.deleting or member.node is not None or not workload.replicas:
