@@ -1,1 +1,1 @@
-"""What the operator says: conditions, the members' list, one sentence, Events on transitions."""
+"""The operator's reporting: conditions, the member list, the status message, and Events on transitions."""

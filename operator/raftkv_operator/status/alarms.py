@@ -54,7 +54,7 @@ class Alarm:
 
 
 def active_alarm(seen: Observed) -> Alarm | None:
-    """The most serious alarm that a member reports; None if there is none."""
+    """Returns the most serious alarm that a member reports, or None if there is none."""
     latch = seen.latch
     if latch is None or seen.deleting_since is not None:
         return None
@@ -65,7 +65,7 @@ def active_alarm(seen: Observed) -> Alarm | None:
         ids = {member_id for name, member_id in raised if name == alarm and member_id not in _FENCE_IDS}
         if ids:
             about = ", ".join(sorted(names.get(one, f"unknown member {one:x}") for one in ids))
-            # Only the alarm of a member ends by itself, when its cause is gone or the member is replaced.
+            # Only a member's alarm clears automatically, when its cause is gone or the member is replaced.
             disarm = "" if ids <= members.keys() else ". Then run etcdctl alarm disarm"
             effect = "Writes may be blocked" if alarm.startswith(_LOG_ALARM_PREFIX) else "Writes are refused"
             return Alarm(reason, f"{effect}: alarm {alarm} is active for {about}. {remedy}{disarm}")

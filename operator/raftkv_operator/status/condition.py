@@ -1,4 +1,4 @@
-"""One condition of the status."""
+"""The type that represents one status condition."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class Condition:
-    """One condition without its time."""
+    """A status condition without its transition time."""
 
     type: str
     status: str

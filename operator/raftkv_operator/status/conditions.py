@@ -1,9 +1,10 @@
-"""The status: a pure function from spec, observation and decision to what ``status`` should say.
+"""Builds a cluster's ``status`` as a pure function of the spec, the observed state and the decision.
 
-``Ready``, ``Reconciling`` and ``Stalled`` are written as kstatus (and with it Helm and Flux) reads them: the object is
-*current* only if ``observedGeneration`` is its generation, ``Ready`` is True and neither of the other two is. Nothing
-that moves by itself (indexes, sizes, latencies) stands in the status, so that a cluster at rest causes no write at all;
-those are metrics. One that follows another cluster is not at rest, and says how far it is.
+``Ready``, ``Reconciling`` and ``Stalled`` follow the conventions of kstatus, which Helm and Flux use. The object is
+*current* only if ``observedGeneration`` equals its generation, ``Ready`` is True, and neither of the other two is True.
+
+Values that change continuously (indexes, sizes, latencies) are metrics and are not in the status, so a reconciled
+cluster causes no status writes. A replica cluster is the exception, because it reports its replication progress.
 """
 
 from __future__ import annotations
@@ -31,13 +32,13 @@ from raftkv_operator.status.survey import advice, survey
 from raftkv_operator.status.trouble import REFUSALS, Trouble, trouble
 
 DURABILITY_ORDER: Final = ("process", "kernel", "power")
-"""Levels from the weakest to the strongest (D12)."""
+"""Durability levels from the weakest to the strongest (D12)."""
 
 
 def build_status(spec: ClusterSpec | None, seen: Observed, outlook: Outlook, old: Mapping[str, Any]) -> Object:
-    """The whole status but ``identity`` (which is no report), with transition times carried over from the old one.
+    """Returns the whole status except ``identity``, which is state and not a report.
 
-    ``spec`` is None if it could not even be read.
+    Transition times are carried over from the ``old`` status. ``spec`` is None if it could not be parsed.
     """
     quorum = "Unknown" if spec is not None and spec.hibernates else quorum_word(seen, old)
     conf = seen.configuration
@@ -100,26 +101,36 @@ def build_status(spec: ClusterSpec | None, seen: Observed, outlook: Outlook, old
 
 
 def unseen_status(seen: Observed, error: str, old: Mapping[str, Any]) -> Object:
-    """What to say of a cluster that cannot be looked at: why, and else what was told last."""
+    """Returns the status for a cluster that could not be observed.
+
+    The message and ``Ready`` report the error. All other conditions keep their previous values.
+    """
     text = _upper(error)
     ready = _timed(Condition("Ready", "False", RECONCILE_ERROR, text), seen, old)
     return {"message": text, "conditions": [ready, *(c for c in old.get("conditions", ()) if c["type"] != "Ready")]}
 
 
 def changes(status: Mapping[str, Any], old: Mapping[str, Any]) -> Object:
-    """The merge patch from the old status to the new one; empty if nothing has to be written."""
+    """Returns the merge patch from the old status to the new one. It is empty if no write is needed."""
     return {key: _over(value, old.get(key)) for key, value in status.items() if old.get(key) != value}
 
 
 def _over(value: Any, old: Any) -> Any:
-    """A merge patch keeps the fields of an object that it does not name: those that are to go are named."""
+    """Returns the merge patch value that replaces ``old`` with ``value``.
+
+    A merge patch keeps the fields of an object that it does not mention, so removed fields are set to None.
+    """
     if not isinstance(value, Mapping) or not isinstance(old, Mapping):
         return value
     return {**dict.fromkeys(old.keys() - value.keys()), **value}
 
 
 def quorum_word(seen: Observed, old: Mapping[str, Any]) -> str:
-    """``Safe`` (one more voter may fail), ``Critical`` (none may), ``Lost`` (no quorum) or ``Unknown``."""
+    """Returns the value of ``status.quorum``.
+
+    The value is ``Safe`` (one more voter may fail), ``Critical`` (no voter may fail), ``Lost`` (no quorum) or
+    ``Unknown``.
+    """
     conf = seen.configuration
     if conf is not None and conf.voters:
         spare = conf.live_voters - conf.quorum
@@ -133,9 +144,9 @@ def quorum_word(seen: Observed, old: Mapping[str, Any]) -> str:
 
 
 def member_list(seen: Observed, old: Mapping[str, Any], asleep: bool) -> list[Object]:
-    """The members in the order of their numbers, matched with the configuration by id.
+    """Returns ``status.members``, ordered by member number and matched with the Raft configuration by member ID.
 
-    A member that was put to sleep is not missed: the patience with it begins when it is woken (M17).
+    A hibernated member does not count as missing. Its replacement grace period starts when the cluster wakes (M17).
     """
     before: dict[str, Mapping[str, Any]] = {m["name"]: m for m in old.get("members", ())}
     conf = seen.configuration
@@ -161,7 +172,7 @@ def member_list(seen: Observed, old: Mapping[str, Any], asleep: bool) -> list[Ob
             state["medium"] = node.medium
         why = trouble(seen, entry.number)
         if pod is None and not why.reason and not asleep:
-            # Between two pods nobody says anything: what held up the last one will hold up the next.
+            # Between two pods no reason is reported. Keep the previous one, because it will block the next pod too.
             why = Trouble(before.get(name, {}).get("reason", ""), before.get(name, {}).get("message", ""))
         if (why.reason or entry.condemned) and not ready:
             state["reason"] = why.reason or entry.condemned
@@ -208,8 +219,11 @@ def _sentence(
 
 
 def _because(outlook: Outlook, members: list[Object]) -> str:
-    """What is awaited, with the words of whoever knows why: of the member that it is about, else of the first that is
-    held up, since what is awaited often only follows from that."""
+    """Returns the description of the current wait, followed by the message of a blocked member.
+
+    The message is that of the member being awaited. Otherwise it is that of the first blocked member, which is often
+    the underlying cause.
+    """
     known = [m for m in members if m.get("message")]
     if not known or any(m["message"] in outlook.text for m in known):
         return outlook.text
@@ -220,7 +234,7 @@ def _because(outlook: Outlook, members: list[Object]) -> str:
 
 
 def _remarks(spec: ClusterSpec | None, seen: Observed) -> Iterable[str]:
-    """What is taken otherwise than it was written."""
+    """Yields remarks for the status message, mainly about spec fields that are not applied as written."""
     if spec is None:
         return
     if timedelta(milliseconds=spec.replace_after_milliseconds) < REPLACE_AFTER_LEAST:
@@ -242,9 +256,9 @@ def _remarks(spec: ClusterSpec | None, seen: Observed) -> Iterable[str]:
     if latch is not None and latch.last_backup and wish is not None and wish.cluster_id == latch.given_up:
         yield f"it went back, and what cluster {hex_id(latch.given_up)} had is in the last backup {latch.last_backup}"
     if spec.restore is None or latch is None or latch.last_backup:
-        return  # one that went back began with something else
+        return  # a cluster restored in place started from another backup
     if not latch.founder:
-        # An adopted one: what it began with is not known, but whose disks it has.
+        # The origin of an adopted cluster is unknown, but its claims show which custom resource created them.
         claims = (seen.claims.get(entry.number) for entry in latch.members if entry.bound)
         if any(claim is not None and claim.issued_for not in ("", seen.uid) for claim in claims):
             yield (
@@ -258,7 +272,7 @@ def _remarks(spec: ClusterSpec | None, seen: Observed) -> Iterable[str]:
 
 
 def _is_unknown(seen: Observed, number: int, claim: ClaimView) -> bool:
-    """Whether nothing says what lies on a claim that no member has."""
+    """Returns whether a claim belongs to no member and has no identity, but may still hold data."""
     in_use = seen.latch is None or seen.latch.member(number) is not None
     return not (in_use or claim.stamped or claim.deleting or claim.unused_by(seen.uid))
 

@@ -19,7 +19,7 @@ USER_SECRET_REPORTED_FOR: Final = timedelta(days=1)
 
 
 def secret_list(spec: ClusterSpec | None, seen: Observed, old: Mapping[str, Any]) -> list[Object] | None:
-    """``status.secrets``. A Secret is listed once it exists, so a listed Secret that is missing has been deleted."""
+    """Returns ``status.secrets``. A Secret is listed once it exists, so a listed Secret that is missing was deleted."""
     if spec is None or seen.deleting_since is not None:
         return old.get("secrets")
     listed = {one["name"]: one for one in old.get("secrets") or ()}
@@ -35,7 +35,7 @@ def secret_list(spec: ClusterSpec | None, seen: Observed, old: Mapping[str, Any]
 
 
 def deleted_secrets(spec: ClusterSpec, seen: Observed, secrets: list[Object]) -> Iterator[str]:
-    """One message for each Secret that is missing, or that was created again recently."""
+    """Yields one message for each Secret that is missing, or that was created again recently."""
     names = Names(seen.namespace, seen.name)
     users = spec.auth.users if spec.auth is not None else ()
     supplied = {names.user_secret(user.name) for user in users if user.password_secret}
@@ -58,7 +58,7 @@ def deleted_secrets(spec: ClusterSpec, seen: Observed, secrets: list[Object]) ->
 
 
 def unmanaged_auth(spec: ClusterSpec, seen: Observed) -> Condition | None:
-    """The condition for a cluster that requires a login although ``spec.auth`` is unset."""
+    """Returns the condition for a cluster that requires a login although ``spec.auth`` is unset, otherwise None."""
     if spec.auth is not None or not seen.auth_enabled or seen.latch is None:
         return None
     root = seen.secrets.get(Names(seen.namespace, seen.name).user_secret(ROOT))

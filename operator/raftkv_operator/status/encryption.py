@@ -1,4 +1,4 @@
-"""What the status says of TLS: how far the members are, and until when certificates hold."""
+"""Reports TLS in the status: the members' current TLS modes and the certificates' expiry times."""
 
 from __future__ import annotations
 
@@ -14,12 +14,12 @@ _ORDER: Final[tuple[Mode, ...]] = ("Off", "Both", "Required")
 
 
 def takes_tls(pod: PodView | None) -> bool:
-    """Whether a member's port for clients takes TLS."""
+    """Returns whether a member's client port accepts TLS connections."""
     return pod is not None and Stage.read(pod.template.settings).clients != "Off"
 
 
 def report(spec: ClusterSpec | None, seen: Observed) -> Object | None:
-    """``status.tls``; None while no member has anything to do with TLS, and none is to."""
+    """Returns ``status.tls``, or None if no member uses TLS and the spec does not request it."""
     stages = [Stage.read(pod.template.settings) for pod in seen.pods.values()]
     found = seen.certificates
     if spec is None or (found is None and not any(stages)):
@@ -37,7 +37,10 @@ def report(spec: ClusterSpec | None, seen: Observed) -> Object | None:
 
 
 def condition(seen: Observed) -> list[Condition]:
-    """Whether all certificates are there and can be renewed; nothing where nobody asks for TLS."""
+    """Returns a list with the ``CertificatesReady`` condition: whether all certificates exist and can be renewed.
+
+    The list is empty if the spec does not request TLS.
+    """
     found = seen.certificates
     if found is None:
         return []

@@ -1,8 +1,8 @@
-"""Events: on transitions only, one object per transition, so that a cluster at rest is silent.
+"""Kubernetes Events for a cluster. Each transition causes one Event, so a reconciled cluster causes none.
 
-A transition is read off the status itself (the old one is what was last told), so that a restarted operator repeats
-nothing. An Event's name is derived from what it says and from the transition's time: telling it twice is a conflict
-and not a second Event.
+Transitions are detected by comparing the new status with the stored one, so a restarted operator repeats no Event. An
+Event's name is derived from its content and the time of the transition. Creating it twice therefore causes a conflict
+instead of a duplicate.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from raftkv_operator.status.upgrade import FINAL, MOVING, UPDATED, progress
 
 @dataclass(frozen=True, slots=True)
 class Event:
-    """One thing that happened."""
+    """The reason, message and severity of a Kubernetes Event."""
 
     reason: str
     message: str
@@ -33,10 +33,10 @@ class Event:
 
 
 RECONCILE_ERROR: Final = "ReconcileError"
-"""Reason of ``Ready`` while something that the operator does fails."""
+"""Reason of the ``Ready`` condition while one of the operator's steps is failing."""
 
 BOOTSTRAP_IGNORED: Final = "spec.bootstrap.restore is without effect"
-"""What the sentence of the status says of an edit that came too late."""
+"""Text in the status message when ``spec.bootstrap.restore`` was set or changed too late to take effect."""
 
 _TOLD: Final[dict[tuple[str, str], tuple[str, bool]]] = {
     ("Available", "True"): ("Available", False),
@@ -58,13 +58,13 @@ _MOVE: Final[dict[str, tuple[str, bool]]] = {
     "TakingOver": ("SourceRefusesWrites", False),
     "Done": ("CutoverDone", False),
 }
-"""Words of ``status.follow`` that are worth an Event when they first hold."""
+"""Phases of ``status.follow`` that cause an Event when entered, with the Event's reason and whether it is a Warning."""
 _MOVED: Final = "VersionReached"
 _QUORUM: Final[dict[str, str]] = {"Critical": "QuorumCritical", "Lost": "QuorumLost"}
 
 
 def transitions(status: Mapping[str, Any], old: Mapping[str, Any]) -> Iterator[Event]:
-    """The Events that the step from the old status to the new one is worth."""
+    """Yields the Events for the transition from the old status to the new one."""
     before = {c["type"]: c for c in old.get("conditions", ())}
     buffer: Mapping[str, Any] = next((c for c in status.get("conditions", ()) if c["type"] == "LogBufferReady"), {})
     degraded: Mapping[str, Any] = next((c for c in status.get("conditions", ()) if c["type"] == "Degraded"), {})
@@ -72,14 +72,14 @@ def transitions(status: Mapping[str, Any], old: Mapping[str, Any]) -> Iterator[E
         kind, word = condition["type"], condition["status"]
         was = before.get(kind, {})
         told = _TOLD.get((kind, word))
-        # A condition that stays, for another reason, is news as well where the reason is what a person acts on.
+        # A changed reason with an unchanged status is also reported if the reason determines the user's response.
         news = was.get("status") != word or (kind in _BY_REASON and was["reason"] != condition["reason"])
         # Planned work needs no Warning, and Degraded has already reported an alarm for which the cluster stalls.
         if condition["reason"] == REASON_PLANNED or (
             kind == "Stalled" and condition["reason"] == degraded.get("reason")
         ):
             continue
-        # What LogBufferReady has said, or says now, needs no second Event when the cluster stalls for it.
+        # A stall needs no second Event if LogBufferReady reports, or has already reported, the same reason.
         if kind == "Stalled" and buffer.get("status") == "False" and buffer.get("reason") == condition["reason"]:
             continue
         if told is not None and news:
@@ -109,7 +109,7 @@ def transitions(status: Mapping[str, Any], old: Mapping[str, Any]) -> Iterator[E
 
 
 def _quorum_warning(status: Mapping[str, Any]) -> str:
-    """The reason of the Warning that a status deserves for its quorum; empty if none.
+    """Returns the reason of the Warning Event that a status requires for its quorum. Empty if none is required.
 
     A sole voter never has a voter to spare, and its planned restart is expected to pause the cluster.
     """
@@ -122,7 +122,10 @@ def _quorum_warning(status: Mapping[str, Any]) -> str:
 
 
 def _members(status: Mapping[str, Any], old: Mapping[str, Any]) -> Iterator[Event]:
-    """What holds a member up, once for each reason; ``LogBufferReady`` and ``Stalled`` tell theirs themselves."""
+    """Yields a Warning for each member that is blocked for a new reason.
+
+    Reasons that ``LogBufferReady`` or ``Stalled`` report are skipped, because those conditions have their own Events.
+    """
     told = {c["reason"] for c in status.get("conditions", ()) if c["type"] in ("LogBufferReady", "Stalled")}
     before = {m["name"]: m.get("reason") for m in old.get("members", ())}
     for member in status.get("members", ()):
@@ -134,7 +137,7 @@ def _members(status: Mapping[str, Any], old: Mapping[str, Any]) -> Iterator[Even
 def _upgrade(
     status: Mapping[str, Any], old: Mapping[str, Any], before: Mapping[str, Mapping[str, Any]]
 ) -> Iterator[Event]:
-    """When the members begin to move to another version, when they are there, and when there is no way back."""
+    """Yields Events when a version change starts, when it completes, and when the upgrade is finalized."""
     found = {c["type"]: c for c in status.get("conditions", ())}
     moves, moved = found.get(UPDATED, {}), before.get(UPDATED, {})
     if moves.get("reason") != moved.get("reason"):
@@ -143,12 +146,12 @@ def _upgrade(
         elif moved.get("reason") in MOVING and moves.get("status") == "True":
             yield Event(_MOVED, moves["message"])
     risen = status.get("featureLevel", 0) > old.get("featureLevel", 0)
-    if risen and before.get(FINAL, {}).get("status") == "False":  # a new cluster begins there
+    if risen and before.get(FINAL, {}).get("status") == "False":  # a new cluster starts at its final level
         yield Event(FINAL, found[FINAL]["message"])
 
 
 def _errors(status: Mapping[str, Any], before: Mapping[str, Mapping[str, Any]]) -> Iterator[Event]:
-    """A step that fails is told once for each cause, however often it is tried."""
+    """Yields one Warning for each cause of a failing step, however often the step is retried."""
     ready: Mapping[str, Any] = next((c for c in status.get("conditions", ()) if c["type"] == "Ready"), {})
     if ready.get("reason") != RECONCILE_ERROR:
         return
@@ -159,7 +162,10 @@ def _errors(status: Mapping[str, Any], before: Mapping[str, Mapping[str, Any]]) 
 
 
 def _cause(message: str, members: list[str]) -> str:
-    """Without names of members: a cause that meets many is told of the first, and that may be another later."""
+    """Returns an error message without member names, so that messages can be compared by cause.
+
+    An error that affects several members is reported for the first of them, which may differ between passes.
+    """
     if not members:
         return message
     cluster = members[0].rpartition("-")[0]
@@ -167,7 +173,7 @@ def _cause(message: str, members: list[str]) -> str:
 
 
 def event_object(event: Event, seen: Observed, moment: datetime) -> Object:
-    """The Event as an API object, owned by nothing, about the custom resource."""
+    """Returns the Kubernetes Event object for ``event``. It refers to the custom resource and has no owner."""
     digest = hashlib.sha256(f"{seen.uid}/{event.reason}/{event.message}/{format_time(moment)}".encode()).hexdigest()[
         :16
     ]

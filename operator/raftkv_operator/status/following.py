@@ -1,4 +1,4 @@
-"""What the status says of a cluster that follows another one."""
+"""Reports the replication state of a replica cluster in the status."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from raftkv_operator.observe.views import Observed, format_time
 
 
 def report(spec: ClusterSpec | None, seen: Observed, old: Mapping[str, Any]) -> Object | None:
-    """``status.follow``; None for a cluster that never had to do with another one."""
+    """Returns ``status.follow``, or None if the cluster has no replication to report."""
     before: Object | None = old.get("follow")
     if spec is None or seen.following is None or (seen.following.state is None and not seen.following.problem):
         return before if spec is None or spec.follow is not None else None
@@ -31,13 +31,13 @@ def report(spec: ClusterSpec | None, seen: Observed, old: Mapping[str, Any]) -> 
 
 
 def remark(spec: ClusterSpec, seen: Observed) -> str:
-    """What the sentence of a cluster at rest says of it."""
+    """Returns the remark about replication for the status message of a reconciled cluster. Empty if there is none."""
     now = stage(spec.follow, seen.following)
     return now.text if now is not None and now.rests and now.word != "Done" else ""
 
 
 def phase(spec: ClusterSpec | None, seen: Observed) -> str:
-    """The cluster's phase, where following has to do with it."""
+    """Returns the cluster's phase if replication determines it, otherwise an empty string."""
     now = stage(spec.follow, seen.following) if spec is not None else None
     if now is None or now.word in ("Ignored", "Done"):
         return ""
@@ -45,6 +45,6 @@ def phase(spec: ClusterSpec | None, seen: Observed) -> str:
 
 
 def loading(seen: Observed) -> bool:
-    """Whether no member serves since a snapshot is taken in."""
+    """Returns whether the replica cluster is loading a snapshot, during which no member serves clients."""
     found = seen.following
     return found is not None and found.state is not None and found.state.phase is FollowPhase.LOADING

@@ -27,7 +27,7 @@ class Ignored:
 
 
 def ignored_requests(spec: ClusterSpec, seen: Observed) -> Iterator[Ignored]:
-    """All requests that are known to have no effect now."""
+    """Yields all requests that are known to have no effect now."""
     yield from _recovery(spec, seen)
     yield from _follow(spec, seen)
     yield from _settings(spec, seen)

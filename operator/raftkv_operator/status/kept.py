@@ -1,8 +1,9 @@
-"""What the API server did not keep of a status that was written.
+"""Remembers status fields that the API server did not store as they were written.
 
-An older CRD than the operator's prunes the fields that it does not know. The object then never says what was told: the
-same would be written in every pass, for ever, and what is to be remembered there (since when a member has been missing)
-would always begin anew. So what was told counts for as long as the object says what came of it.
+A CRD that is older than the operator prunes the fields that it does not know. The stored status then never matches the
+written one. The operator would repeat the write in every pass, and timestamps kept in the status, such as a member's
+``missingSince``, would restart each time. The operator therefore uses the written value for as long as the stored value
+is the one that resulted from that write.
 """
 
 from __future__ import annotations
@@ -14,29 +15,29 @@ from raftkv_operator.api.types import Object
 
 
 class Unkept:
-    """The fields of one object's status that came out otherwise than they were written."""
+    """The status fields of one object whose stored values differ from the written ones."""
 
     def __init__(self) -> None:
         self._told: dict[str, tuple[Any, Any]] = {}
-        """Field to what the server made of it, and what it had been told."""
+        """Maps each field name to the value that the server stored and the value that was written."""
 
     def learn(self, told: Mapping[str, Any], fields: Iterable[str], kept: Mapping[str, Any]) -> None:
-        """Compares the written fields with the server's answer."""
+        """Records which of the written ``fields`` differ between the request (``told``) and the response (``kept``)."""
         for name in fields:
             self._told.pop(name, None)
             if kept.get(name) != told[name]:
                 self._told[name] = (kept.get(name), told[name])
 
     def refused(self, told: Mapping[str, Any], fields: Iterable[str], before: Mapping[str, Any]) -> None:
-        """Nothing of a write was kept: the object says what it said before."""
+        """Records that the server rejected a write, so that ``fields`` still have their previous stored values."""
         for name in fields:
             kept = self._told[name][0] if name in self._told else before.get(name)
             self._told[name] = (kept, told[name])
 
     def restore(self, cluster: Object) -> Object:
-        """The custom resource with the status as it was told."""
+        """Returns the custom resource with the written values in place of the status fields that were not stored."""
         status: Mapping[str, Any] = cluster.get("status") or {}
         if not status:
-            return cluster  # it lost its status: what was told is to be told anew
+            return cluster  # the status was lost, so it must be written again
         lost = {name: told for name, (kept, told) in self._told.items() if status.get(name) == kept}
         return {**cluster, "status": {**status, **lost}} if lost else cluster

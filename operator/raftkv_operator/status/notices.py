@@ -22,7 +22,7 @@ _SEPARATOR: Final = "; "
 
 
 def notices(spec: ClusterSpec | None, seen: Observed, secrets: list[Object] | None) -> list[Condition]:
-    """The current notices. ``secrets`` is the new ``status.secrets``."""
+    """Returns the current notices. ``secrets`` is the new ``status.secrets``."""
     if spec is None or seen.deleting_since is not None:
         return []
     found = []
@@ -37,12 +37,12 @@ def notices(spec: ClusterSpec | None, seen: Observed, secrets: list[Object] | No
 
 
 def with_notices(message: str, found: Iterable[Condition]) -> str:
-    """``status.message`` with the notices appended."""
+    """Returns ``status.message`` with the notices appended."""
     return _SEPARATOR.join([message, *(one.message for one in found)])
 
 
 def new_notices(status: Mapping[str, Any], old: Mapping[str, Any]) -> Iterator[tuple[str, str]]:
-    """Reason and message of each warning that the old status did not contain."""
+    """Returns the reason and message of each warning that the old status did not contain."""
     before = set(_warnings(old))
     return (warning for warning in _warnings(status) if warning not in before)
 

@@ -1,4 +1,4 @@
-"""The decision in the status' terms."""
+"""The operator's decision in the form that the status reports."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class Outlook:
-    """What is under way, or why nothing is."""
+    """The operation in progress, or the reason why there is none."""
 
     kind: str = ""
     text: str = ""
@@ -15,9 +15,9 @@ class Outlook:
     stalled: bool = False
     rest: bool = False
     errors: tuple[str, ...] = ()
-    """Steps that fail and were set aside, each with the words of who refuses it."""
+    """Messages about the steps that failed and are backing off, each with the error that it received."""
 
     @property
     def reconciling(self) -> bool:
-        """Whether something is still to come."""
+        """Whether reconciliation is in progress, which means that the cluster is neither reconciled nor stalled."""
         return not self.rest and not self.stalled

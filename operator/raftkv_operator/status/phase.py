@@ -1,7 +1,7 @@
-"""The phase: one word for what happens to the cluster, read off the cluster and not off the operator's next step.
+"""Computes ``status.phase`` from the state of the cluster and not from the operator's next step.
 
-A member that starts again is started by the same steps as a new one, so the steps cannot tell a lost pod from a wish
-for more members. What is wished, what the configuration says and who is given up can.
+The operator starts a recovering member with the same steps as a new one, so its steps cannot distinguish a lost pod
+from a scale-out. The spec, the Raft configuration and the replacement marks can.
 """
 
 from __future__ import annotations
@@ -15,11 +15,11 @@ from raftkv_operator.status import following
 from raftkv_operator.status.outlook import Outlook
 
 _UNFINISHED: Final = ("Bootstrapping", "Scaling", "Updating", "Waking", "Recovering")
-"""What goes on until all is as wished, also when only members that start are left to wait for."""
+"""Phases that last until the cluster matches its spec, even if only starting members are still awaited."""
 
 
 def phase(spec: ClusterSpec | None, seen: Observed, outlook: Outlook, old: Mapping[str, Any]) -> str:
-    """The word for ``status.phase``; ``old`` is the status so far."""
+    """Returns the value of ``status.phase``. ``old`` is the previous status."""
     asleep = spec is not None and spec.hibernates
     if seen.deleting_since is not None:
         return "Deleting"

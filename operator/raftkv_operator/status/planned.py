@@ -1,4 +1,4 @@
-"""Which members are unready only because of work that the spec asked for.
+"""Determines which members are unready only because of work that the spec requested.
 
 Creating, scaling, restarting, waking and deleting a cluster all make members unready for a while. The conditions report
 that, but it deserves no Warning Event unless a member fails or takes too long.
@@ -20,7 +20,7 @@ GRACE: Final = timedelta(minutes=5)
 
 
 def is_planned(seen: Observed, phase: str, member: Mapping[str, Any]) -> bool:
-    """Whether planned work explains why a member is unready. ``member`` is its entry in ``status.members``."""
+    """Returns whether planned work explains why a member is unready. ``member`` is its ``status.members`` entry."""
     number, role, conf = member["number"], member.get("role", ""), seen.configuration
     if phase == "Deleting":
         return True
@@ -36,7 +36,7 @@ def is_planned(seen: Observed, phase: str, member: Mapping[str, Any]) -> bool:
 
 
 def only_planned(status: Mapping[str, Any]) -> bool:
-    """Whether a status shows planned work, and no member that is unready for another reason."""
+    """Returns whether a status shows planned work, and no member that is unready for another reason."""
     degraded: Mapping[str, Any] = next((c for c in status.get("conditions", ()) if c["type"] == "Degraded"), {})
     return status.get("phase") in PLANNED_PHASES and (
         degraded.get("status") != "True" or degraded.get("reason") == REASON_PLANNED

@@ -14,7 +14,10 @@ REASON_MAJORITY: Final = "MajorityOnOneHost"
 
 
 def voters_spread(seen: Observed, old: Mapping[str, Any]) -> Condition:
-    """The condition. It keeps its last value while a voter has no host, so that a restart causes no second Event."""
+    """Returns the ``VotersSpread`` condition.
+
+    It keeps its last value while a voter has no host, so that a restart causes no second Event.
+    """
     hosts, host = voter_hosts(seen), critical_host(seen)
     if host:
         names = [f"{seen.name}-{number}" for number in sorted(hosts) if hosts[number] == host]

@@ -1,7 +1,8 @@
-"""What is left of a cluster that has lost its quorum, and the way on: what a person must know who is to decide.
+"""Builds ``status.recovery``: what remains of a cluster that has lost its quorum, and how to recover it.
 
-Told only after a while in which no leader answers, so that an election or a restart of all members is no alarm. What a
-member said last stays while it is stopped. None of it moves by itself: without a leader no log grows.
+The report appears only after the cluster has had no leader for ``TOLD_AFTER``, so that an election or a restart of all
+members raises no alarm. A stopped member keeps its last reported values. The values do not change between passes,
+because no log grows without a leader.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from raftkv_operator.observe.views import Observed
 
 TOLD_AFTER: Final = timedelta(minutes=1)
 _HAS: Final = re.compile(r"its disk has entry (\d{1,19}) of term (\d{1,19})")
-"""In the words with which a node refuses to start."""
+"""Matches the last log index and term in the exit message of a member that refuses to start."""
 _DECLINED: Final = (
     ". An old spec.recovery was declined and still stands: the command takes it away, and then the next one is here"
 )
@@ -27,8 +28,10 @@ _FIGURES: Final = ("lastTerm", "lastIndex", "revision")
 def survey(
     spec: ClusterSpec | None, seen: Observed, members: Sequence[Object], old: Mapping[str, Any]
 ) -> Object | None:
-    """``status.recovery``; None while the cluster has a leader, or may soon have one. ``members``: those of the status,
-    with what their nodes have said."""
+    """Returns ``status.recovery``, or None while the cluster has a leader or may soon elect one.
+
+    ``members`` is the new ``status.members``, which contains the members' exit messages.
+    """
     latch, since = seen.latch, seen.unled_since
     if latch is None or latch.phase != "Opened" or seen.configuration is not None or seen.deleting_since is not None:
         return None
@@ -50,7 +53,10 @@ def survey(
 
 
 def advice(spec: ClusterSpec | None, seen: Observed, recovery: Object | None) -> str:
-    """The text of ``status.recovery`` with its command, for the status message. Empty once a recovery is requested."""
+    """Returns the text of ``status.recovery`` with its command, for the status message.
+
+    The text is empty once a recovery is requested.
+    """
     latch, requested = seen.latch, spec.recovery if spec is not None else None
     if recovery is None or latch is None:
         return ""
@@ -85,8 +91,12 @@ def _disk(seen: Observed, number: int) -> str:
 
 
 def _command(spec: ClusterSpec | None, seen: Observed, latch: Latch, member: str) -> str:
-    """A patch leaves what it does not name. So a word that was declined goes first, or the same word would change
-    nothing; and hosts that were switched off when another cluster was given up may run again."""
+    """Returns the ``kubectl patch`` command that requests a recovery from ``member``.
+
+    A merge patch keeps the fields that it does not mention, so stale fields are removed explicitly. If an earlier
+    request was declined, the command only removes that request, because repeating it would change nothing.
+    ``switchedOff`` from the recovery of another cluster is removed, because those hosts may be running again.
+    """
     group: Object = {"clusterID": hex_id(latch.cluster_id), "member": member}
     before = spec.recovery if spec is not None else None
     if before is not None and before.back_to is not None:

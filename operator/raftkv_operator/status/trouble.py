@@ -1,4 +1,4 @@
-"""What keeps a member from being well: one word to select by, and the sentence of whoever knows."""
+"""Explains why a member is not ready, with a machine-readable reason and the message of the reporting component."""
 
 from __future__ import annotations
 
@@ -18,30 +18,33 @@ REFUSALS: Final[dict[int, tuple[str, str]]] = {
     constants.EXIT_MISMATCH: ("LogBufferMismatch", "its log buffer and disk do not belong together"),
     constants.EXIT_DURABILITY: ("DurabilityTooWeak", "what it found is weaker than logBuffer.minimumDurability"),
 }
-"""Exit codes by which a node refuses to start: the condition's reason, and what to say if the node said nothing."""
+"""Exit codes with which a member refuses to start, each with the condition's reason and a default message."""
 
 ENDS: Final[dict[int, tuple[str, str]]] = {
     **REFUSALS,
     constants.EXIT_NEWER: (constants.REASON_NEWER, "a newer release has written its files"),
 }
-"""All codes that have a word of their own."""
+"""All exit codes that have their own reason."""
 
 TOLD_AFTER: Final = timedelta(seconds=10)
-"""A pod that starts is often held up for a moment, until its volume is there or the scheduler has looked again."""
+"""Time for which a member must be unready before its pod is reported as blocked.
+
+A starting pod is often blocked briefly, until its volume exists or the scheduler retries.
+"""
 
 _WORD: Final = re.compile(r"[A-Z][A-Za-z]{2,40}(?=: |$)")
 
 
 @dataclass(frozen=True, slots=True)
 class Trouble:
-    """Why a member is not ready; both empty if nobody says so."""
+    """The reason why a member is not ready. Both fields are empty if the cause is unknown."""
 
     reason: str = ""
     message: str = ""
 
 
 def trouble(seen: Observed, number: int) -> Trouble:
-    """What keeps a member from being ready."""
+    """Returns the reason why the member with this number is not ready."""
     workload, pod = seen.sets.get(number), seen.pods.get(number)
     if workload is not None and workload.halted:
         reason, _, text = workload.halted.partition(": ")

@@ -1,8 +1,7 @@
-"""What is told of a change of version: how far it is (``MembersUpdated``), and whether it can be taken back
-(``UpgradeFinal``).
+"""Reports a version change: its progress (``MembersUpdated``) and whether it can be rolled back (``UpgradeFinal``).
 
-An upgrade ends when every member is ready with the new version. The last one has no pod of the old version any more
-while it starts: so the reason of ``MembersUpdated`` remembers what is under way.
+An upgrade is complete when every member is ready with the new version. While the last member starts, no pod has the old
+version any more. The reason of ``MembersUpdated`` therefore records which change is in progress.
 """
 
 from __future__ import annotations
@@ -19,11 +18,11 @@ from raftkv_operator.status.condition import Condition
 UPDATED: Final = "MembersUpdated"
 FINAL: Final = "UpgradeFinal"
 MOVING: Final[Mapping[str, str]] = {"Upgrading": "Upgrading", "GoingBack": "Going back"}
-"""Reasons of ``MembersUpdated`` while the version changes, and how the sentence begins."""
+"""Reasons of ``MembersUpdated`` during a version change, each with the first words of its message."""
 
 
 def updated(spec: ClusterSpec | None, seen: Observed, old: Mapping[str, Any]) -> Condition:
-    """Whether all members run with the current configuration."""
+    """Returns the ``MembersUpdated`` condition: whether all members run with the current configuration."""
     if seen.refused_version:
         text = f"Version {seen.refused_version} is too old, the oldest possible is {seen.oldest_version}"
         return Condition(UPDATED, "False", constants.REASON_TOO_OLD, text)
@@ -46,12 +45,12 @@ def updated(spec: ClusterSpec | None, seen: Observed, old: Mapping[str, Any]) ->
 
 
 def progress(reason: str, message: str) -> str:
-    """How far a change of version is, by what ``MembersUpdated`` says; empty if there is none."""
+    """Returns the progress of a version change, taken from the ``MembersUpdated`` condition. Empty if there is none."""
     return message.partition(";")[0] if reason in MOVING else ""
 
 
 def _pods(seen: Observed) -> list[PodView | None]:
-    """Of the members that stay, each with its pod."""
+    """Returns the pod of each member that has not been removed, with None for a member that has no pod."""
     if seen.latch is None or seen.latch.phase != "Opened":
         return []
     removed = seen.configuration.removed if seen.configuration is not None else frozenset()
@@ -71,9 +70,11 @@ def _moving(version: str, pods: Iterable[PodView], before: Mapping[str, Any]) ->
 
 
 def final(spec: ClusterSpec | None, seen: Observed, old: Mapping[str, Any]) -> Condition:
-    """Whether what the members' release brings is switched on, so that no older one can be started; else, why not.
+    """Returns the ``UpgradeFinal`` condition.
 
-    Only a leader knows. An election changes nothing about it: what was told last stands until one answers.
+    It is True if the features of the members' release are enabled, so that older releases can no longer start.
+    Otherwise its message gives the reason. Only the leader knows this, and an election does not change it, so the
+    condition keeps its last value while there is no leader.
     """
     conf, before = seen.configuration, _before(old, FINAL)
     if seen.latch is None or seen.latch.phase != "Opened":
@@ -92,7 +93,7 @@ def final(spec: ClusterSpec | None, seen: Observed, old: Mapping[str, Any]) -> C
 
 
 def _named(words: str, conf: Configuration, seen: Observed) -> str:
-    """The leader's sentence with the names of members instead of their ids."""
+    """Returns the leader's message with member IDs replaced by member names."""
     for member in conf.members:
         words = words.replace(f"member {member.member_id:x} ", f"{seen.name}-{member.number} ")
     return words
