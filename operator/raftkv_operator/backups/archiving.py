@@ -34,7 +34,7 @@ DRILL_ALLOWANCE: Final = timedelta(hours=1)
 
 @dataclass(frozen=True, slots=True)
 class Progress:
-    """What an archiver reports about itself."""
+    """The progress that an archiver reports."""
 
     revision: int = 0
     age_seconds: float | None = None
@@ -61,7 +61,10 @@ class Archive:
 
 
 def current_pod(pods: Sequence[Object], spec: ScheduleSpec, cluster: Cluster) -> Object | None:
-    """The newest pod that archives this cluster id to this location. Progress of any other archive is no evidence."""
+    """Returns the newest pod that archives this cluster ID to this location, or None.
+
+    The progress of any other archive says nothing about this one.
+    """
     place = objects.archive_place(spec.to, cluster)
     live = [
         one
@@ -73,7 +76,7 @@ def current_pod(pods: Sequence[Object], spec: ScheduleSpec, cluster: Cluster) ->
 
 
 def address(pod: Object | None) -> str:
-    """The IP address of a pod whose archiver runs; otherwise empty."""
+    """Returns the IP address of a pod whose archiver is running, otherwise an empty string."""
     if pod is None or "running" not in (container_status(pod, ARCHIVE_CONTAINER).get("state") or {}):
         return ""
     return str(pod["status"].get("podIP", ""))
@@ -82,7 +85,7 @@ def address(pod: Object | None) -> str:
 def reconcile(
     schedule: Object, spec: ScheduleSpec, cluster: Cluster | None, seen: Archive
 ) -> Create | Replace | Delete | None:
-    """Creates, updates or deletes the Deployment."""
+    """Returns the action that creates, updates or deletes the archive's Deployment, or None if none is needed now."""
     actual = seen.deployment
     if actual is not None and not _manageable(schedule, actual):
         return None
@@ -109,7 +112,7 @@ def reconcile(
 
 
 def _manageable(schedule: Object, deployment: Object) -> bool:
-    """Whether the Deployment is the schedule's own, or an ownerless copy of it such as Velero restores."""
+    """Returns whether the Deployment is the schedule's own, or an ownerless copy of it such as Velero restores."""
     if controller_uid(deployment):
         return bool(controller_uid(deployment) == schedule["metadata"]["uid"])
     ours = {constants.LABEL_MANAGED_BY: constants.MANAGED_BY, LABEL_SCHEDULE: schedule["metadata"]["name"]}
@@ -126,7 +129,7 @@ def _up_to_date(actual: Object, body: Object) -> bool:
 
 
 def archiving(schedule: Object, spec: ArchiveSpec, seen: Archive) -> Condition:
-    """``Archiving`` is True only while the newest archived revision is recent."""
+    """Returns the ``Archiving`` condition, which is True only while the newest archived revision is recent."""
     progress = seen.progress
     if seen.deployment is not None and not _manageable(schedule, seen.deployment):
         name = seen.deployment["metadata"]["name"]
@@ -165,7 +168,10 @@ def _not_running(seen: Archive) -> str:
 
 
 def last_drill(spec: ScheduleSpec, cluster: Cluster, seen: Archive, previous: Mapping[str, Any]) -> Object | None:
-    """``status.restoreDrill``. The last success is kept while the archiver is down, but only for the same archive."""
+    """Returns ``status.restoreDrill``.
+
+    The last success is kept while the archiver is down, but only for the same archive.
+    """
     place = spec.to.shown(objects.archive_path(cluster))
     if seen.progress is None or seen.progress.drill_time is None:
         return dict(previous) if previous.get("archive") == place else None
@@ -176,7 +182,7 @@ def last_drill(spec: ScheduleSpec, cluster: Cluster, seen: Archive, previous: Ma
 def restore_verified(
     every: str, cluster: Cluster, seen: Archive, last: Object | None, previous: Mapping[str, Any], now: datetime
 ) -> Condition:
-    """``RestoreVerified`` is True only while the latest drill succeeded and is recent.
+    """Returns the ``RestoreVerified`` condition, which is True only while the latest drill succeeded and is recent.
 
     ``previous`` is the condition as last written. Its transition time shows how long the first drill has been pending.
     """

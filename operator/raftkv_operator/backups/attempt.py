@@ -21,7 +21,7 @@ from raftkv_operator.resources import helpers
 from raftkv_operator.status.condition import Condition
 
 ENDED: Final = ("Completed", "Failed")
-"""Phases after which nothing more is tried."""
+"""Terminal phases, after which no further attempt is made."""
 FILE_MISSING: Final = "FileMissing"
 """Reason of the ``Failed`` condition when the storage answered and the file is not there."""
 _PULL_FAILURES: Final = ("ErrImagePull", "ImagePullBackOff", "ErrImageNeverPull", "InvalidImageName")
@@ -91,12 +91,12 @@ class Seen:
         return {**cluster.runs_as, **{key: stored[key] for key in kept if key in stored}}
 
     def since(self, moment: str | None) -> timedelta:
-        """The time since a timestamp; zero if it is unset."""
+        """Returns the time since a timestamp, or zero if it is unset."""
         return self.now - (parse_time(moment) or self.now)
 
 
 def report(seen: Seen, phase: str, message: str, reason: str = "", **more: Any) -> Object:
-    """The status, with the conditions ``Complete`` and ``Failed`` as a Job has them."""
+    """Returns a backup's status, with the conditions ``Complete`` and ``Failed`` as a Job has them."""
     generation = int(seen.raw["metadata"].get("generation", 1))
     conditions = [
         timed(Condition(kind, str(phase == ended), reason or phase, message), seen.status, generation, seen.now)
@@ -121,7 +121,7 @@ def annotate(seen: Seen, annotations: Mapping[str, str]) -> Verdict:
 
 
 def removable(seen: Seen) -> bool:
-    """Whether the pod is this backup's own, or an ownerless copy of it such as Velero restores."""
+    """Returns whether the pod is this backup's own, or an ownerless copy of it such as Velero restores."""
     if seen.pod is None:
         return False
     labels = seen.pod["metadata"].get("labels") or {}
@@ -130,7 +130,7 @@ def removable(seen: Seen) -> bool:
 
 
 def remove_pod(seen: Seen, pause_seconds: float = SOON_SECONDS) -> Verdict:
-    """Deletes the pod. ``pause_seconds`` applies if there is none to delete."""
+    """Deletes the backup's pod. ``pause_seconds`` is the delay until the next pass if there is no pod to delete."""
     pod = seen.pod
     if pod is None or not removable(seen):
         return Verdict({}, None, pause_seconds)
@@ -140,35 +140,35 @@ def remove_pod(seen: Seen, pause_seconds: float = SOON_SECONDS) -> Verdict:
 
 
 def succeeded(pod: Object) -> bool:
-    """Whether our container exited with 0. A sidecar may keep the pod itself running."""
+    """Returns whether the backup container exited with 0. A sidecar may keep the pod itself running."""
     return helpers.phase(pod, CONTAINER) == "Succeeded"
 
 
 def finished(pod: Object) -> bool:
-    """Whether our container has exited or will never start."""
+    """Returns whether the backup container has exited or will never start."""
     return helpers.phase(pod, CONTAINER) in ("Succeeded", "Failed")
 
 
 def running(pod: Object) -> bool:
-    """Whether one of our containers runs."""
+    """Returns whether the backup container or its init container is running."""
     states = [container_status(pod, name).get("state") or {} for name in (OPEN_CONTAINER, CONTAINER)]
     return any("running" in one for one in states) or (not any(states) and helpers.phase(pod, CONTAINER) == "Running")
 
 
 def pulls_other_image(pod: Object, user: Object) -> bool:
-    """Whether the pod's image cannot be pulled, and a new pod would use another image."""
+    """Returns whether the pod's image cannot be pulled, and a new pod would use another image."""
     states = (container_status(pod, name).get("state") or {} for name in (OPEN_CONTAINER, CONTAINER))
     stuck = any((one.get("waiting") or {}).get("reason") in _PULL_FAILURES for one in states)
     return stuck and container_spec(pod["spec"], CONTAINER).get("image") != user["image"]
 
 
 def termination(pod: Object, container: str = CONTAINER) -> Mapping[str, Any]:
-    """How a container exited; empty if it has not."""
+    """Returns the ``terminated`` state of a container. Empty if it has not exited."""
     return (container_status(pod, container).get("state") or {}).get("terminated") or {}
 
 
 def result(pod: Object) -> Mapping[str, Any]:
-    """The JSON object in our container's termination message; empty if there is none."""
+    """Returns the JSON object in the backup container's termination message. Empty if there is none."""
     try:
         found = json.loads(termination(pod).get("message") or "")
     except ValueError:
@@ -177,7 +177,7 @@ def result(pod: Object) -> Mapping[str, Any]:
 
 
 def failure(pod: Object) -> str:
-    """Why a finished pod has no usable result."""
+    """Returns the reason why a finished pod has no usable result."""
     if succeeded(pod):
         return "the pod exited without a result: its image is too old, or is not a RaftKV image"
     container = OPEN_CONTAINER if termination(pod, OPEN_CONTAINER).get("exitCode") else CONTAINER

@@ -33,7 +33,10 @@ MAX_FAILURES: Final = 6
 FIRST_PAUSE: Final = timedelta(seconds=10)
 LAST_PAUSE: Final = timedelta(minutes=10)
 MAX_VERIFY_PODS: Final = 2
-"""Per namespace. A restored namespace re-applies all of its backups at once, and each pod needs a member's memory."""
+"""Maximum number of verification pods per namespace.
+
+A restored namespace re-applies all of its backups at once, and each pod needs as much memory as a member.
+"""
 CHECK_TIME_LIMIT: Final = timedelta(minutes=10)
 _DAMAGED_EXIT_CODES: Final = (74, 75, 76)
 _ACTIVITY: Final = {
@@ -44,7 +47,7 @@ _ACTIVITY: Final = {
 
 
 def at_rest(raw: Object) -> bool:
-    """Whether the object itself needs no action. A remaining pod triggers its own pass."""
+    """Returns whether the backup object itself needs no action. A remaining pod triggers its own pass."""
     meta, held = raw["metadata"], FINALIZER in (raw["metadata"].get("finalizers") or ())
     ended = (raw.get("status") or {}).get("phase") in ENDED and "deletionTimestamp" not in meta
     settled = held == (raw["spec"].get("deletionPolicy") == "Delete") and not check_pending(raw)
@@ -52,13 +55,13 @@ def at_rest(raw: Object) -> bool:
 
 
 def check_pending(raw: Object) -> bool:
-    """Whether a completed backup was asked to check that its file still exists."""
+    """Returns whether a completed backup has a pending request to check that its file still exists."""
     status, request = raw.get("status") or {}, (raw["metadata"].get("annotations") or {}).get(ANNOTATION_CHECK)
     return status.get("phase") == "Completed" and request is not None and request != status.get("checkedFor")
 
 
 def decide(seen: Seen) -> Verdict:
-    """The status and the next action."""
+    """Returns a backup's status and next action."""
     try:
         spec = BackupSpec.parse(seen.raw["spec"])
     except (KeyError, TypeError, ValueError) as error:
@@ -89,24 +92,28 @@ def _task(seen: Seen, spec: BackupSpec) -> Task:
 
 
 def _awaited_by_own_cluster(seen: Seen) -> bool:
-    """Whether the cluster cannot start without this backup, which in turn cannot be taken without the cluster."""
+    """Returns whether the cluster cannot start without this backup, which cannot be taken without the cluster."""
     return any(one.names.cluster == seen.raw["spec"]["cluster"] and not one.opened for one in seen.waiting)
 
 
 def _undecided(seen: Seen, spec: BackupSpec) -> bool:
-    """Whether nothing shows yet that the object is a request for a new backup."""
+    """Returns whether nothing shows yet that the object is a request for a new backup."""
     return not (spec.reuse_name or "runsAs" in seen.status or record.created_by_operator(seen.raw))
 
 
 def _cannot_be_new(seen: Seen, spec: BackupSpec) -> bool:
-    """Whether the object can only mean an existing file."""
+    """Returns whether the object can only refer to an existing file."""
     restore = seen.cluster.spec.restore if seen.cluster is not None else None
     origin_of_own_cluster = restore is not None and restore.backup == seen.name and _undecided(seen, spec)
     return origin_of_own_cluster or _awaited_by_own_cluster(seen) or record.restored_without_record(seen.raw)
 
 
 def _may_be_old(seen: Seen, spec: BackupSpec) -> bool:
-    """Whether a cluster waits for a backup that its source cannot provide now, or wants to return to it."""
+    """Returns whether the object may refer to an existing file, so that a search must precede a new backup.
+
+    That is the case if a cluster waits to restore this backup, and that cluster is the backup's own source or the
+    source cannot provide a snapshot now.
+    """
     own = any(one.names.cluster == spec.cluster for one in seen.waiting)
     awaited = own or (bool(seen.waiting) and bool(_unavailable(seen, spec)))
     return awaited and _undecided(seen, spec) and not seen.status.get("searched")
@@ -169,7 +176,7 @@ def _stored(runs_as: Object) -> Object:
 
 
 def _unavailable(seen: Seen, spec: BackupSpec) -> str:
-    """Why the cluster cannot provide a snapshot now; empty if it can."""
+    """Returns the reason why the cluster cannot provide a snapshot now. Empty if it can."""
     name, cluster = spec.cluster, seen.cluster
     if cluster is None:
         return f"there is no RaftKVCluster {name} in this namespace"
@@ -210,7 +217,7 @@ def _watch(seen: Seen, spec: BackupSpec, task: Task, pod: Object) -> Verdict:
 
 
 def _files(seen: Seen, pod: Object) -> list[str] | None:
-    """The files of this name that the pod listed; None if it listed nothing."""
+    """Returns the files of this backup's name that the pod listed, or None if its result contains no list."""
     files = attempt.result(pod).get("files")
     return [one for one in files if record.belongs_to(seen.name, str(one))] if isinstance(files, list) else None
 

@@ -1,7 +1,9 @@
-"""Looks after all backups and schedules: reads, tells, does one thing, and looks again when it is time.
+"""The reconciler for all backups and schedules.
 
-One task for all of them, beside the clusters' own loops, with a few passes at a time. Each acts on fresh reads, and
-each write names the version or the uid that it was decided on, so that it may be stopped anywhere, or run twice.
+Each pass reads one object, writes its status, performs one action and schedules the next pass. A single task serves all
+objects, independently of the clusters' loops, and runs a few passes concurrently. Each pass uses fresh reads, and each
+write is conditional on the resourceVersion or uid that it was decided on. The reconciler can therefore be stopped at
+any point, or run twice.
 """
 
 from __future__ import annotations
@@ -62,11 +64,11 @@ FIRST_RETRY_SECONDS: Final = 1.0
 LAST_RETRY_SECONDS: Final = 60.0
 
 Key = tuple[str, str, str]
-"""Plural of the kind, namespace and name."""
+"""Identifies an object by its resource's plural name, its namespace and its name."""
 
 
 class Keeper:
-    """All backups and schedules that the watches have shown."""
+    """Reconciles all backups and schedules that the watches have reported."""
 
     def __init__(
         self,
@@ -81,15 +83,15 @@ class Keeper:
         self._starting_verification = asyncio.Lock()
         """Held between counting the pods that verify and creating another."""
         self._due: dict[Key, float] = {}
-        """When each is to be looked at, by the monotonic clock."""
+        """Time of each object's next pass, on the monotonic clock."""
         self._troubles: dict[Key, tuple[int, str]] = {}
-        """How often in a row something could not be done, and why."""
+        """Number of consecutive failed passes for each object, and the last error."""
         self._news = asyncio.Event()
         self._good: dict[tuple[str, str], dict[str, datetime]] = {}
-        """By cluster: when each good backup was done."""
+        """Completion time of each completed backup, by namespace and cluster name, and then by backup name."""
 
     def seen(self, resource: Resource, raw: Object, deleted: bool) -> None:
-        """Takes one watched state of a backup, a schedule or a pod."""
+        """Handles a watch event for a backup, a schedule or a pod, and schedules passes for the affected objects."""
         meta = raw["metadata"]
         labels = meta.get("labels") or {}
         if resource is PODS:
@@ -105,13 +107,14 @@ class Keeper:
                 self._mark((SCHEDULES.plural, meta["namespace"], labels[LABEL_SCHEDULE]))
         if deleted:
             self._forget(key)
-        elif resource is not BACKUPS or not backup.at_rest(raw):  # of those there may be thousands
+        # Finished backups are skipped, because there may be thousands.
+        elif resource is not BACKUPS or not backup.at_rest(raw):
             self._mark(key)
 
     async def run(self) -> None:
-        """Until it is cancelled."""
+        """Runs the passes that are due, until the task is cancelled."""
         running: dict[asyncio.Task[None], Key] = {}
-        metrics.forget_backups()  # those that went while nobody watched
+        metrics.forget_backups()  # backups may have been deleted while no watch was running
         try:
             while True:
                 self._news.clear()
@@ -138,15 +141,15 @@ class Keeper:
             self._due.setdefault(key, time.monotonic() + pause)
 
     async def step(self, key: Key) -> float:
-        """One pass over one object; the seconds until the next one. Never raises for what the API does."""
+        """Reconciles one object, and returns the seconds until its next pass. API errors are never raised."""
         try:
             pause = await (self._backup(key) if key[0] == BACKUPS.plural else self._schedule(key))
         except KubeError as error:
             if error.code in (404, 409) and error.reason != "AlreadyExists":
-                return FIRST_RETRY_SECONDS  # somebody was faster
+                return FIRST_RETRY_SECONDS  # the object was changed or deleted concurrently
             return self._failed(key, one_line(str(error)))
         except Exception as error:
-            # A mistake of ours in one of them must neither end the others nor stay unseen.
+            # A bug that affects one object must be logged, and must not stop the reconciliation of the others.
             log.exception("%s %s/%s: pass failed", *key)
             return self._failed(key, repr(error))
         self._troubles.pop(key, None)
@@ -160,7 +163,7 @@ class Keeper:
 
     async def _backup(self, key: Key) -> float:
         _, namespace, name = key
-        # The pod first: what the object says of it afterwards is at least as new.
+        # Read the pod first, so that the backup's status is at least as recent as the pod.
         pod = await self._kube.get(PODS, namespace, pod_name(name))
         raw = await self._kube.get(BACKUPS, namespace, name)
         if raw is None:
@@ -265,7 +268,7 @@ class Keeper:
                 await self._kube.merge(BACKUPS, namespace, name, {**edit, "metadata": version})
         return verdict.pause_seconds
 
-    # --- what is known without asking ---
+    # --- in-memory state, updated without API requests ---
 
     def _mark(self, key: Key) -> None:
         self._due[key] = time.monotonic()
@@ -278,7 +281,7 @@ class Keeper:
             metrics.schedule_gone(key[1], key[2])
 
     def _count(self, raw: Object, deleted: bool) -> None:
-        """Keeps the age of the last good backup of each cluster."""
+        """Updates the metric for the time of the last completed backup of this backup's cluster."""
         meta, status = raw["metadata"], raw.get("status") or {}
         cluster = (meta["namespace"], raw["spec"]["cluster"])
         good = self._good.setdefault(cluster, {})

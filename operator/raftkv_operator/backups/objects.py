@@ -59,7 +59,7 @@ class Cluster:
 
     @classmethod
     def read(cls, raw: Object, member_pods: Sequence[Object] = ()) -> Cluster:
-        """``KeyError``, ``TypeError`` or ``ValueError`` if its spec was never validated."""
+        """Parses a cluster. Raises ``KeyError``, ``TypeError`` or ``ValueError`` if its spec was never validated."""
         status = raw.get("status") or {}
         names, latch = Names(raw["metadata"]["namespace"], raw["metadata"]["name"]), Latch.parse(status)
         spec = ClusterSpec.parse(complete(raw["spec"], latch.defaults if latch is not None else {}))
@@ -67,16 +67,16 @@ class Cluster:
 
     @property
     def runs_as(self) -> Object:
-        """The settings of its helper pods, with an image that is known to run."""
+        """The settings of the cluster's helper pods, with an image that is known to run."""
         return images.runs_as(self.spec, self.member_pods)
 
     @property
     def opened(self) -> bool:
-        """Whether it has been opened to clients."""
+        """Whether the cluster has been opened to clients."""
         return self.latch is not None and self.latch.phase == "Opened"
 
     def waits_for(self, backup: Object) -> bool:
-        """Whether it has yet to restore this backup, which it names either as an object or by its file."""
+        """Returns whether the cluster has yet to restore this backup, which it names as an object or by its file."""
         recovery, latch = self.spec.recovery, self.latch
         recovers = recovery is not None and latch is not None and recovery.cluster_id == latch.cluster_id
         if self.opened and not recovers:
@@ -90,12 +90,12 @@ class Cluster:
 
 
 def pod_name(backup: str) -> str:
-    """The name of a backup's pod, whatever its task."""
+    """Returns the name of a backup's pod, which is the same for every task."""
     return f"{backup}-backup"
 
 
 def user_for(task: Task, runs_as: Object) -> Object:
-    """``runs_as`` with an image that has the command for a task."""
+    """Returns ``runs_as`` with an image that has the command for a task."""
     return images.at_least(runs_as, FILE_CHECKS_VERSION) if task in ("verify", "search") else runs_as
 
 
@@ -111,10 +111,10 @@ def save_pod(
     unless_exists: str = "",
     any_member: bool = False,
 ) -> Object:
-    """A pod that saves to ``file`` within ``to``, and verifies the snapshot before the file gets its name.
+    """Returns a pod that saves to ``file`` within ``to``, and verifies the snapshot before the file gets its name.
 
-    It first verifies ``opens``. It takes no backup if a file matches the glob ``unless_exists``. With
-    ``any_member`` it also asks members that are not ready.
+    The pod first verifies the restore source ``opens``. It takes no backup if a file matches the glob
+    ``unless_exists``. With ``any_member`` it also contacts members that are not ready.
     """
     user = cluster.runs_as
     reach = access(cluster.spec, cluster.names, cluster.members, admin=True, any_member=any_member)
@@ -132,13 +132,13 @@ def save_pod(
 
 
 def verify_pod(backup: Object, to: BackupLocation, file: str, runs_as: Object, resources: Object) -> Object:
-    """A pod that verifies the existing ``file`` within ``to``."""
+    """Returns a pod that verifies the existing ``file`` within ``to``."""
     words = ["snapshot", "verify", to.place(file), f"--result-file={helpers.RESULT_FILE}"]
     return helpers.customize(_pod(backup, "verify", words, to, runs_as, Access(()), resources), runs_as)
 
 
 def search_pod(backup: Object, to: BackupLocation, glob: str, runs_as: Object) -> Object:
-    """A pod that lists the cluster's files that match ``glob``."""
+    """Returns a pod that lists the cluster's files that match ``glob``."""
     directory = to.place(backup["spec"]["cluster"])
     words = ["snapshot", "list", directory, f"--match={glob}", f"--result-file={helpers.RESULT_FILE}"]
     pod = _pod(backup, "search", words, to, runs_as, Access(()), {})
@@ -148,13 +148,13 @@ def search_pod(backup: Object, to: BackupLocation, glob: str, runs_as: Object) -
 
 
 def delete_pod(backup: Object, to: BackupLocation, file: str, runs_as: Object) -> Object:
-    """A pod that deletes ``file`` within ``to``."""
+    """Returns a pod that deletes ``file`` within ``to``."""
     words = ["snapshot", "delete", to.place(file)]
     return helpers.customize(_pod(backup, "delete", words, to, runs_as, Access(()), {}), runs_as)
 
 
 def scheduled_backup(schedule: Object, spec: Object, due: datetime, now: datetime) -> Object:
-    """The backup for a scheduled time. It has no owner, so that it outlives the schedule."""
+    """Returns the backup object for a scheduled time. It has no owner, so that it outlives the schedule."""
     meta = schedule["metadata"]
     return {
         "apiVersion": BACKUPS.api_version,
@@ -170,7 +170,10 @@ def scheduled_backup(schedule: Object, spec: Object, due: datetime, now: datetim
 
 
 def file_left_event(backup: Object, message: str, now: datetime) -> Object:
-    """The Warning Event for a file that a deleted backup leaves behind. Its fixed name makes a retry harmless."""
+    """Returns the Warning Event for a file that a deleted backup leaves behind.
+
+    The Event's fixed name makes a retry harmless.
+    """
     meta = backup["metadata"]
     involved = {key: meta[key] for key in ("name", "namespace", "uid")}
     return {
@@ -189,22 +192,25 @@ def file_left_event(backup: Object, message: str, now: datetime) -> Object:
 
 
 def archive_name(schedule: str) -> str:
-    """The name of a schedule's Deployment."""
+    """Returns the name of a schedule's Deployment."""
     return f"{schedule}-archive"
 
 
 def archive_path(cluster: Cluster) -> str:
-    """The archive's path within ``spec.to``. Each cluster id has its own archive."""
+    """Returns the archive's path within ``spec.to``. Each cluster ID has its own archive."""
     return f"{cluster.names.cluster}/archive-{cluster.cluster_id}"
 
 
 def archive_place(to: BackupLocation, cluster: Cluster) -> str:
-    """The archive's location as ``raftkv archive`` takes it."""
+    """Returns the archive's location as an argument for ``raftkv archive``."""
     return to.place(archive_path(cluster))
 
 
 def archive(schedule: Object, to: BackupLocation, spec: ArchiveSpec, cluster: Cluster) -> Object:
-    """``raftkv archive`` as a Deployment. It connects to the Service, so that scaling does not restart it."""
+    """Returns the Deployment that runs ``raftkv archive``.
+
+    The archiver connects to the cluster's Service, so that scaling the cluster does not restart it.
+    """
     meta = schedule["metadata"]
     selector = {**helpers.found_by("raftkv-archive", cluster.names.cluster), LABEL_SCHEDULE: meta["name"]}
     labels = {**selector, constants.LABEL_MANAGED_BY: constants.MANAGED_BY}
@@ -220,7 +226,7 @@ def archive(schedule: Object, to: BackupLocation, spec: ArchiveSpec, cluster: Cl
         },
         "spec": {
             "replicas": 1,
-            # A claim may be for one host at a time.
+            # The claim may be mountable on only one host at a time.
             "strategy": {"type": "Recreate"},
             "selector": {"matchLabels": selector},
             "template": helpers.customize(template, cluster.runs_as),
@@ -229,7 +235,7 @@ def archive(schedule: Object, to: BackupLocation, spec: ArchiveSpec, cluster: Cl
 
 
 def archive_pod_spec(to: BackupLocation, spec: ArchiveSpec, cluster: Cluster) -> Object:
-    """The spec of the archive's pod, without ``spec.helperPods``."""
+    """Returns the spec of the archive's pod, without ``spec.helperPods``."""
     user = cluster.runs_as
     reach = access(cluster.spec, cluster.names, cluster.members, admin=True, by_service=True)
     words = [

@@ -21,7 +21,7 @@ class ProbeError(Exception):
 
 
 async def probe(host: str, port: int) -> Progress:
-    """The progress of the archiver at an IP address. Raises ``ProbeError``."""
+    """Returns the progress of the archiver at an IP address. Raises ``ProbeError`` if it cannot be read."""
     url = f"http://[{host}]:{port}/status" if ":" in host else f"http://{host}:{port}/status"
     try:
         async with (
@@ -55,7 +55,7 @@ def _from_json(text: str) -> Progress:
 
 
 def _from_metrics(text: str) -> Progress:
-    """0.2.0 answers every path with its metrics."""
+    """Parses the progress from Prometheus metrics, with which release 0.2.0 answers every path."""
     values = {one.name: one.value for family in text_string_to_metric_families(text) for one in family.samples}
     age = values["raftkv_archive_newest_age_seconds"]
     return Progress(int(values["raftkv_archive_revision"]), age if math.isfinite(age) else None)

@@ -75,17 +75,20 @@ class Record:
 
 
 def pattern(name: str) -> str:
-    """A glob that matches the files of all backups with this name."""
+    """Returns a glob that matches the files of all backups with this name."""
     return f"{name}.{'[0-9a-f]' * 8}.db"
 
 
 def belongs_to(name: str, file: str) -> bool:
-    """Whether a base name matches ``pattern(name)``."""
+    """Returns whether a base name matches ``pattern(name)``."""
     return re.fullmatch(rf"{re.escape(name)}\.[0-9a-f]{{8}}\.db", file) is not None
 
 
 def missing_annotations(raw: Object) -> dict[str, str]:
-    """The annotations that the object should have and lacks. Backups taken by 0.2.0 get theirs from the status."""
+    """Returns the annotations that the object should have and lacks.
+
+    Backups taken by 0.2.0 get theirs from the status.
+    """
     record, status = Record.read(raw), raw.get("status") or {}
     wanted = {ANNOTATION_FILE: record.file}
     if status.get("phase") == "Completed":
@@ -100,12 +103,15 @@ def missing_annotations(raw: Object) -> dict[str, str]:
 
 
 def adopting(file: str) -> dict[str, str]:
-    """The annotations that make a backup verify a file that was found by its name."""
+    """Returns the annotations that make a backup verify a file that was found by its name."""
     return {ANNOTATION_FILE: file, ANNOTATION_RESULT: json.dumps({"file": file})}
 
 
 def restored_without_record(raw: Object) -> bool:
-    """Whether the object is evidently a copy of an earlier one that had no record, as in a Velero backup of 0.2.0."""
+    """Returns whether the object is evidently a copy of an earlier one that had no record.
+
+    An example is an object restored from a Velero backup of release 0.2.0.
+    """
     meta, notes = raw["metadata"], _annotations(raw)
     if ANNOTATION_FILE in notes:
         return False
@@ -118,7 +124,7 @@ def restored_without_record(raw: Object) -> bool:
 
 
 def created_by_operator(raw: Object) -> bool:
-    """Whether a schedule or an in-place restore requested the backup. Such a request never comes from Git."""
+    """Returns whether a schedule or an in-place restore requested the backup. Such a request never comes from Git."""
     return ANNOTATION_DUE in _annotations(raw) or last_backup.LABEL in (raw["metadata"].get("labels") or {})
 
 

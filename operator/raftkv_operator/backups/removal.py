@@ -24,7 +24,7 @@ _IN_PROGRESS: Final = "the file is being deleted"
 
 
 def decide(seen: Seen, spec: BackupSpec) -> Verdict:
-    """The next step for a backup that is being deleted."""
+    """Returns the next step for a backup that is being deleted."""
     pod, record = seen.pod, seen.record
     never_started = seen.status.get("runsAs") is None and pod is None and not record.taken
     missing = condition(seen.status, "Failed").get("reason") == FILE_MISSING
@@ -73,5 +73,5 @@ def _watch(seen: Seen, pod: Object) -> Verdict:
 
 
 def _deleting(seen: Seen, cause: str, **more: Any) -> Object:
-    """The status. The last cause stays during a retry, because the final report quotes it."""
+    """Returns the ``Deleting`` status. The last cause stays during a retry, because the final report quotes it."""
     return report(seen, "Deleting", cause or seen.status.get("message", _IN_PROGRESS), **more)

@@ -52,17 +52,17 @@ class Made:
         return Record.read(self.raw).taken or restored_without_record(self.raw)
 
     def completed(self, now: datetime) -> datetime:
-        """The completion time. A backup without one counts as new."""
+        """Returns the completion time. A backup without one counts as completed ``now``."""
         return parse_time(self.status.get("completedAt")) or now
 
 
 def completed(backups: Sequence[Made], now: datetime) -> list[Made]:
-    """The completed backups, newest first."""
+    """Returns the completed backups, newest first."""
     return sorted((one for one in backups if one.phase == "Completed"), key=lambda o: o.completed(now), reverse=True)
 
 
 def expired(backups: Sequence[Made], spec: ScheduleSpec, now: datetime) -> list[Made]:
-    """The backups that the retention policy no longer keeps, oldest first. Pinned ones do not count."""
+    """Returns the backups that the retention policy no longer keeps, oldest first. Pinned backups do not count."""
     counted = [one for one in backups if not one.raw["spec"].get("pinned")]
     good = completed(counted, now)
     # The newest backup of each cluster id may be all that remains of a cluster that was lost and re-created. A possibly
@@ -80,12 +80,12 @@ def expired(backups: Sequence[Made], spec: ScheduleSpec, now: datetime) -> list[
 
 
 def _may_have_good_file(failed: Made) -> bool:
-    """Whether a re-applied backup failed for another reason than a missing file, such as unreachable storage."""
+    """Returns whether a re-applied backup failed for a reason other than a missing file, such as a storage outage."""
     return failed.taken and condition(failed.status, "Failed").get("reason") != FILE_MISSING
 
 
 def expire(candidates: Sequence[Made], clusters: Sequence[Cluster]) -> Edit | Delete | None:
-    """The next step in deleting, with its file, the first candidate that no cluster waits to restore."""
+    """Returns the next step in deleting, with its file, the first candidate that no cluster waits to restore."""
     chosen = next((one for one in candidates if not any(cluster.waits_for(one.raw) for cluster in clusters)), None)
     if chosen is None:
         return None

@@ -28,9 +28,9 @@ from raftkv_operator.status.condition import Condition
 LOOK_SECONDS: Final = 600.0
 """Maximum time between two passes, because backups age without any event."""
 _ARCHIVE_LOOK_SECONDS: Final = 30.0
-"""The same for a schedule with an archive, whose progress is polled."""
+"""Maximum time between two passes while an archive's progress is polled or a backup is running."""
 _LOOKS_SECONDS: Final = {"ClusterMissing": 60.0, "ClusterHibernates": 60.0, "BackupRunning": AWAITED_SECONDS}
-"""Clusters and Deployments are polled, not watched."""
+"""Time between two passes in the states that need polling. Clusters and Deployments are not watched."""
 _ACTIVE: Final = ("Scheduled", "BackupRunning")
 _BACKUP_FAILED: Final = "BackupFailed"
 MAX_PENDING: Final = timedelta(minutes=5)
@@ -79,7 +79,7 @@ class Seen:
 
 
 def decide(seen: Seen) -> Verdict:
-    """The status and one action."""
+    """Returns a schedule's status and next action."""
     if "deletionTimestamp" in seen.raw["metadata"]:
         return Verdict({})
     try:
@@ -114,7 +114,10 @@ def decide(seen: Seen) -> Verdict:
 
 
 def late_since(seen: Seen) -> datetime | None:
-    """The time at which the first backup after the last good one is or was due; None if none is expected."""
+    """Returns the time at which the first backup after the last completed one is or was due.
+
+    Returns None if no backup is expected.
+    """
     try:
         spec = ScheduleSpec.parse(seen.raw["spec"])
         times = Timetable(spec.schedule, spec.time_zone) if spec.schedule else None
@@ -127,7 +130,7 @@ def late_since(seen: Seen) -> datetime | None:
 
 
 def _due(seen: Seen, spec: ScheduleSpec, times: Timetable) -> datetime | None:
-    """The scheduled time for which a backup should be created now; None if there is none."""
+    """Returns the scheduled time for which a backup should be created now, or None if there is none."""
     last = seen.last_run
     if last is None and spec.immediate:
         return seen.created
@@ -139,7 +142,7 @@ def _due(seen: Seen, spec: ScheduleSpec, times: Timetable) -> datetime | None:
 
 
 def _state(seen: Seen, spec: ScheduleSpec, due: datetime | None) -> tuple[str, str]:
-    """``Scheduled`` if a due backup may start; otherwise the reason and a message."""
+    """Returns the schedule's state and a message. The state is ``Scheduled`` if a due backup may start."""
     if seen.cluster is None:
         return "ClusterMissing", f"there is no RaftKVCluster {spec.cluster} in this namespace"
     if seen.cluster.spec.hibernates:
@@ -154,7 +157,7 @@ def _state(seen: Seen, spec: ScheduleSpec, due: datetime | None) -> tuple[str, s
 def _archive_conditions(
     seen: Seen, spec: ScheduleSpec, state: str, message: str
 ) -> tuple[list[Condition], Object | None]:
-    """The conditions of the archive, and ``status.restoreDrill``."""
+    """Returns the conditions of the archive, and ``status.restoreDrill``."""
     if spec.archive is None:
         return [], None
     every, previous = spec.archive.drill_every, seen.status.get("restoreDrill")
@@ -186,7 +189,7 @@ def _ready(seen: Seen, state: str, message: str, of_archive: Sequence[Condition]
 
 
 def _backup_failure(seen: Seen) -> str:
-    """Why the latest backup failed or is stuck; empty if a later one completed."""
+    """Returns the reason why the latest backup failed or is stuck. Empty if a later one completed."""
     ended = [one for one in seen.backups if one.phase in ENDED]
     latest = max(ended, key=lambda one: one.due or seen.created, default=None)
     if latest is not None and latest.phase == "Failed":
@@ -217,7 +220,7 @@ def _request_check(seen: Seen, spec: ScheduleSpec) -> Edit | None:
 
 
 def _status(seen: Seen, conditions: Sequence[Condition], following: datetime | None = None) -> Object:
-    """The status. ``conditions`` starts with ``Ready``."""
+    """Returns the schedule's status. ``conditions`` starts with ``Ready``."""
     generation = int(seen.raw["metadata"].get("generation", 1))
     good, last = seen.good, seen.last_run
     newest = good[0].status if good else {}

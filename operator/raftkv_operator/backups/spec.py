@@ -1,4 +1,4 @@
-"""What a person wishes, as typed values. They repeat the defaults of ``deploy/crd-backups.yaml``."""
+"""Typed specs of backups and schedules. They repeat the defaults of ``deploy/crd-backups.yaml``."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _DURATION: Final = re.compile(r"([0-9]{1,5})([smhd])")
 
 
 def duration(text: str) -> timedelta:
-    """``30s``, ``15m``, ``6h`` or ``30d``. ``ValueError`` for anything else."""
+    """Parses a duration such as ``30s``, ``15m``, ``6h`` or ``30d``. Raises ``ValueError`` for anything else."""
     found = _DURATION.fullmatch(text)
     if found is None:
         raise ValueError(f"not a duration: {text!r}")
@@ -30,9 +30,9 @@ class BackupSpec:
     cluster: str
     to: BackupLocation
     deletes_file: bool = False
-    """Whether the file goes with the object."""
+    """Whether the file is deleted together with the object."""
     deadline: timedelta = timedelta(hours=6)
-    """A backup that is not done so long after it was asked for has failed."""
+    """Maximum time from the creation of the backup to its completion. After that, the backup fails."""
     resources: Object = field(default_factory=dict)
     allow_incomplete: bool = False
     """Whether a member that is not ready may provide the snapshot."""
@@ -41,7 +41,7 @@ class BackupSpec:
 
     @classmethod
     def parse(cls, spec: Mapping[str, Any]) -> Self:
-        """Reads a validated ``spec``. ``ValueError``, ``KeyError`` or ``TypeError`` if it was never validated."""
+        """Parses a validated ``spec``. Raises ``ValueError``, ``KeyError`` or ``TypeError`` if it was not validated."""
         return cls(
             cluster=spec["cluster"],
             to=BackupLocation.parse(spec["to"]),
@@ -66,7 +66,7 @@ class ArchiveSpec:
 
     @classmethod
     def parse(cls, spec: Mapping[str, Any]) -> Self:
-        """Reads a validated group."""
+        """Parses a validated ``spec.archive``."""
         return cls(
             every=spec.get("every", cls.every),
             snapshot_every=spec.get("snapshotEvery", cls.snapshot_every),
@@ -83,21 +83,21 @@ class ScheduleSpec:
     cluster: str
     to: BackupLocation
     schedule: str = ""
-    """In cron's words; empty: there is only an archive."""
+    """The schedule in cron syntax. If empty, only the archive runs."""
     time_zone: str = "UTC"
     suspend: bool = False
     immediate: bool = False
     starting_deadline: timedelta | None = None
-    """A run that could not begin within so long is left out; None: it is made up for, however late."""
+    """Maximum delay before a due run is skipped. If None, a missed run starts however late it is."""
     max_count: int = 14
     max_age: timedelta | None = None
     archive: ArchiveSpec | None = None
     backup: Object = field(default_factory=dict)
-    """What the backups take over from the schedule."""
+    """The spec fields that the schedule copies to each backup that it creates."""
 
     @classmethod
     def parse(cls, spec: Mapping[str, Any]) -> Self:
-        """Reads a validated ``spec``. ``ValueError``, ``KeyError`` or ``TypeError`` if it was never validated."""
+        """Parses a validated ``spec``. Raises ``ValueError``, ``KeyError`` or ``TypeError`` if it was not validated."""
         retention: Mapping[str, Any] = spec.get("retention", {})
         late = spec.get("startingDeadline")
         age = retention.get("maxAge")

@@ -1,4 +1,4 @@
-"""What both kinds of objects share: conditions with their times, and the answer of a decision."""
+"""Types and helpers that backups and schedules share: the result of a decision, and timestamped conditions."""
 
 from __future__ import annotations
 
@@ -14,16 +14,16 @@ from raftkv_operator.observe.views import format_time
 from raftkv_operator.status.condition import Condition
 
 SOON_SECONDS: Final = 1.0
-"""Something has just been done, and the next step follows from what it gives."""
+"""Delay until the next pass after an action, because the next step depends on its result."""
 AWAITED_SECONDS: Final = 10.0
-"""Something is awaited, which a watch should show."""
+"""Delay until the next pass while waiting for a change, which a watch should report earlier."""
 REST_SECONDS: Final = math.inf
-"""Until something changes."""
+"""Delay that schedules no further pass. Only a watch event triggers the next one."""
 
 
 @dataclass(frozen=True, slots=True)
 class Create:
-    """Create an object; one of that name that is there already is as good, the next pass sees whose it is."""
+    """The action that creates an object. If the name already exists, the next pass checks who owns that object."""
 
     resource: Resource
     body: Object
@@ -31,7 +31,7 @@ class Create:
 
 @dataclass(frozen=True, slots=True)
 class Replace:
-    """Replace an object of this very version."""
+    """The action that replaces an object, if it still has the resourceVersion in ``body``."""
 
     resource: Resource
     body: Object
@@ -39,7 +39,7 @@ class Replace:
 
 @dataclass(frozen=True, slots=True)
 class Delete:
-    """Delete the object of this uid."""
+    """The action that deletes an object, if it still has this uid."""
 
     resource: Resource
     name: str
@@ -50,7 +50,11 @@ class Delete:
 
 @dataclass(frozen=True, slots=True)
 class Edit:
-    """Merge into a backup of this very version."""
+    """The action that applies a merge patch to a backup.
+
+    A backup's patch of itself is conditional on the version that was read. A schedule's patch carries its own
+    preconditions.
+    """
 
     name: str
     patch: Object
@@ -58,7 +62,7 @@ class Edit:
 
 @dataclass(frozen=True, slots=True)
 class Verdict:
-    """What the status says, then one thing to do, then how long nothing more is to be done."""
+    """The result of a decision: the status to write, at most one action, and the delay until the next pass."""
 
     status: Object
     act: Create | Replace | Delete | Edit | None = None
@@ -68,12 +72,12 @@ class Verdict:
 
 
 def condition(status: Mapping[str, Any], kind: str) -> Mapping[str, Any]:
-    """The condition of this type in a status; empty if there is none."""
+    """Returns the condition of this type in a status. Empty if there is none."""
     return next((one for one in status.get("conditions") or () if one["type"] == kind), {})
 
 
 def timed(new: Condition, old: Mapping[str, Any], generation: int, now: datetime) -> Object:
-    """A condition as it stands in the status, with the time of its last change."""
+    """Returns a condition as a status entry, with the time of its last transition."""
     before = condition(old, new.type)
     same = before.get("status") == new.status
     return {
@@ -87,7 +91,7 @@ def timed(new: Condition, old: Mapping[str, Any], generation: int, now: datetime
 
 
 def size(count: int) -> str:
-    """Bytes for people: ``358 MiB``."""
+    """Formats a byte count for display, for example ``358 MiB``."""
     amount, unit = float(count), "B"
     for larger in ("KiB", "MiB", "GiB", "TiB"):
         if amount < 1024:

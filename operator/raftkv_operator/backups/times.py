@@ -1,4 +1,4 @@
-"""When a schedule is due. Its words are cron's, as those of Kubernetes' CronJobs."""
+"""Computes when a schedule is due. Schedules use cron syntax, as Kubernetes CronJobs do."""
 
 from __future__ import annotations
 
@@ -18,18 +18,18 @@ _MACROS: Final = {
 
 
 class Timetable:
-    """The moments that a schedule names. Those of ``before`` and ``after`` are in UTC."""
+    """The times that a cron schedule specifies. ``before`` and ``after`` return them in UTC."""
 
     def __init__(self, schedule: str, time_zone: str = "UTC") -> None:
-        """``ValueError`` says in a sentence what cannot be read."""
+        """Parses the schedule. Raises ``ValueError`` with a message for the user if it or the time zone is invalid."""
         self._schedule = _MACROS.get(schedule, schedule).replace("?", "*")
         try:
             self._zone = ZoneInfo(time_zone)
-        except (LookupError, ValueError, OSError) as error:  # OSError: the name of a folder
+        except (LookupError, ValueError, OSError) as error:  # OSError: the name is a directory
             raise ValueError(f"timeZone: there is no time zone {time_zone}; Europe/Berlin is one") from error
         if len(self._schedule.split()) != 5:
             raise ValueError(f"schedule: {schedule!r} has not the five fields minute, hour, day, month, day of week")
-        from cronsim import CronSim, CronSimError  # an operator without schedules does without it
+        from cronsim import CronSim, CronSimError  # imported lazily, because only schedules need it
 
         try:
             CronSim(self._schedule, datetime(2026, 1, 1, tzinfo=self._zone))
@@ -37,17 +37,17 @@ class Timetable:
             raise ValueError(f"schedule: {schedule!r} cannot be read: {str(error).lower()}") from error
 
     def before(self, moment: datetime) -> datetime | None:
-        """The last moment up to this one, this one included."""
-        # To one that begins within a second, that second counts as gone by.
+        """Returns the latest scheduled time at or before ``moment``, or None if there is none."""
+        # A reverse search that starts within a second treats that second as past, so ``moment`` itself can match.
         return self._next(moment.replace(microsecond=1), reverse=True)
 
     def after(self, moment: datetime) -> datetime | None:
-        """The first moment after this one."""
+        """Returns the first scheduled time after ``moment``, or None if there is none."""
         return self._next(moment, reverse=False)
 
     def _next(self, moment: datetime, *, reverse: bool) -> datetime | None:
         from cronsim import CronSim
 
-        # None: there is none within the decades that the library looks at.
+        # The result is None if no time matches within the decades that the library searches.
         found: datetime | None = next(CronSim(self._schedule, moment.astimezone(self._zone), reverse=reverse), None)
         return None if found is None else found.astimezone(UTC)

@@ -1,7 +1,7 @@
-"""kopf's part: its watches feed the keeper. They put nothing on any object.
+"""Connects kopf's watches to the backup reconciler (``Keeper``). The handlers modify no object.
 
-Clusters are looked after whether or not there are backups: an operator whose new definitions or rights are not applied
-yet says so once, and looks again every minute.
+Clusters are reconciled even if backups are unavailable. If the backup CRDs or their RBAC rules have not been applied
+yet, the operator logs that once and checks again every minute.
 """
 
 from __future__ import annotations
@@ -25,7 +25,10 @@ LOOK_SECONDS: Final = 60.0
 
 
 class Backups:
-    """The backups of some namespaces, or of all if none is named, for as long as one set of watches lives."""
+    """Runs the backup reconciler for the given namespaces, or for all namespaces if none is given.
+
+    An instance lasts as long as one set of watches.
+    """
 
     def __init__(self, kube: KubeClient, namespaces: Sequence[str]) -> None:
         self._kube = kube
@@ -34,7 +37,10 @@ class Backups:
         self._said = ""
 
     async def look(self) -> bool:
-        """Whether backups can be looked after: only what is served and may be read may be watched."""
+        """Returns whether backups can be reconciled, and creates the reconciler if so.
+
+        A watch requires that the API server serves the resource and that the operator may read it.
+        """
         try:
             for resource in (BACKUPS, SCHEDULES):
                 if "patch" not in await self._kube.verbs(resource):
@@ -53,13 +59,17 @@ class Backups:
         return False
 
     def register(self, registry: kopf.OperatorRegistry) -> None:
-        """Adds the handlers. Pods are seen by the watch of the members' pods, which carry the same label."""
+        """Registers the handlers. The watch on member pods also reports backup pods, which have the same label."""
         if self._keeper is not None:
             for resource in (BACKUPS, SCHEDULES, PODS):
                 _watch(registry, self._keeper, resource)
 
     async def run(self, ended: asyncio.Event) -> None:
-        """Until it is cancelled. Ends the watches when there is more to be watched."""
+        """Runs the reconciler until the task is cancelled.
+
+        If backups are unavailable, polls until they become available and then sets ``ended``, which ends the current
+        watches so that they can be set up again with the backup resources.
+        """
         while self._keeper is not None:
             try:
                 await self._keeper.run()
@@ -78,6 +88,6 @@ def _watch(registry: kopf.OperatorRegistry, keeper: Keeper, resource: Resource) 
     @kopf.on.event(group, version, plural, registry=registry, id=f"see-{plural}-of-backups")
     async def seen(event: Any, **_: Any) -> None:
         metrics.WATCH_LAST_EVENT.labels(plural).set_to_current_time()
-        # One odd object must not keep the others from being seen.
+        # A malformed object must not prevent the other objects from being handled.
         with contextlib.suppress(KeyError, TypeError, ValueError):
             keeper.seen(resource, dict(event["object"]), event["type"] == "DELETED")
