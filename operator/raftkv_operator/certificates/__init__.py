@@ -1,19 +1,20 @@
-"""Certificates of a cluster: which there should be, what is due, and how they are made.
+"""A cluster's TLS certificates: which are required, which are due for renewal, and how they are created.
 
 Theory of operation
 -------------------
-Members mount one Secret, and clients use another. Both are always written by the operator, wherever certificates come
-from: an authority of the cluster's own, cert-manager, or Secrets that somebody else keeps. So nothing reaches a node
-that was not looked at before, and members go on with what they have when a renewal is of no use.
+Members mount one Secret, and clients use another. The operator always writes both, whether the certificates come from
+the cluster's own CA, from cert-manager or from user-supplied Secrets. Every certificate is therefore validated before
+it reaches a member, and members keep their current certificate if a renewed one is unusable.
 
-Who trusts whom changes in an order that cuts nobody off, though each pod takes up a changed Secret when its kubelet
-gets to it, up to two minutes later:
+Each pod receives a changed Secret when its kubelet syncs it, up to two minutes later. A CA is rotated in the following
+order, so that no connection is rejected in the meantime:
 
-1. A new authority is trusted beside the old one.
-2. Certificates that it has signed are shown when everybody knows it. An authority of the cluster's own is known at
-   once: the old one has signed it as well, and that goes along with each certificate. If the old CA's Secret
-   was deleted, it cannot sign the new CA, and the members keep their old certificate until step 3 ends.
-3. The old one is trusted for a week more, for clients that have a copy of it.
+1. The new CA is trusted in addition to the old one.
+2. Certificates signed by the new CA are presented once every peer trusts it. The cluster's own CA is trusted
+   immediately, because the old CA cross-signs it and the cross-signed certificate is sent with each chain. If the old
+   CA's Secret was deleted, it cannot sign the new CA, and the members keep their old certificate until step 3 ends.
+3. The old CA is trusted for one more week, for clients that have a copy of it.
 
-``pem`` knows X.509, ``plan`` what is due, ``stored`` how it lies in Secrets. Only the keys are drawn at random.
+``pem`` handles X.509, ``plan`` decides which changes are due, and ``stored`` defines the layout of the Secrets. Only
+the keys and serial numbers are random.
 """

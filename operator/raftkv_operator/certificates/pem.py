@@ -1,4 +1,4 @@
-"""X.509: what a certificate says, and new ones."""
+"""Parses, verifies and creates X.509 certificates."""
 
 from __future__ import annotations
 
@@ -17,12 +17,12 @@ Certificate = x509.Certificate
 AUTHORITY_LIFE: Final = timedelta(days=3650)
 LIFE: Final = timedelta(days=90)
 CLOCKS: Final = timedelta(minutes=5)
-"""Clocks differ: a certificate holds from a little earlier on."""
+"""Allowance for clock skew. A new certificate's validity starts this much in the past."""
 _BOTH_SIDES: Final = (ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH)
 
 
 def read(text: bytes) -> tuple[Certificate, ...]:
-    """The certificates in a PEM text, in their order; empty where it has none that can be read."""
+    """Returns the certificates in a PEM text, in order. Empty if the text cannot be parsed."""
     try:
         return tuple(x509.load_pem_x509_certificates(text))
     except ValueError:
@@ -30,12 +30,12 @@ def read(text: bytes) -> tuple[Certificate, ...]:
 
 
 def write(certificates: Iterable[Certificate]) -> bytes:
-    """As PEM."""
+    """Encodes certificates as PEM."""
     return b"".join(one.public_bytes(serialization.Encoding.PEM) for one in certificates)
 
 
 def signed_by(certificate: Certificate, authorities: Iterable[Certificate]) -> bool:
-    """Whether one of the authorities has signed it, or is it."""
+    """Returns whether the certificate is one of the CAs or is directly signed by one of them."""
     for authority in authorities:
         if certificate == authority:
             return True
@@ -48,7 +48,7 @@ def signed_by(certificate: Certificate, authorities: Iterable[Certificate]) -> b
 
 
 def trusted(chain: Sequence[Certificate], authorities: Sequence[Certificate]) -> bool:
-    """Whether a certificate leads to one of the authorities by what comes along with it."""
+    """Returns whether the first certificate in ``chain`` leads to one of the CAs, using the others as intermediates."""
     if not chain:
         return False
     reached = chain[0]
@@ -63,7 +63,7 @@ def trusted(chain: Sequence[Certificate], authorities: Sequence[Certificate]) ->
 
 
 def names(certificate: Certificate) -> frozenset[str]:
-    """The hosts that it is for."""
+    """Returns the DNS names and IP addresses among the certificate's subject alternative names."""
     try:
         found = certificate.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     except (x509.ExtensionNotFound, ValueError):
@@ -73,7 +73,7 @@ def names(certificate: Certificate) -> frozenset[str]:
 
 
 def fits(certificate: Certificate, key: bytes) -> bool:
-    """Whether the key can be read and is the certificate's."""
+    """Returns whether the private key can be parsed and matches the certificate."""
     try:
         return serialization.load_pem_private_key(key, None).public_key() == certificate.public_key()
     except (ValueError, TypeError, UnsupportedAlgorithm):
@@ -81,7 +81,7 @@ def fits(certificate: Certificate, key: bytes) -> bool:
 
 
 def plain(host: str) -> str:
-    """A host as certificates have it: addresses in their one short form."""
+    """Returns a host in the form that ``names`` returns. An IP address is normalized, and a DNS name is unchanged."""
     try:
         return str(ipaddress.ip_address(host))
     except ValueError:
@@ -89,7 +89,7 @@ def plain(host: str) -> str:
 
 
 def is_address(host: str) -> bool:
-    """Whether it is no name."""
+    """Returns whether a host is an IP address and not a DNS name."""
     try:
         ipaddress.ip_address(host)
     except ValueError:
@@ -98,13 +98,13 @@ def is_address(host: str) -> bool:
 
 
 def serves(name: str, certificate: Certificate) -> bool:
-    """Whether it is good for a host of this name; ``*`` in a certificate stands for one label."""
+    """Returns whether the certificate is valid for a host name. A ``*`` in the certificate matches one label."""
     found = names(certificate)
     return name in found or f"*.{name.partition('.')[2]}" in found
 
 
 def complaint(chain: Sequence[Certificate], key: bytes, authorities: Sequence[Certificate], now: datetime) -> str:
-    """Why a certificate that somebody else has made cannot be used; empty: it can."""
+    """Returns the reason why an externally issued certificate cannot be used. Empty if it can."""
     if not chain:
         return "tls.crt holds no certificate"
     if not fits(chain[0], key):
@@ -118,7 +118,7 @@ def complaint(chain: Sequence[Certificate], key: bytes, authorities: Sequence[Ce
 
 
 def for_clients(certificate: Certificate) -> bool:
-    """Whether it may be shown by the side that connects."""
+    """Returns whether the certificate's extended key usage allows client authentication."""
     try:
         usage = certificate.extensions.get_extension_for_class(x509.ExtendedKeyUsage).value
     except x509.ExtensionNotFound:
@@ -129,7 +129,11 @@ def for_clients(certificate: Certificate) -> bool:
 def new_authority(
     name: str, now: datetime, old: tuple[Certificate, bytes] | None = None
 ) -> tuple[Certificate, bytes, Certificate | None]:
-    """An authority with its key; and the same signed by the old one, for those who know only that."""
+    """Creates a CA, and returns its certificate, its key and its cross-signed certificate.
+
+    The cross-signed certificate is signed by the ``old`` CA, for peers that trust only that CA. It is None if ``old``
+    is None.
+    """
     key = ec.generate_private_key(ec.SECP256R1())
     subject = _name(f"{name} {now:%Y-%m-%dT%H:%M:%S}")
 
@@ -149,7 +153,7 @@ def new_authority(
 def issue(
     authority: Certificate, authority_key: bytes, common_name: str, hosts: Sequence[str], now: datetime
 ) -> tuple[Certificate, bytes]:
-    """A certificate with its key. One that has no hosts is for clients only."""
+    """Issues a certificate and returns it with its key. Without ``hosts``, it allows only client authentication."""
     key = ec.generate_private_key(ec.SECP256R1())
     signer = _signer(authority_key)
     builder = _builder(_name(common_name), authority.subject, key, signer, now, LIFE)

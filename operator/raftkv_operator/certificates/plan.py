@@ -1,4 +1,4 @@
-"""What is due: pure, from what lies in Secrets and what is wished."""
+"""Decides which certificate changes are due, as a pure function of the Secrets and the spec."""
 
 from __future__ import annotations
 
@@ -18,43 +18,43 @@ LEAVES: Final[tuple[Role, ...]] = ("members", "clients")
 RENEWED_BEFORE: Final = pem.LIFE / 3
 AUTHORITY_RENEWED_BEFORE: Final = pem.AUTHORITY_LIFE / 5
 KNOWN_AFTER: Final = timedelta(minutes=3)
-"""So long after a Secret has changed every pod has what it holds: kubelets look once a minute, and may be late."""
+"""Time after which every pod is assumed to have a changed Secret. Kubelets sync once a minute, and may be late."""
 TRUSTED_FOR: Final = timedelta(days=7)
-"""So long an old authority is trusted beside the new one."""
+"""Time for which an old CA stays trusted in addition to the new one."""
 _CA_CHANGED: Final = "the authority has changed"
 
 
 @dataclass(frozen=True, slots=True)
 class Held:
-    """What lies in Secrets, by its role; what is not there has no entry."""
+    """The observed certificate Secrets and cert-manager Certificates, by role. A missing object has no entry."""
 
     ours: Mapping[Role, Stored] = field(default_factory=dict)
     given: Mapping[Role, Stored] = field(default_factory=dict)
-    """Certificates that somebody else keeps: cert-manager, or a person."""
+    """Secrets that cert-manager or a user maintains."""
     requests: Mapping[Role, Object] = field(default_factory=dict)
-    """What cert-manager was asked for."""
+    """The Certificate objects that were created for cert-manager."""
 
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """A Secret that is to be written, if it and its source are still as they were read."""
+    """A pending write of a Secret. It applies only if the Secret and its source are unchanged since they were read."""
 
     role: Role
     secret: str
     why: str
     seen: str = ""
-    """The Secret's resourceVersion; empty: there is none."""
+    """The Secret's resourceVersion. Empty if the Secret does not exist."""
     source: str = ""
-    """That of the authority, or of the Secret that is copied."""
+    """The resourceVersion of the source: the CA's Secret, or the Secret that is copied."""
     shown: bool = True
-    """Whether there is a new certificate, and not only another list of authorities."""
+    """Whether the write installs a new certificate. If False, only the list of trusted CAs changes."""
     authorities: tuple[pem.Certificate, ...] = ()
     notes: tuple[tuple[str, str], ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
 class Listed:
-    """One certificate, for people."""
+    """A certificate's Secret and expiry time, as listed in the status."""
 
     secret: str
     until: datetime
@@ -62,28 +62,28 @@ class Listed:
 
 @dataclass(frozen=True, slots=True)
 class Certificates:
-    """All that decisions and status have to know."""
+    """The state of a cluster's certificates, as input for the rules and the status."""
 
     ready: bool = False
-    """Whether members and clients have certificates, and trust each other's."""
+    """Whether members and clients have certificates, and trust each other's certificates."""
     changes: tuple[Change, ...] = ()
     requests: tuple[Role, ...] = ()
-    """What cert-manager is to be asked for."""
+    """The roles whose cert-manager Certificate must be created or updated."""
     problem: str = ""
-    """Why a certificate is not there, or cannot be renewed."""
+    """The reason why a certificate is missing or cannot be renewed. Empty if there is no problem."""
     listed: tuple[Listed, ...] = ()
     missing_names: tuple[str, ...] = ()
     """The entries of ``spec.tls.names`` that a user-supplied certificate does not include."""
 
     @property
     def expires(self) -> datetime | None:
-        """The earliest end."""
+        """The earliest expiry time of any certificate, or None if there is no certificate."""
         return min((one.until for one in self.listed), default=None)
 
 
 @dataclass(frozen=True, slots=True)
 class Wish:
-    """What the custom resource says."""
+    """The desired TLS configuration, from the custom resource."""
 
     tls: Tls
     names: Names
@@ -92,7 +92,10 @@ class Wish:
 
     @property
     def hosts(self) -> tuple[str, ...]:
-        """All names by which somebody may reach a member. The pods' stand under one ``*``: scaling changes nothing."""
+        """All names and addresses by which a member may be reached.
+
+        One wildcard covers all pod names, so scaling does not change the certificate.
+        """
         names = self.names
         service, pods = names.client_service, f"*.{names.peer_service}.{names.namespace}.svc"
         ours = (service, f"{service}.{names.namespace}", names.service_host, f"{names.service_host}.cluster.local")
@@ -100,7 +103,7 @@ class Wish:
         return tuple(dict.fromkeys(found))
 
     def secret(self, role: Role) -> str:
-        """The Secret that the operator writes."""
+        """Returns the name of the Secret that the operator writes for a role."""
         names = self.names
         return {
             "authority": names.authority_secret,
@@ -109,18 +112,18 @@ class Wish:
         }[role]
 
     def given(self, role: Role) -> str:
-        """The Secret that somebody else writes; empty with an authority of the cluster's own."""
+        """Returns the name of the Secret that cert-manager or a user writes. Empty if the cluster uses its own CA."""
         if self.tls.issuer is not None:
             return f"{self.secret(role)}-issued"
         return self.tls.secret if role == "members" else self.tls.client_secret
 
     def common_name(self, role: Role) -> str:
-        """Whose certificate it is."""
+        """Returns the common name of the certificate for a role."""
         return f"{self.names.cluster}-{'members' if role == 'members' else 'client'}"
 
 
 def look(wish: Wish, held: Held, now: datetime) -> Certificates:
-    """What is due now."""
+    """Returns the state of the cluster's certificates, with the changes that are due now."""
     foreign = [one.name for one in held.ours.values() if one.foreign]
     if foreign:
         return Certificates(problem=f"Secret {foreign[0]} belongs to somebody else: rename or delete it")
@@ -162,7 +165,10 @@ def look(wish: Wish, held: Held, now: datetime) -> Certificates:
 
 
 def _distrust(wish: Wish, secrets: Mapping[Role, Stored]) -> str:
-    """Why members and clients with these Secrets would reject each other; empty if not, or if one is missing."""
+    """Returns the reason why members and clients with these Secrets would reject each other.
+
+    The reason is empty if they would not, or if one of the Secrets is missing.
+    """
     members, clients = secrets.get("members"), secrets.get("clients")
     if members is None or clients is None:
         return ""
@@ -191,7 +197,11 @@ def _authority(wish: Wish, stored: Stored | None, now: datetime) -> Iterator[Cha
 
 
 def _leaf(wish: Wish, role: Role, held: Held, source: Stored, own: bool, now: datetime) -> Iterator[Change]:
-    """The order of the package's text: known first, then shown, then the old one is forgotten."""
+    """Yields the change that is due for the members' or the clients' Secret, if any.
+
+    A CA is rotated in three steps. The new CA is trusted first, then a certificate that it signed is presented, and
+    finally the old CA is no longer trusted.
+    """
     stored, other = held.ours.get(role), held.ours.get("clients" if role == "members" else "members")
     current = source.chain[:1] if own else source.authorities
     secret, noted = wish.secret(role), ((constants.ANNOTATION_MADE_FOR, wish.renew),) if wish.renew else ()
@@ -213,7 +223,7 @@ def _leaf(wish: Wish, role: Role, held: Held, source: Stored, own: bool, now: da
         for name in (constants.ANNOTATION_TRUSTED_SINCE, constants.ANNOTATION_TRUSTED_UNTIL)
     )
     settled = since is None or now - since >= KNOWN_AFTER
-    # Whoever has not seen the last change yet knows one of the old ones, and has a way from there.
+    # A pod that has not received the last change trusts an old CA, and can verify the chain through cross-signing.
     settled = settled or (own and all(pem.trusted(source.crossed, [one]) for one in old))
     known = not arrives or pem.trusted(source.crossed[:1] if own else source.chain, stored.authorities)
     # The clients' Secret, which the operator also uses, trusts the old CA for as long as the members' Secret does.
@@ -244,12 +254,15 @@ def _leaf(wish: Wish, role: Role, held: Held, source: Stored, own: bool, now: da
 
 
 def _former(stored: Stored, current: tuple[pem.Certificate, ...], now: datetime) -> tuple[pem.Certificate, ...]:
-    """The unexpired CAs that a Secret trusts in addition to the current ones."""
+    """Returns the unexpired CAs that a Secret trusts in addition to the current ones."""
     return tuple(one for one in stored.authorities if one not in current and one.not_valid_after_utc > now)
 
 
 def _outdated(wish: Wish, role: Role, stored: Stored, authority: Stored, now: datetime) -> str:
-    """Why a certificate of the cluster's own CA must be reissued. A change of CA comes last, because it can wait."""
+    """Returns the reason why a certificate from the cluster's own CA must be reissued. Empty if it need not be.
+
+    A change of CA is checked last, because it can wait.
+    """
     leaf = stored.chain[0]
     if not pem.fits(leaf, stored.key):
         return "its key does not fit"
@@ -269,7 +282,7 @@ def _renewed(stored: Stored, source: Stored) -> str:
 
 
 def _unfit(wish: Wish, role: Role, source: Stored | None, held: Held, now: datetime) -> str:
-    """Why what somebody else keeps cannot be used; empty: it can."""
+    """Returns the reason why a Secret from cert-manager or a user cannot be used. Empty if it can."""
     name = wish.given(role)
     if source is None:
         if wish.tls.issuer is None:
@@ -290,13 +303,16 @@ def _unfit(wish: Wish, role: Role, source: Stored | None, held: Held, now: datet
 
 
 def _said(held: Held, role: Role, condition: str) -> Mapping[str, Any]:
-    """One condition of what cert-manager was asked for; empty if it has none."""
+    """Returns the condition of this type from a role's cert-manager Certificate. Empty if there is none."""
     found = (held.requests.get(role) or {}).get("status", {}).get("conditions") or ()
     return next((one for one in found if one.get("type") == condition), {})
 
 
 def _failure(held: Held, role: Role) -> str:
-    """Why cert-manager's last try has failed; empty if it has not. ``Ready`` only says what the Secret lacks."""
+    """Returns the reason why cert-manager's last attempt to issue a certificate failed. Empty if it did not fail.
+
+    The ``Issuing`` condition is used, because ``Ready`` only reports what the Secret lacks.
+    """
     found = _said(held, role, "Issuing")
     return str(found.get("message") or found.get("reason") or "") if found.get("status") == "False" else ""
 
@@ -310,7 +326,7 @@ def _requests(wish: Wish, held: Held) -> Iterator[Role]:
 
 
 def request(wish: Wish, role: Role) -> Object:
-    """The ``spec`` of a Certificate for cert-manager."""
+    """Returns the ``spec`` of the cert-manager Certificate for a role."""
     issuer = wish.tls.issuer
     assert issuer is not None
     hosts = wish.hosts if role == "members" else ()
@@ -328,7 +344,7 @@ def request(wish: Wish, role: Role) -> Object:
 
 
 def _time(text: str | None) -> datetime | None:
-    """What a person has made of an annotation is no time."""
+    """Parses a timestamp annotation, which a user may have edited. None if it is invalid or has no time zone."""
     try:
         found = datetime.fromisoformat(text or "")
     except ValueError:

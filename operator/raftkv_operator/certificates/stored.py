@@ -1,4 +1,4 @@
-"""How certificates lie in Secrets: of the type that Kubernetes has for them, with what only we need in annotations."""
+"""The layout of certificates in Secrets: the standard Kubernetes TLS type, with operator state in annotations."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ CHAIN: Final = "tls.crt"
 KEY: Final = "tls.key"
 AUTHORITIES: Final = "ca.crt"
 CROSSED: Final = "crossed.crt"
-"""The same authority, signed by those that it has followed."""
+"""Data key for the cross-signed certificates that link the current CA to its predecessors."""
 
 
 @dataclass(frozen=True, slots=True)
 class Stored:
-    """A Secret with a certificate."""
+    """A parsed Secret that holds a certificate."""
 
     name: str
     uid: str
@@ -31,11 +31,11 @@ class Stored:
     crossed: tuple[pem.Certificate, ...] = ()
     notes: Mapping[str, str] = field(default_factory=dict)
     foreign: bool = False
-    """Whether it belongs to somebody else."""
+    """Whether the Secret's controller differs from the expected owner."""
 
     @classmethod
     def read(cls, raw: Object, owner_uid: str = "") -> Self:
-        """From the API's object. ``owner_uid`` is whose it should be."""
+        """Parses a Secret object. ``owner_uid`` is the uid of its expected controller."""
         meta, data = raw["metadata"], raw.get("data") or {}
         owners = (one.get("uid") for one in meta.get("ownerReferences") or () if one.get("controller"))
         return cls(
@@ -52,7 +52,7 @@ class Stored:
 
     @property
     def expires(self) -> datetime | None:
-        """Until when its certificate holds."""
+        """The expiry time of the Secret's certificate, or None if it has no certificate."""
         return self.chain[0].not_valid_after_utc if self.chain else None
 
 
@@ -62,11 +62,11 @@ def data(
     authorities: tuple[pem.Certificate, ...] = (),
     crossed: tuple[pem.Certificate, ...] = (),
 ) -> dict[str, str]:
-    """The data of a Secret."""
+    """Returns the base64-encoded ``data`` of a Secret. Empty parts are omitted."""
     parts = {CHAIN: pem.write(chain), KEY: key, AUTHORITIES: pem.write(authorities), CROSSED: pem.write(crossed)}
     return {name: base64.b64encode(part).decode() for name, part in parts.items() if part}
 
 
 def _bytes(data: Mapping[str, Any], key: str) -> bytes:
-    """What is no base64 cannot come from an API server."""
+    """Decodes one value of a Secret. Invalid base64 is not handled, because an API server never returns it."""
     return base64.b64decode(data.get(key) or "")
