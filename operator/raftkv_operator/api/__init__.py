@@ -1,1 +1,1 @@
-"""The public surface of the operator: the custom resource's types and every name that others may rely on."""
+"""The operator's public interface: the types of the custom resource, and every name that others may depend on."""

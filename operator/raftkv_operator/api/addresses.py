@@ -1,8 +1,8 @@
-"""Host and port in one text."""
+"""Formatting of network addresses."""
 
 from __future__ import annotations
 
 
 def host_port(host: str, port: int | str) -> str:
-    """``HOST:PORT``, with brackets around an IPv6 address: its colons would otherwise run into the port."""
+    """Returns ``HOST:PORT``. An IPv6 address is put in brackets, which separate its colons from the port's."""
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"

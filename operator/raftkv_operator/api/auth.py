@@ -1,4 +1,4 @@
-"""``spec.auth``: who may log in to a cluster, and what each may do."""
+"""Types for ``spec.auth``, which declares a cluster's users, roles and permissions."""
 
 from __future__ import annotations
 
@@ -8,12 +8,15 @@ from typing import Any, Final, Literal, Self
 
 ROOT: Final = "root"
 ACCESSES: Final = ("Read", "Write", "ReadWrite")
-"""In the order of etcd's numbers."""
+"""Permission types. The index of each is its value in etcd's ``Permission.Type`` enum."""
 
 
 @dataclass(frozen=True, slots=True, order=True)
 class Permission:
-    """Which keys, from ``key`` to before ``end``: empty for one key, a zero byte for all behind it, as in etcd."""
+    """Access to the key range [``key``, ``end``).
+
+    As in etcd, an empty ``end`` selects the single key, and a zero byte selects all keys from ``key`` on.
+    """
 
     key: bytes
     end: bytes
@@ -21,7 +24,7 @@ class Permission:
 
     @classmethod
     def parse(cls, group: Mapping[str, str]) -> Self:
-        """From one entry, which has ``key``, perhaps with ``rangeEnd``, or ``prefix``."""
+        """Parses one entry of a role's ``permissions``: either ``prefix``, or ``key`` with an optional ``rangeEnd``."""
         access = group.get("access", "ReadWrite")
         if "prefix" not in group:
             return cls(group["key"].encode(), group.get("rangeEnd", "").encode(), access)
@@ -46,7 +49,10 @@ StepKind = Literal[
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """One change on the way there: a Secret, or a call of etcd's Auth service. It never has a password in it."""
+    """One step in reconciling ``spec.auth``: a Secret write or a call to etcd's Auth service.
+
+    A step never contains a password.
+    """
 
     kind: StepKind
     name: str = ""
@@ -55,33 +61,36 @@ class Step:
 
 
 def _behind(prefix: bytes) -> bytes:
-    """The first key that does not begin so."""
+    """Returns the range end for a prefix: the first key after all keys that start with it.
+
+    Returns a zero byte, which means "no upper bound", if there is no such key.
+    """
     bare = prefix.rstrip(b"\xff")
     return bare[:-1] + bytes([bare[-1] + 1]) if bare else b"\0"
 
 
 @dataclass(frozen=True, slots=True)
 class User:
-    """One who logs in with a password."""
+    """A user who authenticates with a password."""
 
     name: str
     roles: frozenset[str] = frozenset()
     password_secret: str = ""
-    """Where the password stands under ``password``; empty: one is drawn."""
+    """Name of a Secret whose ``password`` key holds the password. If empty, a random password is generated."""
 
 
 @dataclass(frozen=True, slots=True)
 class Auth:
-    """``spec.auth``. Users that were made by hand are left alone."""
+    """The parsed ``spec.auth``. The operator does not modify users that were created manually."""
 
     enabled: bool
     users: tuple[User, ...]
-    """With root, who comes first."""
+    """The declared users, preceded by root."""
     roles: Mapping[str, frozenset[Permission]]
 
     @classmethod
     def parse(cls, spec: Mapping[str, Any]) -> Self | None:
-        """From a validated ``spec``; None where it says nothing of users."""
+        """Parses ``auth`` from a validated ``spec``. Returns None if it is unset."""
         group: Mapping[str, Any] | None = spec.get("auth")
         if group is None:
             return None

@@ -1,8 +1,13 @@
-"""What a new cluster has where its user says nothing: written into its identity once, when that is issued.
+"""Per-cluster defaults for spec fields that the user leaves unset.
 
-A default of the CRD would be filled into the objects of older clusters, too, whenever they are read, and one of the
-operator would change with its release or with the chart: both would restart members for what nobody has wished. In the
-spec itself it would be gone with the next ``kubectl replace``.
+The defaults are written to ``status.identity`` once, when the cluster identity is issued. Each alternative has a
+drawback:
+
+- The API server applies a CRD default to the objects of existing clusters too, whenever they are read.
+- A default in the operator would change with the operator's release or with the Helm chart.
+- A default written into the spec would be lost on the next ``kubectl replace``.
+
+The first two would restart members for a change that the user did not request.
 """
 
 from __future__ import annotations
@@ -14,22 +19,24 @@ from typing import Any, Final
 from raftkv_operator.api.quantities import whole_bytes
 
 IMAGE: Final = "raftkv"
-"""Where nobody says where the image comes from: what `make image` has built, loaded onto the hosts. No registry has it,
-and Docker Hub lets no stranger publish by a name without an owner."""
+"""Image repository used if none is configured. It names the image that `make image` builds, loaded onto the hosts.
+
+No registry has this image, and Docker Hub does not let third parties publish under a name that has no owner prefix.
+"""
 
 Defaults = Mapping[str, str]
-"""As they stand in ``status.identity.defaults``."""
+"""The per-cluster defaults, as stored in ``status.identity.defaults``."""
 
 _QUOTA_BYTES: Final = 2 << 30
-"""Of a node whose quota nobody has set."""
+"""A member's backend quota if ``options.quotaBackendBytes`` is unset."""
 _GIBIBYTE: Final = 1 << 30
 
 
 def given(spec: Mapping[str, Any], image: str) -> Defaults:
-    """For a cluster that is made now; ``image`` is the repository that the operator was given."""
+    """Returns the defaults for a cluster that is created now. ``image`` is the operator's configured repository."""
     quota = whole_bytes(spec.get("options", {}).get("quotaBackendBytes", _QUOTA_BYTES))
     return {
-        # For a full database, a copy of it while a snapshot is taken in, and the log.
+        # Space for a full database, a second copy while a snapshot is being received, and the log.
         "storageSize": f"{-(-(2 * quota) // _GIBIBYTE) + 1}Gi",
         "retentionTime": "1h",
         "retentionRevisions": "10000",
@@ -38,7 +45,7 @@ def given(spec: Mapping[str, Any], image: str) -> Defaults:
 
 
 def read_defaults(text: str) -> Defaults:
-    """From a claim's annotation; none where a person has spoiled it."""
+    """Parses the defaults from a claim's annotation. Returns an empty mapping if it is missing or malformed."""
     try:
         found = json.loads(text or "{}")
     except ValueError:
@@ -48,7 +55,7 @@ def read_defaults(text: str) -> Defaults:
 
 
 def left_open(spec: Mapping[str, Any], defaults: Defaults) -> frozenset[str]:
-    """What only the defaults give."""
+    """Returns the names of the settings that ``spec`` leaves unset and ``defaults`` supplies."""
     found = {
         "options.autoCompaction": bool(defaults) and "autoCompaction" not in spec.get("options", {}),
         "storage.size": bool(defaults) and "size" not in spec.get("storage", {}),
@@ -58,7 +65,7 @@ def left_open(spec: Mapping[str, Any], defaults: Defaults) -> frozenset[str]:
 
 
 def complete(spec: Mapping[str, Any], defaults: Defaults) -> Mapping[str, Any]:
-    """A spec with what its user has left open; without defaults it stays as it is."""
+    """Returns ``spec`` with unset fields filled in from ``defaults``, or unchanged if there are no defaults."""
     if not defaults:
         return spec
     options: Mapping[str, Any] = spec.get("options", {})

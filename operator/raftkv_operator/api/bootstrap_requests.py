@@ -17,28 +17,31 @@ _ACCESS_DETAILS: Final = re.compile(r"\?[^ ,]*|, with Secret \S+$")
 
 
 def restore_key(title: str) -> str:
-    """The key of a restore with this ``Restore.title``. Other credentials or another endpoint give the same key."""
+    """Returns the key of the restore that has this ``Restore.title``.
+
+    The key does not depend on the credentials or the endpoint.
+    """
     return f"restore {_ACCESS_DETAILS.sub('', title)}"
 
 
 def adopt_key(cluster_id: int) -> str:
-    """The key of ``identity: Adopt CLUSTER-ID``."""
+    """Returns the key of ``identity: Adopt CLUSTER-ID``."""
     return f"Adopt {hex_id(cluster_id)}"
 
 
 def superseded_id(spec: ClusterSpec) -> int | None:
-    """The ID in ``identity: Supersede CLUSTER-ID``; None for any other value."""
+    """Returns the ID in ``identity: Supersede CLUSTER-ID``, or None for any other value."""
     word, _, cluster_id = spec.bootstrap_identity.partition(" ")
     return int(cluster_id, 16) if word == "Supersede" else None
 
 
 def encode_requests(keys: tuple[str, ...]) -> str:
-    """The value of the annotation."""
+    """Encodes the keys as the value of the claim annotation."""
     return json.dumps(keys)
 
 
 def decode_requests(text: str | None) -> tuple[str, ...] | None:
-    """The keys in the annotation, oldest first; None if it is missing or invalid."""
+    """Returns the keys in the claim annotation, oldest first, or None if it is missing or invalid."""
     try:
         found = json.loads(text or "")
     except ValueError:

@@ -19,7 +19,10 @@ _PROTECTION: Final = {
 
 
 def missing_protection(annotations: Mapping[str, str]) -> dict[str, str]:
-    """The annotations to set on a claim that has these. Options that a user has already set are kept."""
+    """Returns the Argo CD annotations to set on a claim, given its current ``annotations``.
+
+    Options that a user has already set are kept. The result is empty if the claim is already protected.
+    """
     patch = {}
     for key, options in _PROTECTION.items():
         present = [one.strip() for one in annotations.get(key, "").split(",") if one.strip()]

@@ -1,8 +1,8 @@
-"""Names, numbers and messages that the operator shares with manifests, nodes and tests.
+"""Names, numbers and messages that the operator shares with manifests, members and tests.
 
-The exit codes are the node's (its package defines them for itself; the operator may not import it, so they are mirrored
-here and a test holds the two together). The rule messages are those of the CRD, word for word: they are what a person
-reads after a wrong edit, hence part of the interface.
+The exit codes are defined by the member's package. The operator may not import that package, so they are duplicated
+here, and a test checks that both agree. The ``MESSAGE_*`` texts are verbatim copies of the messages of the CRD's
+validation rules. Users see them after an invalid edit, so they are part of the interface.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ PLURAL: Final = "raftkvclusters"
 FIELD_MANAGER: Final = "raftkv-operator"
 FINALIZER: Final = f"{GROUP}/finalizer"
 
-# Labels. The operator's watches select on MANAGED_BY, services on CLUSTER and CLUSTER_ID.
+# Labels. The operator's watches select on MANAGED_BY. Services select on CLUSTER and CLUSTER_ID.
 LABEL_NAME: Final = "app.kubernetes.io/name"
 LABEL_INSTANCE: Final = "app.kubernetes.io/instance"
 LABEL_COMPONENT: Final = "app.kubernetes.io/component"
@@ -28,64 +28,67 @@ LABEL_CLUSTER_ID: Final = f"{GROUP}/cluster-id"
 LABEL_NUMBER: Final = f"{GROUP}/number"
 MANAGED_BY: Final = "raftkv-operator"
 
-# Annotations of claims: the identity that its disk carries (M3), written before Bootstrap or Join.
+# Claim annotations: the identity bound to the claim's disk (M3). They are written before Bootstrap or Join is called.
 ANNOTATION_CLUSTER_ID: Final = f"{GROUP}/cluster-id"
 ANNOTATION_MEMBER_ID: Final = f"{GROUP}/member-id"
 ANNOTATION_DISK_UUID: Final = f"{GROUP}/disk-uuid"
-# Annotation of claims: the uid of the custom resource that made them, or issued this identity.
+# Claim annotation: the UID of the custom resource that created the claim or issued its identity.
 ANNOTATION_ISSUED_FOR: Final = f"{GROUP}/issued-for"
-# Annotation of claims: cluster ids that were given up for this one, with commas. Their claims may lie beside it.
+# Claim annotation: comma-separated IDs of the clusters that this cluster superseded. Their claims may still exist in
+# the same namespace.
 ANNOTATION_SUPERSEDES: Final = f"{GROUP}/supersedes"
-# Annotation of claims: the next number and the configuration as last seen, "NEXT INDEX VOTER,VOTER,... OTHER,...": what
-# must be known of a cluster when nothing but its claims is left (M3).
+# Claim annotation: the next member number and the last observed Raft configuration. The operator needs these if only
+# the claims of a cluster remain (M3). The format is "NEXT INDEX VOTER,VOTER,... OTHER,...".
 ANNOTATION_CONFIGURATION: Final = f"{GROUP}/configuration"
-# Annotation of claims: the oldest version that can still be started on what the cluster has written to its disks.
+# Claim annotation: the oldest version that can still start on the data that the cluster has written.
 ANNOTATION_OLDEST: Final = f"{GROUP}/oldest-version"
-# Annotation of claims: whether the members take clients with TLS: "Off", "Both" or "Required".
+# Claim annotation: the TLS mode of the members' client ports, which is "Off", "Both" or "Required".
 ANNOTATION_CLIENTS: Final = f"{GROUP}/clients"
-# Annotation of claims: a size that their storage class or the API server has not let them ask for.
+# Claim annotation: a requested size that the storage class or the API server rejected for this claim.
 ANNOTATION_FIXED: Final = f"{GROUP}/cannot-grow-to"
-# Annotation of claims: "true" if the spec named their storage class. The API server writes its default into the others.
+# Claim annotation: "true" if the spec named the claim's storage class. On other claims, the API server fills in the
+# default class.
 ANNOTATION_CLASS_NAMED: Final = f"{GROUP}/class-named"
-# Annotation of claims: what the cluster has where its user says nothing, as in its identity.
+# Claim annotation: a copy of ``status.identity.defaults``, the per-cluster defaults for unset spec fields.
 ANNOTATION_DEFAULTS: Final = f"{GROUP}/defaults"
-# Annotation of claims: what ``spec.recovery`` named when it was declined, as in the identity.
+# Claim annotation: a copy of ``status.identity.declined``, the data source of a declined ``spec.recovery``.
 ANNOTATION_DECLINED: Final = f"{GROUP}/declined"
-# Annotation of claims: their own cluster id, once a person has given that cluster up.
+# Claim annotation: the claim's own cluster ID, set once a user has abandoned that cluster.
 ANNOTATION_GIVEN_UP: Final = f"{GROUP}/given-up"
-# Annotation of claims: the requests in ``spec.bootstrap`` that produced their data, as a JSON list.
+# Claim annotation: the requests in ``spec.bootstrap`` that produced the claim's data, as a JSON list.
 ANNOTATION_BOOTSTRAP_REQUESTS: Final = f"{GROUP}/bootstrap-requests"
-# Annotations of pods: what they were made from (``api.template``). Release 0.1.0 knows the first only, and looks for it
-# on StatefulSets, too.
+# Pod annotations: the template that the pod was created from (``api.template``). Release 0.1.0 knows only the first
+# annotation, and also reads it from StatefulSets.
 ANNOTATION_TEMPLATE: Final = f"{GROUP}/template-hash"
 ANNOTATION_SETTINGS: Final = f"{GROUP}/settings"
 ANNOTATION_POD: Final = f"{GROUP}/pod-hash"
-# Annotation of a StatefulSet that the operator scaled to 0 because starting again cannot help: "REASON: sentence".
+# StatefulSet annotation: why the operator scaled it to 0, as "REASON: sentence". It is set when restarting the member
+# cannot help.
 ANNOTATION_HALTED: Final = f"{GROUP}/halted"
-# Annotation of the custom resource: a person's word that this member may be restarted though the quorum is lost for a
-# moment, "MEMBER-HASH" with the hash of the template that it is to get (J10).
+# Custom resource annotation: the user's approval to restart one member even though the quorum is briefly lost (J10).
+# The value is "MEMBER-HASH", where HASH identifies the template that the member will get.
 ANNOTATION_RESTART: Final = f"{GROUP}/restart"
-# Annotations of the custom resource: a person's word that the authority, or only the certificates, be made anew. Each
-# new text counts once.
+# Custom resource annotations: a user's request to rotate the CA, or to renew only the certificates. Each new value
+# triggers the operation once.
 ANNOTATION_ROTATE: Final = f"{GROUP}/rotate-authority"
 ANNOTATION_RENEW: Final = f"{GROUP}/renew-certificates"
-# Annotations of Secrets with certificates: the word that they were last made anew for, since when new authorities are
-# trusted beside the old ones, and until when the old ones are.
+# Annotations of certificate Secrets, in order: the value of the last rotation or renewal request that was carried out,
+# the time since which new CAs are trusted alongside the old ones, and the time until which the old CAs are trusted.
 ANNOTATION_MADE_FOR: Final = f"{GROUP}/made-for"
 ANNOTATION_TRUSTED_SINCE: Final = f"{GROUP}/trusted-since"
 ANNOTATION_TRUSTED_UNTIL: Final = f"{GROUP}/old-authorities-until"
-# Annotation of the follower's Deployment: what it is to do (``api.follow``).
+# Annotation of a replica cluster's `raftkv follow` Deployment: the encoded ``api.follow.FollowerPlan``.
 ANNOTATION_FOLLOWER: Final = f"{GROUP}/follower"
-# Annotation of a StatefulSet: the host that holds its ring.
+# StatefulSet annotation: the host that holds the member's log buffer.
 ANNOTATION_HOST: Final = f"{GROUP}/host"
-# Annotation of the Service for clients: which of its labels and annotations its user has wished.
+# Annotation of the client Service: the keys of the labels and annotations that come from ``spec.service``.
 ANNOTATION_WISHES: Final = f"{GROUP}/wishes"
-# Annotation that a user gives to pods to have them made anew, as ``kubectl rollout restart`` does.
+# Pod annotation that a user sets to have the pods re-created, as ``kubectl rollout restart`` does.
 ANNOTATION_RESTARTED: Final = f"{GROUP}/restarted-at"
-# Annotation of pods: what their disk is prepared with before the node starts (``api.preparation``).
+# Pod annotation: the preparation that runs on the pod's disk before the member starts (``api.preparation``).
 ANNOTATION_PREPARATION: Final = f"{GROUP}/preparation"
 PREPARE: Final = "prepare"
-"""The init container that does it."""
+"""Name of the init container that runs the preparation."""
 
 CLIENT_PORT: Final = 2379
 PEER_PORT: Final = 2380
@@ -100,9 +103,9 @@ TLS_DIR: Final = "/etc/raftkv/tls"
 CLIENT_TLS_DIR: Final = "/etc/raftkv/client-tls"
 NODE_USER_ID: Final = 65532
 TERMINATION_GRACE_SECONDS: Final = 60
-"""A stopping node drains its ring to disk (D9) before it exits; a ring is under 100 MB."""
+"""A member drains its log buffer to disk before it exits (D9). The buffer is smaller than 100 MB."""
 
-# The node's exit codes (docs/reference/custom-resource.md explains what the operator does at each).
+# Exit codes of the member process. docs/reference/custom-resource.md explains how the operator reacts to each.
 EXIT_USAGE: Final = 64
 EXIT_ABSENT: Final = 65
 EXIT_PROVEN_LOST: Final = 66
@@ -111,25 +114,27 @@ EXIT_MISMATCH: Final = 68
 EXIT_DURABILITY: Final = 69
 EXIT_NEWER: Final = 73
 
-# In whose name the operator raises the alarm CORRUPT to stop writes: of no member (mirrored as the exit codes are).
+# Reserved member ID under which the operator raises the CORRUPT alarm to stop writes. No member has this ID. Like the
+# exit codes, it is duplicated from the member's package.
 FENCE_ID: Final = 0x5241_4654_4B57
 
-# What keeps a member from running whose files a newer release has written.
+# Reason why a member cannot run: a newer release has written its files.
 REASON_NEWER: Final = "WrittenByNewerRelease"
-# What keeps one from running whose release is older than the cluster allows; also why such a wish is refused.
+# Reason why a member cannot run: its release is older than the cluster allows. Also the reason for rejecting a spec
+# that requests such a release.
 REASON_TOO_OLD: Final = "VersionTooOld"
-# Why settings are refused with which no node would start.
+# Reason for rejecting options that would prevent members from starting.
 REASON_OPTIONS: Final = "InvalidOptions"
 
-# Reasons of the condition Available while no leader answers.
+# Reasons of the Available condition while no leader responds.
 REASON_QUORUM_LOST: Final = "QuorumLost"
 REASON_NO_LEADER: Final = "NoLeader"
 REASONS_UNLED: Final = (REASON_QUORUM_LOST, REASON_NO_LEADER)
-# And while that cannot be known, since members refuse the operator's token.
+# Reason of the Available condition while the leader is unknown because members reject the operator's token.
 REASON_TOKEN: Final = "TokenNotRead"
 
-# Messages of the CRD's rules.
-# 40 characters: the names and labels made of the cluster's (``NAME-NUMBER-REVISION``) must fit into 63.
+# Messages of the CRD's validation rules.
+# A cluster name has at most 40 characters because derived names and labels (``NAME-NUMBER-REVISION``) must fit in 63.
 MESSAGE_NAME: Final = (
     "metadata.name must be at most 40 characters (a-z, 0-9, '-'), begin with a letter, end with a letter or digit"
 )

@@ -1,4 +1,4 @@
-"""``spec.bootstrap.follow``: the living cluster that a new one follows, until it takes that one's place."""
+"""Types for ``spec.bootstrap.follow``, with which a new cluster replicates a running one until it replaces it."""
 
 from __future__ import annotations
 
@@ -13,15 +13,15 @@ MESSAGE_ENDPOINTS: Final = "bootstrap.follow.endpoints are all http:// or all ht
 
 @dataclass(frozen=True, slots=True)
 class Follow:
-    """What a person wishes."""
+    """The parsed ``spec.bootstrap.follow``."""
 
     endpoints: tuple[str, ...]
-    """Of all members of the source."""
+    """Endpoints of all members of the source cluster."""
     ca_secret: str = ""
     client_secret: str = ""
     user_secret: str = ""
     rate_mebibytes: int = 0
-    """Read in a second at most; 0: no bound."""
+    """Maximum read rate from the source, in MiB per second. 0 means unlimited."""
     cutover: bool = False
     source_is_closed: bool = False
     promote: bool = False
@@ -29,7 +29,7 @@ class Follow:
 
     @classmethod
     def parse(cls, bootstrap: Mapping[str, Any]) -> Self | None:
-        """Reads a validated ``spec.bootstrap``; None if the cluster follows nobody."""
+        """Parses ``follow`` from a validated ``spec.bootstrap``. Returns None if it is unset."""
         group: Mapping[str, Any] | None = bootstrap.get("follow")
         if group is None:
             return None
@@ -46,28 +46,28 @@ class Follow:
 
     @property
     def source(self) -> str:
-        """The source for people, by its first endpoint."""
+        """The first endpoint, which identifies the source cluster in messages."""
         return self.endpoints[0]
 
 
 @dataclass(frozen=True, slots=True)
 class FollowerPlan:
-    """What the pod that brings the data over is to do. It is noted on its Deployment."""
+    """Instructions for the pod that runs `raftkv follow`. They are stored in an annotation of its Deployment."""
 
     cutover: bool = False
     members: tuple[int, ...] = ()
-    """The numbers of the members that it speaks to."""
+    """Numbers of the replica cluster's members that the pod connects to."""
     failed: str = ""
-    """Why no cutover is tried any more, though one is wished."""
+    """Why the requested cutover is no longer attempted. Empty if it has not failed."""
     promote: bool = False
 
     def encode(self) -> str:
-        """As an annotation."""
+        """Encodes the plan as the value of the annotation."""
         return json.dumps(asdict(self), separators=(",", ":"))
 
     @classmethod
     def decode(cls, text: str) -> Self:
-        """From an annotation; what a person has spoiled is no plan that anybody wishes."""
+        """Decodes the value of the annotation. Returns the empty plan if the value is malformed."""
         try:
             found = json.loads(text)
             members = tuple(map(int, found["members"]))

@@ -1,8 +1,8 @@
-"""The last backup of a cluster that goes back (``spec.recovery.backTo``): a ``RaftKVBackup`` that the operator makes.
+"""The final ``RaftKVBackup`` that the operator creates before a restore in place (``spec.recovery.backTo``).
 
-It is known by its label, so that nothing must be remembered of it. Its number tells it from those before: clients may
-have written since one was made. Its pod first opens what the cluster is to go back to: what cannot be restored is told
-while the cluster is served.
+The backup is found by its label, so the operator stores no reference to it. There can be several, because clients may
+write after a backup is taken. They are numbered in sequence. The backup's pod first opens the restore source, so that
+an unusable source is reported while the cluster still serves clients.
 """
 
 from __future__ import annotations
@@ -18,16 +18,17 @@ from raftkv_operator.api.objects import Object
 from raftkv_operator.api.restore import Restore
 
 LABEL: Final = f"{constants.GROUP}/last-of"
-"""Of which cluster id it is."""
+"""Label of a final backup: the ID of the cluster that it was taken from."""
 OPENS: Final = f"{constants.GROUP}/opens"
-"""An annotation: what its pod opens first."""
+"""Annotation of a final backup: the restore source that its pod opens first, as encoded by ``goal``."""
 OPENED: Final = f"{constants.GROUP}/opened"
-"""The same, where the pod of an earlier one has opened it: clients wait for this one."""
+"""Annotation that replaces ``OPENS`` if an earlier backup's pod has already opened the restore source. The check is
+skipped because client writes are blocked until this backup completes."""
 
 
 @dataclass(frozen=True, slots=True)
 class LastBackup:
-    """One, as far as it is."""
+    """Observed state of one final backup."""
 
     name: str
     number: int
@@ -35,29 +36,32 @@ class LastBackup:
     phase: str = ""
     message: str = ""
     revision: int = 0
-    """The newest that is in it."""
+    """The highest revision that the backup contains."""
     asked_at: str = ""
     goal: str = ""
-    """What the cluster was to go back to, as ``goal`` says it."""
+    """The restore source for which the backup was taken, as encoded by the function ``goal``."""
     among: int = 1
-    """How many there are of this cluster."""
+    """Number of final backups that exist for this cluster ID."""
     done_at: str = ""
     before: Self | None = None
-    """The one that was made before it, if that is there."""
+    """The previous final backup, if it still exists."""
 
     @property
     def done(self) -> bool:
-        """Whether it is there, and was opened once."""
+        """Whether the backup has been written and verified by opening it."""
         return self.phase == "Completed"
 
     @property
     def failed(self) -> bool:
-        """Whether it is not tried any more."""
+        """Whether the backup has failed and is no longer retried."""
         return self.phase == "Failed"
 
     @classmethod
     def newest(cls, made: Iterable[Object]) -> Self | None:
-        """The last one of a cluster id; None if there is none."""
+        """Returns the highest-numbered of a cluster's final backups, ignoring those that are being deleted.
+
+        Returns None if there is none.
+        """
         found = [cls._read(raw) for raw in made if "deletionTimestamp" not in raw["metadata"]]
         if not found:
             return None
@@ -83,20 +87,23 @@ class LastBackup:
 
 
 def name_of(cluster: str, cluster_id: str, number: int) -> str:
-    """Its name; with a cluster's longest, it fits into a label."""
+    """Returns the name of a final backup. It fits in a label value even with the longest cluster name."""
     return f"{cluster}-last-{cluster_id[:8]}-{number}"
 
 
 def goal(back_to: Restore) -> str:
-    """What a cluster is to go back to, within the place of its last backup."""
+    """Encodes a restore source as JSON: its path within the final backup's storage, and its time or revision."""
     path = back_to.location.path if back_to.location is not None else ""
     known = {"path": path, "at": back_to.at, "revision": back_to.revision}
     return json.dumps({name: value for name, value in known.items() if value})
 
 
 def opens(backup: Object) -> Restore | None:
-    """What the pod of a backup opens first. ``ValueError``, ``KeyError``, ``TypeError`` or ``AttributeError`` if the
-    operator has not written that."""
+    """Returns the restore source that a backup's pod must open first, or None without the ``OPENS`` annotation.
+
+    Raises ``ValueError``, ``KeyError``, ``TypeError`` or ``AttributeError`` if the annotation is malformed, which means
+    that the operator did not write it.
+    """
     text = (backup["metadata"].get("annotations") or {}).get(OPENS)
     if text is None:
         return None
@@ -108,7 +115,10 @@ def opens(backup: Object) -> Restore | None:
 def manifest(
     cluster: Mapping[str, Any], cluster_id: str, number: int, to: BackupLocation, notes: Mapping[str, str]
 ) -> Object:
-    """The custom resource; ``cluster`` is the metadata of the cluster's. It has no owner: it outlives the cluster."""
+    """Builds the ``RaftKVBackup`` object. ``cluster`` is the metadata of the ``RaftKVCluster``.
+
+    The object has no owner reference, so it outlives the cluster.
+    """
     return {
         "apiVersion": constants.API_VERSION,
         "kind": "RaftKVBackup",

@@ -1,8 +1,8 @@
-"""Where backups lie: a folder of a volume, or S3-compatible storage; the same words in every custom resource.
+"""Backup locations: a directory on a volume, or S3-compatible storage. All custom resources use the same schema.
 
-``path`` is a folder for what writes backups, and a file or an archive for what reads one. What ``raftkv`` needs to get
-there is given as its PLACE, variables, volumes and mounts of a pod: nothing secret stands in an argument, and Secrets
-are those of the custom resource's own namespace, since a pod can name no others.
+``path`` is a directory when backups are written, and a file or an archive when a backup is read. A location is passed
+to ``raftkv`` as its PLACE argument plus the pod's environment variables, volumes and mounts. Arguments never contain
+secret values. Secrets must be in the custom resource's namespace, because a pod cannot reference any others.
 """
 
 from __future__ import annotations
@@ -83,12 +83,12 @@ SCHEMA: Final[Object] = {
         },
     },
 }
-"""The schema of a location in a custom resource, without a description of its own. Manifests repeat it as it is."""
+"""OpenAPI schema of a location, without a top-level description. The CRD manifests contain verbatim copies."""
 
 
 @dataclass(frozen=True, slots=True)
 class BackupLocation:
-    """One place; either ``claim_name`` or ``bucket`` is set."""
+    """A backup location. Exactly one of ``claim_name`` and ``bucket`` is set."""
 
     claim_name: str = ""
     bucket: str = ""
@@ -101,7 +101,7 @@ class BackupLocation:
 
     @classmethod
     def parse(cls, group: Mapping[str, Any]) -> Self:
-        """Reads a validated location. ``ValueError`` or ``KeyError`` if it was never validated."""
+        """Parses a validated location. Raises ``ValueError`` or ``KeyError`` if it is invalid."""
         if ("s3" in group) == ("volume" in group):
             raise ValueError(MESSAGE_ONE_PLACE)
         one: Mapping[str, Any] = group["volume"] if "volume" in group else group["s3"]
@@ -121,7 +121,7 @@ class BackupLocation:
         )
 
     def to_spec(self) -> Object:
-        """As ``parse`` reads it."""
+        """Returns the location as it appears in a spec. This is the inverse of ``parse``."""
         if self.claim_name:
             return {"volume": {"claimName": self.claim_name, **({"path": self.path} if self.path else {})}}
         known = {
@@ -136,19 +136,22 @@ class BackupLocation:
         return {"s3": {name: value for name, value in known.items() if value}}
 
     def beside(self, cluster: str) -> Self:
-        """Where backups of a cluster go to that are to lie beside this file or archive."""
+        """Returns the destination that puts a backup of ``cluster`` next to this file or archive."""
         folders = self.path.split("/")[:-1]
-        if folders and folders[-1] == cluster:  # each cluster has a folder of its own there
+        if folders and folders[-1] == cluster:  # Backups are written to a subdirectory named after the cluster.
             folders.pop()
         return replace(self, path="/".join(folders))
 
     def shown(self, name: str = "") -> str:
-        """For people: ``s3://BUCKET/PATH/NAME``, or ``CLAIM:PATH/NAME``."""
+        """Formats the location for messages, as ``s3://BUCKET/PATH/NAME`` or ``CLAIM:PATH/NAME``."""
         within = "/".join(part for part in (self.path, name) if part)
         return f"{self.claim_name}:{within}" if self.claim_name else f"s3://{self.bucket}/{within}"
 
     def place(self, name: str = "") -> str:
-        """As ``raftkv`` takes it in a pod with the variables and mounts below: the path itself, or a file in it."""
+        """Returns the PLACE argument for ``raftkv``: the location itself, or the file ``name`` in it.
+
+        The pod must have the settings from ``env``, ``volumes`` and ``mounts``.
+        """
         if self.claim_name:
             return "/".join(part for part in (VOLUME_DIR, self.path, name) if part)
         options = {
@@ -161,7 +164,7 @@ class BackupLocation:
         return self.shown(name) + (f"?{query}" if query else "")
 
     def env(self) -> list[Object]:
-        """Variables of the container."""
+        """Returns the container's environment variables with the S3 credentials, if the location names a Secret."""
         if not self.secret_name:
             return []
 
@@ -173,12 +176,12 @@ class BackupLocation:
             key("AWS_ACCESS_KEY_ID"),
             key("AWS_SECRET_ACCESS_KEY"),
             key("AWS_SESSION_TOKEN", optional=True),
-            # With keys of its own, nothing asks the machine for others.
+            # With explicit credentials, the instance metadata service must not be queried for others.
             {"name": "AWS_EC2_METADATA_DISABLED", "value": "true"},
         ]
 
     def volumes(self) -> list[Object]:
-        """Volumes of the pod."""
+        """Returns the pod volumes that the location requires: the backup claim, or the S3 server's CA."""
         if self.claim_name:
             return [{"name": "backups", "persistentVolumeClaim": {"claimName": self.claim_name}}]
         if self.authority_secret_name:
@@ -187,7 +190,7 @@ class BackupLocation:
         return []
 
     def mounts(self, *, read_only: bool = False) -> list[Object]:
-        """Mounts of the container."""
+        """Returns the container's mounts for ``volumes``. ``read_only`` applies to the backup claim."""
         if self.claim_name:
             return [{"name": "backups", "mountPath": VOLUME_DIR, **({"readOnly": True} if read_only else {})}]
         if self.authority_secret_name:

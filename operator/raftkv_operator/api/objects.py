@@ -1,4 +1,7 @@
-"""A Kubernetes object as the API gives it. The groups of the spec need the word, and the spec needs the groups."""
+"""The type of a Kubernetes object as the API returns it.
+
+It has its own module to avoid an import cycle between ``api.types`` and the modules for the parts of the spec.
+"""
 
 from __future__ import annotations
 

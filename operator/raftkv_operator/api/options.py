@@ -1,8 +1,8 @@
-"""Settings of the nodes as flags: those that are fields of ``spec.options``, and ``spec.options.extraArgs``.
+"""Translates the fields of ``spec.options``, including ``extraArgs``, into member flags and validates them.
 
-A node that finds a flag that it does not know, or a value that it cannot use, ends; so all are checked here, before any
-member restarts for them. The operator may not import the node: what its flags take is repeated below, and a test holds
-the two together.
+A member exits if it gets an unknown flag or an invalid value. All flags are therefore validated here, before any member
+is restarted to apply them. The operator may not import the member's package, so the accepted values are duplicated
+below, and a test checks that both agree.
 """
 
 from __future__ import annotations
@@ -16,9 +16,9 @@ from raftkv_operator.api.quantities import quantity, whole_bytes
 from raftkv_operator.api.versions import older
 
 RELEASE: Final = "0.3.0"
-"""Of the flags below. What a later one takes its nodes know better."""
+"""The release that the flag tables below describe. Unknown flags are passed through to members of a later release."""
 _LARGEST_SHARE: Final = (3, 8)
-"""Of the log buffer that one request may take."""
+"""Maximum fraction of the log buffer that one request may occupy, as (numerator, denominator)."""
 MAX_REQUEST_BYTES: Final = 48 << 20
 """Maximum request size without a log buffer, from 0.3.0 on. Older members apply the limit of a 64Mi buffer."""
 
@@ -28,7 +28,7 @@ _BOOLEAN: Final = r"(?i:1|t|true|0|f|false)"
 _SUITE: Final = r"TLS_ECDHE_(ECDSA|RSA)_WITH_(AES_128_GCM_SHA256|AES_256_GCM_SHA384|CHACHA20_POLY1305(_SHA256)?)"
 _GATE: Final = f"[A-Za-z0-9]+={_BOOLEAN}"
 _PREFIX: Final = r"([ -#%-+\--\[\]-~]|\\\\|\\x[0-9a-fA-F]{2}){1,256}"
-"""No dollar sign: Kubernetes would put a variable in its place."""
+"""Pattern of one key prefix. It excludes the dollar sign, which Kubernetes would expand as a variable reference."""
 EXTRA: Final[Mapping[str, tuple[str, str, str]]] = {
     "auth-token": ("simple", "simple (signed tokens need key files, which no pod has)", "0.2.0"),
     "auth-token-ttl": (_WHOLE, "a number of seconds", "0.2.0"),
@@ -57,9 +57,10 @@ EXTRA: Final[Mapping[str, tuple[str, str, str]]] = {
     "tls-min-version": (r"TLS1\.[23]", "TLS1.2 or TLS1.3", "0.3.0"),
     "watch-progress-notify-interval": (f"0|{_DURATION}", "a duration such as 10m", "0.2.0"),
 }
-"""What ``extraArgs`` may have: the form of its value, the same in words, and the release that brought it."""
+"""Flags allowed in ``extraArgs``. Each maps to its value's pattern, a description of that pattern for error messages,
+and the release that introduced the flag."""
 SWITCHES: Final = frozenset(name for name, (form, _, _) in EXTRA.items() if form == _BOOLEAN)
-"""Those that mean true without a value."""
+"""Boolean flags, which mean true when given without a value."""
 _WITHOUT_EFFECT_NAMES: Final = """
     backend-batch-interval backend-batch-limit backend-bbolt-freelist-type bootstrap-defrag-threshold-megabytes
     cluster-active-size cluster-remove-delay cluster-sync-interval compaction-batch-limit compaction-sleep-interval
@@ -97,7 +98,7 @@ FIELDS: Final[Mapping[str, str]] = {
     "peer-tls": "tls",
     "quota-backend-bytes": "options.quotaBackendBytes",
 }
-"""Flags that have a field of their own."""
+"""Flags that are rejected in ``extraArgs``, each mapped to the spec field that sets it."""
 RESERVED: Final = re.compile(
     r"wal-dir|log-outputs?|enable-log-rotation|log-rotation-config-json|discovery(-.+)?|proxy|host-whitelist"
     r"|listen-.+|.+-file|(peer-)?auto-tls|self-signed-cert-validity|.+-cert-(auth|allowed-.+)"
@@ -108,17 +109,17 @@ RESERVED: Final = re.compile(
 
 @dataclass(frozen=True, slots=True)
 class NodeOptions:
-    """Flags by name, without the dashes; only what the user has set."""
+    """The member flags that the user has set. ``flags`` is keyed by flag name without the leading dashes."""
 
     flags: Mapping[str, str] = field(default_factory=dict)
     complaint: str = ""
-    """Why a node would not start with them, in a sentence; empty if it would."""
+    """Why a member would not start with these flags, as one sentence. Empty if the flags are valid."""
     ignored: tuple[str, ...] = field(default=(), compare=False)
     """Flags in ``extraArgs`` that have no effect and are not passed to the members, without the dashes."""
 
     @classmethod
     def parse(cls, spec: Mapping[str, Any], version: str) -> Self:
-        """From a whole validated ``spec``, for nodes of this version."""
+        """Parses the options from a whole validated ``spec``, and checks them for members of ``version``."""
         options: Mapping[str, Any] = spec.get("options", {})
         retention: Mapping[str, Any] = options.get("logRetention", {})
         flags: dict[str, str] = {}
@@ -143,7 +144,10 @@ class NodeOptions:
         return cls(flags, complaint, tuple(ignored))
 
     def variables(self) -> dict[str, str]:
-        """As variables of a node: it ignores those that it does not know, so that a release can be taken back."""
+        """Returns the flags as ``RAFTKV_*`` environment variables.
+
+        A member ignores unknown variables, unlike unknown flags, so a rollback to an older release remains possible.
+        """
         return {f"RAFTKV_{name.replace('-', '_').upper()}": value for name, value in sorted(self.flags.items())}
 
 
@@ -154,11 +158,12 @@ _OWN: Final[tuple[tuple[str, bool, str, Callable[[Any], str]], ...]] = (
     ("log-retention-entries", True, "entries", str),
     ("log-retention-bytes", True, "size", lambda value: str(whole_bytes(value))),
 )
-"""Flag, whether its field is in ``options.logRetention``, the field, and how its value is written."""
+"""Flags that come from fields of ``spec.options``. Each entry has the flag, whether the field is in
+``options.logRetention``, the field's name, and a function that formats its value."""
 
 
 def _current_name(name: str) -> str:
-    """The name of a known flag without etcd's former prefix ``experimental-``."""
+    """Strips etcd's former prefix ``experimental-`` from a known flag. Returns other names unchanged."""
     short = name.removeprefix("experimental-")
     return short if short in EXTRA or short in WITHOUT_EFFECT or RESERVED.fullmatch(short) else name
 

@@ -1,4 +1,4 @@
-"""What a user adds to the members' pods and to the Service for clients, in Kubernetes' own words."""
+"""User-supplied Kubernetes settings for the members' pods, the client Service and the NetworkPolicy."""
 
 from __future__ import annotations
 
@@ -14,10 +14,14 @@ REQUIRED_AFFINITY: Final = "requiredDuringSchedulingIgnoredDuringExecution"
 
 @dataclass(frozen=True, slots=True)
 class PodWishes:
-    """All of them reach a member by a restart only; one that runs needs none for the pull secrets."""
+    """User-supplied settings of the members' pods.
+
+    A change takes effect only when a member restarts. A change of the pull secrets alone does not restart a running
+    member.
+    """
 
     digest: str = ""
-    """Of the image; empty: whatever the tag names."""
+    """Image digest. If empty, the image is selected by its tag."""
     pull_secrets: tuple[str, ...] = ()
     labels: Mapping[str, str] = field(default_factory=dict)
     annotations: Mapping[str, str] = field(default_factory=dict)
@@ -29,7 +33,7 @@ class PodWishes:
 
     @classmethod
     def parse(cls, spec: Mapping[str, Any]) -> Self:
-        """From a whole validated ``spec``."""
+        """Parses the pod settings from a whole validated ``spec``."""
         image, pod = spec.get("image", {}), spec.get("pod", {})
         scheduling = spec.get("scheduling", {})
         return cls(
@@ -50,7 +54,7 @@ class PodWishes:
         return tuple(self.node_affinity.get(REQUIRED_AFFINITY, {}).get("nodeSelectorTerms", ()))
 
     def settings(self) -> Object | None:
-        """The fields that release 0.2.0 knows, for comparing. None if none is set.
+        """Returns the fields that release 0.2.0 knows, for comparison with a pod's. Returns None if none is set.
 
         That release compares the whole value, so newer fields have their own entries in ``api.template.SETTINGS``.
         """
@@ -65,7 +69,10 @@ class PodWishes:
         return {name: value for name, value in found.items() if value} or None
 
     def to_spec(self, selector: Mapping[str, str]) -> Object:
-        """The part of a pod's ``spec``; members of the cluster, which ``selector`` finds, are spread."""
+        """Returns the fields to merge into a pod's ``spec``.
+
+        ``selector`` matches the cluster's members, and becomes the label selector of each topology spread constraint.
+        """
         found: Object = {}
         if self.pull_secrets:
             found["imagePullSecrets"] = [{"name": name} for name in self.pull_secrets]
@@ -81,7 +88,7 @@ class PodWishes:
 
 @dataclass(frozen=True, slots=True)
 class ServiceWishes:
-    """The Service for clients."""
+    """The parsed ``spec.service``, which configures the client Service."""
 
     type: str = "ClusterIP"
     labels: Mapping[str, str] = field(default_factory=dict)
@@ -89,7 +96,7 @@ class ServiceWishes:
 
     @classmethod
     def parse(cls, spec: Mapping[str, Any]) -> Self:
-        """From a whole validated ``spec``."""
+        """Parses ``service`` from a whole validated ``spec``."""
         service = spec.get("service", {})
         return cls(
             service.get("type", "ClusterIP"), dict(service.get("labels", {})), dict(service.get("annotations", {}))

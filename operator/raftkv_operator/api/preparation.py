@@ -1,7 +1,8 @@
-"""What is done to a member's disk once before its node starts on it: founding a cluster there from a backup, say.
+"""One-time preparation of a member's disk before the member starts, for example restoring a backup onto it.
 
-It is done in an init container, with the node's image and its disk, under the identity that the latch has for that very
-disk. So it must bear being done again at any time: a pod may be made anew, and a container started again.
+A preparation runs in an init container that has the member's image and disk. It uses the identity that
+``status.identity`` binds to that disk. It must be idempotent, because a pod can be re-created and a container can be
+restarted at any time.
 """
 
 from __future__ import annotations
@@ -16,28 +17,35 @@ _PLACEMENT: Final = "placement "
 
 @dataclass(frozen=True, slots=True)
 class Preparation:
-    """One init container: what differs from the node's own."""
+    """The parts of a preparation's init container that differ from the member's container."""
 
     title: str
-    """What the disk is made of, in words a person reads, such as ``s3://backups/demo.db``. A pod that has begun with it
-    goes on as long as this stays, whatever becomes of the rest: all that a person may correct belongs into it."""
+    """Human-readable description of the data source, for example ``s3://backups/demo.db``.
+
+    A pod that has started a preparation is kept as long as the title is unchanged, even if other fields change. The
+    title must therefore include every value that a user might correct.
+    """
     remedy: str
-    """What a person can do when it fails."""
+    """Advice shown to the user if the preparation fails."""
     arguments: tuple[str, ...]
-    """For the image's program, from the subcommand on. Empty for a placement, which has no init container."""
+    """Arguments of the image's binary, starting with the subcommand. Empty for a placement, which has no init
+    container."""
     environment: tuple[Object, ...] = ()
     volumes: tuple[Object, ...] = ()
-    """Of the pod, besides those of the node."""
+    """Pod volumes that are needed in addition to the member's own."""
     mounts: tuple[Object, ...] = ()
 
     @classmethod
     def placement(cls, claim_name: str, volumes: tuple[Object, ...]) -> Self:
-        """Only adds volumes to the pod, which restricts it to the hosts that can mount them."""
+        """Returns a preparation that only adds volumes, which restricts the pod to the hosts that can mount them."""
         return cls(f"{_PLACEMENT}with claim {claim_name}", "", (), volumes=volumes)
 
     @classmethod
     def passed_over(cls, claim_name: str) -> Self:
-        """Adds nothing to the pod. Its title records that the member cannot run where this claim can be mounted."""
+        """Returns a preparation that adds nothing to the pod.
+
+        Its title records that the member cannot run on a host where this claim can be mounted.
+        """
         return cls(f"{_PLACEMENT}apart from claim {claim_name}", "", ())
 
 

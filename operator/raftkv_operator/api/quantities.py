@@ -1,7 +1,7 @@
-"""Quantities as Kubernetes writes them: ``10G``, ``1.5Ti``, ``65536Ki``, ``100m``, ``1e9``, or a plain number.
+"""Parsing of Kubernetes quantities such as ``10G``, ``1.5Ti``, ``65536Ki``, ``100m``, ``1e9`` or a plain number.
 
-All sizes of the custom resource are read here, so that one and the same size means the same however it is written: it
-is compared by value, and a member does not restart for another spelling.
+All sizes in the custom resource are parsed here and compared by value. Writing the same size in another notation
+therefore does not restart a member.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ _MEBIBYTE: Final = 1 << 20
 
 
 def quantity(value: str | float) -> Decimal:
-    """The exact value. ``ValueError`` for what is no quantity."""
+    """Returns the exact value of a quantity. Raises ``ValueError`` if ``value`` is not a quantity."""
     found = _FORM.fullmatch(str(value))
     if found is None:
         raise ValueError(f"not a quantity: {value!r}")
@@ -28,17 +28,17 @@ def quantity(value: str | float) -> Decimal:
 
 
 def whole_bytes(value: str | float) -> int:
-    """A size in bytes; a part of one counts as one, as in Kubernetes."""
+    """Returns a quantity in bytes. Fractions are rounded up, as in Kubernetes."""
     return int(quantity(value).to_integral_value(ROUND_CEILING))
 
 
 def mebibytes(value: str | float) -> str:
-    """A size in whole mebibytes, rounded down, as a node's flags take it: ``64Mi``."""
+    """Formats a quantity for a member flag, rounded down to whole mebibytes, for example ``64Mi``."""
     return f"{whole_bytes(value) // _MEBIBYTE}Mi"
 
 
 def spelled_alike(value: Any) -> Any:
-    """A container's ``resources`` with each quantity as its number, for comparing: ``0.1`` is ``100m``."""
+    """Normalizes each quantity in a container's ``resources``, so that ``0.1`` and ``100m`` compare equal."""
     if isinstance(value, dict):
         return {key: spelled_alike(one) for key, one in value.items()}
     try:

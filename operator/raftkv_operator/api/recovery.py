@@ -1,4 +1,4 @@
-"""``spec.recovery``: a person's word that a cluster is given up, and with whose data another one goes on."""
+"""Types for ``spec.recovery``, a user's request to abandon a cluster and re-create it from a chosen data source."""
 
 from __future__ import annotations
 
@@ -11,21 +11,25 @@ from raftkv_operator.api.restore import Restore
 
 @dataclass(frozen=True, slots=True)
 class Recovery:
-    """It holds for one cluster id, however long it stays in the spec."""
+    """The parsed ``spec.recovery``. It applies to one cluster ID only, however long it remains in the spec."""
 
     cluster_id: int
-    """Which is given up."""
+    """ID of the cluster to abandon."""
     member: str = ""
-    """Whose data the new cluster begins with, by its name; empty: with those of ``spec.bootstrap.restore``."""
+    """Name of the member whose data the new cluster starts with. If empty, and without ``back_to``, the data comes from
+    ``spec.bootstrap.restore``."""
     switched_off: tuple[str, ...] = ()
-    """Hosts that a person says are switched off: nothing runs on them, whatever the API still shows."""
+    """Hosts that the user declares powered off. Their pods count as stopped, whatever the Kubernetes API reports."""
     back_to: Restore | None = None
-    """What a cluster goes back to although it is well. Only this word is heeded while there is a leader: the others are
-    for a lost quorum, which may have come back."""
+    """The source from which a healthy cluster is restored in place.
+
+    This is the only kind of recovery that runs while there is a leader. The other kinds are meant for a lost quorum,
+    and a leader shows that the quorum has returned.
+    """
 
     @classmethod
     def parse(cls, spec: Mapping[str, Any]) -> Self | None:
-        """Reads a validated ``spec``; None if nothing is to be recovered."""
+        """Parses ``recovery`` from a validated ``spec``. Returns None if it is unset."""
         group: Mapping[str, Any] | None = spec.get("recovery")
         if group is None:
             return None
@@ -38,5 +42,5 @@ class Recovery:
 
     @property
     def origin(self) -> str:
-        """What the new cluster begins with, in a word by which the same wish is known again."""
+        """A short name for the new cluster's data source. It is used to recognize a request that was seen before."""
         return "backTo" if self.back_to is not None else self.member or "bootstrap.restore"

@@ -1,4 +1,4 @@
-"""``spec.bootstrap.restore`` and ``spec.recovery.backTo``: what a new cluster begins with."""
+"""Types for ``spec.bootstrap.restore`` and ``spec.recovery.backTo``, which name a new cluster's initial data."""
 
 from __future__ import annotations
 
@@ -22,30 +22,30 @@ MESSAGE_ONE_WAY: Final = (
 
 @dataclass(frozen=True, slots=True)
 class Restore:
-    """A snapshot, or an archive and perhaps a moment of it."""
+    """A restore source: a snapshot, or an archive with an optional point in time or revision."""
 
     location: BackupLocation | None = None
-    """None: where the RaftKVBackup says, which is to be looked up."""
+    """Location of the data. None until ``located`` has resolved it from the RaftKVBackup."""
     backup: str = ""
-    """A RaftKVBackup of the cluster's namespace."""
+    """Name of a RaftKVBackup in the cluster's namespace."""
     at: str = ""
-    """No later write is in the cluster; empty: all that there is."""
+    """Point in time to restore to. Later writes are excluded. If empty, there is no time limit."""
     revision: int = 0
-    """Up to which; 0: all that there is."""
+    """Last revision to restore. If 0, there is no revision limit."""
     bump_revision: int = 0
-    """So far above what was restored do revisions go on, and all older ones are compacted."""
+    """Amount added to the restored revision. All older revisions are marked compacted."""
     problem: str = ""
     """Why the RaftKVBackup cannot be restored; empty if it can, or if it may still complete."""
 
     @classmethod
     def parse(cls, bootstrap: Mapping[str, Any]) -> Self | None:
-        """Reads a validated ``spec.bootstrap``; None if the cluster begins empty."""
+        """Parses ``restore`` from a validated ``spec.bootstrap``. Returns None if it is unset."""
         group: Mapping[str, Any] | None = bootstrap.get("restore")
         return cls.read(group) if group is not None else None
 
     @classmethod
     def read(cls, group: Mapping[str, Any]) -> Self:
-        """Reads the group itself."""
+        """Parses the value of ``bootstrap.restore`` or ``recovery.backTo``."""
         return cls(
             location=BackupLocation.parse(group["from"]) if "from" in group else None,
             backup=group.get("backup", ""),
@@ -56,7 +56,7 @@ class Restore:
 
     @property
     def title(self) -> str:
-        """In words, with all that a person may have to correct."""
+        """Human-readable description of the source. It includes every value that a user might have to correct."""
         if self.backup or self.location is None:
             return f"backup {self.backup}"
         place, secret = self.location, self.location.secret_name
@@ -65,7 +65,11 @@ class Restore:
         return where + point + (f", with Secret {secret}" if secret else "")
 
     def located(self, backup: Object | None) -> Self:
-        """With the place that the RaftKVBackup names; without one as long as that is not completed."""
+        """Returns a copy with ``location`` taken from the RaftKVBackup object ``backup``.
+
+        The location stays unset while the backup is missing or incomplete. If the backup has failed or is being
+        deleted, ``problem`` is set instead.
+        """
         status = (backup or {}).get("status") or {}
         if backup is not None and "deletionTimestamp" in backup.get("metadata", {}):
             return replace(self, problem=f"RaftKVBackup {self.backup} is being deleted")
@@ -77,7 +81,7 @@ class Restore:
         return replace(self, location=replace(to, path=status["place"].removeprefix(replace(to, path="").shown())))
 
     def arguments(self, place: str) -> tuple[str, ...]:
-        """Place and point for ``raftkv snapshot restore``."""
+        """Returns the arguments of ``raftkv snapshot restore``: ``place``, the restore point and the revision bump."""
         found = [place]
         if self.at:
             found.append(f"--to-time={self.at}")

@@ -1,13 +1,15 @@
-"""What a pod is made from, as its annotations note it: a member restarts for what its user has changed, nothing else.
+"""Pod annotations that record what a pod was created from, so that only a user's change restarts a member.
 
-The pod that the operator builds changes with its releases: a probe, a flag, a label. Such a change reaches the
-StatefulSet at once and the member with its next restart, whatever that is for. So each pod carries
+The pod spec that the operator builds changes between operator releases, for example in a probe, a flag or a label. Such
+a change is applied to the StatefulSet immediately. The member gets it at its next restart, whatever causes that
+restart. Each pod therefore carries three values:
 
-- ``first``: the hash that release 0.1.0 gives to this spec. Its operator restarts the pods of any other, and may be put
-  back at any time. A pod that carries nothing else was made by it, and is judged by it.
-- ``settings``: what the user has set of all that a running node would have to be restarted for. An operator compares
-  the settings that it knows, so that it may meet pods of a later one.
-- ``whole``: a hash over all of the pod, which tells whether the StatefulSet is up to date.
+- ``first``: the hash that release 0.1.0 computes for this spec. The operator can be rolled back to that release at any
+  time, and it restarts pods that have any other hash. A pod that carries only this value was created by release 0.1.0,
+  and is compared by this hash.
+- ``settings``: the values of all user settings that require a restart. An operator compares only the settings that it
+  knows, so it tolerates pods that a later release created.
+- ``whole``: a hash of the whole pod, which shows whether the StatefulSet is up to date.
 """
 
 from __future__ import annotations
@@ -23,7 +25,7 @@ from raftkv_operator.api.quantities import spelled_alike
 from raftkv_operator.api.types import ClusterSpec
 
 OWN_USER: Final[Mapping[str, int]] = dict.fromkeys(("runAsUser", "runAsGroup", "fsGroup"), constants.NODE_USER_ID)
-"""User and groups of a pod whose spec says nothing of them."""
+"""The pod's user and group IDs if ``spec.securityContext`` is unset."""
 
 
 def _with_ring(value: Callable[[ClusterSpec], Any]) -> Callable[[ClusterSpec], Any]:
@@ -55,28 +57,31 @@ SETTINGS: Final[Mapping[str, Callable[[ClusterSpec], Any]]] = {
     "securityContext": lambda spec: None if spec.security_context == OWN_USER else spec.security_context,
     "tls": lambda spec: spec.stage.setting(),
 }
-"""The fields of the spec that reach a node only by a restart. One that a later release adds must be None where it is
-not set, or every member restarts for it: pods that were made before do not carry it."""
+"""Spec fields that take effect only when a member restarts.
+
+A field that a later release adds must yield None while it is unset. Existing pods do not carry it, so any other value
+would restart every member.
+"""
 
 UNKNOWN_TO_FIRST: Final = frozenset(
     {"options", "pod", "options.autoCompaction", "options.quotaBackendBytes", "securityContext", "tls"}
     | {"pod.serviceAccountName", "pod.env", "scheduling.nodeAffinity"}
 )
-"""Those that release 0.1.0 does not know: its hash says nothing of them, and its pods have none."""
+"""Settings that release 0.1.0 does not know. Its hash does not cover them, and its pods do not have them."""
 
 
 @dataclass(frozen=True, slots=True)
 class Template:
-    """What a pod was made from, or is to be."""
+    """The hashes and settings that describe an existing or a desired pod."""
 
     first: str = ""
     settings: Mapping[str, Any] = field(default_factory=dict)
     whole: str = ""
     left_open: frozenset[str] = field(default=frozenset(), compare=False)
-    """Settings that no user has asked for: a pod of release 0.1.0 is not outdated by them."""
+    """Settings whose values come from the per-cluster defaults. They do not outdate a pod of release 0.1.0."""
 
     def outdates(self, made: Template) -> bool:
-        """Whether a pod that was made so must restart to be as this one is: its user has changed something."""
+        """Returns whether a pod created from ``made`` must restart because the user has changed a setting since."""
         if not made.settings:
             later = UNKNOWN_TO_FIRST - self.left_open
             return made.first != self.first or any(_value(self, name) is not None for name in later)
@@ -84,12 +89,12 @@ class Template:
 
     @property
     def pull_secrets(self) -> Any:
-        """What the image is pulled with, for comparing. It outdates no pod: one that runs has its image."""
+        """The image pull secrets, for comparison. They do not outdate a pod, because a running pod has its image."""
         pod = self.settings.get("pod")
         return pod.get(PULL_SECRETS) if isinstance(pod, dict) else None
 
     def annotations(self) -> dict[str, str]:
-        """As a pod notes it."""
+        """Encodes the template as pod annotations."""
         return {
             constants.ANNOTATION_TEMPLATE: self.first,
             constants.ANNOTATION_SETTINGS: json.dumps(self.settings, sort_keys=True),
@@ -98,7 +103,7 @@ class Template:
 
     @classmethod
     def read(cls, notes: Mapping[str, str]) -> Self:
-        """From a pod's annotations. What is no JSON was edited by a person, and says nothing."""
+        """Decodes a template from a pod's annotations. Malformed settings, from a manual edit, are read as empty."""
         try:
             found = json.loads(notes.get(constants.ANNOTATION_SETTINGS, "{}"))
         except ValueError:
@@ -111,7 +116,11 @@ class Template:
 
 
 def _value(template: Template, name: str) -> Any:
-    """A setting to compare by. Resources are noted as the user wrote them, since earlier releases compare the text."""
+    """Returns a setting in the form in which it is compared.
+
+    Resources are normalized only here. The annotation keeps the user's notation, because earlier releases compare the
+    text.
+    """
     value = template.settings.get(name)
     if name == "pod" and isinstance(value, dict):
         return {key: one for key, one in value.items() if key != PULL_SECRETS} or None
@@ -119,6 +128,6 @@ def _value(template: Template, name: str) -> Any:
 
 
 def settings(spec: ClusterSpec) -> dict[str, Any]:
-    """What the user has set of all that needs a restart."""
+    """Returns the settings that require a restart, omitting those that are unset."""
     found = ((name, value(spec)) for name, value in SETTINGS.items())
     return {name: value for name, value in found if value is not None}

@@ -1,7 +1,7 @@
-"""``spec.tls``: whose certificates the members show, and whether clients may still come without TLS.
+"""Types for ``spec.tls``, which sets the source of the members' certificates and whether clients must use TLS.
 
-What a person wishes is ``Tls``. What the pods are to do now on the way there is a ``Stage``: a living cluster goes from
-one end to the other by a stage in which every port takes connections with and without TLS.
+``Tls`` is the desired state. ``Stage`` is the configuration that the pods must have at the current step. A running
+cluster enables or disables TLS through an intermediate stage in which every port accepts both TLS and plaintext.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ DEFAULT_GROUP: Final = "cert-manager.io"
 
 @dataclass(frozen=True, slots=True)
 class Issuer:
-    """Who signs, by cert-manager."""
+    """Reference to the cert-manager issuer that signs the certificates."""
 
     name: str
     kind: str = "Issuer"
@@ -25,22 +25,23 @@ class Issuer:
 
 @dataclass(frozen=True, slots=True)
 class Tls:
-    """``spec.tls``."""
+    """The parsed ``spec.tls``."""
 
     clients: Literal["", "Both", "Required"] = ""
-    """Whether clients may come without TLS; empty: as it is, and not for a new cluster."""
+    """Whether clients may also connect without TLS (``Both``) or not (``Required``). If empty, an existing cluster
+    keeps accepting the clients that it accepts now, and a new cluster requires TLS."""
     client_cert_auth: bool = False
     names: tuple[str, ...] = ()
-    """Further names and addresses by which clients reach the members."""
+    """Additional host names and IP addresses by which clients reach the members."""
     issuer: Issuer | None = None
     secret: str = ""
-    """A Secret with the members' certificate, made by somebody else."""
+    """Name of an externally managed Secret with the members' certificate."""
     client_secret: str = ""
-    """The same for clients, the operator among them."""
+    """Name of an externally managed Secret with the certificate for clients, including the operator."""
 
     @classmethod
     def parse(cls, spec: Mapping[str, Any]) -> Self | None:
-        """From a validated ``spec``; None where it does not ask for TLS."""
+        """Parses ``tls`` from a validated ``spec``. Returns None if it is unset."""
         group: Mapping[str, Any] | None = spec.get("tls")
         if group is None:
             return None
@@ -61,7 +62,7 @@ def _mode(noted: object) -> Mode:
 
 @dataclass(frozen=True, slots=True)
 class Stage:
-    """What a member's ports take, and for peers also what it connects by."""
+    """The TLS modes of a member's peer and client ports. The peer mode also governs outgoing peer connections."""
 
     peers: Mode = "Off"
     clients: Mode = "Off"
@@ -71,7 +72,10 @@ class Stage:
         return (self.peers, self.clients) != ("Off", "Off")
 
     def setting(self) -> dict[str, Any] | None:
-        """As a pod notes what it was made from; None without TLS, as pods of earlier releases have it."""
+        """Encodes the stage for a pod's settings annotation.
+
+        Returns None if TLS is off, which matches the pods of earlier releases.
+        """
         if not self:
             return None
         asked = {"clientCertAuth": True} if self.client_cert_auth else {}
@@ -79,7 +83,7 @@ class Stage:
 
     @classmethod
     def read(cls, settings: Mapping[str, Any]) -> Self:
-        """From what a pod notes. A person can edit an annotation: what makes no sense counts as without TLS."""
+        """Decodes the stage from a pod's settings. The annotation can be edited, so invalid values count as TLS off."""
         found = settings.get("tls")
         if not isinstance(found, dict):
             return cls()
@@ -87,5 +91,5 @@ class Stage:
 
     @classmethod
     def of_new(cls, tls: Tls | None) -> Self:
-        """What the members of a new cluster do."""
+        """Returns the stage in which the members of a new cluster start."""
         return cls("Required", tls.clients or "Required", tls.client_cert_auth) if tls is not None else cls()

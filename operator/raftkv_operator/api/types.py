@@ -1,10 +1,12 @@
-"""The custom resource as typed values: what a person wishes (``ClusterSpec``) and what was issued once (``Latch``).
+"""Typed views of the custom resource: the desired state (``ClusterSpec``) and the cluster identity (``Latch``).
 
-``ClusterSpec`` reads a spec that the API server has validated and defaulted; it repeats the defaults, since an object
-stored under an older CRD may lack a field (a test holds the two together). ``Latch`` is the part of the status that is
-state and not a report (M1, M2): cluster id, phase, the next number, and for each number the member id and the disk it
-is bound to. It is written by compare-and-swap only. 64-bit ids are 16 hexadecimal digits in JSON, where a number would
-lose digits.
+``ClusterSpec`` parses a spec that the API server has validated and defaulted. It repeats the CRD's defaults, because an
+object stored under an older CRD may lack a field. A test checks that both sets of defaults agree.
+
+``Latch`` is ``status.identity``, the part of the status that is authoritative state and not a report (M1, M2). It holds
+the cluster ID, the phase, the next member number, and the member ID and disk that each number is bound to. It is
+written only by compare-and-swap. 64-bit IDs are stored as 16 hexadecimal digits, because a JSON number would lose
+precision.
 """
 
 from __future__ import annotations
@@ -39,7 +41,10 @@ _UNIT_MILLISECONDS: Final = {"ms": 1, "s": 1000, "m": 60_000, "h": 3_600_000}
 
 
 def milliseconds(text: str) -> int:
-    """A duration such as ``100ms``, ``1s``, ``1m30s`` or ``10m`` in milliseconds. ``ValueError`` for anything else."""
+    """Converts a duration such as ``100ms``, ``1s``, ``1m30s`` or ``10m`` to milliseconds.
+
+    Raises ``ValueError`` for any other text.
+    """
     parts = _DURATION.findall(text)
     if not parts or "".join(number + unit for number, unit in parts) != text:
         raise ValueError(f"not a duration: {text!r}")
@@ -51,47 +56,54 @@ def _duration(group: Mapping[str, Any], name: str, default_milliseconds: int) ->
 
 
 def _finalize_after(text: str | None) -> int:
-    """In seconds; one at least, since 0 means to the members what ``Never`` means to people."""
+    """Converts ``upgrade.finalizeAfter`` to seconds.
+
+    Members interpret 0 as ``Never``, so any other duration yields at least 1.
+    """
     if text is None:
         return ClusterSpec.finalize_after_seconds
     return 0 if text == "Never" else max(1, milliseconds(text) // 1000)
 
 
 def hex_id(value: int) -> str:
-    """A 64-bit id as it stands in JSON and labels: 16 hexadecimal digits."""
+    """Formats a 64-bit ID as 16 hexadecimal digits, the form used in JSON and labels."""
     return f"{value:016x}"
 
 
 @dataclass(frozen=True, slots=True)
 class LeaderMove:
-    """``consensus.moveLeader``. The move ends the term, so the wish is obeyed once without a note of it."""
+    """The parsed ``consensus.moveLeader``, a request to transfer leadership during one Raft term.
+
+    The transfer starts a new term, so the request runs only once and its completion need not be recorded.
+    """
 
     member_id: int
     term: int
 
     @classmethod
     def parse(cls, consensus: Mapping[str, Any]) -> Self | None:
-        """None if there is no such wish."""
+        """Parses ``moveLeader`` from ``spec.consensus``. Returns None if it is unset."""
         raw = consensus.get("moveLeader")
         return None if raw is None else cls(int(raw["memberID"], 16), int(raw["term"]))
 
 
 @dataclass(frozen=True)
 class ClusterSpec:
-    """What ``spec`` of a ``RaftKVCluster`` says; durations in milliseconds where the name says so."""
+    """The parsed ``spec`` of a ``RaftKVCluster``. The name of each duration field states its unit."""
 
     replicas: int = 3
-    """Members wished; 0: hibernation, in which no member runs and nothing is removed (M17)."""
+    """Desired number of members. 0 hibernates the cluster: no member runs and nothing is removed (M17)."""
     version: str = "0.3.0"
     image_repository: str = "ghcr.io/raftkv/raftkv"
     image_pull_policy: str = "IfNotPresent"
     paused: bool = False
     bootstrap_identity: str = ""
-    """``New`` or ``Adopt CLUSTER-ID``: a person's word on whose data stands under this name (M3); empty: none."""
+    """``New``, ``Adopt CLUSTER-ID`` or ``Supersede CLUSTER-ID``: the user's decision on what to do about existing data
+    under this cluster name (M3). Empty if unset."""
     restore: Restore | None = None
-    """What a new cluster begins with; read until it has."""
+    """The initial data of a new cluster. It has no effect once the data has been restored."""
     follow: Follow | None = None
-    """Whose place a new cluster is to take."""
+    """The source cluster that a new cluster replicates and later replaces."""
     recovery: Recovery | None = None
     max_voters: int = 5
     promote_after_milliseconds: int = 30_000
@@ -113,45 +125,46 @@ class ClusterSpec:
     when_scaled: str = "Delete"
     replace_after_milliseconds: int = 600_000
     replace_members: frozenset[int] = frozenset()
-    """Ids of members that a person wants replaced. Not names: a cluster that is made anew has the same ones again."""
+    """IDs of the members that the user wants replaced. Names are not used because a re-created cluster reuses them."""
     compaction_mode: str = "Periodic"
     compaction_retention: str = "0"
-    """How much history is kept; 0: all."""
+    """Amount of history that auto-compaction retains. 0 retains all history."""
     quota_bytes: int = 0
-    """Size of the database at which writes are refused; 0: as a node has it by itself."""
+    """Database size at which writes are rejected. 0 selects the member's default."""
     options: NodeOptions = field(default_factory=NodeOptions)
-    """All other settings of the nodes."""
+    """All other member flags."""
     auth: Auth | None = None
-    """Users and roles; None: the operator leaves them alone."""
+    """Desired users and roles. If None, the operator does not manage them."""
     pod: PodWishes = field(default_factory=PodWishes)
     helper_pods: Object = field(default_factory=dict)
     """``spec.helperPods`` as written. ``resources.helpers.customize`` applies it."""
     service: ServiceWishes = field(default_factory=ServiceWishes)
     network_policy: NetworkPolicySpec | None = None
     finalize_after_seconds: int = 86_400
-    """The cluster's feature level rises when every member could do more for so long; 0: it is held."""
+    """How long every member must have supported a higher feature level before the cluster's level is raised. If 0, the
+    level is never raised."""
     security_context: Mapping[str, int] | None = None
-    """User and groups of the pods; None: the image's own."""
+    """User and group IDs of the pods. If None, the image's user is used."""
     resources: Object = field(default_factory=dict)
     anti_affinity: str = "Required"
     node_selector: Mapping[str, str] = field(default_factory=dict)
     tolerations: tuple[Object, ...] = ()
     leave_hosts: frozenset[str] = frozenset()
-    """Nodes on which no member is to stay."""
+    """Kubernetes nodes that all members must move away from."""
     tls: Tls | None = None
     stage: Stage = field(default_factory=Stage)
-    """What the members' ports take now: a living cluster comes to ``tls`` step by step."""
+    """The TLS modes that the members must have now. A running cluster reaches ``tls`` in several stages."""
     left_open: frozenset[str] = frozenset()
-    """Settings of ``api.template`` that are the cluster's defaults. Release 0.1.0 knows none."""
+    """Names of the ``api.template`` settings that come from per-cluster defaults, which release 0.1.0 does not have."""
 
     @classmethod
     def completed(cls, spec: Mapping[str, Any], defaults: Defaults) -> Self:
-        """Reads a validated ``spec`` with the cluster's defaults for what its user has left open."""
+        """Parses a validated ``spec`` after filling in its unset fields from the per-cluster ``defaults``."""
         return replace(cls.parse(complete(spec, defaults)), left_open=left_open(spec, defaults))
 
     @classmethod
     def parse(cls, spec: Mapping[str, Any]) -> Self:
-        """Reads a validated ``spec``. ``ValueError``, ``KeyError`` or ``TypeError`` if it was never validated."""
+        """Parses a validated ``spec``. Raises ``ValueError``, ``KeyError`` or ``TypeError`` if it is invalid."""
         consensus: Mapping[str, Any] = spec.get("consensus", {})
         buffer: Mapping[str, Any] = spec.get("logBuffer", {})
         storage: Mapping[str, Any] = spec.get("storage", {})
@@ -213,41 +226,46 @@ class ClusterSpec:
 
     @property
     def wished_voters(self) -> int:
-        """The largest odd number not above ``min(replicas, maxVoters)`` (M7)."""
+        """Desired number of voters: the largest odd number not above ``min(replicas, maxVoters)`` (M7)."""
         most = min(self.replicas, self.max_voters)
         return most if most % 2 else max(0, most - 1)
 
     @property
     def replace_after(self) -> timedelta:
-        """How long the ground to replace a member must have stood; below a minute counts as one, or a host that blinks
-        would cost its disk (J6)."""
+        """How long the reason to replace a member must persist before the member is replaced (J6).
+
+        The minimum is one minute. Otherwise a brief outage of a host would cost the member its disk.
+        """
         return max(timedelta(milliseconds=self.replace_after_milliseconds), REPLACE_AFTER_LEAST)
 
     @property
     def compacts(self) -> bool:
-        """Whether old history is dropped by itself: ``0``, ``0h`` and the like keep all."""
+        """Whether auto-compaction is enabled. A zero retention, such as ``0`` or ``0h``, disables it."""
         return not set(self.compaction_retention).isdisjoint("123456789")
 
     @property
     def hibernates(self) -> bool:
-        """Whether no member shall run (M17)."""
+        """Whether the spec requests hibernation, in which no member runs (M17)."""
         return self.replicas == 0
 
     @property
     def adopt(self) -> int | None:
-        """The cluster id that a person wants adopted, if one does (M3)."""
+        """The ID in ``identity: Adopt CLUSTER-ID``, or None for any other value (M3)."""
         word, _, cluster_id = self.bootstrap_identity.partition(" ")
         return int(cluster_id, 16) if word == "Adopt" else None
 
     @property
     def image(self) -> str:
-        """The node's image reference."""
+        """The members' image reference."""
         return f"{self.image_repository}:{self.version}" + (f"@{self.pod.digest}" if self.pod.digest else "")
 
 
 @dataclass(frozen=True, slots=True)
 class LatchedMember:
-    """One number ever issued and still in use; unbound until its node has shown its disk's uuid."""
+    """A member's entry in ``status.identity``: a number that has been issued and is still in use.
+
+    The entry is unbound until the member process has reported its disk's UUID.
+    """
 
     number: int
     member_id: int = 0
@@ -256,68 +274,72 @@ class LatchedMember:
 
     @property
     def bound(self) -> bool:
-        """Whether a member id is tied to a disk for this number, for ever (M1)."""
+        """Whether a member ID and a disk are bound to this number. The binding is permanent (M1)."""
         return self.member_id != 0
 
     @property
     def final(self) -> bool:
-        """Whether it was condemned for a loss that nothing takes back (J4)."""
+        """Whether the member is marked for replacement because of an irreversible data loss (J4)."""
         return self.condemned in FINAL
 
 
 @dataclass(frozen=True, slots=True)
 class Latch:
-    """The identity of a cluster as issued: ``status.identity`` (M1, M2)."""
+    """The cluster identity, stored in ``status.identity`` (M1, M2)."""
 
     cluster_id: int
     phase: LatchPhase
     next_number: int
     founder: int = 0
-    """The number that is bootstrapped, 0 until it is chosen. It never changes."""
+    """Number of the first member, which bootstraps the cluster. 0 until it is chosen. It changes only if that member's
+    host cannot mount the backup to restore (M2)."""
     members: tuple[LatchedMember, ...] = ()
     asleep: bool = False
-    """Whether the members were put to sleep and have not all been seen awake since (M17)."""
+    """Whether the cluster was hibernated and not all members have been seen running since (M17)."""
     origin: str = ""
-    """What its first member was made of, as ``Preparation.title`` says it; empty: it began empty."""
+    """``Preparation.title`` of the first member's initial data. Empty if the cluster started without data."""
     given_up: int = 0
-    """The cluster that a person has given up (``spec.recovery``), and whose data the founder goes on with."""
+    """ID of the cluster that the user abandoned with ``spec.recovery`` and that this cluster replaces. 0 if none."""
     declined: str = ""
-    """What ``spec.recovery`` named while there was a leader: not obeyed until that has been taken away."""
+    """``Recovery.origin`` of a ``spec.recovery`` that was declined because there was a leader. The request is ignored
+    until it has been removed from the spec."""
     untried: bool = False
-    """Whether it was adopted, and its members have not been seen to run since: that no leader answers says nothing."""
+    """Whether the cluster was adopted and its members have not been seen running since. While this is set, the absence
+    of a leader is no evidence of a lost quorum."""
     rewinding: bool = False
-    """Whether a cluster that is well goes back (``spec.recovery.backTo``): while this one is opened, its members are
-    being stopped for that; before, it is the one that begins with what is wished there."""
+    """Whether a restore in place (``spec.recovery.backTo``) is in progress. In phase Opened, this is the old cluster
+    and its members are being stopped. In phase Latched, this is the new cluster, which starts from ``backTo``."""
     last_backup: str = ""
-    """The ``RaftKVBackup`` with all that the cluster had that has gone back."""
+    """Name of the ``RaftKVBackup`` that holds all data of the cluster from before the restore in place."""
     last_revision: int = 0
-    """The last one that it has served."""
+    """The last revision that the cluster served before the restore in place."""
     revision_steps: int = 0
-    """To how many ``REVISION_STEP`` revisions have come. A backup does not tell: it may be older than the last time
-    when a cluster took the place of another."""
+    """The cluster's revision in whole multiples of ``REVISION_STEP``. It cannot be derived from a backup, which may
+    predate the last time that the cluster was re-created."""
     clients: str = ""
-    """What the client ports took of the cluster that was given up, while no pod and no StatefulSet tells it."""
+    """Client TLS mode of the abandoned cluster. It is kept here while no pod or StatefulSet records it."""
     superseded: tuple[int, ...] = ()
-    """Other cluster ids that stood on claims of this name when this one was issued or adopted, by a person's word or
-    because this custom resource had issued this one (M3). Their claims are left alone, for ever."""
+    """Other cluster IDs that were on claims with this cluster name when this identity was issued or adopted (M3). They
+    were passed over either at the user's request or because this custom resource had issued this identity. The operator
+    never modifies their claims."""
 
     defaults: Defaults = field(default_factory=dict)
-    """What the cluster has where its user says nothing, as it was when it was made."""
+    """Per-cluster defaults for unset spec fields, fixed when the cluster was created."""
 
     def member(self, number: int) -> LatchedMember | None:
-        """The entry of a number, if it is in use."""
+        """Returns the entry for a member number, or None if the number is not in use."""
         return next((entry for entry in self.members if entry.number == number), None)
 
     def with_member(self, changed: LatchedMember) -> Self:
-        """A copy with the entry of this number replaced."""
+        """Returns a copy in which ``changed`` replaces the entry that has the same number."""
         return replace(self, members=tuple(changed if e.number == changed.number else e for e in self.members))
 
     def without(self, number: int) -> Self:
-        """A copy without the entry of this number; the number is never issued again."""
+        """Returns a copy without the entry for ``number``. The number is never issued again."""
         return replace(self, members=tuple(e for e in self.members if e.number != number))
 
     def to_status(self) -> Object:
-        """As it stands in ``status.identity``."""
+        """Encodes the identity as the value of ``status.identity``."""
         return {
             "clusterID": hex_id(self.cluster_id),
             "phase": self.phase,
@@ -347,7 +369,7 @@ class Latch:
 
     @classmethod
     def parse(cls, status: Mapping[str, Any]) -> Self | None:
-        """Reads ``status.identity``; None if none was issued."""
+        """Parses ``identity`` from a status. Returns None if no identity has been issued."""
         raw: Mapping[str, Any] | None = status.get("identity")
         if raw is None:
             return None
@@ -382,72 +404,72 @@ class Latch:
 
 @dataclass(frozen=True, slots=True)
 class Names:
-    """The names of a cluster's objects; each is derived from the cluster's name and a number only."""
+    """Names of a cluster's objects. Each is derived only from the cluster name and a member number or user name."""
 
     namespace: str
     cluster: str
 
     @property
     def client_service(self) -> str:
-        """The Service for clients."""
+        """Name of the client Service."""
         return self.cluster
 
     @property
     def peer_service(self) -> str:
-        """The headless Service that gives each pod its name."""
+        """Name of the headless Service that gives each pod its DNS name."""
         return f"{self.cluster}-peers"
 
     @property
     def admin_secret(self) -> str:
-        """The Secret with the token of the administration API."""
+        """Name of the Secret with the token for the admin API."""
         return f"{self.cluster}-admin"
 
     @property
     def tls_secret(self) -> str:
-        """The Secret with the members' certificate."""
+        """Name of the Secret with the members' certificate."""
         return f"{self.cluster}-tls"
 
     @property
     def client_tls_secret(self) -> str:
-        """The Secret with a certificate for clients, and the authorities that they trust."""
+        """Name of the Secret with a client certificate and the CAs that clients trust."""
         return f"{self.cluster}-tls-client"
 
     @property
     def authority_secret(self) -> str:
-        """The Secret with the cluster's own authority."""
+        """Name of the Secret with the cluster's own CA."""
         return f"{self.cluster}-tls-ca"
 
     def user_secret(self, user: str) -> str:
-        """The Secret by which an application connects as this user."""
+        """Returns the name of the Secret with which an application connects as ``user``."""
         return f"{self.cluster}-user-{user}"
 
     @property
     def follower(self) -> str:
-        """The Deployment that brings the data of another cluster over."""
+        """Name of the Deployment that runs `raftkv follow` to replicate another cluster's data."""
         return f"{self.cluster}-follow"
 
     @property
     def service_host(self) -> str:
-        """The name of the Service for clients, as other namespaces see it."""
+        """DNS name of the client Service that is also valid in other namespaces."""
         return f"{self.client_service}.{self.namespace}.svc"
 
     @property
     def disruption_budget(self) -> str:
-        """The PodDisruptionBudget."""
+        """Name of the PodDisruptionBudget."""
         return self.cluster
 
     def member(self, number: int) -> str:
-        """A member's name, which is also its StatefulSet's."""
+        """Returns a member's name, which is also the name of its StatefulSet."""
         return f"{self.cluster}-{number}"
 
     def pod(self, number: int) -> str:
-        """A member's pod."""
+        """Returns the name of a member's pod."""
         return f"{self.member(number)}-0"
 
     def claim(self, number: int) -> str:
-        """A member's claim for its disk."""
+        """Returns the name of a member's PersistentVolumeClaim."""
         return f"data-{self.member(number)}"
 
     def host(self, number: int) -> str:
-        """The name under which peers and clients reach a member."""
+        """Returns the DNS name by which peers and clients reach a member."""
         return f"{self.pod(number)}.{self.peer_service}.{self.namespace}.svc"

@@ -1,4 +1,4 @@
-"""Which of two versions is the older one, by the precedence of semantic versioning 2.0.0."""
+"""Comparison of versions by the precedence rules of Semantic Versioning 2.0.0."""
 
 from __future__ import annotations
 
@@ -10,12 +10,15 @@ _VERSION: Final = re.compile(r"(\d+)\.(\d+)\.(\d+)(?:-([0-9A-Za-z.-]+))?(?:\+.*)
 
 Core = tuple[int, int, int]
 Identifier = tuple[bool, int, str]
-"""Of a pre-release: whether it has letters, its number, its text. Numbers come before what has letters."""
+"""Sort key of one pre-release identifier: (is alphanumeric, numeric value, text). Numeric identifiers sort first."""
 
 
 @cache
 def _parsed(version: str) -> tuple[Core, bool, tuple[Identifier, ...]] | None:
-    """What is compared: a release comes after its pre-releases, and build metadata count for nothing."""
+    """Returns the sort key of a version, or None if it is not a semantic version.
+
+    A release sorts after its pre-releases. Build metadata is ignored.
+    """
     found = _VERSION.fullmatch(version)
     if found is None:
         return None
@@ -26,18 +29,18 @@ def _parsed(version: str) -> tuple[Core, bool, tuple[Identifier, ...]] | None:
 
 
 def older(one: str, other: str) -> bool:
-    """Whether one version comes before the other; False where one of them is none."""
+    """Returns whether version ``one`` precedes ``other``. Returns False if either is not a semantic version."""
     first, second = _parsed(one), _parsed(other)
     return first is not None and second is not None and first < second
 
 
 def latest(versions: list[str]) -> str:
-    """The latest of some versions; empty if there is none."""
+    """Returns the highest of the valid versions in the list, or an empty string if there is none."""
     known = [one for one in versions if _parsed(one) is not None]
     return max(known, key=lambda one: _parsed(one) or ((0, 0, 0), False, ()), default="")
 
 
 def leads_to(before: str, release: str) -> bool:
-    """Whether a version is a pre-release of this very release."""
+    """Returns whether ``before`` is a pre-release with the same major, minor and patch numbers as ``release``."""
     first, second = _parsed(before), _parsed(release)
     return first is not None and second is not None and first[0] == second[0] and not first[1]
