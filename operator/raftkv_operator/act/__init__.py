@@ -1,1 +1,1 @@
-"""Executors: the Kubernetes API over HTTP, the members over gRPC, and the step from an action to its one call."""
+"""Execution of decided actions, with the clients it needs: HTTP for the Kubernetes API and gRPC for the members."""

@@ -1,7 +1,7 @@
-"""Users and roles of one cluster over etcd's Auth service, and the Secrets with their passwords.
+"""Reconciles a cluster's users and roles through etcd's Auth service, and the Secrets that hold their passwords.
 
-The operator logs in as root with the password of root's Secret. With the token of the members' administration it can
-set that password, whoever has changed it.
+The operator authenticates as root with the password in root's Secret. If someone else changes that password, the
+operator resets it with the token of the members' admin API.
 """
 
 from __future__ import annotations
@@ -26,33 +26,36 @@ NOT_ENABLED: Final = "authentication is not enabled"
 WRONG: Final = "authentication failed"
 _LOGIN_REQUIRED: Final = ("user name is empty", "permission denied", "user name not found", "invalid auth token")
 TRY_AGAIN_SECONDS: Final = 300.0
-"""A password that has worked is tried again after so long: somebody may have changed it."""
+"""Interval after which a verified password is checked again, because someone may have changed it."""
 TRIED_AGAIN: Final = 20
-"""So many of them at a time, since each costs the leader a twentieth of a second."""
+"""Maximum number of passwords that are checked again in one pass. Each check costs the leader about 50 ms."""
 _WITH_PASSWORD: Final = ("AddUser", "SetPassword")
-"""Steps that wait until the user's Secret has the password."""
+"""Kinds of step that must wait until the user's Secret holds the password."""
 
 
 @dataclass
 class AccountKeeper:
-    """What the last fresh look has found, and the way to change it."""
+    """Observes one cluster's users and roles, holds the steps that the last observation found due, and runs them."""
 
     kube: Kube
     due: tuple[Step, ...] = ()
     problem: str = ""
-    """What a person must do before all can be done, in a sentence."""
+    """A problem that the user must fix before all steps can run, as one sentence. Empty if there is none."""
     enabled: bool = False
     """Whether the last probe found authentication enabled. Probed only while ``spec.auth`` is unset."""
     clock: Callable[[], float] = time.monotonic
     _passwords: dict[str, str] = field(default_factory=dict, repr=False)
     _writes: dict[str, tuple[Object | None, Object]] = field(default_factory=dict, repr=False)
-    """Secrets as they are and as they should be, by user."""
+    """Pending Secret writes by user name, as (existing Secret or None, desired Secret)."""
     _known: dict[str, tuple[int, str, float]] = field(default_factory=dict, repr=False)
-    """By user: the cluster id for which a password has worked, the password, and when."""
+    """Verified passwords by user name, as (cluster ID, password, time of the check)."""
 
     async def look(self, auth: Auth | None, owner: Owner, members: Members, leader: str, *, by_tls: bool) -> None:
-        """Compares the Secrets, and users and roles. A user whose Secret is not as it should be waits for it, and all
-        wait for root's."""
+        """Compares the Secrets, users and roles with ``auth``, and stores the result in ``due`` and ``problem``.
+
+        Steps that set a user's password wait until that user's Secret is up to date. All Auth calls wait for root's
+        Secret.
+        """
         self.due, self.problem, self._writes = (), "", {}
         if auth is None:
             return
@@ -70,7 +73,10 @@ class AccountKeeper:
             self.due += tuple(one for one in wanted if one.kind not in _WITH_PASSWORD or one.name in ready)
 
     async def probe(self, members: Members, leader: str) -> None:
-        """Finds out whether authentication is enabled, without a password. Keeps the last result on other errors."""
+        """Detects without a password whether authentication is enabled, and stores the result in ``enabled``.
+
+        An error that is unrelated to authentication leaves the previous result unchanged.
+        """
         try:
             self.enabled = (await members.auth(leader, "AuthStatus", rpc_pb2.AuthStatusRequest(), "")).enabled
         except MemberError as error:
@@ -94,7 +100,10 @@ class AccountKeeper:
         return ""
 
     async def _login(self, members: Members, leader: str, name: str) -> str | None:
-        """A token; empty if nobody has to log in, None if the password is wrong."""
+        """Authenticates as ``name`` and returns the auth token.
+
+        Returns an empty string if authentication is disabled, and None if the password is wrong.
+        """
         request = rpc_pb2.AuthenticateRequest(name=name, password=self._passwords[name])
         try:
             token: str = (await members.auth(leader, "Authenticate", request, "")).token
@@ -131,7 +140,11 @@ class AccountKeeper:
         return Accounts(bool(token), users, roles, tuple(wrong))
 
     def _to_try(self, names: Collection[str], cluster_id: int) -> list[str]:
-        """Whose password is not known to work, and some of those for whom that was long ago."""
+        """Returns the users whose passwords to check now.
+
+        These are all users with an unverified password, plus up to ``TRIED_AGAIN`` of those whose last check has
+        expired.
+        """
         worked = {
             name: self._known[name][2]
             for name in names
@@ -141,7 +154,7 @@ class AccountKeeper:
         return [name for name in names if name not in worked] + sorted(old, key=worked.__getitem__)[:TRIED_AGAIN]
 
     async def run(self, step: Step, members: Members, leader: str) -> None:
-        """One step. ``MemberError`` if it was refused."""
+        """Runs one step. Raises ``MemberError`` if the leader rejects it."""
         if step.kind == "WriteSecret":
             present, wished = self._writes[step.name]
             namespace, name = wished["metadata"]["namespace"], wished["metadata"]["name"]
@@ -151,7 +164,7 @@ class AccountKeeper:
                 unchanged = {"uid": present["metadata"]["uid"]}
                 await self.kube.merge(SECRETS, namespace, name, {"metadata": unchanged, "data": wished["data"]})
             return
-        # Root's is set with the token of the members' administration: nobody may know the old one.
+        # Root's password is set with the admin token, because the old password may be unknown.
         token = "" if step == Step("SetPassword", ROOT) else await self._login(members, leader, ROOT)
         rpc, request = _call(step, self._passwords.get(step.name, ""))
         await members.auth(leader, rpc, request, token or "")

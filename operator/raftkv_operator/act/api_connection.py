@@ -64,7 +64,7 @@ class ApiConnection:
         return cls(await _load(kubeconfig, context), kubeconfig, context)
 
     def session(self, max_connections: int) -> aiohttp.ClientSession:
-        """A new session, which the caller must close. ``max_connections`` is 0 for no limit."""
+        """Returns a new session, which the caller must close. ``max_connections`` is 0 for no limit."""
         return aiohttp.ClientSession(
             connector=aiohttp.TCPConnector(limit=max_connections),
             middlewares=(self._authenticate,),
@@ -139,7 +139,7 @@ def _load_service_account(settings: Any) -> bool:
 
 
 def _tls_context(settings: Any) -> ssl.SSLContext:
-    """Verifies the chain and the host name as kubectl does.
+    """Builds a TLS context that verifies the certificate chain and the host name as kubectl does.
 
     Python 3.13 enables OpenSSL's strict mode, which rejects a CA without keyUsage, as MicroK8s and older EKS clusters
     have. kubectl accepts such a CA. It also accepts an intermediate CA as the trust anchor.
@@ -157,7 +157,10 @@ def _tls_context(settings: Any) -> ssl.SSLContext:
 
 
 class _Loader(config.kube_config.KubeConfigLoader):  # type: ignore[misc]  # the package has no annotations
-    """Reports the failure of an exec plugin. The base class logs it and continues without credentials."""
+    """A kubeconfig loader that raises an error if an exec plugin fails.
+
+    The base class only logs the failure and continues without credentials.
+    """
 
     async def load_from_exec_plugin(self) -> bool:
         plugin = config.exec_provider.ExecProvider(self._user["exec"])

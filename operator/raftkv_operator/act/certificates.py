@@ -1,4 +1,4 @@
-"""Writing certificates: each Secret only if it, and what it is made from, are still as the decision has seen them."""
+"""Writes certificate Secrets. A write happens only if the Secret and its source are unchanged since the decision."""
 
 from __future__ import annotations
 
@@ -15,12 +15,13 @@ from raftkv_operator.observe.seams import CERTIFICATES, SECRETS, Kube, KubeError
 from raftkv_operator.resources import common
 
 MOST_CROSSED: Final = 4
-"""Authorities that followed each other and still go along with each certificate; older ones are left out."""
+"""Maximum number of cross-signed CA certificates, one per CA rotation, in a certificate's chain. The oldest are
+dropped."""
 
 
 @dataclass(frozen=True, slots=True)
 class CertificateWriter:
-    """For one cluster."""
+    """Writes the certificate Secrets and the cert-manager Certificates of one cluster."""
 
     kube: Kube
     owner: common.Owner
@@ -32,7 +33,10 @@ class CertificateWriter:
         return self.owner.names
 
     async def write(self, change: Change) -> None:
-        """``KubeError`` 409: somebody was faster, and everything is to be looked at anew."""
+        """Creates or updates the Secret that ``change`` describes.
+
+        Raises ``KubeError`` 409 if the Secret or its source changed concurrently. The caller must then observe again.
+        """
         wish = Wish(self.tls, self._names)
         stored = await self._read(change.secret, change.seen)
         if change.role == "authority":
@@ -62,7 +66,7 @@ class CertificateWriter:
         name = f"RaftKV {self._names.namespace}/{self._names.cluster}"
         certificate, key, crossed = pem.new_authority(name, self.now, old)
         before = stored.crossed if stored is not None else ()
-        # Who has known the cluster for long gets to the new one by way of those between.
+        # A client that trusts only an earlier CA reaches the new CA through the cross-signed certificates in between.
         way = tuple(one for one in (crossed, *before) if one is not None and one.not_valid_after_utc > self.now)
         return data((certificate,), key, crossed=way[:MOST_CROSSED])
 
@@ -95,7 +99,7 @@ class CertificateWriter:
         }
 
     async def ask(self, role: Role) -> None:
-        """Has cert-manager issue a certificate."""
+        """Creates or updates the cert-manager Certificate for ``role``, so that cert-manager issues it."""
         wish, namespace = Wish(self.tls, self._names), self._names.namespace
         name, spec = wish.secret(role), request(wish, role)
         if await self.kube.get(CERTIFICATES, namespace, name) is not None:

@@ -1,4 +1,4 @@
-"""From an action to its one call. Each call is idempotent or conditional on what the decision saw."""
+"""Executes each action as one API call, which is idempotent or conditional on the state that the decision observed."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ from raftkv_operator.resources.shared import Shared, in_place, not_wished, share
 
 
 class NameTakenError(Exception):
-    """An object of a member's name belongs to someone else; ``number`` must be skipped."""
+    """An object with a member's name belongs to another owner, so the member number ``number`` must be skipped."""
 
     def __init__(self, number: int, what: str) -> None:
         super().__init__(f"{what} belongs to another owner")
@@ -40,22 +40,25 @@ class NameTakenError(Exception):
 
 
 class NotNowError(Exception):
-    """An action was refused for now, by someone whose leave it needs; the text says why."""
+    """The leader or a disruption budget does not permit an action at the moment. The message gives the reason."""
 
 
 @dataclass(frozen=True, slots=True)
 class Executor:
-    """Carries out actions for one cluster as it was observed."""
+    """Executes actions for one cluster, based on its observed state ``seen``."""
 
     kube: Kube
     members: Members
     spec: ClusterSpec
     seen: Observed
     token: str = ""
-    """The one that the members know, for a Secret that has to be made again; empty: a new one is drawn."""
+    """The admin token that the members know, used to re-create its Secret. If empty, a random token is generated."""
 
     async def run(self, action: do.Action) -> None:
-        """Carries out one action. ``KubeError``, ``MemberError`` or ``NameTakenError`` if it did not happen."""
+        """Executes one action.
+
+        Raises ``KubeError``, ``MemberError``, ``NameTakenError`` or ``NotNowError`` on failure.
+        """
         if isinstance(action, do.WriteLatch):
             await self._write_latch(action.latch)
         elif isinstance(action, (do.ApplyShared, do.DeleteShared)):
@@ -76,7 +79,7 @@ class Executor:
             await self._on_members(action)
 
     async def _write_latch(self, latch: Latch) -> None:
-        """Compare-and-swap on the resourceVersion of the fresh read that the decision was made on (M2)."""
+        """Writes ``status.identity`` by compare-and-swap on the resourceVersion that the decision was based on (M2)."""
         seen = self.seen
         patch = [
             {"op": "test", "path": "/metadata/resourceVersion", "value": seen.resource_version},
@@ -89,7 +92,7 @@ class Executor:
         except KubeError as error:
             if error.code != 422:
                 raise
-            # The same code for a test that failed, which is a lost race, and for a value that the CRD does not allow.
+            # 422 means either a failed patch test, which is a write conflict, or a value that the CRD rejects.
             actual = await self.kube.get(CLUSTERS, seen.namespace, seen.name)
             if actual is None or actual["metadata"]["resourceVersion"] != seen.resource_version:
                 raise KubeError(409, "Conflict", f"{seen.name} has changed") from error
@@ -138,7 +141,7 @@ class Executor:
             await writer.write(next(one for one in found.changes if one.secret == action.secret))
 
     async def _on_kubernetes(self, action: do.MemberAction) -> bool:
-        """Whether it was one of the actions on Kubernetes objects, which is then done."""
+        """Executes an action on a Kubernetes object. Returns False, and does nothing, for any other action."""
         namespace = self.seen.namespace
         match action:
             case do.CreateClaim(number=number):
@@ -201,7 +204,11 @@ class Executor:
         return True
 
     async def _grow(self, action: do.GrowDisk) -> None:
-        """What a storage class can do only the API server knows: the operator of a few namespaces may not read it."""
+        """Requests a new size for a claim. If the claim cannot be resized, records the rejected size in an annotation.
+
+        The request is attempted without a prior check, because an operator that is confined to namespaces may not read
+        StorageClasses.
+        """
         place = self.seen.namespace, Names(self.seen.namespace, self.seen.name).claim(action.number)
         requests = {"requests": {"storage": action.size}}
         try:
@@ -214,8 +221,14 @@ class Executor:
             await self.kube.merge(CLAIMS, *place, {"metadata": {"uid": action.claim_uid, "annotations": notes}})
 
     async def _restart(self, action: do.RestartMember) -> None:
-        """M11: the decision may have grown old, so the leader has the last word, and a budget may object. Of a pod that
-        did not run the API server says whether that is still so."""
+        """Restarts a member by evicting or deleting its pod (M11).
+
+        The decision may be stale. An eviction therefore requires a restart ticket from the leader, and a disruption
+        budget may still reject it. Either denial raises ``NotNowError``.
+
+        An action without ``wish`` needs no ticket, for example because the member is not running. Its pod is deleted
+        only if the pod's resourceVersion is unchanged since the decision.
+        """
         namespace = self.seen.namespace
         name = Names(namespace, self.seen.name).pod(action.number)
         if action.wish is None:
@@ -314,15 +327,15 @@ class Executor:
 
 
 _NO_GROWTH = ((403, "must support resize"), (422, "can not be less than"))
-"""So says an API server of a storage class that lets no disk grow, and where it lets no claim ask for less than before.
-Other refusals, such as a quota's, may pass."""
+"""API errors, as (HTTP status, part of the message), that permanently reject a resize: the storage class does not allow
+expansion, or a claim may not lower its request. Other errors, such as an exceeded quota, may be temporary."""
 _OUR_NOTES = (constants.ANNOTATION_TEMPLATE, constants.ANNOTATION_HOST, constants.ANNOTATION_HALTED)
 
 
 def _correction(wished: Shared, actual: Object) -> Object:
     body: Object = {key: wished.body[key] for key in ("spec", "data") if key in wished.body}
     if wished.resource is DISRUPTION_BUDGETS:
-        # The API server takes one of the two only; a person may have set the other.
+        # The API server accepts only one of maxUnavailable and minAvailable, and a user may have set minAvailable.
         body["spec"] = {**body["spec"], "minAvailable": None}
     meta, gone = wished.body["metadata"], not_wished(actual, wished)
     parts = ("labels", "annotations")

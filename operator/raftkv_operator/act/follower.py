@@ -1,4 +1,4 @@
-"""The follower of one cluster: how far it has come, and its Deployment."""
+"""Observes a replica cluster's replication progress and manages the Deployment of its `raftkv follow` pod."""
 
 from __future__ import annotations
 
@@ -33,28 +33,31 @@ from raftkv_operator.resources.common import Owner, selector_text
 from raftkv_operator.resources.follower import CONTAINER, follower, selector
 
 _NEVER: Final = ("UNIMPLEMENTED", "FAILED_PRECONDITION")
-"""How a member answers whose release, or whose cluster, cannot follow."""
+"""gRPC codes with which a member reports that its release or its cluster cannot replicate another cluster."""
 
 _LASTING: Final = (403, 409)
-"""The API server refuses, or the Deployment is another's: a person has to look."""
+"""HTTP statuses that need a user's attention: access is forbidden, or the Deployment belongs to another owner."""
 
 
 @dataclass
 class FollowerKeeper:
-    """What the last fresh look has found, and the way to change it."""
+    """Holds one cluster's last observed replication state, and manages its `raftkv follow` pod."""
 
     kube: Kube
     found: Following | None = None
     _by_tls: bool = False
-    """Whether the members take TLS."""
+    """Whether the members accept TLS from clients."""
     _member_pods: list[Object] = field(default_factory=list)
     _credentials: str = ""
-    """The digest of the Secrets for the follower's next pod."""
+    """Digest of the Secrets for the next `raftkv follow` pod."""
 
     async def look(
         self, spec: ClusterSpec, owner: Owner, status: Mapping[str, Any], members: Members, leader: str
     ) -> None:
-        """``leader`` is empty where none is known: then what was known last holds."""
+        """Observes the replication state and the Deployment, and stores the result in ``found``.
+
+        ``leader`` is the leader's address. If it is empty, the last known replication state is kept.
+        """
         if spec.follow is None and not status.get("follow"):
             self.found = None
             return
@@ -72,7 +75,8 @@ class FollowerKeeper:
         except KubeError as error:
             if error.code not in _LASTING:
                 raise
-            self.found = Following(None, None, one_line(str(error)))  # the members are cared for all the same
+            # Not raised, so that the members are still reconciled.
+            self.found = Following(None, None, one_line(str(error)))
 
     async def _follower(self, spec: ClusterSpec, owner: Owner, state: FollowState | None) -> FollowerView | None:
         names = owner.names
@@ -113,7 +117,7 @@ class FollowerKeeper:
         return follower(spec, spec.follow, owner, plan, by_tls=self._by_tls, member_pods=pods, credentials=credentials)
 
     async def run(self, action: RunFollower | StopFollower, spec: ClusterSpec, owner: Owner) -> None:
-        """Carries out one action."""
+        """Creates, replaces or deletes the Deployment, as ``action`` specifies."""
         names = owner.names
         if isinstance(action, StopFollower):
             await self.kube.delete(DEPLOYMENTS, names.namespace, names.follower, action.uid)
@@ -127,7 +131,10 @@ class FollowerKeeper:
 
 
 def _is_upgrade(actual: Object, desired: Object) -> bool:
-    """Whether a pod template has the desired flags, and is from release 0.2.0 of the operator or has another image."""
+    """Returns whether the difference between two pod templates comes from an upgrade and not from changed flags.
+
+    That is the case if the flags match, and ``actual`` either was written by operator 0.2.0 or has another image.
+    """
     old, new = (container_spec(one["spec"], CONTAINER) for one in (actual, desired))
     old_flags, new_flags = ([flag for flag in one.get("args", ()) if "--listen=" not in flag] for one in (old, new))
     older_operator = constants.ANNOTATION_FOLLOWER not in (actual["metadata"].get("annotations") or {})
@@ -139,7 +146,7 @@ def _runs(member_pod: Object) -> bool:
 
 
 def _newest(pods: Sequence[Object], plan: FollowerPlan) -> Object:
-    """The newest pod that carries out this plan; empty if there is none."""
+    """Returns the newest pod that runs ``plan`` and is not being deleted, or an empty dict if there is none."""
 
     def is_current(meta: Object) -> bool:
         noted = (meta.get("annotations") or {}).get(constants.ANNOTATION_FOLLOWER)
@@ -150,13 +157,16 @@ def _newest(pods: Sequence[Object], plan: FollowerPlan) -> Object:
 
 
 def _trouble(pod: Object) -> str:
-    """Why the follower is not running now; empty if it is."""
+    """Returns why the `raftkv follow` pod is not running, or an empty string if no problem is reported."""
     ended = current_termination(container_status(pod, CONTAINER))
     return held_up(pod.get("status") or {}) or (exit_message(pod, CONTAINER, ended) if ended.get("exitCode") else "")
 
 
 def _refusals(pod: Object) -> tuple[int, str]:
-    """The restart count and the message, if the follower last exited without leaving anything half done."""
+    """Returns the restart count and the exit message if the container's last exit code was ``REFUSED``.
+
+    That code means that the attempt failed without leaving a partial change. Returns ``(0, "")`` otherwise.
+    """
     status = container_status(pod, CONTAINER)
     ended = (status.get("state") or {}).get("terminated") or (status.get("lastState") or {}).get("terminated") or {}
     if ended.get("exitCode") != REFUSED:
@@ -165,7 +175,7 @@ def _refusals(pod: Object) -> tuple[int, str]:
 
 
 def _not_created(deployment: Object) -> str:
-    """Why there is no pod: a quota, Pod Security."""
+    """Returns why the Deployment cannot create its pod, for example a quota or Pod Security. Empty if it can."""
     for condition in (deployment.get("status") or {}).get("conditions") or ():
         if condition.get("type") == "ReplicaFailure" and condition.get("status") == "True":
             return one_line(condition.get("message") or "")

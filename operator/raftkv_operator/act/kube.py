@@ -27,10 +27,10 @@ JSON_PATCH = "application/json-patch+json"
 
 
 class KubeClient:
-    """``observe.seams.Kube`` over HTTP(S)."""
+    """Implements the ``observe.seams.Kube`` protocol over HTTP(S)."""
 
     agent = constants.FIELD_MANAGER
-    """How the API server's log knows who asks."""
+    """The User-Agent header, which identifies this client in the API server's log."""
 
     def __init__(self, connection: ApiConnection, permission: Permission | None = None) -> None:
         self.connection = connection
@@ -41,8 +41,10 @@ class KubeClient:
     async def connect(
         cls, kubeconfig: str | None = None, context: str | None = None, permission: Permission | None = None
     ) -> Self:
-        """Reads the kubeconfig, or without one ``KUBECONFIG``, or the pod's service account. ``NoAccessError`` if none
-        of them says enough."""
+        """Creates a client from the given kubeconfig, else ``KUBECONFIG``, else the pod's service account.
+
+        Raises ``NoAccessError`` if none of them is usable.
+        """
         return cls(await ApiConnection.open(kubeconfig, context), permission)
 
     async def __aenter__(self) -> Self:
@@ -59,7 +61,7 @@ class KubeClient:
             await self._session.close()
 
     async def get(self, resource: Resource, namespace: str, name: str) -> Object | None:
-        """The object, None if there is none."""
+        """Returns the object, or None if it does not exist."""
         try:
             return await self._request("GET", resource, _path(resource, namespace, name))
         except KubeError as error:
@@ -68,7 +70,7 @@ class KubeClient:
             raise
 
     async def verbs(self, resource: Resource) -> frozenset[str]:
-        """What can be done with a resource, as the API server's discovery lists it; empty if it does not."""
+        """Returns the verbs that API discovery lists for a resource. The set is empty if the resource is not served."""
         version = f"{resource.group}/{resource.version}"
         groups = (await self._request("GET", resource, "/apis")).get("groups") or ()
         if not any(one["groupVersion"] == version for group in groups for one in group["versions"]):
@@ -82,7 +84,10 @@ class KubeClient:
         return frozenset(verb for one in listed if one["name"] == resource.plural for verb in one["verbs"])
 
     async def versions(self, resource: Resource, namespace: str, limit: int = 0) -> dict[tuple[str, str], str]:
-        """The resourceVersions of all objects, or of so many, by namespace and name: nothing else is read."""
+        """Returns the resourceVersion of each object by (namespace, name), reading only metadata.
+
+        A nonzero ``limit`` is the maximum number of objects.
+        """
         query = f"?{urlencode({'limit': limit})}" if limit else ""
         path = _path(resource, namespace) + query
         found = (await self._request("GET", resource, path, accept=METADATA_ONLY)).get("items") or ()
@@ -90,7 +95,10 @@ class KubeClient:
         return {(meta.get("namespace", ""), meta["name"]): meta["resourceVersion"] for meta in names}
 
     async def select(self, resource: Resource, namespace: str, selector: str) -> list[Object]:
-        """The objects of a namespace (of all, if empty) that a label selector matches, from a consistent read."""
+        """Lists the objects that match a label selector, by a consistent read.
+
+        An empty ``namespace`` means all namespaces.
+        """
         found: list[Object] = []
         query = {"limit": str(LIST_PAGE_OBJECTS), **({"labelSelector": selector} if selector else {})}
         while True:
@@ -102,17 +110,17 @@ class KubeClient:
             query["continue"] = token
 
     async def warnings(self, namespace: str, uid: str) -> list[Object]:
-        """The Events of type Warning about the object of this uid; the first page of them."""
+        """Returns the first page of the Warning Events about the object with this UID."""
         query = {"fieldSelector": f"involvedObject.uid={uid},type=Warning", "limit": str(LIST_PAGE_OBJECTS)}
         answer = await self._request("GET", EVENTS, f"{_path(EVENTS, namespace)}?{urlencode(query)}")
         return list(answer.get("items") or ())
 
     async def create(self, resource: Resource, namespace: str, body: Object) -> Object:
-        """Creates; code 409 if the name is taken."""
+        """Creates an object. Raises ``KubeError`` 409 if the name is taken."""
         return await self._request("POST", resource, _written(_path(resource, namespace)), body)
 
     async def replace(self, resource: Resource, namespace: str, name: str, body: Object) -> Object:
-        """Replaces the object of the body's resourceVersion; code 409 if it has changed."""
+        """Replaces an object. Raises ``KubeError`` 409 if its resourceVersion differs from the body's."""
         return await self._request("PUT", resource, _written(_path(resource, namespace, name)), body)
 
     async def merge(
@@ -125,13 +133,15 @@ class KubeClient:
     async def json_patch(
         self, resource: Resource, namespace: str, name: str, patch: list[Any], subresource: str = ""
     ) -> Object:
-        """Applies a JSON patch; code 422 (or 409) if one of its tests fails."""
+        """Applies a JSON patch. Raises ``KubeError`` 422 (or 409) if a ``test`` operation fails."""
         path = _written(_path(resource, namespace, name, subresource))
         return await self._request("PATCH", resource, path, patch, JSON_PATCH)
 
     async def delete(self, resource: Resource, namespace: str, name: str, uid: str, version: str = "") -> None:
-        """Deletes the object of this very uid; one that is gone or was replaced is no error. With a resourceVersion
-        only if nothing has changed since: code 409 otherwise."""
+        """Deletes the object with this UID. It is not an error if the object is already gone or has been replaced.
+
+        If ``version`` is given, raises ``KubeError`` 409 unless the object still has that resourceVersion.
+        """
         body = {
             "apiVersion": "v1",
             "kind": "DeleteOptions",
@@ -146,7 +156,7 @@ class KubeClient:
                 raise
 
     async def evict(self, namespace: str, name: str, uid: str) -> None:
-        """Evicts the pod of this very uid; code 429 where a disruption budget forbids it."""
+        """Evicts the pod with this UID. Raises ``KubeError`` 429 if a disruption budget forbids it."""
         body = {
             "apiVersion": "policy/v1",
             "kind": "Eviction",

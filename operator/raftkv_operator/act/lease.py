@@ -1,7 +1,7 @@
-"""A Lease of the Kubernetes API, held by one of several operators: the protocol of client-go's leader election.
+"""Leader election among operator replicas with a Kubernetes Lease, using client-go's protocol.
 
-Clocks of hosts are not compared. A holder counts as gone when its record has not changed for the time that the record
-itself promises, by the clock of whoever looks.
+Clocks of different hosts are never compared. A Lease counts as expired when its record has not changed for the duration
+that the record specifies, measured by the observer's own clock.
 """
 
 from __future__ import annotations
@@ -15,22 +15,25 @@ from raftkv_operator.api.types import Object
 from raftkv_operator.observe.seams import LEASES, Kube, KubeError
 
 DURATION_SECONDS: Final = 15
-"""After so long without a renewal others take the Lease."""
+"""Time without a renewal after which another candidate may acquire the Lease."""
 RENEWAL_DEADLINE_SECONDS: Final = 10.0
-"""After so long without one its holder stops, well before anybody else begins."""
+"""Time without a successful renewal after which the holder stops acting, well before another candidate can start."""
 RETRY_SECONDS: Final = 2.0
 _RELEASED_SECONDS: Final = 1
-"""What client-go writes when it gives a Lease back; 0 is refused."""
+"""Lease duration that client-go writes when it releases a Lease. The API server rejects 0."""
 
 
 class Lease:
-    """One holder's view of a Lease; its place is namespace and name."""
+    """One candidate's view of a Lease.
+
+    ``place`` is the Lease's (namespace, name). ``holder`` is the candidate's identity.
+    """
 
     def __init__(
         self, kube: Kube, place: tuple[str, str], holder: str, clock: Callable[[], float] = time.monotonic
     ) -> None:
         self.leader = ""
-        """Who holds it, as it was last seen."""
+        """Identity of the holder when the Lease was last read. Empty if there was none."""
         self._kube, self._place, self._holder, self._clock = kube, place, holder, clock
         self._seen: Any = None
         self._seen_at = 0.0
@@ -39,7 +42,10 @@ class Lease:
         return "/".join(self._place)
 
     async def hold(self) -> bool:
-        """Takes the Lease if it is free, or renews it; whether it is held now. ``KubeError``: nobody knows."""
+        """Acquires the Lease if it is free or expired, or renews it. Returns whether this candidate now holds it.
+
+        Raises ``KubeError`` if the outcome is unknown.
+        """
         namespace, name = self._place
         found = await self._kube.get(LEASES, namespace, name)
         try:
@@ -53,18 +59,18 @@ class Lease:
                     LEASES, namespace, name, {**found, "spec": self._spec(found.get("spec") or {})}
                 )
         except KubeError as error:
-            if error.code == 409:  # somebody was faster
+            if error.code == 409:  # Another candidate wrote the Lease first.
                 return False
             raise
         self.leader = self._holder
         return True
 
     def is_anothers(self) -> bool:
-        """Whether another one was seen to hold it."""
+        """Returns whether another candidate held the Lease when it was last read."""
         return self.leader not in ("", self._holder)
 
     async def release(self) -> None:
-        """Gives it back, so that another one need not wait."""
+        """Releases the Lease if this candidate holds it, so that others need not wait for it to expire."""
         namespace, name = self._place
         found = await self._kube.get(LEASES, namespace, name)
         spec = (found or {}).get("spec") or {}
@@ -73,7 +79,7 @@ class Lease:
             await self._kube.replace(LEASES, namespace, name, {**found, "spec": given})
 
     def _taken(self, spec: Object) -> bool:
-        """Whether another one holds it."""
+        """Records the observed ``spec``, and returns whether another candidate holds an unexpired Lease."""
         self.leader = spec.get("holderIdentity") or ""
         if spec != self._seen:
             self._seen, self._seen_at = spec, self._clock()
@@ -81,7 +87,7 @@ class Lease:
         return self.is_anothers() and self._clock() < self._seen_at + patience
 
     def _spec(self, before: Object) -> Object:
-        """The record of a holder. Times are those of its host, for people."""
+        """Returns the Lease spec with this candidate as the holder. Its timestamps are local and only informational."""
         now = datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
         mine = before.get("holderIdentity") == self._holder
         return {

@@ -1,8 +1,8 @@
-"""The members' administration API over ``grpc.aio``.
+"""Client of the members' admin API, over ``grpc.aio``.
 
-One pool of channels for all clusters, keyed by address; each call carries its cluster's token and its own deadline, so
-that a member that hangs costs a pass two seconds and not its life. Calls that change the configuration wait for the
-commit and get longer.
+All clusters share one pool of channels, keyed by address. Each call carries its cluster's token and its own deadline,
+so a hung member delays a reconcile pass by two seconds instead of blocking it forever. Calls that change the
+configuration wait for the commit and have a longer deadline.
 """
 
 from __future__ import annotations
@@ -38,38 +38,38 @@ from raftkv_operator.observe.views import (
 READ_TIMEOUT_SECONDS: Final = 2.0
 CHANGE_TIMEOUT_SECONDS: Final = 10.0
 MAX_CALLS: Final = 400
-"""Calls in flight over all clusters; more wait."""
+"""Maximum number of calls in flight across all clusters. Further calls wait."""
 MAX_CALLS_OF_CLUSTER: Final = 16
-"""And of one cluster: members that hang must not keep other clusters waiting."""
+"""Maximum number of calls in flight for one cluster, so that its hung members cannot block other clusters."""
 MAX_CHANNELS: Final = 2000
-"""Open channels; at the limit the one that was idle longest is closed."""
+"""Maximum number of open channels. At the limit, the least recently used channel is closed."""
 
 READS: Final = frozenset({"Describe", "GetConfiguration", "Follow"})
-"""Calls that change nothing."""
+"""RPCs that the operator uses read-only. They are allowed even when this operator is not the leader."""
 _ALARM: Final = re.compile(r"(NOSPACE|CORRUPT|ADR_DRAIN_NO_SPACE|ADR_RING_FULL): (?:raised for member ([0-9a-f]+);)?")
 _SECURE: Final = "https://"
 T = TypeVar("T")
-# The generated stubs carry no types.
+# The generated stubs have no type annotations.
 _ADMIN: Final[Any] = admin_pb2_grpc.AdminStub
 _MAINTENANCE: Final[Any] = rpc_pb2_grpc.MaintenanceStub
 _AUTH: Final[Any] = rpc_pb2_grpc.AuthStub
 
 
 class Channel:
-    """A channel to one member, with the stub of its administration: one for each call would cost more than the call."""
+    """A gRPC channel to one member, with a cached admin stub. Creating a stub costs more than making a call."""
 
     def __init__(self, address: str, tls: Credentials | None = None) -> None:
         options: list[tuple[str, Any]] = [("grpc.enable_http_proxy", 0)]
         if tls is None:
             self.channel = grpc.aio.insecure_channel(address, options=options)
         else:
-            options.append(("grpc.ssl_target_name_override", tls.server_name))  # pods are reached by address
+            options.append(("grpc.ssl_target_name_override", tls.server_name))  # Pods are dialed by IP address.
             known = grpc.ssl_channel_credentials(tls.authorities, tls.key, tls.chain)
             self.channel = grpc.aio.secure_channel(address, known, options=options)
         self.admin = _ADMIN(self.channel)
 
     async def close(self) -> None:
-        """Ends the calls on it."""
+        """Closes the channel, which cancels the calls in flight."""
         await self.channel.close()
 
 
@@ -82,7 +82,7 @@ class Channels:
         self._slots = asyncio.Semaphore(MAX_CALLS)
 
     def for_cluster(self, token: str, tls: Credentials | None = None) -> MemberClient:
-        """A client that shows this token, and this certificate to members that speak TLS."""
+        """Returns a client that sends ``token``, and uses the credentials ``tls`` for members that serve TLS."""
         return MemberClient(self, token, tls)
 
     async def close(self) -> None:
@@ -92,7 +92,7 @@ class Channels:
             await channel.close()
 
     async def forget(self, address: str, tls: Credentials | None = None) -> None:
-        """Closes the channel to an address whose pod is gone or does not answer."""
+        """Closes the channel to an address whose pod is gone or does not respond."""
         channel = self._channels.pop((address, tls), None)
         if channel is not None:
             await channel.close()
@@ -100,7 +100,7 @@ class Channels:
     async def call(
         self, rpc: str, address: str, invoke: Callable[[Channel], Awaitable[T]], tls: Credentials | None = None
     ) -> T:
-        """One call with its metrics; every failure becomes a ``MemberError``."""
+        """Makes one call and records its metrics. Raises ``MemberError`` if the call fails."""
         if rpc not in READS and not self._permission.holds():
             raise MemberError("CANCELLED", NOT_LEADING)
         started, code = time.monotonic(), "OK"
@@ -110,7 +110,7 @@ class Channels:
             except grpc.aio.AioRpcError as error:
                 code = error.code().name
                 if code in ("UNAVAILABLE", "DEADLINE_EXCEEDED"):
-                    # A channel backs off after a refused connection; a pod that comes back must be seen at once.
+                    # A channel backs off after a refused connection, which would delay noticing that the pod is back.
                     await self.forget(address, tls)
                 raise MemberError(code, error.details() or "") from error
             finally:
@@ -127,7 +127,7 @@ class Channels:
 
 
 class MemberClient:
-    """``observe.seams.Members`` over gRPC for one cluster."""
+    """Implements the ``observe.seams.Members`` protocol over gRPC for one cluster."""
 
     def __init__(self, channels: Channels, token: str, tls: Credentials | None = None) -> None:
         self._channels = channels
@@ -136,7 +136,7 @@ class MemberClient:
         self._slots = asyncio.Semaphore(MAX_CALLS_OF_CLUSTER)
 
     async def describe(self, address: str, peers: Mapping[str, str] | None = None) -> NodeView:
-        """The member's own state. ``peers`` gives it the members' current IP addresses, by host name."""
+        """Returns the member's local state. ``peers`` sends it the members' current IP addresses, by host name."""
         answer = await self._admin("Describe", address, pb.DescribeRequest(peer_addresses=peers), READ_TIMEOUT_SECONDS)
         identity = answer.identity
         try:
@@ -167,7 +167,7 @@ class MemberClient:
         )
 
     async def configuration(self, address: str) -> Configuration:
-        """The committed configuration; only the leader answers."""
+        """Returns the committed configuration. The call succeeds only on the leader."""
         answer = await self._admin("GetConfiguration", address, pb.GetConfigurationRequest(), READ_TIMEOUT_SECONDS)
         return Configuration(
             cluster_id=answer.cluster_id,
@@ -204,12 +204,12 @@ class MemberClient:
         )
 
     async def bootstrap(self, address: str, identity: NodeIdentity, settings: Settings) -> None:
-        """Makes an empty node the first voter of a new cluster."""
+        """Bootstraps a new cluster with an empty member as its first voter."""
         request = pb.BootstrapRequest(identity=_identity(identity), settings=_settings(settings))
         await self._admin("Bootstrap", address, request)
 
     async def join(self, address: str, identity: NodeIdentity, peers: tuple[NodeIdentity, ...]) -> None:
-        """Gives an empty node its identity in an existing cluster."""
+        """Assigns an empty member its identity in an existing cluster."""
         request = pb.JoinRequest(identity=_identity(identity), peers=[_identity(p) for p in peers])
         await self._admin("Join", address, request)
 
@@ -219,7 +219,7 @@ class MemberClient:
         await self._admin("AddMember", address, request)
 
     async def remove_member(self, address: str, decided_at: int, member_id: int) -> None:
-        """Removes a member, or burns an id that never was one."""
+        """Removes a member. An ID that was never added is also recorded as removed, so it can never join."""
         await self._admin(
             "RemoveMember", address, pb.RemoveMemberRequest(decided_at_index=decided_at, member_id=member_id)
         )
@@ -230,13 +230,13 @@ class MemberClient:
         await self._admin("SetSettings", address, request)
 
     async def restart_ticket(self, address: str, decided_at: int, member_id: int) -> RestartTicket:
-        """Asks the leader for leave to restart a member (M11)."""
+        """Requests the leader's permission to restart a member (M11)."""
         request = pb.RestartTicketRequest(member_id=member_id, decided_at_index=decided_at)
         answer = await self._admin("RestartTicket", address, request)
         return RestartTicket(answer.granted, answer.reason, answer.valid_seconds, answer.sole_voter)
 
     async def retire(self, address: str, retirement: Retirement) -> None:
-        """Lets a node wipe its ring and disk."""
+        """Instructs a member to wipe its log buffer and its disk."""
         request = pb.RetireRequest(
             cluster_id=retirement.cluster_id,
             member_id=retirement.member_id,
@@ -247,7 +247,10 @@ class MemberClient:
         await self._admin("Retire", address, request)
 
     async def auth(self, address: str, rpc: str, request: Any, token: str) -> Any:
-        """A call of etcd's Auth service, with the token of a user who has logged in, or none."""
+        """Calls the method ``rpc`` of etcd's Auth service.
+
+        ``token`` is a user's auth token. If it is empty, the admin token is sent instead.
+        """
         metadata = (("token", token),) if token else self._metadata
 
         async def invoke(channel: Channel) -> Any:
@@ -258,7 +261,7 @@ class MemberClient:
         return await self._call(rpc, address, invoke)
 
     async def follow_state(self, address: str) -> FollowState:
-        """How far the cluster is behind another one; a step without a source changes nothing."""
+        """Returns a replica cluster's replication progress. A ``FollowStep`` without a source is read-only."""
         answer = await self._admin("Follow", address, pb.FollowStep())
         return FollowState(
             phase=FollowPhase(answer.phase),
@@ -269,7 +272,7 @@ class MemberClient:
         )
 
     async def move_leader(self, address: str, target: int) -> None:
-        """Hands leadership to a voter."""
+        """Transfers leadership to the voter with the member ID ``target``."""
 
         async def invoke(channel: Channel) -> None:
             stub = _MAINTENANCE(channel.channel)
@@ -279,7 +282,7 @@ class MemberClient:
         await self._call("MoveLeader", address, invoke)
 
     async def stop_writes(self, address: str, *, stopped: bool) -> None:
-        """Has the cluster refuse writes, or take them again."""
+        """Raises the operator's CORRUPT alarm to block writes if ``stopped``, and otherwise clears it."""
         action = rpc_pb2.AlarmRequest.ACTIVATE if stopped else rpc_pb2.AlarmRequest.DEACTIVATE
         request = rpc_pb2.AlarmRequest(action=action, memberID=constants.FENCE_ID, alarm=rpc_pb2.CORRUPT)
 
@@ -304,7 +307,10 @@ class MemberClient:
 
 
 def _alarms(answer: Any) -> frozenset[tuple[str, int]]:
-    """The alarms in Describe that block writes. An alarm that names no member is about the one that answers."""
+    """Returns the write-blocking alarms in a Describe response, as (name, member ID).
+
+    An alarm that names no member applies to the member that responded.
+    """
     found = filter(None, map(_ALARM.match, answer.alarms))
     return frozenset((one[1], int(one[2], 16) if one[2] else answer.identity.member_id) for one in found)
 

@@ -23,7 +23,10 @@ class PolicyKeeper:
         self._operator = operator_peer(os.environ.get(OPERATOR_PODS_VARIABLE, ""))
 
     async def differs(self, spec: ClusterSpec, owner: Owner) -> bool:
-        """Whether ``sync`` has work to do. If an enabled policy cannot be read, ``sync`` reports the error."""
+        """Returns whether ``sync`` has work to do.
+
+        Also returns True if a desired policy may not be read, so that ``sync`` reports the error.
+        """
         desired = self._desired(spec, owner)
         try:
             actual = await self._read(owner)

@@ -1,7 +1,7 @@
-"""Whether this process may change anything: while another operator leads, it may not.
+"""A guard that blocks this process's writes while it is not the elected operator.
 
-A Lease does not fence: a request under way when it runs out still arrives. So safety rests on the conditions of every
-single write, and this only keeps two operators from doing the same work.
+A Lease does not provide fencing: a request that is in flight when the Lease expires still arrives. Safety therefore
+depends on the preconditions of each write. This guard only keeps two operators from doing the same work.
 """
 
 from __future__ import annotations
@@ -14,20 +14,23 @@ NOT_LEADING = "this operator does not lead any more: nothing is changed"
 
 
 class Permission:
-    """Asked before every write. It runs out by itself, so that a process that was stopped wakes up without it."""
+    """Time-limited permission to write, checked before every write.
+
+    It expires without any action by the process, so a process that was suspended no longer has it when it resumes.
+    """
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
         self._until = math.inf
 
     def extend(self, until: float) -> None:
-        """It holds until this moment of the clock."""
+        """Grants the permission until ``until``, a reading of the clock that was passed to the constructor."""
         self._until = until
 
     def withdraw(self) -> None:
-        """It does not hold any more."""
+        """Revokes the permission immediately."""
         self._until = -math.inf
 
     def holds(self) -> bool:
-        """Whether something may be changed now."""
+        """Returns whether this process may write now."""
         return self._clock() < self._until

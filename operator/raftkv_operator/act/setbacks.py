@@ -1,9 +1,11 @@
-"""Actions that have failed: how long each is set aside, and what is told of it.
+"""Tracks failed actions: how long each backs off, and which errors are reported.
 
-What only passes (an election, an API server that starts) is tried again by the very next pass, after a pause that
-doubles, and nobody hears of it. What is refused, or goes on failing, steps aside: the loop takes the next action and
-comes back to this one after a pause that doubles, too. Only pauses are kept here, so that nothing is lost with the
-process: a new one runs into the same refusal and finds in the status that it was told.
+After a transient failure, such as an election or a starting API server, the next pass retries the same action, with
+exponential backoff, and nothing is reported. An action that is rejected or keeps failing is deferred: the loop runs
+other actions and retries this one with exponential backoff.
+
+Only backoff state is kept here, so an operator restart loses nothing important. The new process hits the same error and
+sees in the status that it was already reported.
 """
 
 from __future__ import annotations
@@ -18,34 +20,39 @@ from raftkv_operator.observe.seams import KubeError, MemberError
 
 FIRST_SECONDS: Final = 0.5
 LIMIT_SECONDS: Final = 60.0
-"""A failing action is tried again after a doubling pause between these two."""
+"""A failing action's backoff starts at ``FIRST_SECONDS`` and doubles up to this maximum."""
 DENIED_LIMIT_SECONDS: Final = 5.0
-"""And one that only lacks somebody's leave for now: that may come at any moment."""
+"""Maximum backoff for an action that only lacks permission for now. It is short because permission may come at any
+time."""
 PASSING_TRIES: Final = 3
-"""So often an action may fail in a row before it is told and steps aside."""
+"""Consecutive failures allowed before the error is reported and other actions run first."""
 LOST_RACES: Final = 10
-"""And so often by a lost race: something writes all the time, or the answer means something else."""
+"""The same limit for write conflicts. More conflicts suggest a constant writer, or an error code with another
+meaning."""
 ERROR_LIMIT_CHARACTERS: Final = 800
-"""Longest error in a status; an Event takes 1,024 with the words around it."""
+"""Maximum length of an error in the status. An Event allows 1,024 characters, including the surrounding text."""
 TOLD_ERRORS: Final = 3
-"""Different errors in one sentence."""
+"""Maximum number of distinct errors in one status message."""
 
 
 def lost_race(error: Exception) -> bool:
-    """Whether an action was decided on what is no longer so: look again, there is nothing to report."""
+    """Returns whether an error means that the action was based on stale state.
+
+    The operator then observes the cluster again, and does not report the error.
+    """
     if isinstance(error, MemberError):
         return error.code == "ABORTED"
     return isinstance(error, KubeError) and error.code in (404, 409)
 
 
 def refused(error: Exception) -> bool:
-    """Whether the API server has understood a request and does not want it: the same will not fare better soon."""
+    """Returns whether the API server rejected a request with a client error that an early retry will not fix."""
     return isinstance(error, KubeError) and 400 <= error.code < 500 and error.code not in (404, 408, 409, 429)
 
 
 @dataclass(frozen=True, slots=True)
 class Setback:
-    """What is known of one failing action."""
+    """Failure and backoff state of one action."""
 
     action: Action
     error: str
@@ -53,37 +60,38 @@ class Setback:
     pause_seconds: float
     tries: int = 1
     aside: bool = True
-    """Whether others go first meanwhile, and people are told."""
+    """Whether the action is deferred: other actions run first during its backoff, and the failure is reported."""
     news: bool = False
-    """Whether it has just stepped aside."""
+    """Whether this failure is the one that caused the action to be deferred."""
     denied: bool = False
-    """Whether it only lacks somebody's leave for now, which is no error."""
+    """Whether the action only lacks permission for now, from the leader or a disruption budget. This is not an
+    error."""
 
     @property
     def words(self) -> str:
-        """One sentence without the full stop."""
+        """The action and its error, as one sentence without a final period."""
         return f"{self.action.describe()}: {self.error}"
 
     def waits(self, now: datetime) -> bool:
-        """Whether its pause is not over. A clock that was set back ends it."""
+        """Returns whether the backoff is still in effect. It ends if the clock is set back past the failure."""
         return self.noted <= now < self.noted + timedelta(seconds=self.pause_seconds)
 
 
 class Setbacks:
-    """The failing actions of one cluster, the oldest first."""
+    """The failing actions of one cluster, oldest first."""
 
     def __init__(self) -> None:
         self._known: dict[str, Setback] = {}
         self._generation = 0
 
     def heed(self, generation: int) -> None:
-        """With a new spec everything may fare better, and is tried at once."""
+        """Resets all backoffs if the spec's generation has changed, because the actions may now succeed."""
         if generation != self._generation:
             self._generation = generation
             self._known = {task: replace(one, pause_seconds=0.0, tries=0) for task, one in self._known.items()}
 
     def failed(self, action: Action, error: Exception, now: datetime) -> Setback:
-        """Notes a failure and says what follows from it."""
+        """Records a failure, and returns the resulting backoff state, including whether the action is deferred."""
         before = self._before(action, denied=False)
         tries = before.tries + 1 if before is not None else 1
         known = before is not None and before.aside
@@ -102,24 +110,27 @@ class Setbacks:
         )
 
     def denied(self, action: Action, reason: str, now: datetime) -> Setback:
-        """Notes that an action lacks somebody's leave for now."""
+        """Records that an action is not permitted at the moment, and returns its backoff state."""
         before = self._before(action, denied=True)
         tries = before.tries + 1 if before is not None else 1
         return self._note(Setback(action, reason, now, _pause(tries, DENIED_LIMIT_SECONDS), tries, denied=True))
 
     def done(self, action: Action) -> None:
-        """It has succeeded."""
+        """Clears the failure record of an action that has succeeded."""
         self._known.pop(action.task, None)
 
     def settle(self, now: datetime) -> None:
-        """Nothing was found to do: what could have been tried again is wished no more. Behind a founding action that
-        is set aside nothing was looked for."""
+        """Drops obsolete failure records after a pass that found no action to run.
+
+        An action that was eligible for a retry but was not chosen is no longer needed. Nothing is dropped while a
+        deferred action has ``founding`` set, because it blocks all later actions, so those were not evaluated.
+        """
         waiting = {task: one for task, one in self._known.items() if one.aside and one.waits(now)}
         if not any(one.action.founding for one in waiting.values()):
             self._known = waiting
 
     def aside(self, now: datetime) -> Mapping[str, str]:
-        """Tasks that are not to be tried yet, and what to say meanwhile."""
+        """Returns a status message for each deferred action that is still backing off, keyed by ``Action.task``."""
         return {
             task: f"waiting for leave, {one.words}" if one.denied else one.action.describe()
             for task, one in self._known.items()
@@ -127,11 +138,11 @@ class Setbacks:
         }
 
     def repeats(self, action: Action) -> bool:
-        """Whether an action has failed before."""
+        """Returns whether the action has a failure record."""
         return action.task in self._known
 
     def errors(self) -> tuple[str, ...]:
-        """What is to be told. One cause that meets many members is told of the first."""
+        """Returns the errors to report. An error that affects several members is reported only for the first."""
         found: dict[str, str] = {}
         for one in self._known.values():
             if one.aside and not one.denied:

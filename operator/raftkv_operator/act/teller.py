@@ -1,4 +1,4 @@
-"""What is told of a cluster: its status, the Events that a change of it is worth, and its metrics."""
+"""Reports a cluster's state through its status, through Events for status changes, and through metrics."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ log = logging.getLogger(__name__)
 
 
 class Teller:
-    """Tells of one cluster."""
+    """Writes the status, Events and metrics of one cluster."""
 
     def __init__(self, kube: Kube, key: Key) -> None:
         self._kube = kube
@@ -33,16 +33,17 @@ class Teller:
         self._unkept = Unkept()
 
     def restore(self, cluster: Object) -> Object:
-        """The custom resource with the status as it was told, whatever an older CRD has made of it."""
+        """Returns the custom resource with its status as written, including fields that an older CRD pruned."""
         return self._unkept.restore(cluster)
 
     async def tell(
         self, spec: ClusterSpec | None, seen: Observed, old: Mapping[str, Any], outlook: Outlook
     ) -> Observed | None:
-        """Writes what has changed in the status, and the Events that the change is worth.
+        """Writes the changed status fields, and records an Event for each notable change.
 
-        The answer to that write is as good as a fresh read: it gives the resourceVersion for a compare-and-swap, but
-        only if latch, spec and deletion are still those that the decision was made on. None if they are not.
+        The response to the write is as current as a fresh read. Returns ``seen`` with the response's resourceVersion,
+        for use in a compare-and-swap. Returns None if the object is gone, or if its cluster identity, spec or deletion
+        state no longer match those that the decision was based on.
         """
         status = build_status(spec, seen, outlook, old)
         if spec is not None:
@@ -57,7 +58,7 @@ class Teller:
                 return None
             if not refused(error):
                 raise
-            # What cannot be told can be done all the same; what was read still holds.
+            # A rejected status write need not block the action. The observed state is still valid.
             log.warning("%s/%s: the status is refused: %s", *self._key, error)
             self._unkept.refused(status, patch, old)
             return seen
@@ -74,7 +75,7 @@ class Teller:
         return replace(seen, resource_version=meta["resourceVersion"], has_status=True) if same else None
 
     async def tell_failure(self, words: str, now: datetime) -> None:
-        """Says why the operator cannot even look at a cluster, where that can be said at all."""
+        """Tries to report in the status that the cluster cannot be observed. ``words`` is the reason."""
         try:
             raw = await self._kube.get(CLUSTERS, *self._key)
             if raw is None:
@@ -88,11 +89,11 @@ class Teller:
                 for event in transitions(status, old):
                     await self.record(event, seen)
         except Exception:
-            # The failure itself stands in the log; that it cannot be told must not end the loop.
+            # The original failure is already logged. An error in reporting it must not stop the loop.
             log.debug("%s/%s: not told", *self._key, exc_info=True)
 
     async def record(self, event: Event, seen: Observed) -> None:
-        """Leaves an Event; that it cannot be left is no reason to stop."""
+        """Creates an Event. An API error is logged and not raised."""
         try:
             await self._kube.create(EVENTS, seen.namespace, event_object(event, seen, seen.now))
         except KubeError as error:
@@ -100,8 +101,8 @@ class Teller:
                 log.warning("%s/%s: event %s not recorded: %s", *self._key, event.reason, error)
 
     def show(self, spec: ClusterSpec, seen: Observed, status: Mapping[str, Any]) -> None:
-        """Sets the cluster's metrics."""
+        """Updates the cluster's metrics."""
         conf = seen.configuration
-        unled = math.nan if seen.shut_out else -1  # no alert compares true with what is not known
+        unled = math.nan if seen.shut_out else -1  # NaN matches no alert's comparison.
         margin = conf.live_voters - conf.quorum if conf is not None else unled
         metrics.cluster_seen(*self._key, status, spec_replicas=spec.replicas, generation=seen.generation, margin=margin)

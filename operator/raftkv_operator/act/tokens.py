@@ -1,8 +1,8 @@
-"""The administration token while it changes: some members have read the new one, others still ask for the old one.
+"""Handles rotation of the admin token, during which some members expect the new token and others the old one.
 
-A kubelet brings a changed Secret to its pods within a minute or two, each in its own time. With one token alone all
-members would seem to be silent, or some of them, which looks like a lost quorum. A deleted Secret is made again with
-the token that the members know.
+Each kubelet delivers a changed Secret to its pods independently, within a minute or two. If the operator used only one
+token, some or all members would appear unresponsive, which looks like a lost quorum. A deleted Secret is re-created
+with the token that the members know.
 """
 
 from __future__ import annotations
@@ -16,26 +16,32 @@ from raftkv_operator.observe.seams import REFUSED, MemberError, Members
 
 @dataclass
 class Tokens:
-    """The present token, and the one before it. An operator that has just started knows the present one only, and is
-    refused by some members until their kubelets have caught up (``Observed.refusing``)."""
+    """The current admin token and the previous one.
+
+    An operator that has just started knows only the current token. Some members reject it until their kubelets have
+    delivered the updated Secret (``Observed.refusing``).
+    """
 
     present: str = ""
     former: str = ""
 
     def learn(self, found: str) -> None:
-        """Takes what stands in the Secret; one without a token says nothing."""
+        """Records the token that was read from the Secret. An empty token is ignored."""
         if found and found != self.present:
             self.present, self.former = found, self.present
 
     def members(self, make: Callable[[str], Members]) -> Members:
-        """A client for members that know either."""
+        """Returns a client for members that know either token. ``make`` creates the client for one token."""
         if not self.former:
             return make(self.present)
         return cast(Members, _Either(make(self.present), make(self.former)))
 
 
 class _Either:
-    """Calls with the second client what refuses the token of the first: a refused call has done nothing."""
+    """A client that retries a call with the second client if the member rejects the first client's token.
+
+    The retry is safe because a rejected call has no effect.
+    """
 
     def __init__(self, first: Members, second: Members) -> None:
         self._clients = first, second
