@@ -1,1 +1,1 @@
-"""What the operator sees: Kubernetes objects and the members' own words, as one typed picture of a cluster."""
+"""Builds a cluster's typed observed state from Kubernetes objects and from the state that its members report."""

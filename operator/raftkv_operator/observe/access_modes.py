@@ -54,7 +54,7 @@ class AccessModes:
 
 
 def _could_bind(volume: Object, claim: ClaimView, namespace: str) -> bool:
-    """Whether a volume suits a claim in everything but the access mode."""
+    """Returns whether a volume matches a claim in every respect other than the access mode."""
     spec = volume["spec"]
     reserved = spec.get("claimRef")
     if reserved and (

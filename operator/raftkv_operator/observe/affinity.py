@@ -31,9 +31,10 @@ def reaches(volume: Object, node: Object) -> bool:
 
 
 def locating_labels(volume: Object) -> tuple[tuple[str, str], ...]:
-    """Labels of which a Node must have one to use a volume. Empty if the volume is zonal or unrestricted.
+    """Returns the (key, value) labels of which a Node must have at least one to use a volume.
 
-    A zone may have one Node today and none or ten tomorrow, so the Nodes of a zone say nothing about its disks.
+    The result is empty if the volume is zonal or unrestricted. A zone may have one Node today and none or ten tomorrow,
+    so the Nodes of a zone are no evidence about its disks.
     """
     found: list[tuple[str, str]] = []
     for term in _volume_terms(volume):

@@ -1,8 +1,8 @@
-"""The plain caches that the watches feed, and which clusters they concern.
+"""In-memory cache of the watched objects, indexed by the cluster that they belong to.
 
-A cache holds the last state of every watched object by namespace and cluster. Decisions are *triggered* by it, and a
-cluster at rest is looked after from it without a request; no side effect is ever decided on it: before the operator
-acts it reads everything anew (``observe.reader``).
+The cache holds the last seen state of every watched object, by namespace and cluster name. A change in the cache
+*triggers* a reconcile pass, and a cluster in steady state is reconciled from the cache without API requests. No side
+effect is ever based on cached data: the operator reads everything again before it acts (``observe.reader``).
 """
 
 from __future__ import annotations
@@ -26,11 +26,12 @@ Key = tuple[str, str]
 """Namespace and name of a cluster."""
 
 CHILDREN: Final = (STATEFUL_SETS, PODS, CLAIMS, SERVICES, DISRUPTION_BUDGETS)
-"""What is watched beside the clusters. Not Secrets: the operator may read those by name only."""
+"""Resources that are watched in addition to the clusters. Secrets are not, because the operator may only get them by
+name."""
 
 
 class Cache:
-    """Last states of clusters and of the children that carry our labels."""
+    """The last seen state of each cluster and of the child objects that carry its labels."""
 
     def __init__(self, mark_dirty: Callable[[Key], None]) -> None:
         self._mark_dirty = mark_dirty
@@ -38,8 +39,8 @@ class Cache:
         self._children: dict[Key, dict[tuple[str, str], Object]] = {}
 
     def feed(self, resource: Resource, raw: Object, deleted: bool) -> None:
-        """Takes one watched state of an object and marks its cluster dirty."""
-        # Who wrote which field is of no use here, and often the largest part of an object.
+        """Stores or removes an object in response to a watch event, and marks its cluster dirty."""
+        # managedFields is unused here and is often the largest part of an object.
         meta = {key: value for key, value in raw["metadata"].items() if key != "managedFields"}
         raw = {**raw, "metadata": meta}
         if resource is CLUSTERS:
@@ -66,17 +67,17 @@ class Cache:
         self._mark_dirty(key)
 
     def cluster(self, key: Key) -> Object | None:
-        """The last state of a custom resource."""
+        """Returns the cached custom resource, or None if it is not in the cache."""
         return self._clusters.get(key)
 
     def version(self, key: Key) -> str:
-        """The resourceVersion of the last state of a custom resource; empty if none was shown."""
+        """Returns the resourceVersion of the cached custom resource, or an empty string if it is not in the cache."""
         return str(self._clusters.get(key, {"metadata": {}})["metadata"].get("resourceVersion", ""))
 
     def child(self, key: Key, resource: Resource, name: str) -> Object | None:
-        """The last state of one of a cluster's objects."""
+        """Returns a cluster's cached child object with this name, or None if it is not in the cache."""
         return self._children.get(key, {}).get((resource.plural, name))
 
     def children(self, key: Key, resource: Resource) -> list[Object]:
-        """The last states of a cluster's objects of one kind."""
+        """Returns a cluster's cached child objects of one kind."""
         return [raw for (plural, _), raw in self._children.get(key, {}).items() if plural == resource.plural]

@@ -1,4 +1,4 @@
-"""Reading certificates: the Secrets that the operator writes, and those that it copies from, each by its name."""
+"""Reads certificate Secrets by name: those that the operator writes, and the sources that it copies them from."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from raftkv_operator.observe.seams import CERTIFICATES, SECRETS, Credentials, Ku
 
 @dataclass
 class Certified:
-    """What the last fresh read of one cluster has found."""
+    """One cluster's certificates as of the last read from the API server."""
 
     kube: Kube
     names: Names
@@ -27,7 +27,10 @@ class Certified:
     async def read(
         self, spec: ClusterSpec, cluster: Object, pods: Iterable[Object], inherited: Collection[str] = ()
     ) -> None:
-        """Reads the Secrets, if the cluster uses TLS. Those in ``inherited`` count as its own before their adoption."""
+        """Reads the certificate Secrets if the cluster uses TLS.
+
+        Secrets named in ``inherited`` are treated as owned by this cluster even though it has not adopted them yet.
+        """
         wish, uid = self._wish(spec, cluster), cluster["metadata"]["uid"]
         if spec.tls is None and not any(map(_speaks_tls, pods)):
             self._held = Held()
@@ -55,12 +58,12 @@ class Certified:
         return Wish(spec.tls or Tls(), self.names, *asked)
 
     def look(self, spec: ClusterSpec, cluster: Object, now: datetime) -> Certificates | None:
-        """What is due; None if nobody asks for TLS."""
+        """Returns the certificates' state and the changes that are due, or None if ``spec.tls`` is unset."""
         return look(self._wish(spec, cluster), self._held, now) if spec.tls is not None else None
 
     @property
     def credentials(self) -> Credentials | None:
-        """What the operator shows to members, and checks them against."""
+        """The operator's client certificate and the CAs that verify members. None without a usable client Secret."""
         found = self._held.ours.get("clients")
         if found is None or found.foreign or not found.chain:
             return None

@@ -1,8 +1,8 @@
-"""What only Events tell: why a StatefulSet has no pod, a pod no volume, a claim no disk.
+"""Reads failure causes that appear only in Events: why a StatefulSet has no pod, a pod no mount, or a claim no volume.
 
-A pod that a policy or a quota forbids leaves nothing but Warnings about its StatefulSet, and a mount that fails only
-Warnings about the pod. They are looked up for members that have not been ready for a while and of which nothing else
-says why, once in ``KEEP_SECONDS`` each: a cluster at rest costs nothing.
+If a policy or a quota forbids a pod, the only trace is a Warning Event on its StatefulSet. A failed mount leaves only
+Warning Events on the pod. Events are read only for members that have been unready for a while with no other known
+cause, and at most once per ``KEEP_SECONDS`` for each object. A healthy cluster therefore causes no requests.
 """
 
 from __future__ import annotations
@@ -17,15 +17,15 @@ from raftkv_operator.observe.seams import Kube, KubeError
 from raftkv_operator.observe.views import Observed, one_line
 
 ASKED_AFTER: Final = timedelta(seconds=10)
-"""A member that starts is not ready for a moment; nobody need be asked why."""
+"""How long a member must be unready before Events are read. Every starting member is briefly unready."""
 KEEP_SECONDS: Final = 60.0
-"""So long an answer holds."""
+"""How long the result of a lookup is cached."""
 MAX_OBJECTS: Final = 1000
-"""Objects that are kept in mind; beyond, all are looked up again."""
+"""Maximum number of cached results. At the limit, the cache is cleared."""
 
 
 class Complaints:
-    """The latest Warnings about objects of members that are held up."""
+    """Looks up and caches the latest Warning Events for the objects of members that cannot start."""
 
     def __init__(self, kube: Kube, clock: Callable[[], float] = time.monotonic) -> None:
         self._kube = kube
@@ -33,7 +33,7 @@ class Complaints:
         self._known: dict[str, tuple[str, float]] = {}
 
     async def of(self, seen: Observed) -> Mapping[int, str]:
-        """Sentences by number; only of members that have not been ready for a while."""
+        """Returns the latest Warning message for each member that has been unready for ``ASKED_AFTER``, by number."""
         found = {}
         for number in seen.sets:
             uid = _to_ask(seen, number) if seen.unready_for(number) >= ASKED_AFTER else ""
@@ -50,7 +50,7 @@ class Complaints:
         try:
             words = _latest(await self._kube.warnings(namespace, uid))
         except KubeError:
-            words = ""  # a help, no need: an operator may lack the leave to read Events
+            words = ""  # Events are optional, and the operator may lack permission to read them.
         if len(self._known) >= MAX_OBJECTS:
             self._known.clear()
         self._known[uid] = (words, now + KEEP_SECONDS)
@@ -58,7 +58,10 @@ class Complaints:
 
 
 def _to_ask(seen: Observed, number: int) -> str:
-    """The uid of the object whose Events may tell more than the pod's status; empty if none is needed."""
+    """Returns the UID of the member's StatefulSet, claim or pod whose Events may explain why it does not run.
+
+    Returns an empty string if Events would add nothing to the pod's status.
+    """
     workload, pod, claim = seen.sets[number], seen.pods.get(number), seen.claims.get(number)
     if pod is None:
         return workload.uid if workload.replicas and not workload.deleting else ""
@@ -70,11 +73,13 @@ def _to_ask(seen: Observed, number: int) -> str:
 
 
 def _latest(events: list[Object]) -> str:
-    # The pod's status has the scheduler's verdict. Its Event outlives that, for example while an image is pulled.
+    # The pod's status already has the scheduler's result. A FailedScheduling Event can be stale, for example while the
+    # image is being pulled.
     newest = max((one for one in events if one.get("reason") != "FailedScheduling"), key=_when, default=None)
     if newest is None:
         return ""
-    # "create Pod demo-1-0 in StatefulSet demo-1 failed error: pods "demo-1-0" is forbidden: ...": the cause alone.
+    # Keeps only the cause from a message such as:
+    # "create Pod demo-1-0 in StatefulSet demo-1 failed error: pods "demo-1-0" is forbidden: ..."
     return one_line((newest.get("message") or newest.get("reason") or "").rpartition(" failed error: ")[2])
 
 

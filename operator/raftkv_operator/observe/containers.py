@@ -28,20 +28,20 @@ _SIGNAL_NAMES: Final = {one.value: one.name for one in signal.Signals}
 
 
 def container_spec(pod_spec: Mapping[str, Any], name: str) -> Mapping[str, Any]:
-    """The container or init container with this name in a pod spec; empty if there is none."""
+    """Returns the container or init container with this name in a pod spec, or an empty mapping if there is none."""
     containers = (*(pod_spec.get("containers") or ()), *(pod_spec.get("initContainers") or ()))
     return next((one for one in containers if one.get("name") == name), {})
 
 
 def container_status(pod: Object, name: str) -> Mapping[str, Any]:
-    """The status of the container or init container with this name; empty until the kubelet reports it."""
+    """Returns the status of the named container or init container. It is empty until the kubelet reports it."""
     status = pod.get("status") or {}
     statuses = (*(status.get("containerStatuses") or ()), *(status.get("initContainerStatuses") or ()))
     return next((one for one in statuses if one.get("name") == name), {})
 
 
 def current_termination(status: Mapping[str, Any]) -> Mapping[str, Any]:
-    """The termination that explains why a container is down now; empty if there is none.
+    """Returns the termination that explains why a container is down now, or an empty mapping if there is none.
 
     The kubelet keeps ``lastState`` for the life of the pod. It is the present cause only during a crash loop: while the
     kubelet backs off, and until the restarted container has passed its startup probe.
@@ -54,7 +54,7 @@ def current_termination(status: Mapping[str, Any]) -> Mapping[str, Any]:
 
 
 def exit_message(pod: Object, name: str, terminated: Mapping[str, Any]) -> str:
-    """Why the container with this name terminated; empty if only the exit code is known.
+    """Returns why the container with this name terminated, or an empty string if only the exit code is known.
 
     With ``FallbackToLogsOnError`` the kubelet copies the end of the log into the message of every failure. If the
     process was killed, those lines are unrelated to the cause.
@@ -73,7 +73,10 @@ def exit_message(pod: Object, name: str, terminated: Mapping[str, Any]) -> str:
 
 
 def _host_path_note(pod_spec: Mapping[str, Any], name: str, line: str) -> str:
-    """Where a directory that a container's message names is on the host; empty unless it is a hostPath volume."""
+    """Returns a note that gives the host path of a mount that the error message ``line`` mentions.
+
+    Returns an empty string unless the mount is a hostPath volume.
+    """
     host_paths = {one["name"]: one["hostPath"]["path"] for one in pod_spec.get("volumes") or () if "hostPath" in one}
     mounts = container_spec(pod_spec, name).get("volumeMounts") or ()
     mount = next((one for one in mounts if one["name"] in host_paths and one["mountPath"] in line), None)
@@ -87,6 +90,6 @@ def _host_path_note(pod_spec: Mapping[str, Any], name: str, line: str) -> str:
 
 
 def last_line(text: str) -> str:
-    """The last line that is not blank, cut to ``MESSAGE_LIMIT_CHARACTERS``."""
+    """Returns the last line that is not blank, truncated to ``MESSAGE_LIMIT_CHARACTERS``."""
     lines = [line.strip() for line in text.splitlines() if line.strip()]
     return lines[-1][:MESSAGE_LIMIT_CHARACTERS] if lines else ""

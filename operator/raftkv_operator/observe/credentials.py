@@ -18,7 +18,7 @@ ANNOTATION_CREDENTIALS: Final = f"{constants.GROUP}/credentials"
 
 
 def secret_names(pod_spec: Object) -> list[str]:
-    """The Secrets that a pod mounts or reads into environment variables."""
+    """Returns the names of the Secrets that a pod mounts or reads into environment variables."""
     names = {one["secret"]["secretName"] for one in pod_spec.get("volumes", ()) if "secret" in one}
     for container in pod_spec["containers"]:
         references = (one.get("valueFrom", {}).get("secretKeyRef") for one in container.get("env", ()))
@@ -27,9 +27,9 @@ def secret_names(pod_spec: Object) -> list[str]:
 
 
 async def digest(kube: Kube, namespace: str, pod_spec: Object) -> str | None:
-    """A digest of the data in a pod's Secrets, or None if one is missing.
+    """Returns a digest of the data in a pod's Secrets, or None if a Secret is missing.
 
-    With None the caller keeps the previous digest: the running pod may still work, and a new one could not start.
+    On None, the caller keeps the previous digest: the running pod may still work, and a new one could not start.
     """
     parts = []
     for name in secret_names(pod_spec):

@@ -1,4 +1,4 @@
-"""What there is of ``spec.bootstrap.follow``: how far the cluster is behind its source, and what brings it there."""
+"""Observed state of a replica cluster (``spec.bootstrap.follow``): its progress and its `raftkv follow` pod."""
 
 from __future__ import annotations
 
@@ -10,11 +10,15 @@ from typing import Any, Final, Literal
 from raftkv_operator.api.follow import Follow, FollowerPlan
 
 TRIES: Final = 3
-"""So often is a cutover tried: one that succeeds when nobody expects it any more would find no client moved."""
+"""Maximum number of cutover attempts. If a cutover succeeded unexpectedly late, no client would have been
+redirected."""
 REFUSED: Final = 1
-"""The exit code of a follower that has changed nothing, or has taken it back."""
+"""Exit code of `raftkv follow` after a failure that changed nothing, or whose changes were rolled back."""
 SILENT_SECONDS: Final = 30
-"""A follower that reaches both clusters speaks every five seconds."""
+"""Seconds without a progress report after which replication counts as stalled.
+
+`raftkv follow` reports every five seconds while it can reach both clusters.
+"""
 _IF_LOST: Final = (
     "If the source is lost, set spec.bootstrap.follow.promote to true to accept writes here, without the writes that "
     "were not replicated"
@@ -22,7 +26,7 @@ _IF_LOST: Final = (
 
 
 class FollowPhase(Enum):
-    """As the members' log has it (``FollowPhase`` of the protocol)."""
+    """The replication phase recorded in the members' log. It mirrors the protocol's ``FollowPhase``."""
 
     NONE = 0
     LOADING = 1
@@ -33,50 +37,50 @@ class FollowPhase(Enum):
 
 @dataclass(frozen=True, slots=True)
 class FollowState:
-    """What the members say."""
+    """Replication progress as reported by the replica cluster's leader."""
 
     phase: FollowPhase
     revision: int = 0
     source_revision: int = 0
     silent_seconds: int = 0
     claims: int = 0
-    """How often a cutover has begun."""
+    """Number of cutover attempts that have started."""
 
     @property
     def own_data(self) -> bool:
-        """Whether the cluster has written without ever having followed: then it never will."""
+        """Whether the cluster accepted writes before replication started. Such a cluster can never become a replica."""
         return self.phase is FollowPhase.NONE and self.revision > 1
 
 
 @dataclass(frozen=True, slots=True)
 class FollowerView:
-    """The Deployment of the pod that brings the data over, and the pod."""
+    """Observed state of the `raftkv follow` Deployment and its pod."""
 
     uid: str
     resource_version: str
     plan: FollowerPlan
     outdated: bool = False
-    """Whether the spec asks for another pod by now."""
+    """Whether the Deployment differs from the one that the spec now requires."""
     trouble: str = ""
-    """What keeps it from running, or its last words."""
+    """Why the pod is not running: what blocks its start, or its exit message. Empty if there is no problem."""
     refusals: int = 0
-    """How often it has ended, if it last did by itself and has left nothing half done."""
+    """The container's restart count if its last exit code was ``REFUSED``, and 0 otherwise."""
     refusal: str = ""
     """The message of that last exit."""
 
 
 @dataclass(frozen=True, slots=True)
 class Following:
-    """Both; ``state`` is None as long as no leader has told it."""
+    """Replication progress together with the `raftkv follow` pod. ``state`` is None until a leader has reported it."""
 
     state: FollowState | None = None
     follower: FollowerView | None = None
     problem: str = ""
-    """Why the members can follow nobody, in their words."""
+    """The error that prevents replication, from the members or from the API server. Empty if there is none."""
 
     @property
     def under_way(self) -> bool:
-        """Whether the cluster is not, or may not be, its own yet."""
+        """Whether replication may still be needed: the state is unknown, or the cluster is not independent yet."""
         state = self.state
         return state is None or not (state.phase is FollowPhase.OPENED or state.own_data)
 
@@ -97,16 +101,16 @@ Word = Literal[
 
 @dataclass(frozen=True, slots=True)
 class Stage:
-    """Where the move stands, in a word and in a sentence that says what a person can do."""
+    """Stage of a migration for the status: a phase name, and a message that tells the user what to do next."""
 
     word: Word
     text: str
     rests: bool = False
-    """Whether nothing more comes by itself, and nothing is wrong."""
+    """Whether this is a steady state: nothing is wrong, and nothing further happens without the user."""
 
 
 def stage(follow: Follow | None, found: Following | None) -> Stage | None:
-    """Where the move stands; None if nobody asks for one, or nobody has said yet."""
+    """Returns the current stage of the migration, or None if none is requested or no state has been reported yet."""
     if found is None or found.state is None:
         problem = found.problem if found is not None and follow is not None else ""
         return Stage("Waiting", f"{follow.source} cannot be followed: {problem}") if follow and problem else None
@@ -191,5 +195,5 @@ def _but(text: str, trouble: str) -> str:
 
 
 def done(status: Mapping[str, Any]) -> bool:
-    """Whether the status says that all is done: then nobody has to be asked any more."""
+    """Returns whether the status records the migration as complete, in which case the members need not be queried."""
     return bool((status.get("follow") or {}).get("phase") == "Done")

@@ -1,4 +1,4 @@
-"""One host, as far as the fate of a member hangs on it."""
+"""The properties of a Kubernetes node that decide whether a member can run on it."""
 
 from __future__ import annotations
 
@@ -15,24 +15,27 @@ _CLOSED: Final = ("NoSchedule", "NoExecute")
 
 @dataclass(frozen=True, slots=True)
 class HostView:
-    """A Node object."""
+    """Observed state of a Node object."""
 
     exists: bool = True
     ready: bool = True
     since: datetime | None = None
-    """Since when it has been ready, or not."""
+    """Last transition time of the Node's Ready condition."""
     cordoned: bool = False
-    """Whether a person lets no new pod go there, as before maintenance."""
+    """Whether the Node is marked unschedulable, for example before maintenance."""
     labels: Mapping[str, str] = field(default_factory=dict)
     taints: tuple[Mapping[str, Any], ...] = ()
 
     @property
     def usable(self) -> bool:
-        """Whether pods can run there."""
+        """Whether the Node exists and is ready, so that pods can run on it."""
         return self.exists and self.ready
 
     def closed(self, spec: ClusterSpec) -> str:
-        """Why no new pod of a cluster may go there, though it is usable; empty if one may."""
+        """Returns why the cluster's new pods cannot be scheduled on this Node, or an empty string if they can.
+
+        The Node's readiness is not considered (see ``usable``).
+        """
         if self.cordoned:
             return "is cordoned"
         if any(self.labels.get(name) != value for name, value in spec.node_selector.items()):
@@ -44,7 +47,7 @@ class HostView:
 
 
 def _is_borne(taint: Mapping[str, Any], tolerations: Iterable[Mapping[str, Any]]) -> bool:
-    """Whether a toleration covers a taint, as Kubernetes compares them."""
+    """Returns whether any of the tolerations matches the taint, by the rules of Kubernetes."""
     return any(
         one.get("effect") in (None, "", taint["effect"])
         and one.get("key") in (None, "", taint["key"])

@@ -1,9 +1,9 @@
-"""What has become of the hosts of members that do not run, and which disks lie on them (J2).
+"""Observes the hosts of members that are not running, and determines which disks are local to those hosts (J2).
 
-A member is given up for what is known of its disk and its host, and the API server is the witness: a Node object that
-is gone or not ready, a volume that can be used on one host only. They are read while a member has not been ready for
-some seconds, so that a cluster at rest and an ordinary start cost nothing. What may not be read is unknown, and the
-unknown is no evidence.
+A member is replaced only on evidence about its disk or its host. The evidence comes from the API server: a Node that is
+deleted or not ready, and a volume that only one host can use. These objects are read only after a member has been
+unready for several seconds, so a healthy cluster and a normal start cause no requests. An object that the operator may
+not read is unknown, and is never treated as evidence.
 """
 
 from __future__ import annotations
@@ -20,20 +20,21 @@ from raftkv_operator.observe.seams import NODES, PERSISTENT_VOLUMES, Kube, KubeE
 from raftkv_operator.observe.views import Observed, parse_time
 
 LOOK_AFTER: Final = timedelta(seconds=10)
-"""So long a member has not been ready when its host is looked at: most only start."""
+"""How long a member must be unready before its host is read. Most unready members are only starting."""
 KEEP: Final = timedelta(seconds=5)
-"""An answer is good for so long."""
+"""How long the result of a lookup is cached."""
 KEEP_ON_ERROR: Final = timedelta(seconds=60)
-"""And so long while the API server fails to give another, so that a hiccup breaks no evidence."""
+"""How long a cached result is used while the API server returns errors, so that a brief outage does not discard
+evidence."""
 KEEP_LABEL: Final = timedelta(minutes=5)
-"""How long the meaning of a label is cached. Finding it out lists every Node."""
+"""How long to cache whether a label key holds Node names. Determining that lists every Node."""
 FORBIDDEN: Final = (401, 403)
 
 V = TypeVar("V")
 
 
 class Hosts:
-    """Hosts and places of disks of one cluster, as far as they are known."""
+    """Looks up and caches the hosts of one cluster's members and the locations of their disks."""
 
     def __init__(self, kube: Kube, clock: Callable[[], datetime]) -> None:
         self._kube = kube
@@ -41,8 +42,10 @@ class Hosts:
         self._known: dict[tuple[str, str], tuple[Any, datetime]] = {}
 
     async def look(self, seen: Observed, leave: Collection[str] = ()) -> Observed:
-        """The same picture with the hosts that the fate of its missing members hangs on, and of those that are to leave
-        one."""
+        """Returns ``seen`` with ``hosts`` and ``disk_hosts`` filled in.
+
+        They cover the members that have been unready for ``LOOK_AFTER``, and those that run on a host in ``leave``.
+        """
         hosts: dict[str, HostView] = {}
         disk_hosts: dict[int, str] = {}
         to_leave = {number for number, pod in seen.pods.items() if pod.host in leave}
@@ -69,7 +72,10 @@ class Hosts:
     async def _ask(
         self, key: tuple[str, str], read: Callable[[str], Awaitable[V | None]], keep: timedelta = KEEP
     ) -> V | None:
-        """An answer that is fresh enough, else a new one; None where there is none."""
+        """Returns the cached result for ``key`` if it is younger than ``keep``, and otherwise calls ``read``.
+
+        Returns None if the result is unknown.
+        """
         now = self._clock()
         value: V | None
         value, read_at = self._known.get(key, (None, None))
@@ -93,7 +99,10 @@ class Hosts:
         return await self._kube.get(PERSISTENT_VOLUMES, "", name)
 
     async def _disk_host(self, volume_name: str) -> tuple[str, HostView] | None:
-        """The only host on which a volume can be used. None if there are several, and if that is unknown."""
+        """Returns the name and state of the only host that can use a volume.
+
+        Returns None if several hosts can use it, or if its location is unknown.
+        """
         volume = await self._ask(("volume", volume_name), self._volume)
         labels = locating_labels(volume) if volume is not None else ()
         if volume is None or not labels:
@@ -109,9 +118,10 @@ class Hosts:
         return next(((name, host_view(node)) for name, node in nodes.items() if len(nodes) == 1), None)
 
     async def _deleted_host(self, key: str, value: str) -> tuple[str, HostView] | None:
-        """The host of a volume whose label no Node has, if that label identifies a single Node.
+        """Returns the deleted host of a volume whose locating label no Node has, or None if the host may still exist.
 
-        Any other label may stand for a group of Nodes that is empty for now, and the disk may outlive them.
+        The host counts as deleted only if the label identifies a single Node. Any other label may select a group of
+        Nodes that is temporarily empty, and the disk may outlive those Nodes.
         """
         if not is_node_key(key) and not await self._ask(("key", key), self._holds_node_names, KEEP_LABEL):
             return None
@@ -121,13 +131,13 @@ class Hosts:
         return value, HostView(exists=False)
 
     async def _holds_node_names(self, key: str) -> bool:
-        """Whether some Nodes have this label, and each has its own name as the value."""
+        """Returns whether some Nodes have this label, and each of them has its own name as the value."""
         metas = [node["metadata"] for node in await self._kube.select(NODES, "", key)]
         return bool(metas) and all(meta["labels"][key] == meta["name"] for meta in metas)
 
 
 def host_view(node: Object) -> HostView:
-    """From a Node object."""
+    """Builds a ``HostView`` from a Node object."""
     conditions: list[Mapping[str, Any]] = (node.get("status") or {}).get("conditions") or []
     ready = next((c for c in conditions if c.get("type") == "Ready"), None)
     spec: Mapping[str, Any] = node.get("spec") or {}

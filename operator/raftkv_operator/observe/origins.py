@@ -1,4 +1,4 @@
-"""What a new cluster is to begin with, where the wish only names it; and what the one before it has saved."""
+"""Reads the RaftKVBackups that a restore depends on: its source, and the final backup of a restore in place."""
 
 from __future__ import annotations
 
@@ -11,8 +11,11 @@ from raftkv_operator.observe.seams import BACKUPS, Kube, KubeError
 
 
 async def located(kube: Kube, spec: ClusterSpec, cluster: Object) -> ClusterSpec:
-    """The spec with the place of its RaftKVBackup. An opened cluster has begun: nobody looks any more, unless it is to
-    go back."""
+    """Returns ``spec`` with each restore source that names a RaftKVBackup resolved to that backup's location.
+
+    ``bootstrap.restore`` is resolved only until the cluster is opened to clients. ``recovery.backTo`` is resolved while
+    it applies to this cluster, or to its predecessor until this cluster is opened.
+    """
     latch, namespace = Latch.parse(cluster.get("status") or {}), cluster["metadata"]["namespace"]
     opened, wish = latch is not None and latch.phase == "Opened", spec.recovery
 
@@ -29,7 +32,10 @@ async def located(kube: Kube, spec: ClusterSpec, cluster: Object) -> ClusterSpec
 
 
 async def last_backup(kube: Kube, spec: ClusterSpec, cluster: Object) -> LastBackup | None:
-    """The newest that was made of a cluster that is to go back."""
+    """Returns the newest final backup of a cluster that is to be restored in place.
+
+    Returns None if there is none, or if ``spec.recovery.backTo`` does not apply to this cluster.
+    """
     latch, wish = Latch.parse(cluster.get("status") or {}), spec.recovery
     if latch is None or latch.phase != "Opened" or wish is None or wish.back_to is None:
         return None
@@ -41,4 +47,4 @@ async def last_backup(kube: Kube, spec: ClusterSpec, cluster: Object) -> LastBac
     except KubeError as error:
         if error.code != 404:
             raise
-        return None  # there are no such resources: to make one will say so
+        return None  # The RaftKVBackup CRD is not installed. Creating a backup will report that.

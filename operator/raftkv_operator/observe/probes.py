@@ -22,7 +22,7 @@ Answer = NodeView | MemberError
 
 
 class Prober:
-    """Asks the members of one cluster to describe themselves."""
+    """Sends Describe calls to the members of one cluster."""
 
     def __init__(self) -> None:
         self._calls: dict[tuple[str, str], asyncio.Task[Answer]] = {}
@@ -31,7 +31,10 @@ class Prober:
     async def describe(
         self, members: Members, pods: Mapping[int, PodView], peers: Mapping[str, str]
     ) -> dict[int, Answer]:
-        """The answers of running pods by member number. A member whose call is still in flight is omitted."""
+        """Returns each running pod's response or error, by member number.
+
+        A member whose call is still in flight is omitted.
+        """
         keys = {number: (pod.uid, pod.client_address) for number, pod in pods.items() if pod.ip and pod.running}
         previous = self._calls
         self._calls = {key: previous[key] for key in keys.values() if key in previous}

@@ -1,4 +1,4 @@
-"""Reading the picture: objects from the cache or from the API, members by asking them."""
+"""Builds the observed state from Kubernetes objects, which may be cached or fresh, and from calls to the members."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from raftkv_operator.observe.views import (
 )
 
 FRESH_IDS: Final = 8
-"""Random ids offered to a decision; one would do, but for a collision with an id in use."""
+"""Number of random IDs supplied to each decision. The spares are used if an ID collides with one that is in use."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,7 +40,7 @@ class Objects:
 
 @dataclass(frozen=True, slots=True)
 class Extras:
-    """What only the caller knows: drift of shared objects, names that are taken."""
+    """Observations that the caller supplies, such as drift of shared objects and name conflicts."""
 
     drift: tuple[str, ...] = ()
     shared: tuple[str, ...] = ()
@@ -48,14 +48,17 @@ class Extras:
     evictions: int | None = None
     name_conflict: str = ""
     zones: Mapping[str, str] = field(default_factory=dict)
-    """Zones of hosts."""
+    """The zone of each host, by host name."""
 
 
 async def observe(
     objects: Objects, members: Members | None, now: datetime, extras: Extras, prober: Prober | None = None
 ) -> Observed:
-    """The picture of one cluster. Members that do not answer are missing in it, and that is all. ``members`` is None
-    while there is no token to show."""
+    """Returns the observed state of one cluster.
+
+    A member that does not respond is omitted, which is not an error. ``members`` is None while the operator has no
+    admin token.
+    """
     raw, meta = objects.cluster, objects.cluster["metadata"]
     status: Mapping[str, Any] = raw.get("status") or {}
     claims = by_number(ClaimView.read(o) for o in objects.claims)
@@ -100,7 +103,11 @@ async def observe(
 
 
 def read_latch(status: Mapping[str, Any], claims: Iterable[ClaimView]) -> Latch | None:
-    """The latch, with what release 0.1.0 drops whenever it writes one: the claims have kept it."""
+    """Returns the cluster identity from the status, or None if none has been issued.
+
+    Release 0.1.0 drops ``defaults`` and ``declined`` whenever it writes the identity. They are restored from the
+    claims.
+    """
     latch = Latch.parse(status)
     if latch is None or latch.defaults:
         return latch
@@ -118,11 +125,12 @@ def _oldest_version(
     nodes: Mapping[int, NodeView],
     conf: Configuration | None,
 ) -> str:
-    """The oldest version that can still be started.
+    """Returns the oldest version that can still start in this cluster, or an empty string if it is unknown.
 
-    Each node goes by its own log, and the leader's has everything. Without its word, what status and claims have kept
-    counts, too: the members that answer may have missed that the level has risen, and in a sleeping cluster none does.
-    The claims alone are left of a cluster that was deleted, and is created again over its disks (M3).
+    Each member derives this version from its own log, and the leader's log is complete. If the leader has not
+    responded, the values stored in the status and on the claims are also considered. The members that respond may have
+    missed a rise of the feature level, and in a hibernated cluster none responds. If a cluster was deleted and is
+    re-created on its old disks, only the claims remain (M3).
     """
     latch = Latch.parse(status)
     if latch is None:
@@ -140,7 +148,7 @@ def _oldest_version(
 async def describe_all(
     members: Members, pods: Mapping[int, PodView], names: Names, prober: Prober
 ) -> tuple[dict[int, NodeView], frozenset[int]]:
-    """The state of each running member, requested concurrently, and the numbers of those that reject the token.
+    """Queries all running members concurrently. Returns their states, and the numbers of those that reject the token.
 
     Each request carries the pods' addresses, so that restarted members find each other before DNS caches expire.
     """
@@ -153,9 +161,10 @@ async def describe_all(
 async def read_configuration(
     members: Members, pods: Mapping[int, PodView], nodes: Mapping[int, NodeView]
 ) -> Configuration | None:
-    """The committed configuration, from the one that most lately heard-of leaders point at; None if none answers.
+    """Reads the committed configuration from the likely leaders, in turn. Returns None if no call succeeds.
 
-    Only the leader answers, and by a linearizable read: asking the wrong one costs a refusal and cannot mislead.
+    The leader named by members in the highest term is tried first. Only the actual leader responds, using a
+    linearizable read, so asking the wrong member yields an error and never stale data.
     """
     for number in _likely_leaders(nodes.items()):
         try:
@@ -182,14 +191,17 @@ def _unready_since(status: Mapping[str, Any]) -> dict[int, datetime]:
 
 
 def _since(status: Mapping[str, Any], name: str) -> dict[int, datetime]:
-    """A time of each member that has one."""
+    """Returns the timestamp field ``name`` of ``status.members`` by member number, for the members that have it."""
     times = ((int(member["number"]), parse_time(member.get(name))) for member in status.get("members", ()))
     return {number: since for number, since in times if since is not None}
 
 
 def _unled_since(status: Mapping[str, Any]) -> datetime | None:
-    """Since when no leader has answered. Without one no member is ready, so that the sleep before a waking, in which
-    the cluster was not available either, does not count."""
+    """Returns the time since which no leader has responded, according to the status. None if it records no such outage.
+
+    No member is ready without a leader, so the result is never earlier than the time at which the first member became
+    unready. This excludes a preceding hibernation, during which the cluster was also unavailable.
+    """
     for condition in status.get("conditions", ()):
         if condition.get("type") == "Available" and condition.get("reason") in constants.REASONS_UNLED:
             since = parse_time(condition.get("lastTransitionTime"))

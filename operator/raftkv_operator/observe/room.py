@@ -1,9 +1,10 @@
-"""Which hosts could take a member that is to leave its own, before its pod is made for another.
+"""Finds the hosts that could take a member that must leave its own, before its pod is re-created for another host.
 
-A host is to be left when it is closed to new pods of the cluster (cordoned, as ``kubectl drain`` does it, tainted, or
-without the labels that are wished now), or named in ``scheduling.leaveHosts``. What counts is what the scheduler will
-ask: whether a host is open, reaches the member's disk and has no other member. The unknown is no way out: a member that
-runs is not stopped on a guess.
+A member must leave a host that is named in ``scheduling.leaveHosts``, or that is closed to the cluster's new pods. A
+host is closed if it is cordoned (as by ``kubectl drain``), is tainted, or lacks the labels that the spec now requires.
+
+The checks mirror the scheduler's: a destination must accept new pods, be able to use the member's disk, and have no
+other member. A host that cannot be checked is not a destination, so a running member is never stopped on a guess.
 """
 
 from __future__ import annotations
@@ -22,13 +23,14 @@ from raftkv_operator.observe.spread import critical_host, voter_hosts
 from raftkv_operator.observe.views import Observed
 
 KEEP: Final = timedelta(seconds=30)
-"""A list of hosts is good for so long: there may be thousands of them."""
+"""How long the list of Nodes is cached. There may be thousands of them."""
 KEEP_FOR_SPREADING: Final = timedelta(minutes=2)
-"""Voters may share a host for months, and nothing waits for the answer. An edit of the spec reads the hosts again."""
+"""How long the list is cached when it is needed only to spread voters. Voters may share a host for months, and nothing
+waits for the result. A change of the spec invalidates the list."""
 
 
 class Room:
-    """Hosts that one cluster's members could go to."""
+    """Finds the hosts that one cluster's members could move to."""
 
     def __init__(self, kube: Kube, clock: Callable[[], datetime]) -> None:
         self._kube = kube
@@ -37,10 +39,15 @@ class Room:
         self._hosts: list[Object] = []
         self._read_for: tuple[datetime, int] | None = None
         self._forbidden: tuple[KubeError, datetime] | None = None
-        """The latest refusal to list Nodes. An operator for single namespaces must not ask again at every step."""
+        """The latest permission error from listing Nodes, and its time. It is cached so that an operator that is
+        confined to namespaces does not repeat the request at every step."""
 
     async def look(self, spec: ClusterSpec, seen: Observed) -> Observed:
-        """The same picture with the ways out of members that are to leave their hosts, or could spread."""
+        """Returns ``seen`` with ``ways_out`` and ``can_spread`` filled in.
+
+        These are the destinations of members that must leave their hosts, and the voters that could leave a crowded
+        host.
+        """
         crowded = critical_host(seen) if spec.ring_host_path else ""
         leaving = [e.number for e in (seen.latch.members if seen.latch else ()) if _leaves(spec, seen, e.number)]
         if not leaving and not crowded:
@@ -60,7 +67,10 @@ class Room:
         return replace(seen, ways_out=found, can_spread=can_spread)
 
     async def _can_spread(self, spec: ClusterSpec, seen: Observed, crowded: str) -> frozenset[int]:
-        """The voters on a host whose volumes can be used on an open host with at least two members fewer."""
+        """Returns the voters on the host ``crowded`` that could move to a host with at least two fewer members.
+
+        That host must accept the cluster's new pods and be able to use the voter's volume.
+        """
         members = Counter(pod.host for pod in seen.pods.values())
         hosts = await self._list(spec, seen, KEEP_FOR_SPREADING)
         better = [one for one in hosts if members[one["metadata"]["name"]] < members[crowded] - 1]
@@ -78,8 +88,8 @@ class Room:
         volume = await self._volume(claim.volume) if claim is not None and claim.volume else None
         if volume is None:
             return frozenset()
-        # Who names a host wants it left, also for one with another member where that is allowed. A drain may be over
-        # soon: two members on one host would be a high price.
+        # A host in leaveHosts is left even for a host that has another member, if anti-affinity allows it. A drain may
+        # end soon, so it does not justify putting two members on one host.
         shares = spec.anti_affinity != "Required" and _is_named(spec, seen, number)
         taken = {pod.host for one, pod in seen.pods.items() if one != number and not shares}
         hosts = await self._list(spec, seen, KEEP)
@@ -90,7 +100,7 @@ class Room:
         )
 
     async def _volume(self, name: str) -> Object | None:
-        """Where it can be used never changes."""
+        """Returns a PersistentVolume, or None if it is missing. It is cached because its node affinity is immutable."""
         if name not in self._volumes:
             found = await self._kube.get(PERSISTENT_VOLUMES, "", name)
             if found is None:
@@ -115,7 +125,7 @@ class Room:
 
 
 def _leaves(spec: ClusterSpec, seen: Observed, number: int) -> bool:
-    """Whether a member is to leave its host. Who runs on one that is closed stays there until it is drained."""
+    """Returns whether a member must leave its host. A member that runs on a closed host stays until it is drained."""
     workload = seen.sets.get(number)
     view = seen.hosts.get(workload.host) if workload is not None and number not in seen.nodes else None
     return _is_named(spec, seen, number) or (view is not None and bool(view.closed(spec)))

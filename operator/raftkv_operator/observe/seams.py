@@ -1,7 +1,7 @@
-"""The two seams to the world: a Kubernetes API and the members' administration API.
+"""The operator's two external interfaces: the Kubernetes API and the members' admin API.
 
-The loop is written against these protocols; ``act`` implements them over HTTP and gRPC, the tests in memory, so that a
-whole life of a cluster, with a crash at every side effect, runs in one thread without either.
+The reconcile loop is written against these protocols. ``act`` implements them over HTTP and gRPC. The tests implement
+them in memory, so a cluster's whole lifecycle, with a crash at every side effect, runs in one thread without a network.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from raftkv_operator.observe.views import Configuration, NodeIdentity, NodeView,
 
 @dataclass(frozen=True, slots=True)
 class Resource:
-    """Where a kind lives in the API."""
+    """Identifies a resource type in the Kubernetes API."""
 
     group: str
     version: str
@@ -27,7 +27,7 @@ class Resource:
 
     @property
     def api_version(self) -> str:
-        """As in an object's ``apiVersion``."""
+        """The value of ``apiVersion`` for objects of this type."""
         return f"{self.group}/{self.version}" if self.group else self.version
 
 
@@ -51,7 +51,7 @@ DISRUPTION_BUDGETS = Resource("policy", "v1", "poddisruptionbudgets", "PodDisrup
 
 @dataclass(frozen=True, slots=True)
 class Credentials:
-    """What a client of members needs that speak TLS: PEM, and the name that their certificate must have."""
+    """A client's TLS credentials for members, in PEM, and the name that a member's certificate must contain."""
 
     authorities: bytes
     chain: bytes
@@ -60,7 +60,7 @@ class Credentials:
 
 
 class KubeError(Exception):
-    """A request to the API that did not succeed; ``code`` is the HTTP status, 0 if there was no answer."""
+    """A failed Kubernetes API request. ``code`` is the HTTP status, or 0 if there was no response."""
 
     def __init__(self, code: int, reason: str, message: str) -> None:
         super().__init__(f"{reason or 'error'} ({code}): {message}")
@@ -70,11 +70,11 @@ class KubeError(Exception):
 
 
 REFUSED = "UNAUTHENTICATED"
-"""The code of a member that knows another token than the one it is shown."""
+"""The gRPC code that a member returns if it expects a different admin token."""
 
 
 class MemberError(Exception):
-    """A call to a member that did not succeed; ``code`` is gRPC's name for it (``UNAVAILABLE``, ``ABORTED``, ...)."""
+    """A failed call to a member. ``code`` is the name of the gRPC status, such as ``UNAVAILABLE`` or ``ABORTED``."""
 
     def __init__(self, code: str, message: str) -> None:
         super().__init__(f"{code}: {message}")
@@ -83,22 +83,22 @@ class MemberError(Exception):
 
 
 class Kube(Protocol):
-    """A Kubernetes API. Every method raises ``KubeError``; none retries."""
+    """A client of the Kubernetes API. Every method raises ``KubeError`` on failure, and none retries."""
 
     async def get(self, resource: Resource, namespace: str, name: str) -> Object | None:
-        """The object, None if there is none."""
+        """Returns the object, or None if it does not exist."""
 
     async def select(self, resource: Resource, namespace: str, selector: str) -> list[Object]:
-        """The objects of a namespace that a label selector matches, from a consistent read."""
+        """Lists the objects in a namespace that match a label selector, by a consistent read."""
 
     async def warnings(self, namespace: str, uid: str) -> list[Object]:
-        """The Events of type Warning about the object of this uid."""
+        """Returns the Warning Events about the object with this UID."""
 
     async def create(self, resource: Resource, namespace: str, body: Object) -> Object:
-        """Creates; code 409 if the name is taken."""
+        """Creates an object. Raises ``KubeError`` 409 if the name is taken."""
 
     async def replace(self, resource: Resource, namespace: str, name: str, body: Object) -> Object:
-        """Replaces the object of the body's resourceVersion; code 409 if it has changed."""
+        """Replaces an object. Raises ``KubeError`` 409 if its resourceVersion differs from the body's."""
 
     async def merge(
         self, resource: Resource, namespace: str, name: str, patch: Object, subresource: str = ""
@@ -108,56 +108,65 @@ class Kube(Protocol):
     async def json_patch(
         self, resource: Resource, namespace: str, name: str, patch: list[Any], subresource: str = ""
     ) -> Object:
-        """Applies a JSON patch; code 422 (or 409) if one of its tests fails."""
+        """Applies a JSON patch. Raises ``KubeError`` 422 (or 409) if a ``test`` operation fails."""
 
     async def delete(self, resource: Resource, namespace: str, name: str, uid: str, version: str = "") -> None:
-        """Deletes the object of this very uid; one that is gone or was replaced is no error. With a resourceVersion
-        only if nothing has changed since: code 409 otherwise."""
+        """Deletes the object with this UID. It is not an error if the object is already gone or has been replaced.
+
+        If ``version`` is given, raises ``KubeError`` 409 unless the object still has that resourceVersion.
+        """
 
     async def evict(self, namespace: str, name: str, uid: str) -> None:
-        """Evicts the pod of this very uid, as disruption budgets allow: code 429 where one forbids it. A pod that is
-        gone or was replaced is no error."""
+        """Evicts the pod with this UID. It is not an error if the pod is already gone or has been replaced.
+
+        Raises ``KubeError`` 429 if a disruption budget forbids the eviction.
+        """
 
 
 class Members(Protocol):
-    """The administration API of a cluster's members; an address is ``IP:PORT``, with ``https://`` in front where TLS is
-    spoken. Every method raises ``MemberError``."""
+    """A client of the admin API of one cluster's members. Every method raises ``MemberError`` on failure.
+
+    An address is ``IP:PORT``, prefixed with ``https://`` if the member serves TLS.
+    """
 
     async def describe(self, address: str, peers: Mapping[str, str] | None = None) -> NodeView:
-        """The member's own state. ``peers`` gives it the members' current IP addresses, by host name."""
+        """Returns the member's local state. ``peers`` sends it the members' current IP addresses, by host name."""
 
     async def configuration(self, address: str) -> Configuration:
-        """The committed configuration; only the leader answers."""
+        """Returns the committed configuration. The call succeeds only on the leader."""
 
     async def bootstrap(self, address: str, identity: NodeIdentity, settings: Settings) -> None:
-        """Makes an empty node the first voter of a new cluster."""
+        """Bootstraps a new cluster with an empty member as its first voter."""
 
     async def join(self, address: str, identity: NodeIdentity, peers: tuple[NodeIdentity, ...]) -> None:
-        """Gives an empty node its identity in an existing cluster."""
+        """Assigns an empty member its identity in an existing cluster."""
 
     async def add_member(self, address: str, decided_at: int, identity: NodeIdentity) -> None:
         """Adds a learner."""
 
     async def remove_member(self, address: str, decided_at: int, member_id: int) -> None:
-        """Removes a member, or burns an id that never was one."""
+        """Removes a member. An ID that was never added is also recorded as removed, so it can never join."""
 
     async def set_settings(self, address: str, decided_at: int, settings: Settings) -> None:
         """Sets the replicated settings."""
 
     async def auth(self, address: str, rpc: str, request: Any, token: str) -> Any:
-        """A call of etcd's Auth service, with the token of a user who has logged in, or none."""
+        """Calls the method ``rpc`` of etcd's Auth service.
+
+        ``token`` is a user's auth token. If it is empty, the admin token is sent instead.
+        """
 
     async def follow_state(self, address: str) -> FollowState:
-        """How far the cluster is behind another one."""
+        """Returns a replica cluster's replication progress."""
 
     async def move_leader(self, address: str, target: int) -> None:
-        """Hands leadership to a voter."""
+        """Transfers leadership to the voter with the member ID ``target``."""
 
     async def stop_writes(self, address: str, *, stopped: bool) -> None:
-        """Has the cluster refuse writes, or take them again; reads go on."""
+        """Makes the cluster reject writes if ``stopped``, and otherwise accept them again. Reads are unaffected."""
 
     async def restart_ticket(self, address: str, decided_at: int, member_id: int) -> RestartTicket:
-        """Asks the leader for leave to restart a member (M11)."""
+        """Requests the leader's permission to restart a member (M11)."""
 
     async def retire(self, address: str, retirement: Retirement) -> None:
-        """Lets a node wipe its ring and disk."""
+        """Instructs a member to wipe its log buffer and its disk."""

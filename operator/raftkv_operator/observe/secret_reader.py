@@ -1,6 +1,7 @@
 """Reads the Secrets that hold a cluster's credentials.
 
-The operator may read Secrets only by name, so no watch reports a change. A cluster at rest polls them instead.
+The operator may read Secrets only by name, so no watch reports a change. It polls them while the cluster is in steady
+state.
 """
 
 from __future__ import annotations
@@ -45,7 +46,10 @@ class SecretReader:
         self._versions, self._polled_at = {name: _version(found[name]) for name in polled}, now
 
     async def changed(self, now: datetime) -> bool:
-        """Whether a Secret was created, changed or deleted since the last read. Polls at most once per interval."""
+        """Returns whether a Secret was created, changed or deleted since the last read.
+
+        Polls at most once per ``POLL_INTERVAL``, and returns False in between.
+        """
         if self._polled_at is None or now - self._polled_at < POLL_INTERVAL:
             return False
         for name, version in self._versions.items():
@@ -95,7 +99,7 @@ def _written(spec: ClusterSpec, names: Names) -> tuple[str, ...]:
 
 
 def _sources(spec: ClusterSpec, names: Names) -> list[str]:
-    """The Secrets from which the operator copies certificates and passwords."""
+    """Returns the names of the Secrets from which the operator copies certificates and passwords."""
     certificates = [Wish(spec.tls, names).given(role) for role in LEAVES] if spec.tls is not None else []
     passwords = [user.password_secret for user in spec.auth.users] if spec.auth is not None else []
     return [name for name in (*certificates, *passwords) if name]

@@ -1,4 +1,4 @@
-"""The Secrets that hold a cluster's credentials, as decisions and the status see them."""
+"""Observed state of the Secrets that hold a cluster's credentials, for use in decisions and in the status."""
 
 from __future__ import annotations
 
@@ -15,17 +15,17 @@ class SecretView:
     name: str
     resource_version: str
     controlled: bool
-    """Whether this custom resource is its controller."""
+    """Whether this custom resource is the Secret's controller."""
     inherited: bool
-    """Whether an earlier custom resource of this name left it behind together with its claims."""
+    """Whether an earlier custom resource with the same name left the Secret behind, together with its claims."""
     claim_uids: frozenset[str]
-    """The claims among its owners."""
+    """UIDs of the claims that are among the Secret's owners."""
     other_owners: tuple[Object, ...]
     """Owner references that are neither a claim nor a cluster of this name."""
 
 
 def generated(spec: ClusterSpec, names: Names) -> tuple[str, ...]:
-    """The Secrets whose loss affects clients: the cluster's own CA, and one for each user."""
+    """Returns the names of the Secrets whose loss affects clients: the cluster's own CA, and one Secret per user."""
     own_ca = spec.tls is not None and not Wish(spec.tls, names).given("members")
     users = spec.auth.users if spec.auth is not None else ()
     return (*([names.authority_secret] if own_ca else []), *(names.user_secret(user.name) for user in users))

@@ -1,4 +1,4 @@
-"""Voters that share a host, which ``antiAffinity: Preferred`` allows."""
+"""Detects voters that share a host, which ``antiAffinity: Preferred`` allows."""
 
 from __future__ import annotations
 
@@ -8,13 +8,16 @@ from raftkv_operator.observe.views import Observed
 
 
 def voter_hosts(seen: Observed) -> dict[int, str]:
-    """The host of each voter by member number; an empty string for a voter whose pod has none."""
+    """Returns each voter's host by member number. The host is empty if the voter has no scheduled pod."""
     voters = seen.configuration.voters if seen.configuration is not None else ()
     return {one.number: seen.pods[one.number].host if one.number in seen.pods else "" for one in voters}
 
 
 def critical_host(seen: Observed) -> str:
-    """The host that runs a majority of several voters; empty if there is none, or if no leader answers."""
+    """Returns the host that runs at least two voters and a majority of all voters.
+
+    Returns an empty string if there is no such host, or if no leader responds.
+    """
     hosts = voter_hosts(seen)
     counts = Counter(host for host in hosts.values() if host)
     return next((host for host, count in counts.items() if count > 1 and 2 * count > len(hosts)), "")

@@ -1,8 +1,8 @@
-"""The picture that a decision is made on: typed views of one cluster's objects and members.
+"""The observed state on which decisions are based: typed views of one cluster's objects and members.
 
-``Observed`` is a value: everything that ``decide`` may look at, also the time and the random ids it may hand out, so
-that a decision depends on nothing else. The constructors read plain Kubernetes objects and forget what no decision
-needs.
+``Observed`` is an immutable value that holds everything that ``decide`` may observe. That includes the current time and
+the random IDs that it may assign, so a decision depends on nothing else. The ``read`` constructors take plain
+Kubernetes objects and keep only the fields that decisions need.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ from raftkv_operator.observe.secrets import SecretView
 
 
 def parse_time(text: str | None) -> datetime | None:
-    """Parses a timestamp; None if it is unset or invalid. A hand-written one without a time zone is read as UTC."""
+    """Parses a timestamp. Returns None if it is unset or invalid. A timestamp without a time zone is read as UTC."""
     if not text:
         return None
     try:
@@ -52,7 +52,7 @@ def parse_time(text: str | None) -> datetime | None:
 
 
 def format_time(moment: datetime) -> str:
-    """A timestamp as the API writes it: UTC, whole seconds."""
+    """Formats a timestamp as the Kubernetes API does: in UTC, with whole seconds."""
     return moment.astimezone(UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
 
 
@@ -60,7 +60,7 @@ V = TypeVar("V", "ClaimView", "StatefulSetView", "PodView")
 
 
 class NodePhase(Enum):
-    """How far a node has come (``raftkv.admin.v1.Phase``)."""
+    """Lifecycle phase of a member process (``raftkv.admin.v1.Phase``)."""
 
     WAITING = 1
     LATCHED = 2
@@ -78,7 +78,7 @@ class Role(Enum):
 
 @dataclass(frozen=True, slots=True)
 class NodeIdentity:
-    """The identity that a member carries, as the administration API states it."""
+    """A member's identity, as represented in the admin API."""
 
     cluster_id: int
     member_id: int
@@ -92,7 +92,7 @@ class NodeIdentity:
 
 @dataclass(frozen=True, slots=True)
 class Settings:
-    """The settings that the operator sets and the leader acts upon (M7)."""
+    """Replicated cluster settings, which the operator sets and the leader applies (M7)."""
 
     replicas: int
     max_voters: int
@@ -101,18 +101,23 @@ class Settings:
     opened: bool = False
     leader_preference: tuple[str, ...] = ()
     zones: tuple[tuple[int, str], ...] = ()
-    """Member id and zone, sorted."""
+    """Sorted pairs of member ID and zone."""
     finalize_after_seconds: int = 0
-    """The feature level rises when every member could do more for so long; 0: it stays. 0.1.0 forgets it."""
+    """How long every member must have supported a higher feature level before the level is raised. If 0, it is never
+    raised. Release 0.1.0 drops this setting."""
 
     def zone(self, member_id: int) -> str:
-        """Where a member was last known to run; empty if that is not known."""
+        """Returns the zone in which a member was last known to run, or an empty string if it is unknown."""
         return dict(self.zones).get(member_id, "")
 
 
 @dataclass(frozen=True, slots=True)
 class Retirement:
-    """Which node is to wipe itself, and on what ground: removed as of a configuration, or its cluster deleted (M10)."""
+    """A request that a member wipe its data (M10).
+
+    It identifies the member and gives the justification: the configuration index as of which the member is removed, or
+    the deletion of its cluster.
+    """
 
     cluster_id: int
     member_id: int
@@ -123,19 +128,19 @@ class Retirement:
 
 @dataclass(frozen=True, slots=True)
 class RestartTicket:
-    """The leader's answer to the wish to restart a member (M11)."""
+    """The leader's response to a request to restart a member (M11)."""
 
     granted: bool
     reason: str = ""
-    """Why not, in one sentence."""
+    """Why the request was denied, in one sentence."""
     valid_seconds: float = 0.0
-    """The restart must have begun within so long after the request was sent."""
+    """The restart must start within this many seconds after the request was sent."""
     sole_voter: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class NodeView:
-    """What a node says of itself (Describe): local knowledge, never proof of anything about the cluster."""
+    """The state that a member reports about itself (Describe). It is local and proves nothing about the cluster."""
 
     phase: NodePhase
     number: int
@@ -150,19 +155,20 @@ class NodeView:
     medium: str = ""
     host: str = ""
     voters: frozenset[int] = frozenset()
-    """Who votes by its own log; empty if it does not say."""
+    """IDs of the voters according to the member's own log. Empty if it does not report them."""
     highest_feature_level: int = 0
-    """What its release can do."""
+    """The highest feature level that the member's release supports."""
     last_index: int = 0
-    """The last entry of its log, and its term; 0: a release before 0.3 does not say."""
+    """Index of the member's last log entry, whose term is ``last_term``. Releases before 0.3 report 0 for both."""
     last_term: int = 0
     revision: int = 0
     writes_stopped: bool = False
-    """Whether the operator's alarm stands there: its revision stays what it is."""
+    """Whether the operator's write-blocking alarm is active on this member. If so, its revision no longer changes."""
     alarms: frozenset[tuple[str, int]] = frozenset()
-    """The active alarms that it knows: each name, with the id of the member that the alarm is about."""
+    """The active alarms that the member knows of, as (alarm name, ID of the affected member)."""
     oldest_release: str = ""
-    """The oldest that can still be started in its cluster, by its own log. 0.1.0 does not say."""
+    """The oldest release that can still start in the cluster, according to the member's log. 0.1.0 does not report
+    it."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -180,7 +186,7 @@ class MemberState:
 
 @dataclass(frozen=True, slots=True)
 class Configuration:
-    """The committed configuration by a linearizable read (GetConfiguration)."""
+    """The committed configuration, obtained from the leader by a linearizable read (GetConfiguration)."""
 
     cluster_id: int
     index: int
@@ -192,34 +198,38 @@ class Configuration:
     settings: Settings
     feature_level: int = 0
     next_feature_level: int = 0
-    """Where the level goes; 0: the leader can do no more, or is of release 0.1.0."""
+    """The feature level that the cluster will move to. 0 if the leader supports no higher level or runs release
+    0.1.0."""
     level_waits_for: str = ""
-    """Why it is not there yet, in one sentence."""
+    """Why the cluster has not reached ``next_feature_level`` yet, in one sentence."""
 
     def member(self, member_id: int) -> MemberState | None:
-        """The member of this id, if it is one."""
+        """Returns the member with this ID, or None if it is not in the configuration."""
         return next((m for m in self.members if m.member_id == member_id), None)
 
     @property
     def voters(self) -> tuple[MemberState, ...]:
-        """The members that vote."""
+        """The voting members."""
         return tuple(m for m in self.members if m.role is Role.VOTER)
 
     @property
     def quorum(self) -> int:
-        """How many voters a decision needs."""
+        """The number of voters that form a majority."""
         return len(self.voters) // 2 + 1
 
     @property
     def live_voters(self) -> int:
-        """Voters that answered the leader within its last election timeout, itself included."""
+        """The number of voters that responded to the leader within its last election timeout, including the leader."""
         return sum(1 for m in self.voters if m.recent_active or m.member_id == self.leader_id)
 
 
 @dataclass(frozen=True, slots=True)
 class NotedConfiguration:
-    """What is written on each claim of a cluster, so that the claims alone can tell (M3) how many disks make a quorum
-    and which numbers were issued: ``NEXT INDEX VOTERS OTHERS``, ids with commas."""
+    """The configuration that is recorded in an annotation on each of a cluster's claims (M3).
+
+    It lets the operator determine from the claims alone how many disks form a quorum and which member numbers have been
+    issued. The format is ``NEXT INDEX VOTERS OTHERS``, where the last two are comma-separated member IDs.
+    """
 
     next_number: int
     index: int
@@ -227,14 +237,14 @@ class NotedConfiguration:
     members: frozenset[int]
 
     def encode(self) -> str:
-        """As it stands in the annotation; ``-`` where there are no others."""
+        """Encodes the value of the annotation. An empty list of IDs is written as ``-``."""
         groups = (self.voters, self.members - self.voters)
         ids = (",".join(hex_id(one) for one in sorted(group)) or "-" for group in groups)
         return " ".join([str(self.next_number), str(self.index), *ids])
 
     @classmethod
     def parse(cls, text: str) -> Self | None:
-        """What ``encode`` wrote; None for anything else, since a person can edit an annotation."""
+        """Parses the output of ``encode``. Returns None for any other text, because the annotation can be edited."""
         try:
             number, index, voters, others = text.split(" ")
             first = frozenset(int(one, 16) for one in voters.split(","))
@@ -246,7 +256,7 @@ class NotedConfiguration:
 
 @dataclass(frozen=True, slots=True)
 class ClaimView:
-    """A claim of a member's disk."""
+    """Observed state of a member's PersistentVolumeClaim."""
 
     name: str
     uid: str
@@ -255,37 +265,38 @@ class ClaimView:
     member_id: int = 0
     disk_uuid: str = ""
     issued_for: str = ""
-    """The uid of the custom resource that made it, or issued the identity."""
+    """UID of the custom resource that created the claim or issued its identity."""
     supersedes: frozenset[int] = frozenset()
-    """Clusters that were given up for this one."""
+    """IDs of the clusters that this claim's cluster superseded."""
     declined: str = ""
-    """What ``spec.recovery`` named when it was declined, as in the latch."""
+    """A copy of ``Latch.declined``: the data source of a ``spec.recovery`` that was declined."""
     given_up: bool = False
-    """Whether a person has given its cluster up."""
+    """Whether a user has abandoned the claim's cluster."""
     bootstrap_requests: tuple[str, ...] | None = None
-    """The requests in ``spec.bootstrap`` that produced its data; None if they were not recorded."""
+    """The requests in ``spec.bootstrap`` that produced the claim's data. None if they were not recorded."""
     configuration: NotedConfiguration | None = None
     oldest_version: str = ""
-    """The oldest version that could be started on it when that was last looked at."""
+    """The oldest version that could start on this disk, as last recorded."""
     clients: str = ""
-    """What the client ports of its cluster took (``Stage.clients``); empty if that is not noted."""
+    """The cluster's client TLS mode (``Stage.clients``), as last recorded. Empty if it was not recorded."""
     deleting: bool = False
-    """Whether it is being deleted: it goes, and the disk with it, when the last pod on it stops (J8)."""
+    """Whether the claim is being deleted. The claim and its disk disappear when the last pod that uses it stops
+    (J8)."""
     volume: str = ""
-    """The PersistentVolume that it is bound to."""
+    """Name of the PersistentVolume that the claim is bound to."""
     lost: bool = False
-    """Whether that volume was deleted."""
+    """Whether the bound volume has been deleted."""
     size: str = ""
-    """The size that it asks for."""
+    """The requested size."""
     capacity: str = ""
-    """The size that the disk has."""
+    """The actual size of the volume."""
     storage_class: str = ""
     class_named: bool = False
-    """Whether the spec had named that class, and it is not just the default of Kubernetes."""
+    """Whether the spec named ``storage_class``, as opposed to Kubernetes filling in its default."""
     fixed_at: str = ""
-    """A size that it was not allowed to ask for."""
+    """A size that was requested for this claim and rejected. Empty if there is none."""
     resize: str = ""
-    """What is said of its growing."""
+    """The messages of the claim's conditions, which describe the progress of a resize."""
     access_mode: str = ""
     missing_protection: Mapping[str, str] = field(default_factory=dict)
     """Annotations that the claim needs so that Argo CD does not prune it."""
@@ -295,29 +306,37 @@ class ClaimView:
 
     @property
     def stamped(self) -> bool:
-        """Whether it carries an identity (M3)."""
+        """Whether the claim is annotated with a cluster identity (M3)."""
         return self.cluster_id != 0
 
     @property
     def granted(self) -> str:
-        """What was asked for, as far as the disk has it: it may have more of its own, or never get so much. Empty
-        without a disk."""
+        """The smaller of the requested size and the capacity, or an empty string if the claim has no volume.
+
+        A volume may be larger than requested, or may never reach the requested size.
+        """
         return min(self.size, self.capacity, key=quantity) if self.size and self.capacity else ""
 
     def must_ask_for(self, size: str) -> bool:
-        """Whether its disk comes to this size only if it asks anew: it asks for less, or for more that may never be
-        granted."""
+        """Returns whether the claim's request must be changed for the disk to reach ``size``.
+
+        That is the case if ``granted`` is below ``size``, and the claim requests either less than ``size`` or a larger
+        size that may never be granted.
+        """
         return quantity(self.granted or self.size) < quantity(size) != quantity(self.size)
 
     def unused_by(self, uid: str) -> bool:
-        """Whether it was made for this very custom resource and never had an identity, so that nothing is lost with it.
-        One that says nothing at all may hold a member's data: programs that copy claims may drop their annotations."""
+        """Returns whether the claim was created for the custom resource ``uid`` and never had an identity.
+
+        Deleting such a claim loses no data. A claim without any annotations does not qualify. It may hold a member's
+        data, because tools that copy claims may drop annotations.
+        """
         noted = self.cluster_id or self.member_id or self.disk_uuid or self.configuration is not None
         return bool(uid) and self.issued_for == uid and not noted
 
     @classmethod
     def read(cls, raw: Object) -> Self | None:
-        """From the API's object; None if it carries no number of ours."""
+        """Builds the view from a PersistentVolumeClaim object. Returns None if it has no member number label."""
         meta = raw["metadata"]
         number = _number(meta)
         if number is None:
@@ -361,7 +380,7 @@ class ClaimView:
 
 @dataclass(frozen=True, slots=True)
 class StatefulSetView:
-    """A member's StatefulSet."""
+    """Observed state of a member's StatefulSet."""
 
     name: str
     uid: str
@@ -370,33 +389,34 @@ class StatefulSetView:
     replicas: int
     cluster_id: int
     template: Template
-    """What its next pod is made from."""
+    """The template from which the next pod will be created."""
     version: str = ""
-    """Which version that runs."""
+    """The version that the next pod will run."""
     resource_version: str = ""
     host: str = ""
-    """The host that holds its ring."""
+    """The host that holds the member's log buffer."""
     pinned_to: str = ""
-    """The only host on which its pod may run."""
+    """The only host on which the pod may run. Empty if the pod is not pinned."""
     kept_off: frozenset[str] = frozenset()
-    """Hosts on which it may not."""
+    """Hosts that the pod's node affinity excludes."""
     halted: str = ""
     preparation: str = ""
-    """With what its next pod prepares the disk: a ``Preparation.title``."""
+    """``Preparation.title`` of the disk preparation that the next pod will run. Empty if there is none."""
     heeded: bool = True
-    """Whether its controller has seen it as it is: else it may still make a pod that is not wished any more."""
+    """Whether the StatefulSet controller has observed the current generation. Until then, it may still create a pod
+    that is no longer desired."""
     deleting: bool = False
 
     @classmethod
     def read(cls, raw: Object) -> Self | None:
-        """From the API's object; None if it carries no number of ours."""
+        """Builds the view from a StatefulSet object. Returns None if it has no member number label."""
         meta = raw["metadata"]
         number = _number(meta)
         if number is None:
             return None
         notes: Mapping[str, str] = meta.get("annotations") or {}
         pod: Mapping[str, Any] = raw["spec"].get("template") or {}
-        # Release 0.1.0 keeps annotations of a StatefulSet that it does not know, and replaces the pod's.
+        # Release 0.1.0 preserves unknown annotations on a StatefulSet, but replaces those of its pod template.
         made_from = {**((pod.get("metadata") or {}).get("annotations") or {})}
         made_from[constants.ANNOTATION_TEMPLATE] = notes.get(constants.ANNOTATION_TEMPLATE, "")
         return cls(
@@ -421,27 +441,27 @@ class StatefulSetView:
 
 @dataclass(frozen=True, slots=True)
 class PodView:
-    """A member's pod."""
+    """Observed state of a member's pod."""
 
     name: str
     uid: str
     number: int
     host: str = ""
     pinned_to: str = ""
-    """The only host on which it may run."""
+    """The only host on which the pod may run. Empty if the pod is not pinned."""
     kept_off: frozenset[str] = frozenset()
-    """Hosts on which it may not."""
+    """Hosts that the pod's node affinity excludes."""
     keeps_apart: bool = True
-    """Whether its anti-affinity forbids another member on its host."""
+    """Whether the pod's anti-affinity forbids another member on the same host."""
     ip: str = ""
     ready: bool = False
     running: bool = False
     created: datetime | None = None
     started: datetime | None = None
-    """Since when its node runs."""
+    """Start time of the member's container, if it is running."""
     deleting: bool = False
     gone_by: datetime | None = None
-    """When it is being deleted: by then it should have stopped."""
+    """The deletion timestamp, by which a terminating pod should have stopped."""
     template: Template = field(default_factory=Template)
     version: str = ""
     restarts: int = 0
@@ -450,27 +470,28 @@ class PodView:
     exit_message: str = ""
     oom_killed: bool = False
     held_up: str = ""
-    """What keeps it from running, in the words of the scheduler or the kubelet: no host for it, an image that cannot be
-    pulled, a refusal by the host. Empty if nobody says so, and for a node that ran and ended: see ``exit_code``."""
+    """Why the pod cannot run, as reported by the scheduler or the kubelet: for example, no suitable host, a failed
+    image pull, or rejection by the host. Empty if no cause is reported, and for a member that ran and exited (see
+    ``exit_code``)."""
     preparation: str = ""
-    """With what its disk is prepared before the node starts: a ``Preparation.title``."""
+    """``Preparation.title`` of the disk preparation that runs before the member starts. Empty if there is none."""
     preparing: bool = False
-    """Whether that is still to be done, or to be done again."""
+    """Whether the pod has a preparation init container that has not succeeded yet or is running again."""
     borrows: bool = False
-    """Whether it holds a volume besides the member's own, as of a preparation."""
+    """Whether the pod has a claim in addition to the member's own, for example for a preparation."""
     unprepared: str = ""
-    """Why it has failed, in its own words; empty while it has not."""
+    """The error message of a failed preparation. Empty if the preparation has not failed."""
     resource_version: str = ""
 
     @property
     def client_address(self) -> str:
-        """Where its client port is, and whether by TLS; empty without an address."""
+        """``IP:PORT`` of the client port, prefixed with ``https://`` if it accepts TLS. Empty if the pod has no IP."""
         scheme = "" if Stage.read(self.template.settings).clients == "Off" else "https://"
         return f"{scheme}{host_port(self.ip, constants.CLIENT_PORT)}" if self.ip else ""
 
     @classmethod
     def read(cls, raw: Object) -> Self | None:
-        """From the API's object; None if it carries no number of ours."""
+        """Builds the view from a Pod object. Returns None if it has no member number label."""
         meta, status = raw["metadata"], raw.get("status") or {}
         number = _number(meta)
         if number is None:
@@ -513,7 +534,7 @@ class PodView:
 
 @dataclass(frozen=True, slots=True)
 class Observed:
-    """One cluster at one moment."""
+    """The observed state of one cluster at one point in time."""
 
     now: datetime
     name: str
@@ -529,83 +550,85 @@ class Observed:
     pods: Mapping[int, PodView] = field(default_factory=dict)
     nodes: Mapping[int, NodeView] = field(default_factory=dict)
     refusing: frozenset[int] = frozenset()
-    """Numbers whose nodes run, and tell nothing until they have read the token that the Secret has."""
+    """Numbers of running members that reject the operator's calls until they have read the Secret's current token."""
     configuration: Configuration | None = None
     drift: tuple[str, ...] = ()
-    """Shared objects that are missing or differ from what they should be, in the order in which to put them right."""
+    """Keys of the shared objects that are missing or differ from the desired state, in the order in which to fix
+    them."""
     policy_differs: bool = False
     """Whether the NetworkPolicy must be created, corrected or deleted."""
     offered_access_mode: str = ""
     """Access mode of the available volumes that suit a new cluster's unbound claims. Empty if there are none."""
     shared: tuple[str, ...] = ()
-    """Shared objects of ours that exist; looked up only while the cluster is being deleted."""
+    """Keys of the cluster's shared objects that exist. They are looked up only while the cluster is being deleted."""
     zones: Mapping[str, str] = field(default_factory=dict)
-    """Hosts whose zone is known, and their zones."""
+    """The zone of each host whose zone is known, by host name."""
     hosts: Mapping[str, HostView] = field(default_factory=dict)
-    """Hosts of members that do not run; one that is not here is unknown, which is no evidence (J2)."""
+    """Hosts of members that are not running, by name. A host that is not listed is unknown, which is no evidence
+    (J2)."""
     disk_hosts: Mapping[int, str] = field(default_factory=dict)
-    """Numbers whose disk can be used on one host only, and that host."""
+    """The host of each disk that only one host can use, by member number."""
     ways_out: Mapping[int, frozenset[str]] = field(default_factory=dict)
-    """Numbers that are to leave their host, and the hosts that could take them, disk and all. One that is not here has
-    no known way out."""
+    """Possible destinations of each member that must leave its host, by member number. Each destination can use the
+    member's disk. A member that is not listed has no known destination."""
     can_spread: frozenset[int] = frozenset()
     """Voters on a host that runs a majority of them, for which a less crowded host is available."""
     evictions: int | None = None
-    """How many members the disruption budget lets a drain evict at a time; None if that is not known."""
+    """How many members the disruption budget allows to be evicted at a time. None if it is unknown."""
     name_conflict: str = ""
-    """A sentence about an object of our name with another owner, if there is one that cannot be avoided."""
+    """A message about an object that has a name that the cluster requires but another owner. Empty if there is none."""
     taken_numbers: frozenset[int] = frozenset()
-    """Numbers at which creating an object met one of another owner."""
+    """Member numbers for which creating an object failed because the name belongs to another owner."""
     template: Template = field(default_factory=Template)
-    """What the members' pods are to be made from."""
+    """The desired template of the members' pods."""
     oldest_version: str = ""
-    """The oldest version that can still be started here; empty if nobody has said so."""
+    """The oldest version that can still start in this cluster. Empty if it is unknown."""
     defaults: Defaults = field(default_factory=dict)
-    """What is written into the identity of a new cluster, for what its user says nothing of."""
+    """Defaults for unset spec fields, to be written into the identity of a new cluster."""
     accounts_due: tuple[Step, ...] = ()
-    """What is to be done about users and roles."""
+    """Pending steps that reconcile users and roles."""
     accounts_problem: str = ""
-    """Why nothing can be done about them, in a sentence."""
+    """A problem that blocks reconciling users and roles, in one sentence. Empty if there is none."""
     auth_enabled: bool = False
-    """Whether clients must log in. Known only while ``spec.auth`` is unset."""
+    """Whether authentication is enabled. Determined only while ``spec.auth`` is unset."""
     secrets: Mapping[str, SecretView] = field(default_factory=dict)
     """The existing Secrets with the cluster's certificates and passwords, by name."""
     following: Following | None = None
-    """How far the cluster is behind another one; None where nobody asks for that."""
+    """Replication state of a replica cluster. None for other clusters."""
     refused_version: str = ""
-    """What ``spec.version`` says, where that is too old: the members keep the one that they have."""
+    """``spec.version``, if it was rejected as too old. The members keep their current version."""
     refused_size: str = ""
-    """What ``spec.storage.size`` says, where the disks have more: new ones get what those have."""
+    """``spec.storage.size``, if it was rejected as smaller than the existing disks. New disks get the existing size."""
     refused_options: str = ""
-    """Why no node would start with ``spec.options``, in a sentence: the members keep those that they have."""
+    """Why members would not start with ``spec.options``, in one sentence. The members keep their current options."""
     unready_since: Mapping[int, datetime] = field(default_factory=dict)
-    """Since when a number has not been ready, as the status recorded it."""
+    """The time since which each member has been unready, by member number, as recorded in the status."""
     missing_since: Mapping[int, datetime] = field(default_factory=dict)
-    """Since when there has been a ground to give a number up, as the status recorded it (J6)."""
+    """The time since which there has been a reason to replace each member, as recorded in the status (J6)."""
     unled_since: datetime | None = None
-    """Since when no leader has answered, as the status recorded it."""
+    """The time since which no leader has responded, as recorded in the status."""
     led_at: datetime | None = None
-    """When this operator last saw a leader, before the time in which none has answered."""
+    """When this operator process last saw a leader. None if it has not seen one."""
     told_term: int = 0
-    """The term of the leader that the status speaks of."""
+    """The leader's term as recorded in the status."""
     removed_since: Mapping[int, datetime] = field(default_factory=dict)
-    """Since when a number has been known to be removed, as the status recorded it."""
+    """The time since which each member has been known to be removed, by member number, as recorded in the status."""
     certificates: Certificates | None = None
-    """What there is and what is due; None if nobody asks for TLS."""
+    """The certificates' state and the changes that are due. None if ``spec.tls`` is unset."""
     last_backup: LastBackup | None = None
-    """The newest that was made of this cluster since it is to go back."""
+    """The newest final backup of this cluster, while a restore in place is requested."""
     complaints: Mapping[int, str] = field(default_factory=dict)
-    """What only Events say of a member that is held up."""
+    """Warning Event messages that explain why a member cannot start, by member number."""
     set_aside: Mapping[str, str] = field(default_factory=dict)
-    """Tasks (``Action.task``) that have failed and are not to be tried again yet, and what to say of them."""
+    """Status messages for failed actions that are backing off, keyed by ``Action.task``."""
     restart_asked: str = ""
-    """A person's word that a member may be restarted at the cost of the quorum: ``MEMBER-TEMPLATE`` (J10)."""
+    """The user's approval to restart a member even if the quorum is lost, as ``MEMBER-TEMPLATE`` (J10)."""
     fresh_ids: tuple[int, ...] = ()
-    """Random 64-bit ids, none of them 0, to hand out."""
+    """Random nonzero 64-bit IDs that a decision may assign."""
 
     @property
     def member_claims(self) -> list[ClaimView]:
-        """The claims of this cluster's members; not those that were kept of removed ones, or of another cluster."""
+        """The claims of the current members, without retained claims of removed members or other clusters."""
         latch = self.latch
         if latch is None:
             return []
@@ -613,12 +636,18 @@ class Observed:
 
     @property
     def shut_out(self) -> bool:
-        """Whether only the token keeps the operator from a leader: a member that refuses it is ready, so it has one."""
+        """Whether the operator cannot reach the leader only because members reject its token.
+
+        A member that rejects the token but is ready proves that a leader exists.
+        """
         return self.configuration is None and any(self.pods[number].ready for number in self.refusing)
 
     def too_old(self, version: str) -> bool:
-        """Whether a version cannot be started here any more. A pre-release of the oldest possible one can be, if
-        members have it already, or an earlier one: they have shown that they can do what the cluster does."""
+        """Returns whether ``version`` can no longer start in this cluster.
+
+        A pre-release of the oldest allowed version is accepted if a member already has that pre-release or an earlier
+        one. That member has shown that the pre-release supports the features that the cluster uses.
+        """
         oldest = self.oldest_version
         if not older(version, oldest):
             return False
@@ -626,38 +655,41 @@ class Observed:
         return not leads_to(version, oldest) or all(older(version, one) for one in shown)
 
     def last_exit(self, pod: PodView) -> int | None:
-        """With which code a member's node has ended. A release that is too old takes newer files for damaged or missing
-        ones: its codes say nothing (J11)."""
+        """Returns the exit code of the pod's member process, or None if there is none or the pod's release is too old.
+
+        A release that is too old mistakes newer files for corrupt or missing ones, so its exit codes are meaningless
+        (J11).
+        """
         return None if self.too_old(pod.version) else pod.exit_code
 
     def is_occupied(self, host: str) -> bool:
-        """Whether a member runs on a host, and anti-affinity admits no second one there."""
+        """Returns whether a member runs on ``host`` and anti-affinity forbids a second member there."""
         shared = self.template.settings.get("scheduling.antiAffinity") == "Preferred"
         running = (pod for number, pod in self.pods.items() if number in self.nodes and pod.host == host)
         return any(pod.keeps_apart or not shared for pod in running)
 
     def unready_for(self, number: int) -> timedelta:
-        """How long a number has not been ready; 0 if it is, or if that has not been recorded yet."""
+        """Returns how long a member has been unready. Returns 0 if it is ready, or if the time is not recorded yet."""
         since = self.unready_since.get(number)
         return self.now - since if since is not None else timedelta(0)
 
     def removed_for(self, number: int) -> timedelta:
-        """How long a number has been known to be removed; 0 if it is not, or if that has not been recorded yet."""
+        """Returns how long a member has been known to be removed, or 0 if no removal is recorded."""
         return self.now - self.removed_since.get(number, self.now)
 
     def held_up(self, number: int) -> str:
-        """What keeps a member's pod from running, in the words of whoever knows; empty if nobody says so."""
+        """Returns why a member's pod cannot run, from Events or its status. Empty if no cause is reported."""
         pod = self.pods.get(number)
         return self.complaints.get(number) or (pod.held_up if pod is not None else "")
 
 
 def by_number(views: Iterable[V | None]) -> dict[int, V]:
-    """Views keyed by number, those without one left out."""
+    """Indexes views by member number, skipping None entries."""
     return {view.number: view for view in views if view is not None}
 
 
 def controller_uid(raw: Object) -> str:
-    """The uid of the object's controller, or an empty string."""
+    """Returns the UID of the object's controller, or an empty string if it has none."""
     for owner in raw["metadata"].get("ownerReferences") or ():
         if owner.get("controller"):
             return str(owner.get("uid", ""))
@@ -665,12 +697,12 @@ def controller_uid(raw: Object) -> str:
 
 
 def _version(pod: Mapping[str, Any]) -> str:
-    """The tag of the node's image."""
+    """Returns the tag of the member's image in a pod spec."""
     return str(container_spec(pod, MEMBER_CONTAINER).get("image", "")).partition("@")[0].rpartition(":")[2]
 
 
 def _named_hosts(pod: Mapping[str, Any], operator: str) -> frozenset[str]:
-    """The hosts that a pod's node affinity names with this operator, as ours writes it."""
+    """Returns the hosts that a pod's required node affinity lists in ``matchFields`` with this match ``operator``."""
     affinity: Mapping[str, Any] = (pod.get("affinity") or {}).get("nodeAffinity") or {}
     required = affinity.get("requiredDuringSchedulingIgnoredDuringExecution") or {}
     return frozenset(
@@ -688,11 +720,11 @@ def _keeps_apart(pod: Mapping[str, Any]) -> bool:
 
 
 _ON_ITS_WAY = ("", "ContainerCreating", "PodInitializing", "CrashLoopBackOff")
-"""Reasons of a waiting container that say nothing, or only that it has ended before."""
+"""Waiting reasons that do not indicate a blocked start: normal startup, or a backoff after an earlier exit."""
 
 
 def held_up(status: Mapping[str, Any]) -> str:
-    """What keeps a pod from running, by its status; empty if nothing does."""
+    """Returns why a pod cannot run according to its status, or an empty string if nothing blocks it."""
     for condition in status.get("conditions") or ():
         if condition.get("type") == "PodScheduled" and condition.get("status") == "False":
             return one_line(condition.get("message") or condition.get("reason") or "no host was found for it")
@@ -700,11 +732,12 @@ def held_up(status: Mapping[str, Any]) -> str:
         waiting = (container.get("state") or {}).get("waiting") or {}
         reason, message = waiting.get("reason") or "", waiting.get("message") or ""
         if reason not in _ON_ITS_WAY:
-            # A kubelet alternates between the error and "Back-off ...: the same error": one sentence for both.
+            # The kubelet alternates between the error and "Back-off ...: the same error". Both yield the same message
+            # here.
             said = f"{reason}: {message}" if message else reason
             return one_line(said[max(0, said.find("ErrImagePull: ")) :])
     if status.get("phase") in ("Pending", "Failed"):
-        # The kubelet has refused or evicted the whole pod: too few resources, a taint, a volume.
+        # The kubelet has rejected or evicted the whole pod, for example because of resources, a taint or a volume.
         return one_line(status.get("message") or "")
     return ""
 
@@ -720,7 +753,7 @@ def _is_preparing(pod: Object) -> bool:
 
 
 def _unprepared(pod: Object) -> str:
-    """While it runs once more, what it said last still holds."""
+    """Returns the error of a failed preparation, or an empty string. The last error is kept during a retry."""
     container = container_status(pod, constants.PREPARE)
     ended = (container.get("state") or {}).get("terminated") or (container.get("lastState") or {}).get("terminated")
     if not ended or not ended.get("exitCode"):
@@ -729,7 +762,7 @@ def _unprepared(pod: Object) -> str:
 
 
 def one_line(text: str) -> str:
-    """A message of several lines as one, cut to ``MESSAGE_LIMIT_CHARACTERS``."""
+    """Collapses a message to one line and truncates it to ``MESSAGE_LIMIT_CHARACTERS``."""
     return " ".join(text.split())[:MESSAGE_LIMIT_CHARACTERS]
 
 

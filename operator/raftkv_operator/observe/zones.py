@@ -1,7 +1,7 @@
-"""In which zone a host is: a label of the cluster's Node objects, which pods cannot see themselves.
+"""Looks up the zone of each host in the labels of its Node object.
 
-A pod learns the name of its node from the downward API, but never the node's labels. So the operator looks them up once
-a pod is bound, and hands the zone to the members with the replicated settings (M7).
+The downward API gives a pod its node's name, but not the node's labels. The operator therefore reads them once a pod is
+scheduled, and passes the zone to the members in the replicated settings (M7).
 """
 
 from __future__ import annotations
@@ -14,15 +14,15 @@ from raftkv_operator.observe.seams import NODES, Kube, KubeError
 
 LABEL_ZONE: Final = "topology.kubernetes.io/zone"
 KEEP_SECONDS: Final = 600.0
-"""A host's zone is looked up again after so long. It never changes but by a person's hand."""
+"""How long a host's zone is cached. A zone changes only if someone edits the label."""
 KEEP_UNKNOWN_SECONDS: Final = 60.0
-"""And one that could not be looked up (no such Node, no leave to read it)."""
+"""How long a failed lookup is cached, for example if the Node does not exist or may not be read."""
 MAX_HOSTS: Final = 1000
-"""Hosts that are kept in mind; beyond, all are looked up again."""
+"""Maximum number of cached hosts. At the limit, the cache is cleared."""
 
 
 class Zones:
-    """The zones of hosts, as far as they are known."""
+    """A cache of the zone of each host."""
 
     def __init__(self, kube: Kube, clock: Callable[[], float] = time.monotonic) -> None:
         self._kube = kube
@@ -30,7 +30,7 @@ class Zones:
         self._known: dict[str, tuple[str, float]] = {}
 
     async def of(self, hosts: Iterable[str]) -> Mapping[str, str]:
-        """Zones by host. A host without the label, or that cannot be read, is left out: zones are a help, no need."""
+        """Returns the zones by host name. Zones are optional, so a host that is unlabeled or unreadable is omitted."""
         found = {}
         for host in sorted(set(hosts)):
             zone = await self._of(host)
