@@ -1,1 +1,1 @@
-"""Builders: from a spec and an identity to plain Kubernetes objects. Pure; nothing here talks to anyone."""
+"""Builds plain Kubernetes objects from a spec and a cluster identity. All builders are pure and perform no I/O."""

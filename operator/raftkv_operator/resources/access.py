@@ -1,4 +1,4 @@
-"""How a pod of ours that is no member reaches the members of a cluster, as any client of its user would."""
+"""Connection settings with which a helper pod reaches a cluster's members as an ordinary client."""
 
 from __future__ import annotations
 
@@ -12,12 +12,15 @@ from raftkv_operator.api.types import ClusterSpec, Names, Object
 from raftkv_operator.resources.connection import PASSWORD
 
 _ORDER: Final = {"Standby": 0, "Voter": 1, "Learner": 2, "Leader": 3}
-"""Who is asked first for what costs a member something."""
+"""Order in which members are tried, by role, for requests that put load on a member. Lower values come first."""
 
 
 @dataclass(frozen=True, slots=True)
 class Access:
-    """What a pod needs. ``arguments`` are those that each command of ``raftkv`` with ``--endpoints`` takes."""
+    """The arguments, variables, volumes and mounts that a pod needs to connect to a cluster.
+
+    Every ``raftkv`` command that has ``--endpoints`` accepts these ``arguments``.
+    """
 
     arguments: tuple[str, ...]
     env: tuple[Object, ...] = ()
@@ -34,11 +37,13 @@ def access(
     by_service: bool = False,
     any_member: bool = False,
 ) -> Access:
-    """How a pod connects to a cluster. ``members`` is ``status.members``.
+    """Returns the settings with which a pod connects to a cluster. ``members`` is ``status.members``.
 
-    The endpoints are the ready members and the Service: with ``by_service`` only the Service, and with ``any_member``
-    also the members that are not ready. With ``admin`` the pod authenticates with the admin token instead of as root.
-    The token does not depend on users: a replica cluster has no root Secret, and a login requires a quorum.
+    By default, the endpoints are the ready members and the Service. ``by_service`` selects only the Service.
+    ``any_member`` adds the members that are not ready.
+
+    With ``admin``, the pod authenticates with the admin token instead of as root. The token works where a user login
+    does not: a replica cluster has no root Secret, and a login requires a quorum.
     """
     by_tls = takes_tls(spec, members)
     endpoints = ",".join(
@@ -66,20 +71,30 @@ def access(
 
 
 def takes_tls(spec: ClusterSpec, members: Sequence[Mapping[str, Any]]) -> bool:
-    """Whether clients are to come by TLS: every member that is ready takes it. While a living cluster goes over to it,
-    that is so once all have restarted, and until then they take connections without."""
+    """Returns whether clients should connect with TLS, which requires that every ready member accepts it.
+
+    While a running cluster migrates to TLS, this becomes true once all members have restarted. Until then, they accept
+    plaintext connections. If no member is ready, the spec decides.
+    """
     ready = [one for one in members if one.get("ready")]
     return all(one.get("tls") for one in ready) if ready else spec.tls is not None
 
 
 def client_certificate(spec: ClusterSpec, names: Names) -> str:
-    """The Secret with ``ca.crt`` to check members against, and ``tls.crt`` and ``tls.key`` to show to them; empty for a
-    cluster without TLS. It changes with each renewal."""
+    """Returns the name of the Secret with the client credentials, or an empty string for a cluster without TLS.
+
+    The Secret holds ``ca.crt`` to verify members, and ``tls.crt`` and ``tls.key`` to authenticate to them. Its content
+    changes with each renewal.
+    """
     return names.client_tls_secret if spec.tls is not None else ""
 
 
 def _endpoints(names: Names, members: Sequence[Mapping[str, Any]], any_member: bool) -> list[str]:
-    """``HOST:PORT`` of the members, ready ones first and the leader last among them; then the Service."""
+    """Returns the endpoints as ``HOST:PORT``, in the order in which to try them.
+
+    Ready members come first, with the leader last among them. Unready members follow if ``any_member`` is set. The
+    Service comes last.
+    """
     ready = [one for one in members if one.get("ready") and one.get("role") in _ORDER]
     ready.sort(key=lambda one: (_ORDER[one["role"]], one["number"]))
     others = [one for one in members if any_member and one not in ready and one.get("role") != "Removed"]

@@ -1,4 +1,4 @@
-"""What all objects of a cluster share: labels, the owner, and the comparison of what is with what should be."""
+"""Helpers for all of a cluster's objects: labels, the owner reference, and comparison of actual with desired state."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from raftkv_operator.api.types import Names, Object, hex_id
 
 @dataclass(frozen=True, slots=True)
 class Owner:
-    """Whose objects they are: the custom resource's names and uid, and the cluster id that was issued."""
+    """The cluster that owns an object: its object names, the UID of its custom resource, and its cluster ID."""
 
     names: Names
     uid: str
@@ -19,17 +19,17 @@ class Owner:
 
 
 def selector(cluster: str) -> dict[str, str]:
-    """The labels that every object of a cluster carries and the operator lists by."""
+    """Returns the labels by which the operator lists a cluster's objects. Every such object carries them."""
     return {constants.LABEL_MANAGED_BY: constants.MANAGED_BY, constants.LABEL_CLUSTER: cluster}
 
 
 def selector_text(cluster: str) -> str:
-    """The same as a label selector in an URL."""
+    """Returns the labels from ``selector`` as a label selector string for an API request."""
     return ",".join(f"{key}={value}" for key, value in selector(cluster).items())
 
 
 def labels(owner: Owner, number: int | None = None) -> dict[str, str]:
-    """All labels of an object of a cluster, or of one of its members."""
+    """Returns all labels for an object of a cluster. ``number`` is given for an object that belongs to one member."""
     cluster = owner.names.cluster
     found = {
         constants.LABEL_NAME: "raftkv",
@@ -44,7 +44,7 @@ def labels(owner: Owner, number: int | None = None) -> dict[str, str]:
 
 
 def owner_reference(owner: Owner) -> Object:
-    """The reference to the custom resource as the controller of an object."""
+    """Returns the owner reference that makes the custom resource the controller of an object."""
     return {
         "apiVersion": constants.API_VERSION,
         "kind": constants.KIND,
@@ -56,7 +56,10 @@ def owner_reference(owner: Owner) -> Object:
 
 
 def covers(actual: Any, wished: Any) -> bool:
-    """Whether an object has at least all that is wished; what a server or another controller added does not count."""
+    """Returns whether ``actual`` contains every value in the desired state ``wished``.
+
+    Extra fields, which the API server or another controller may have added, are ignored. Lists must have equal length.
+    """
     if isinstance(wished, dict):
         return isinstance(actual, dict) and all(covers(actual.get(key), value) for key, value in wished.items())
     if isinstance(wished, list):

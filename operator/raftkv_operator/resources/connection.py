@@ -1,6 +1,6 @@
-"""The Secret by which an application reaches the cluster as one of its users.
+"""The Secret with which an application connects to the cluster as one of its users.
 
-Its keys are those of the Service Binding specification, so that frameworks which know that find their way.
+The Secret's keys follow the Service Binding specification, so frameworks that support it can use the Secret directly.
 """
 
 from __future__ import annotations
@@ -18,7 +18,10 @@ TLS_KEYS: Final = ("ca.crt", "tls.crt", "tls.key")
 
 
 def connection(owner: common.Owner, user: str, password: str, tls: Mapping[str, str] | None) -> Object:
-    """``tls`` is the data of the Secret with the clients' certificate; None where clients come without TLS."""
+    """Builds the connection Secret for a user.
+
+    ``tls`` is the data of the client certificate Secret, or None if clients connect without TLS.
+    """
     names = owner.names
     scheme = "http" if tls is None else "https"
     texts = {
@@ -48,6 +51,6 @@ def connection(owner: common.Owner, user: str, password: str, tls: Mapping[str, 
 
 
 def password_in(secret: Object | None) -> str:
-    """The password in a Secret; empty if it has none."""
+    """Returns the password in a Secret, or an empty string if it has none."""
     data = (secret or {}).get("data") or {}
     return base64.b64decode(data.get(PASSWORD, "")).decode(errors="replace").strip("\r\n")

@@ -1,9 +1,9 @@
-"""The hash that release 0.1.0 gives to a spec, frozen.
+"""A frozen copy of the pod template hash of release 0.1.0.
 
-Its operator compares the hash over the pod that it would build with the one that a pod carries, and restarts the member
-if they differ. As long as every pod carries the right one, that operator can be put back and restarts nobody. So this
-is its pod, word for word, whatever the pod of today looks like: nothing here may be shared with ``resources.member``,
-and nothing changes.
+The 0.1.0 operator hashes the pod that it would build, compares that with the hash on each pod, and restarts the member
+if they differ. As long as every pod carries the matching hash, the operator can be rolled back to 0.1.0 without
+restarting any member. This module therefore reproduces that release's pod exactly, whatever the current pod looks like.
+It must not share code with ``resources.member``, and it must never change.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from raftkv_operator.api.types import ClusterSpec, Object
 
 
 def template_hash(spec: ClusterSpec) -> str:
-    """What release 0.1.0 writes as ``raftkv.dev/template-hash``."""
+    """Returns the value that release 0.1.0 writes to ``raftkv.dev/template-hash`` for this spec."""
     text = json.dumps(_pod(spec), sort_keys=True, separators=(",", ":"))
     return hashlib.sha256(text.encode()).hexdigest()[:16]
 

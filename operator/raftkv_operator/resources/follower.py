@@ -1,4 +1,4 @@
-"""The Deployment of one pod that brings a new cluster after a living one (``raftkv follow``), and has it take over."""
+"""The single-pod Deployment that runs ``raftkv follow`` to replicate a source cluster and to perform the cutover."""
 
 from __future__ import annotations
 
@@ -18,12 +18,12 @@ NAME: Final = "raftkv-follow"
 CONTAINER: Final = "follow"
 METRICS_PORT: Final = 9180
 GRACE_SECONDS: Final = 60
-"""A cutover that is ended in the middle has its source take writes again first."""
+"""Termination grace period. A pod that is stopped during a cutover must first re-enable writes on the source."""
 _SOURCE_DIR: Final = "/etc/raftkv/source"
 
 
 def selector(cluster: str) -> dict[str, str]:
-    """The labels of its pod. None of them is the cluster's: it is no member."""
+    """Returns the labels of the ``raftkv follow`` pod. They omit the cluster label, because the pod is not a member."""
     return {**helpers.found_by(NAME, cluster), constants.LABEL_MANAGED_BY: constants.MANAGED_BY}
 
 
@@ -37,7 +37,10 @@ def follower(
     member_pods: Iterable[Object] = (),
     credentials: str = "",
 ) -> Object:
-    """The Deployment. ``by_tls`` says whether the members use TLS, and ``credentials`` is the digest of its Secrets."""
+    """Builds the Deployment.
+
+    ``by_tls`` is whether the members use TLS. ``credentials`` is the digest of the Secrets that the pod uses.
+    """
     names, labels = owner.names, selector(owner.names.cluster)
     user = images.runs_as(spec, member_pods)
     words, env, secrets = _reach(follow, owner, plan, by_tls)
@@ -63,7 +66,7 @@ def follower(
     notes = {constants.ANNOTATION_FOLLOWER: plan.encode(), ANNOTATION_CREDENTIALS: credentials}
     body: Object = {
         "replicas": 1,
-        # Two would not harm each other, but for the load on the source.
+        # Two pods at once would be safe, but would add load on the source.
         "strategy": {"type": "Recreate"},
         "selector": {"matchLabels": labels},
         "template": helpers.customize({"metadata": {"labels": labels, "annotations": notes}, "spec": pod}, user),
@@ -88,9 +91,13 @@ def follower(
 def _reach(
     follow: Follow, owner: common.Owner, plan: FollowerPlan, by_tls: bool
 ) -> tuple[list[str], list[Object], dict[str, tuple[str, str]]]:
-    """How it speaks to both clusters: flags, variables, and by volume the Secrets and where they are mounted."""
+    """Returns the settings for connecting to both clusters.
+
+    These are the flags, the environment variables, and a mapping from volume name to (Secret name, mount path).
+    """
     names, scheme = owner.names, "https" if by_tls else "http"
-    # By the names of the members: no Service leads to those that take a snapshot in.
+    # Members are addressed by their own DNS names, because the Service does not route to members that are loading a
+    # snapshot.
     hosts = (f"{scheme}://{names.host(number)}:{constants.CLIENT_PORT}" for number in plan.members)
     words = [
         f"--source={','.join(follow.endpoints)}",
@@ -109,7 +116,7 @@ def _reach(
         words += _certificate("source-", f"{_SOURCE_DIR}/client")[1:]
         secrets["source-client"] = (follow.client_secret, f"{_SOURCE_DIR}/client")
     if follow.user_secret:
-        # The source's users come over with its first snapshot, and then count here, too.
+        # The first snapshot copies the source's users, so the same login then applies to the replica cluster.
         for side in ("source-", ""):
             words += [f"--{side}user=$(SOURCE_USER)", f"--{side}password-file={_SOURCE_DIR}/user/{PASSWORD}"]
         reference = {"secretKeyRef": {"name": follow.user_secret, "key": "username"}}

@@ -1,6 +1,7 @@
-"""Pods of ours that are no members: they save, archive or follow, with the node's image, run as its members are.
+"""Building blocks for helper pods, which back up, archive or replicate a cluster and are not members.
 
-They carry none of the labels by which a cluster's own loop, its Services and its disruption budget find members.
+Helper pods use the members' image and security context. They do not match the label selectors with which the reconcile
+loop, the Services and the disruption budget find members.
 """
 
 from __future__ import annotations
@@ -21,8 +22,9 @@ SETTINGS: Final = "helperPods"
 
 
 def runs_as(spec: ClusterSpec) -> Object:
-    """The cluster's settings for helper pods, as plain JSON that a backup can store in its status."""
-    # An older node does not know the flags; it is a client of the members, and need not be of their release.
+    """Returns the cluster's settings for helper pods, as plain JSON that a backup can store in its status."""
+    # An older image lacks the flags that helper pods use. A helper pod is only a client, so it need not run the
+    # members' release.
     ours = ClusterSpec.version
     image = f"{spec.image_repository}:{ours}" if older(spec.version, ours) else spec.image
     secrets = [{"name": name} for name in spec.pod.pull_secrets]
@@ -55,7 +57,7 @@ def customize(template: Object, user: Object) -> Object:
 
 
 def phase(raw: Object, container_name: str) -> str:
-    """The phase of a run-to-completion pod, ignoring injected sidecars, which keep the pod Running indefinitely."""
+    """Returns the phase of a run-to-completion pod, ignoring injected sidecars, which keep it Running indefinitely."""
     status = raw.get("status") or {}
     for one in status.get("containerStatuses") or ():
         terminated = (one.get("state") or {}).get("terminated")
@@ -65,7 +67,7 @@ def phase(raw: Object, container_name: str) -> str:
 
 
 def pod(user: Object, volumes: Iterable[Object]) -> Object:
-    """All of a pod's spec but its containers and where it runs; ``user`` is what ``runs_as`` says."""
+    """Builds a helper pod's spec without containers or scheduling constraints. ``user`` is from ``runs_as``."""
     return {
         "automountServiceAccountToken": False,
         "enableServiceLinks": False,
@@ -82,7 +84,7 @@ def pod(user: Object, volumes: Iterable[Object]) -> Object:
 
 
 def where(spec: ClusterSpec) -> Object:
-    """The hosts that the members may run on."""
+    """Returns the members' node selector and tolerations, as fields of a pod spec."""
     return {
         **({"nodeSelector": dict(spec.node_selector)} if spec.node_selector else {}),
         **({"tolerations": [dict(one) for one in spec.tolerations]} if spec.tolerations else {}),
@@ -97,7 +99,7 @@ def container(
     mounts: Iterable[Object],
     resources: Object | None = None,
 ) -> Object:
-    """Its one container; ``words`` begin with the subcommand of ``raftkv``."""
+    """Builds a helper pod's container. ``words`` are the arguments of ``raftkv``, starting with the subcommand."""
     return {
         "name": name,
         "image": user["image"],
@@ -117,20 +119,20 @@ def container(
 
 
 def secret_volume(name: str, secret: str) -> Object:
-    """A volume with a Secret that only the pod's group may read."""
+    """Builds a Secret volume whose files only their owner and the pod's group may read."""
     return {"name": name, "secret": {"secretName": secret, "defaultMode": 0o440}}
 
 
 def secret_mount(name: str, path: str) -> Object:
-    """Where its files are."""
+    """Builds a read-only mount of the Secret volume ``name`` at ``path``."""
     return {"name": name, "mountPath": path, "readOnly": True}
 
 
 def metrics_port(number: int) -> Object:
-    """The port by which Prometheus finds it (deploy/prometheus/scrape-config.yaml)."""
+    """Builds the named container port that Prometheus scrapes (deploy/prometheus/scrape-config.yaml)."""
     return {"name": "metrics", "containerPort": number, "protocol": "TCP"}
 
 
 def found_by(name: str, cluster: str) -> dict[str, str]:
-    """The labels by which Prometheus finds it."""
+    """Returns the labels by which Prometheus discovers a helper pod."""
     return {constants.LABEL_NAME: name, constants.LABEL_INSTANCE: cluster}

@@ -18,9 +18,9 @@ OLDEST_HELPER_VERSION: Final = "0.2.0"
 
 
 def runs_as(spec: ClusterSpec, member_pods: Iterable[Object]) -> Object:
-    """``helpers.runs_as`` with the oldest image that a member runs, so helper pods are upgraded after the last member.
+    """Returns ``helpers.runs_as`` with the oldest image that a member runs, so helper pods are upgraded last.
 
-    Ready members take precedence over members that merely started. If no member runs, the spec decides.
+    Ready members take precedence over members that have only started. If no member runs, the spec decides.
     """
     requested = helpers.runs_as(spec)
     running = [pod for pod in member_pods if "running" in (container_status(pod, MEMBER_CONTAINER).get("state") or {})]
@@ -45,7 +45,10 @@ def supports(user: Object, version: str) -> bool:
 
 
 def at_least(user: Object, version: str) -> Object:
-    """``user``, with the operator's own release from the same repository if its image is older than ``version``."""
+    """Returns the settings ``user`` with an image of at least ``version``.
+
+    An older image is replaced by the operator's own release from the same repository.
+    """
     if supports(user, version):
         return user
     repository = user["image"].partition("@")[0].rpartition(":")[0]
@@ -53,7 +56,7 @@ def at_least(user: Object, version: str) -> Object:
 
 
 def version_of(image: str) -> str:
-    """The tag of an image."""
+    """Returns the tag of an image reference."""
     return image.partition("@")[0].rpartition(":")[2]
 
 

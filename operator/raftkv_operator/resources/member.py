@@ -1,8 +1,8 @@
-"""The objects of one member: its claim and its StatefulSet of one pod.
+"""Builds the objects of one member: its claim and its single-pod StatefulSet.
 
-The pod template depends on the spec, the number and the host of the ring only, never on the other members: peers are
-found at run time, so that scaling changes no template. Nor is the pin to a host part of what ``template`` names (a pin
-changes nothing for a pod that runs there already).
+The pod template depends only on the spec, the member number and the host of the log buffer. It never depends on other
+members: peers are discovered at run time, so scaling changes no template. The pin to a host is excluded from the result
+of ``template``, because a pin changes nothing for a pod that already runs on that host.
 """
 
 from __future__ import annotations
@@ -26,8 +26,12 @@ _PATTERN = common.Owner(Names("namespace", "cluster"), "", 0)
 
 
 def claim(spec: ClusterSpec, owner: common.Owner, number: int, access_mode: str = "") -> Object:
-    """The claim for a member's disk: no owner, so that only the retention policy decides on it. It says for which
-    custom resource it was made: an empty one would else look like one that has lost its annotations."""
+    """Builds the PersistentVolumeClaim for a member's disk.
+
+    The claim has no owner reference, so only the retention policy deletes it. An annotation records the custom resource
+    that it was created for. Without that, an empty claim would look like a claim with data that has lost its
+    annotations.
+    """
     names = owner.names
     named = {constants.ANNOTATION_CLASS_NAMED: "true"} if spec.storage_class is not None else {}
     return {
@@ -58,8 +62,11 @@ def stateful_set(
     pinned: bool = True,
     preparation: Preparation | None = None,
 ) -> Object:
-    """A member's StatefulSet; ``host`` holds its ring and, if ``pinned``, its pod; ``halted`` says why it is scaled to
-    0; ``preparation`` is done to its disk before the node starts."""
+    """Builds a member's StatefulSet.
+
+    ``host`` is the host that holds the member's log buffer. If ``pinned``, the pod may run only there. ``halted`` is
+    the reason why the StatefulSet is scaled to 0. ``preparation`` runs on the disk before the member starts.
+    """
     names = owner.names
     member_labels = common.labels(owner, number)
     made_from = template(spec)
@@ -100,7 +107,7 @@ def stateful_set(
 
 
 def template(spec: ClusterSpec) -> Template:
-    """What a member's pod is made from now."""
+    """Returns the hashes and settings of the member pod that this spec currently requires."""
     text = json.dumps(_pod_template(spec, _PATTERN, 0, ""), sort_keys=True, separators=(",", ":"))
     whole = hashlib.sha256(text.encode()).hexdigest()[:16]
     own_image = replace(spec, image_repository=ClusterSpec.image_repository)
@@ -109,9 +116,10 @@ def template(spec: ClusterSpec) -> Template:
 
 
 def arguments(spec: ClusterSpec, names: Names, number: int) -> list[str]:
-    """The node's command line; ``$(NAME)`` is filled in by the kubelet."""
+    """Returns the member's command-line arguments. The kubelet expands the ``$(NAME)`` references."""
     host = names.host(number)
-    # A node that does not know the variables of _later_flags listens by its URLs: it must not do so without TLS.
+    # An older member ignores the TLS variables from _later_flags and goes by the URL schemes. With https, it cannot
+    # listen in plaintext where TLS is required.
     clients, peers = ("https" if mode == "Required" else "http" for mode in (spec.stage.clients, spec.stage.peers))
     found = [
         "node",
@@ -143,7 +151,7 @@ def arguments(spec: ClusterSpec, names: Names, number: int) -> list[str]:
 
 
 def _pod_and_loopback(scheme: str, port: int) -> str:
-    """Listen URLs for a port that users may forward: ``kubectl port-forward`` connects to the pod's loopback."""
+    """Returns listen URLs for the pod's IP and for loopback, which ``kubectl port-forward`` connects to."""
     return f"{scheme}://$(POD_IP):{port},{scheme}://127.0.0.1:{port}"
 
 
@@ -175,7 +183,7 @@ def _pod(spec: ClusterSpec, names: Names, number: int, host: str) -> Object:
         volumes.append({"name": "tls", "secret": {"secretName": names.tls_secret, "defaultMode": 0o440}})
         mounts.append({"name": "tls", "mountPath": constants.TLS_DIR, "readOnly": True})
     if spec.ring_host_path:
-        # Type Directory: a mount that is missing keeps the pod from starting; it is never made up (D11).
+        # With type Directory, a missing path keeps the pod from starting. The kubelet never creates it (D11).
         volumes.append({"name": "ring", "hostPath": {"path": spec.ring_host_path, "type": "Directory"}})
         mounts.append({"name": "ring", "mountPath": constants.RING_DIR})
     return {
@@ -208,7 +216,8 @@ def _container(spec: ClusterSpec, names: Names, number: int, mounts: list[Object
             {"name": "POD_NAME", "valueFrom": {"fieldRef": {"fieldPath": "metadata.name"}}},
             {"name": "NODE_NAME", "valueFrom": {"fieldRef": {"fieldPath": "spec.nodeName"}}},
             *_later_flags(spec),
-            # Last, because the kubelet expands $(NAME) only from earlier entries: none can alter a checked flag.
+            # User variables come last. The kubelet expands $(NAME) only from earlier entries, so they cannot alter a
+            # validated flag.
             *spec.pod.env,
         ],
         "ports": [
@@ -216,8 +225,9 @@ def _container(spec: ClusterSpec, names: Names, number: int, mounts: list[Object
             {"name": "peer", "containerPort": constants.PEER_PORT, "protocol": "TCP"},
             {"name": "metrics", "containerPort": constants.METRICS_PORT, "protocol": "TCP"},
         ],
-        # A recovery may read a whole ring and apply what it held before the node answers: 10 minutes at most. Liveness
-        # asks whether the process turns, readiness whether it may serve; only the latter knows of quorum.
+        # Crash recovery may read and apply a whole log buffer before the member responds, so startup may take up to 10
+        # minutes. Liveness checks that the event loop runs. Readiness checks that the member can serve clients, and is
+        # the only probe that depends on the quorum.
         "startupProbe": _probe("/livez", period=_PROBE_PERIOD_SECONDS, failures=600),
         "livenessProbe": _probe("/livez", period=10, failures=6),
         "readinessProbe": _probe("/readyz", period=_PROBE_PERIOD_SECONDS, failures=2),
@@ -233,8 +243,10 @@ def _container(spec: ClusterSpec, names: Names, number: int, mounts: list[Object
 
 
 def _later_flags(spec: ClusterSpec) -> list[Object]:
-    """Flags that the operator of release 0.1.0 does not give, as variables: a node ignores those that it does not
-    know, and ends at an unknown flag."""
+    """Returns the flags that operator release 0.1.0 did not pass, as environment variables.
+
+    A member ignores an unknown variable, whereas it exits on an unknown flag.
+    """
     found = {}
     if spec.compacts:
         found["RAFTKV_AUTO_COMPACTION_MODE"] = spec.compaction_mode.lower()
@@ -248,7 +260,11 @@ def _later_flags(spec: ClusterSpec) -> list[Object]:
 
 
 def _tls_flags(stage: Stage) -> dict[str, str]:
-    """The port for metrics takes both at every stage: kubelets and Prometheus ask there, and it holds no data."""
+    """Returns the environment variables that configure TLS for a stage.
+
+    The metrics port accepts both TLS and plaintext at every stage. Kubelets and Prometheus connect to it, and it
+    exposes no stored data.
+    """
     files = {"CERT": "tls.crt", "KEY": "tls.key"}
     found = {
         f"RAFTKV_{side}{name}_FILE": f"{constants.TLS_DIR}/{file}"
@@ -288,9 +304,10 @@ def _affinity(spec: ClusterSpec, names: Names, host: str) -> Object:
 
 
 def _node_affinity(spec: ClusterSpec, host: str) -> Object:
-    """The user's node affinity, restricted to ``host`` or to the nodes that are not in ``leaveHosts``."""
+    """Returns the user's node affinity, restricted to ``host`` or to the nodes that are not in ``leaveHosts``."""
     found = dict(spec.pod.node_affinity)
-    # A member whose log buffer is on a host that is to be left must first go back to it. An expression names one host.
+    # A pin overrides leaveHosts, because a member must first return to the host that holds its log buffer. A
+    # matchFields expression can name only one host.
     named = [("In", host)] if host else [("NotIn", one) for one in sorted(spec.leave_hosts)]
     if named:
         fields = [{"key": "metadata.name", "operator": operator, "values": [one]} for operator, one in named]

@@ -17,12 +17,15 @@ _OMITTED_IF_EMPTY: Final = frozenset({"matchLabels", "matchExpressions", "values
 
 
 def policy_name(names: Names) -> str:
-    """The name of a cluster's NetworkPolicy."""
+    """Returns the name of a cluster's NetworkPolicy."""
     return f"{names.cluster}-members"
 
 
 def operator_peer(text: str) -> Object | None:
-    """Parses ``OPERATOR_PODS_VARIABLE`` into a NetworkPolicyPeer. None if it is empty, ``ValueError`` if malformed."""
+    """Parses ``OPERATOR_PODS_VARIABLE`` into a NetworkPolicyPeer.
+
+    Returns None if the text is empty. Raises ``ValueError`` if it is malformed.
+    """
     if not text:
         return None
     namespace, _, selector = text.partition("/")
@@ -36,7 +39,7 @@ def operator_peer(text: str) -> Object | None:
 
 
 def network_policy(owner: common.Owner, policy: NetworkPolicySpec, operator: Object | None) -> Object:
-    """The NetworkPolicy, in the form in which the API server returns it. ``operator`` is from ``operator_peer``."""
+    """Builds the NetworkPolicy in the form that the API server returns. ``operator`` is from ``operator_peer``."""
     names = owner.names
     members = {"matchLabels": common.selector(names.cluster)}
     members_and_helpers = {

@@ -1,4 +1,4 @@
-"""A pod whose disk is prepared before its node starts: an init container beside all that the node has."""
+"""Adds an init container to a member's pod template that prepares the disk before the member starts."""
 
 from __future__ import annotations
 
@@ -12,18 +12,18 @@ from raftkv_operator.api.types import Object
 SCRATCH_DIR: Final = "/tmp"
 _OF_THE_NODE: Final = ("image", "imagePullPolicy", "resources", "securityContext", "terminationMessagePolicy")
 _DATA: Final = ("data", "ring")
-"""The node's mounts that hold what it keeps; the token and the like are of no use here."""
+"""The member's mounts that hold its data. The init container does not need the others, such as the admin token."""
 
 
 def prepared(template: Object, preparation: Preparation, extra_env: Sequence[Object] = ()) -> Object:
-    """The pod template with the preparation in it; the given one is left as it is."""
+    """Returns a copy of a pod template with the preparation added. The argument is not modified."""
     pod, meta = template["spec"], template["metadata"]
     notes = {**meta["annotations"], constants.ANNOTATION_PREPARATION: preparation.title}
     if not preparation.arguments:
         spec = {**pod, "volumes": [*pod["volumes"], *preparation.volumes]}
         return {**template, "metadata": {**meta, "annotations": notes}, "spec": spec}
     (node,) = pod["containers"]
-    # What is fetched first lies here, since the root file system is read-only.
+    # Downloads are staged in the scratch directory, because the root file system is read-only.
     env = [{"name": "TMPDIR", "value": SCRATCH_DIR}, *preparation.environment]
     reserved = {variable["name"] for variable in env}
     container = {

@@ -1,4 +1,4 @@
-"""The objects that a cluster's members share: Secret, Services, PodDisruptionBudget."""
+"""Builds the objects that a cluster's members share: the admin Secret, the Services and the PodDisruptionBudget."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from raftkv_operator.resources import common
 
 @dataclass(frozen=True, slots=True)
 class Shared:
-    """One shared object: its key in decisions, its kind, and what it should be."""
+    """One shared object: the key that identifies it in decisions, its resource type, and its desired state."""
 
     key: str
     resource: Resource
@@ -23,15 +23,15 @@ class Shared:
 
     @property
     def name(self) -> str:
-        """Its name."""
+        """The object's ``metadata.name``."""
         return str(self.body["metadata"]["name"])
 
 
 def shared_objects(owner: common.Owner, token: str, service: ServiceWishes | None = None) -> tuple[Shared, ...]:
-    """The shared objects in the order in which they are created.
+    """Returns the shared objects in the order in which they are created.
 
-    ``token`` is what a new Secret gets; an existing one is left as it is. ``service`` is what the user wishes of the
-    Service for clients.
+    ``token`` is the admin token for a new Secret. An existing Secret keeps its token. ``service`` holds the user's
+    settings for the client Service.
     """
     wishes = service or ServiceWishes()
     names = owner.names
@@ -97,19 +97,19 @@ def shared_objects(owner: common.Owner, token: str, service: ServiceWishes | Non
 
 
 def _noted(wishes: ServiceWishes) -> Object:
-    """Which labels and annotations are the user's: those that he takes away are known by it."""
+    """Returns the annotation that lists the user's label and annotation keys, so that removed keys can be detected."""
     keys = {part: sorted(one) for part, one in (("labels", wishes.labels), ("annotations", wishes.annotations)) if one}
     return {constants.ANNOTATION_WISHES: json.dumps(keys)} if keys else {}
 
 
 def not_wished(actual: Object, wished: Shared) -> dict[str, dict[str, None]]:
-    """What a user has had put on an object and taken away since, as a merge patch of its metadata deletes it."""
+    """Returns a metadata merge patch that deletes the labels and annotations removed from ``spec.service``."""
     meta, found = wished.body["metadata"], actual["metadata"]
     note = (found.get("annotations") or {}).get(constants.ANNOTATION_WISHES)
     try:
         keys = {**json.loads(note)} if note else {}
     except (TypeError, ValueError):
-        keys = {}  # a person has spoiled it
+        keys = {}  # The annotation is malformed, from a manual edit.
     if note:
         keys["annotations"] = [*keys.get("annotations", ()), constants.ANNOTATION_WISHES]
     gone = {
@@ -122,8 +122,11 @@ def not_wished(actual: Object, wished: Shared) -> dict[str, dict[str, None]]:
 
 
 def in_place(actual: Object | None, wished: Shared) -> bool:
-    """Whether an object is as it should be; of a Secret only the existence counts, since its token was drawn once, and
-    how many evictions a budget allows is decided from case to case."""
+    """Returns whether an object exists and matches its desired state.
+
+    The Secret only needs to contain a token, because the token is generated once. The PodDisruptionBudget may allow
+    either 0 or 1 evictions, because that number is decided separately.
+    """
     if actual is None:
         return False
     if wished.resource is SECRETS:
@@ -140,13 +143,13 @@ def in_place(actual: Object | None, wished: Shared) -> bool:
 
 
 def evictions(budget: Object | None) -> int | None:
-    """How many evictions a budget of ours allows at a time, 0 or 1; None for anything else: it is to be put right."""
+    """Returns the budget's ``maxUnavailable`` if it is 0 or 1, or None if the budget must be corrected."""
     found = (budget or {}).get("spec", {}).get("maxUnavailable")
     return found if found in (0, 1) else None
 
 
 def read_token(secret: Object) -> str:
-    """The administration token in a Secret; empty if it has none."""
+    """Returns the admin token in a Secret, or an empty string if it has none."""
     return base64.b64decode((secret.get("data") or {}).get(constants.TOKEN_KEY, "")).decode()
 
 
