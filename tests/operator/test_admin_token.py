@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import asyncio
 import math
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 from operator_fakes import FakeMembers
 from operator_world import NAMESPACE, World, settled
 from raftkv_operator import metrics
+from raftkv_operator.act.tokens import Tokens
 from raftkv_operator.loop import ClusterLoop
 from raftkv_operator.observe.seams import PODS, SECRETS, MemberError
 from raftkv_operator.resources.shared import read_token
@@ -119,3 +122,19 @@ def test_a_quorum_that_is_lost_meanwhile_is_told(guarded: tuple[World, ClusterLo
     for _ in range(5):
         world.step(loop)
     assert (world.status["quorum"], world.condition("Available")["reason"]) == ("Lost", "QuorumLost")
+
+
+@pytest.mark.parametrize("known", ["old", "new"])
+def test_keyword_arguments_reach_a_member_after_the_token_has_changed(known: str) -> None:
+    """An in-place restore blocks and unblocks writes with a keyword argument."""
+
+    def client(token: str) -> Any:
+        async def stop_writes(address: str, *, stopped: bool) -> tuple[str, bool]:
+            if token != known:
+                raise MemberError("UNAUTHENTICATED", "the admin service asks for the bearer token")
+            return address, stopped
+
+        return SimpleNamespace(stop_writes=stop_writes)
+
+    members: Any = Tokens("new", "old").members(client)
+    assert asyncio.run(members.stop_writes("pod", stopped=True)) == ("pod", True)

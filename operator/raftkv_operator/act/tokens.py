@@ -49,12 +49,12 @@ class _Either:
     def __getattr__(self, name: str) -> Callable[..., Any]:
         first, second = (getattr(client, name) for client in self._clients)
 
-        async def call(*arguments: Any) -> Any:
+        async def call(*arguments: Any, **keywords: Any) -> Any:
             try:
-                return await first(*arguments)
+                return await first(*arguments, **keywords)
             except MemberError as error:
                 if error.code != REFUSED:
                     raise
-            return await second(*arguments)
+            return await second(*arguments, **keywords)
 
         return call
