@@ -80,7 +80,7 @@ async def _renew(lease: Lease, permission: Permission, ended: asyncio.Event) -> 
             async with asyncio.timeout(RENEWAL_DEADLINE_SECONDS / 2):
                 held = await lease.hold()
         except (KubeError, TimeoutError) as error:
-            log.warning("the Lease %s is not renewed: %s", lease, error or "no answer")
+            log.warning("the Lease %s is not renewed: %s", lease, str(error) or "no answer")
             continue
         if held:
             permission.extend(began + RENEWAL_DEADLINE_SECONDS)

@@ -267,7 +267,7 @@ class ApiClient:
                     return json.loads(raw)
                 return raw.decode(errors="replace")
         except (aiohttp.ClientError, TimeoutError, OSError) as error:
-            raise ApiError(0, "Unreachable", f"{method} {path}: {error or type(error).__name__}") from error
+            raise ApiError(0, "Unreachable", f"{method} {path}: {str(error) or type(error).__name__}") from error
 
     def _write_query(self, dry_run: bool = False, manager: str | None = None) -> dict[str, str]:
         query = {"dryRun": "All"} if dry_run else {}
@@ -443,7 +443,7 @@ class ApiClient:
                         raise error_of(500, json.dumps(event["object"]).encode())
                     yield WatchEvent(event["type"], event["object"])
         except (aiohttp.ClientError, TimeoutError, OSError, json.JSONDecodeError) as error:
-            raise ApiError(0, "Unreachable", f"watch {path}: {error or type(error).__name__}") from error
+            raise ApiError(0, "Unreachable", f"watch {path}: {str(error) or type(error).__name__}") from error
 
     async def wait_ready(self, timeout_seconds: float = 30.0) -> None:
         """Waits until ``/readyz`` succeeds. Raises the last ``ApiError`` after ``timeout_seconds``."""

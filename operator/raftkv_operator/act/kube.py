@@ -192,7 +192,7 @@ class KubeClient:
             raw = await answer.read()
             code = answer.status
         except (aiohttp.ClientError, TimeoutError, OSError) as error:
-            raise KubeError(0, "Unreachable", f"{method} {path}: {error or type(error).__name__}") from error
+            raise KubeError(0, "Unreachable", f"{method} {path}: {str(error) or type(error).__name__}") from error
         finally:
             metrics.kube_request(method, resource.plural, code, time.monotonic() - started)
         try:

@@ -66,14 +66,14 @@ class Access(kube.KubeClient):
             async for line in answer.content:
                 yield line
         except (aiohttp.ClientError, TimeoutError, OSError, ValueError) as error:  # ValueError: a line is too long
-            raise KubeError(0, "Unreachable", f"{pod}: {error or type(error).__name__}") from error
+            raise KubeError(0, "Unreachable", f"{pod}: {str(error) or type(error).__name__}") from error
 
     async def _open(self, path: str, timeout: aiohttp.ClientTimeout) -> aiohttp.ClientResponse:
         headers = {"Accept": "*/*", "User-Agent": self.agent}
         try:
             answer = await self._send("GET", path, headers, timeout)
         except (aiohttp.ClientError, TimeoutError, OSError) as error:
-            raise KubeError(0, "Unreachable", f"GET {path}: {error or type(error).__name__}") from error
+            raise KubeError(0, "Unreachable", f"GET {path}: {str(error) or type(error).__name__}") from error
         if answer.status >= 300:
             raise KubeError(answer.status, answer.reason or "", _words(await _read(answer)))
         return answer
