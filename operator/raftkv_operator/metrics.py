@@ -167,8 +167,8 @@ def cluster_seen(
 
 
 def forget_clusters() -> None:
-    """Clears the replica, quorum and condition gauges of all clusters, because another operator now exports them."""
-    for gauge in (*_PER_CLUSTER, _CONDITION):
+    """Clears the gauges of all clusters, because another operator now exports them."""
+    for gauge in (*_PER_CLUSTER, _CONDITION, _CERTIFICATE):
         gauge.clear()
 
 
