@@ -19,6 +19,7 @@ from pathlib import Path
 
 ROOT = Path(__file__).parents[2]
 BUILD_SECONDS = 1800
+_QUICK_PROFILE = {"OPT_LEVEL": "0", "LTO": "off", "DEBUG": "false"}
 RELEASES = {"0.1.0": "0aa3c5b", "0.2.0": "9df22c3"}
 """Version to commit, oldest first. A release is added here when it is out."""
 PREVIOUS = list(RELEASES)[-1]
@@ -79,6 +80,8 @@ def _run(*command: str | Path) -> None:
     """Interpreted: compiling the turn's modules takes minutes, and changes neither files nor frames."""
     environment = {**os.environ, "RAFTKV_INTERPRETED": "1"}
     environment.pop("CARGO_TARGET_DIR", None)
+    if os.environ.get("CI"):  # Elsewhere the benchmarks reuse these builds, so the engine must be optimized.
+        environment |= {f"CARGO_PROFILE_RELEASE_{name}": value for name, value in _QUICK_PROFILE.items()}
     subprocess.run(list(map(str, command)), cwd=ROOT, env=environment, timeout=BUILD_SECONDS, check=True)
 
 
