@@ -1,4 +1,4 @@
-# The custom resources of backups: one backup, and a schedule of them. docs/backup.md says how they are used.
+# The RaftKVBackup and RaftKVBackupSchedule custom resources. docs/backup.md explains how to use them.
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
@@ -29,7 +29,8 @@ spec:
         - {name: Message, type: string, jsonPath: .status.message, priority: 1}
       schema:
         openAPIV3Schema:
-          description: One backup of a RaftKVCluster, opened before it counts.
+          description: >-
+            RaftKVBackup is a single backup of a RaftKVCluster. The backup is verified before it is marked as completed.
           type: object
           required: [spec]
           x-kubernetes-validations:
@@ -40,12 +41,12 @@ spec:
             kind: {type: string}
             metadata: {type: object}
             spec:
-              description: What is wished.
+              description: Cluster to back up and destination of the backup.
               type: object
               required: [cluster, to]
               properties:
                 cluster:
-                  description: The RaftKVCluster, in the same namespace. Cannot be changed.
+                  description: Name of the RaftKVCluster to back up, in the same namespace. Cannot be changed.
                   type: string
                   minLength: 1
                   maxLength: 40
@@ -53,7 +54,7 @@ spec:
                     - rule: self == oldSelf
                       message: cluster cannot be changed
                 to:
-                  description: Where the file goes. Cannot be changed.
+                  description: Destination of the backup file. Set either s3 or volume. Cannot be changed.
                   type: object
                   x-kubernetes-validations:
                     - rule: has(self.s3) != has(self.volume)
@@ -129,8 +130,9 @@ spec:
                           maxLength: 253
                 deletionPolicy:
                   description: >-
-                    Whether the file is kept (Retain) or deleted (Delete) when this object is deleted. If the file cannot be
-                    deleted within 5 minutes, the object is removed and a BackupFileLeft Event names the file.
+                    Whether the file is kept (Retain) or deleted (Delete) when this object is deleted. If the file
+                    cannot be deleted within 5 minutes, the object is removed and a BackupFileLeft Event names the file.
+                    Defaults to Retain.
                   type: string
                   enum: [Retain, Delete]
                   default: Retain
@@ -150,57 +152,64 @@ spec:
                     Otherwise the backup fails in that case. Defaults to false.
                   type: boolean
                 deadline:
-                  description: A backup that is not done so long after it was asked for has failed.
+                  description: >-
+                    Maximum time from the request to the completion of the backup. A backup that takes longer fails.
+                    Defaults to 6h.
                   type: string
                   maxLength: 8
                   pattern: ^[1-9][0-9]{0,4}[smhd]$
                   default: 6h
                 resources:
-                  description: Of the pod that saves and opens. To open a backup takes as much memory as a member.
+                  description: >-
+                    Compute resources of the pod that saves and verifies a backup. Verification needs as much memory as
+                    a member. If unset, the cluster's spec.helperPods.resources applies.
                   type: object
                   properties:
                     requests:
-                      description: What it is sure to have.
+                      description: >-
+                        Resources reserved for the backup pod. Verifying a backup needs as much memory as a member.
                       type: object
                       maxProperties: 16
                       additionalProperties:
                         anyOf: [{type: integer}, {type: string}]
                         x-kubernetes-int-or-string: true
                     limits:
-                      description: What it may use at most.
+                      description: Maximum resources that the backup pod may use.
                       type: object
                       maxProperties: 16
                       additionalProperties:
                         anyOf: [{type: integer}, {type: string}]
                         x-kubernetes-int-or-string: true
             status:
-              description: What is.
+              description: Observed state of the backup, as reported by the operator.
               type: object
               properties:
-                observedGeneration: {description: The generation of the spec that all of this is about., type: integer, format: int64}
-                phase: {description: 'Pending, Running, Completed, Failed or Deleting.', type: string}
-                message: {description: The state in one sentence., type: string}
-                place: {description: 'Where the file is: s3://BUCKET/PATH, or CLAIM:PATH in a volume.', type: string}
-                revision: {description: The cluster's revision that it holds., type: integer, format: int64}
-                size: {description: Of the file., type: string}
-                sizeBytes: {description: Of the file., type: integer, format: int64}
-                keys: {description: Keys at that revision., type: integer, format: int64}
+                observedGeneration: {description: Generation of the spec that this status reflects., type: integer, format: int64}
+                phase: {description: "Phase of the backup. One of Pending, Running, Completed, Failed or Deleting.", type: string}
+                message: {description: Human-readable summary of the current state., type: string}
+                place: {description: "Location of the file, as s3://BUCKET/PATH, or as CLAIM:PATH on a volume.", type: string}
+                revision: {description: Cluster revision that the backup contains., type: integer, format: int64}
+                size: {description: Size of the file in human-readable form., type: string}
+                sizeBytes: {description: Size of the file in bytes., type: integer, format: int64}
+                keys: {description: Number of keys at the backup's revision., type: integer, format: int64}
                 hash: {description: The HashKV result of a member restored from the file., type: integer, format: int64}
                 possiblyIncomplete:
                   description: True if the member had no quorum, so that acknowledged writes may be missing.
                   type: boolean
-                clusterID: {description: Id of the cluster that was backed up. Empty if the file was found by its name., type: string}
+                clusterID: {description: ID of the cluster that was backed up. Empty if the file was found by its name., type: string}
                 searched: {description: True once a search has found no earlier file with this name., type: boolean}
                 checkedFor: {description: The last value of the annotation raftkv.dev/check that was handled., type: string}
                 fileSeenAt: {description: When a check last found the file., type: string, format: date-time}
                 deletionStartedAt: {description: When the operator began to delete the file., type: string, format: date-time}
-                startedAt: {description: When the first pod was seen., type: string, format: date-time}
-                completedAt: {description: When it was saved and opened., type: string, format: date-time}
-                failures: {description: Tries that have failed., type: integer, format: int32}
-                failedPod: {description: The last pod that was counted as failed., type: string}
-                nextTry: {description: No pod is started before., type: string, format: date-time}
+                startedAt: {description: Time at which the operator first observed a backup pod., type: string, format: date-time}
+                completedAt: {description: Time at which the backup was saved and verified., type: string, format: date-time}
+                failures: {description: Number of failed attempts., type: integer, format: int32}
+                failedPod: {description: Last pod that was counted as a failed attempt., type: string}
+                nextTry: {description: Earliest time at which the next attempt starts., type: string, format: date-time}
                 runsAs:
-                  description: What the pods are started with; the file can be deleted with it when the cluster is gone.
+                  description: >-
+                    Settings that the backup's pods run with. They are recorded so that the file can still be deleted
+                    after the cluster has been deleted.
                   type: object
                   properties:
                     image: {type: string}
@@ -215,7 +224,7 @@ spec:
                         runAsGroup: {type: integer, format: int64}
                         fsGroup: {type: integer, format: int64}
                 conditions:
-                  description: For programs and for kubectl wait.
+                  description: Standard Kubernetes conditions, for automation and kubectl wait.
                   type: array
                   x-kubernetes-list-type: map
                   x-kubernetes-list-map-keys: [type]
@@ -264,7 +273,8 @@ spec:
         - {name: Message, type: string, jsonPath: .status.message, priority: 1}
       schema:
         openAPIV3Schema:
-          description: Backups of a RaftKVCluster at certain times, an archive of its log, or both.
+          description: >-
+            RaftKVBackupSchedule takes periodic backups of a RaftKVCluster, continuously archives its log, or both.
           type: object
           required: [spec]
           x-kubernetes-validations:
@@ -275,7 +285,7 @@ spec:
             kind: {type: string}
             metadata: {type: object}
             spec:
-              description: What is wished.
+              description: Desired backups and archive. Set schedule, archive or both.
               type: object
               required: [cluster, to]
               x-kubernetes-validations:
@@ -283,7 +293,7 @@ spec:
                   message: "say what is to be done: schedule, archive, or both"
               properties:
                 cluster:
-                  description: The RaftKVCluster, in the same namespace. Cannot be changed.
+                  description: Name of the RaftKVCluster to back up, in the same namespace. Cannot be changed.
                   type: string
                   minLength: 1
                   maxLength: 40
@@ -291,7 +301,7 @@ spec:
                     - rule: self == oldSelf
                       message: cluster cannot be changed
                 to:
-                  description: Where backups and archive go.
+                  description: Destination of the backups and the archive. Set either s3 or volume.
                   type: object
                   x-kubernetes-validations:
                     - rule: has(self.s3) != has(self.volume)
@@ -364,69 +374,77 @@ spec:
                           minLength: 1
                           maxLength: 253
                 schedule:
-                  description: When, in the words of cron, e.g. '0 2 * * *' or '@daily'.
+                  description: >-
+                    Backup schedule in cron format, for example '0 2 * * *' or '@daily'. If unset, only the archive
+                    runs.
                   type: string
                   maxLength: 100
                   pattern: ^(@(yearly|annually|monthly|weekly|daily|midnight|hourly)|[^ ]+( [^ ]+){4})$
                 timeZone:
-                  description: The time zone of schedule, e.g. Europe/Berlin.
+                  description: Time zone in which schedule is interpreted, for example Europe/Berlin. Defaults to UTC.
                   type: string
                   minLength: 1
                   maxLength: 64
                   default: UTC
                 suspend:
-                  description: No backup is begun, and the archive stops.
+                  description: If true, no new backup starts and the archive stops. Defaults to false.
                   type: boolean
                   default: false
                 immediate:
-                  description: The first backup is made as soon as there is the schedule.
+                  description: If true, the first backup starts as soon as the schedule is created. Defaults to false.
                   type: boolean
                   default: false
                 startingDeadline:
                   description: >-
-                    A backup that could not begin so long after it was due is left out. Without it, the latest that was missed
-                    is made up for, however late.
+                    Maximum delay after its scheduled time at which a backup may still start. A later backup is skipped.
+                    If unset, the most recent missed backup runs regardless of the delay.
                   type: string
                   maxLength: 8
                   pattern: ^[1-9][0-9]{0,4}[smhd]$
                 retention:
                   description: >-
-                    Which backups are deleted, with their files. The newest completed backup of each cluster id, pinned
-                    backups and backups that a cluster in this namespace waits to restore are kept.
+                    Limits beyond which backups are deleted, together with their files. The newest completed backup of
+                    each cluster ID, pinned backups, and backups that a cluster in this namespace is waiting to restore
+                    are always kept.
                   type: object
                   default: {maxCount: 14}
                   properties:
                     maxCount:
-                      description: Good backups that are kept at most.
+                      description: Maximum number of completed backups to keep. Defaults to 14.
                       type: integer
                       format: int32
                       minimum: 1
                       maximum: 1000
                       default: 14
                     maxAge:
-                      description: Older ones go, e.g. 30d.
+                      description: Age at which backups are deleted, for example 30d. If unset, there is no age limit.
                       type: string
                       maxLength: 8
                       pattern: ^[1-9][0-9]{0,4}[smhd]$
                 deadline:
-                  description: A backup that is not done so long after it was due has failed.
+                  description: >-
+                    Maximum time from a backup's scheduled time to its completion. A backup that takes longer fails.
+                    Defaults to 6h.
                   type: string
                   maxLength: 8
                   pattern: ^[1-9][0-9]{0,4}[smhd]$
                   default: 6h
                 resources:
-                  description: Of the pod that saves and opens. To open a backup takes as much memory as a member.
+                  description: >-
+                    Compute resources of the pod that saves and verifies a backup. Verification needs as much memory as
+                    a member. If unset, the cluster's spec.helperPods.resources applies.
                   type: object
                   properties:
                     requests:
-                      description: What it is sure to have.
+                      description: >-
+                        Resources reserved for the backup pod. Verifying a backup needs as much memory as a member.
                       type: object
                       maxProperties: 16
                       additionalProperties:
                         anyOf: [{type: integer}, {type: string}]
                         x-kubernetes-int-or-string: true
                     limits:
-                      description: What it may use at most.
+                      description: Maximum resources that the backup pod may use.
                       type: object
                       maxProperties: 16
                       additionalProperties:
@@ -434,23 +452,28 @@ spec:
                         x-kubernetes-int-or-string: true
                 archive:
                   description: >-
-                    An archive of the log beside the backups, from which any moment can be restored (docs/point-in-time.md).
+                    Enables a continuous archive of the log, stored next to the backups, for point-in-time recovery. An
+                    empty object uses the defaults. See docs/point-in-time.md.
                   type: object
                   properties:
                     every:
-                      description: How often new entries are stored.
+                      description: Interval at which new log entries are written to the archive. Defaults to 5s.
                       type: string
                       maxLength: 8
                       pattern: ^[1-9][0-9]{0,4}[smhd]$
                       default: 5s
                     snapshotEvery:
-                      description: The more often, the quicker is a restore.
+                      description: >-
+                        Interval between full snapshots in the archive. A shorter interval makes restores faster.
+                        Defaults to 1d.
                       type: string
                       maxLength: 8
                       pattern: ^[1-9][0-9]{0,4}[smhd]$
                       default: 1d
                     keep:
-                      description: Each younger moment can be restored.
+                      description: >-
+                        Retention period of the archive. Any point in time within this period can be restored. Defaults
+                        to 7d.
                       type: string
                       maxLength: 8
                       pattern: ^[1-9][0-9]{0,4}[smhd]$
@@ -470,31 +493,31 @@ spec:
                       type: object
                       properties:
                         requests:
-                          description: Minimum resources.
+                          description: Resources reserved for the archive's container.
                           type: object
                           maxProperties: 16
                           additionalProperties:
                             anyOf: [{type: integer}, {type: string}]
                             x-kubernetes-int-or-string: true
                         limits:
-                          description: Maximum resources.
+                          description: Maximum resources that the archive's container may use.
                           type: object
                           maxProperties: 16
                           additionalProperties:
                             anyOf: [{type: integer}, {type: string}]
                             x-kubernetes-int-or-string: true
             status:
-              description: What is.
+              description: Observed state of the schedule, as reported by the operator.
               type: object
               properties:
-                observedGeneration: {description: The generation of the spec that all of this is about., type: integer, format: int64}
-                message: {description: The state in one sentence., type: string}
-                backups: {description: Good ones that are there., type: integer, format: int32}
-                lastScheduleTime: {description: The moment that the last backup was due at., type: string, format: date-time}
-                nextScheduleTime: {description: When the next one is due., type: string, format: date-time}
-                lastSuccessfulTime: {description: When the last good one was done., type: string, format: date-time}
-                lastBackup: {description: The name of the last good one., type: string}
-                lastRevision: {description: The cluster's revision that it holds., type: integer, format: int64}
+                observedGeneration: {description: Generation of the spec that this status reflects., type: integer, format: int64}
+                message: {description: Human-readable summary of the current state., type: string}
+                backups: {description: Number of completed backups that currently exist., type: integer, format: int32}
+                lastScheduleTime: {description: Scheduled time of the most recent backup., type: string, format: date-time}
+                nextScheduleTime: {description: Scheduled time of the next backup., type: string, format: date-time}
+                lastSuccessfulTime: {description: Completion time of the most recent successful backup., type: string, format: date-time}
+                lastBackup: {description: Name of the most recent successful backup., type: string}
+                lastRevision: {description: Cluster revision that the most recent successful backup contains., type: integer, format: int64}
                 restoreDrill:
                   description: The last successful restore drill. The condition RestoreVerified reports failures.
                   type: object
@@ -503,7 +526,7 @@ spec:
                     revision: {description: The revision that was restored and compared., type: integer, format: int64}
                     archive: {description: The archive that was restored., type: string}
                 conditions:
-                  description: For programs and for kubectl wait.
+                  description: Standard Kubernetes conditions, for automation and kubectl wait.
                   type: array
                   x-kubernetes-list-type: map
                   x-kubernetes-list-map-keys: [type]

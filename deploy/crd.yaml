@@ -1,5 +1,6 @@
-# The custom resource of RaftKV. Rules (CEL) are checked by the API server: no webhook is needed. Every value that a rule
-# reads is bounded, so that the rules stay within the cost that an API server allows. docs/reference/custom-resource.md explains each field.
+# The RaftKVCluster custom resource. docs/reference/custom-resource.md explains each field.
+# The API server enforces the CEL validation rules, so no webhook is needed. Every value that a rule reads has a maximum
+# size, which keeps the rules within the API server's cost limit.
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
@@ -38,7 +39,7 @@ spec:
         - {name: Message, type: string, jsonPath: .status.message, priority: 1}
       schema:
         openAPIV3Schema:
-          description: A strongly consistent key-value cluster that speaks the etcd v3 API.
+          description: RaftKVCluster is a strongly consistent key-value cluster that serves the etcd v3 API.
           type: object
           required: [spec]
           x-kubernetes-validations:
@@ -49,7 +50,7 @@ spec:
             kind: {type: string}
             metadata: {type: object}
             spec:
-              description: What is wished.
+              description: Desired state of the cluster.
               type: object
               required: [replicas]
               x-kubernetes-validations:
@@ -60,27 +61,32 @@ spec:
               properties:
                 replicas:
                   description: >-
-                    Members, 1 to 50; at most consensus.maxVoters of them vote, the rest are standbys. 0 hibernates: every
-                    member is stopped, none is removed, no disk is deleted.
+                    Number of members, from 0 to 50. At most consensus.maxVoters members vote, and the rest are standby
+                    members. Changing it adds or removes members. 0 hibernates the cluster, which stops every member but
+                    removes no member and deletes no volume.
                   type: integer
                   format: int32
                   minimum: 0
                   maximum: 50
                 version:
-                  description: Version of the node, which is also the tag of its image.
+                  description: >-
+                    RaftKV version that the members run. It is also the image tag. Changing it starts a rolling upgrade.
+                    You can roll back by setting the previous version until the upgrade is finalized (see
+                    upgrade.finalizeAfter).
                   type: string
                   maxLength: 64
                   pattern: ^[0-9]+\.[0-9]+\.[0-9]+([-+][0-9A-Za-z.-]+)?$
                   default: 0.3.0
                 image:
-                  description: Where the node's image comes from.
+                  description: Container image of the members.
                   type: object
                   default: {}
                   properties:
                     repository:
                       description: >-
-                        Image without tag; the tag is spec.version. A new cluster without it gets the chart's, or
-                        raftkv, as make image names it.
+                        Image name without a tag. The tag is spec.version. If unset, a new cluster uses the repository
+                        configured in the Helm chart, or otherwise raftkv, the name that make image builds. Changing it
+                        restarts the members one at a time.
                       type: string
                       minLength: 1
                       maxLength: 255
@@ -89,12 +95,17 @@ spec:
                             self.matches('^([A-Za-z0-9][-.A-Za-z0-9]*(:[0-9]+)?/)?[a-z0-9]+([._-]+[a-z0-9]+)*(/[a-z0-9]+([._-]+[a-z0-9]+)*)*$')
                           message: "image.repository must be a name such as registry.example.com/team/raftkv: no scheme, no tag (that is spec.version)"
                     digest:
-                      description: Of the image, which then is this very one whatever the tag names. Change it with the version.
+                      description: >-
+                        Digest that pins the image, regardless of what the tag points to. If set, it must be changed
+                        together with spec.version. Changing it restarts the members one at a time.
                       type: string
                       maxLength: 71
                       pattern: ^sha256:[0-9a-f]{64}$
                     pullSecrets:
-                      description: Secrets of this namespace to pull the image with.
+                      description: >-
+                        Secrets in this namespace that are used to pull the image. A change applies immediately to a pod
+                        that is waiting for its image. A running member is not restarted and uses the new list in its
+                        next pod.
                       type: array
                       maxItems: 16
                       x-kubernetes-list-type: atomic
@@ -104,16 +115,21 @@ spec:
                         properties:
                           name: {type: string, minLength: 1, maxLength: 253}
                     pullPolicy:
-                      description: When the image is pulled.
+                      description: >-
+                        Image pull policy, as in a container. Defaults to IfNotPresent. Changing it restarts the members
+                        one at a time.
                       type: string
                       enum: [Always, IfNotPresent, Never]
                       default: IfNotPresent
                 paused:
-                  description: The operator goes on observing, and does nothing.
+                  description: >-
+                    If true, the operator keeps observing the cluster but takes no action on it. Defaults to false.
                   type: boolean
                   default: false
                 bootstrap:
-                  description: Whose data stands under this name.
+                  description: >-
+                    Source of a new cluster's initial data, which can be existing volumes, a backup or another running
+                    cluster.
                   type: object
                   x-kubernetes-validations:
                     - rule: "!has(self.restore) || !has(self.follow)"
@@ -121,17 +137,18 @@ spec:
                   properties:
                     identity:
                       description: >-
-                        Selects the data to use when claims of an earlier cluster of this name exist. 'Adopt CLUSTER-ID'
-                        continues that cluster. 'New' creates another cluster and keeps the claims. If the claims came from
-                        the same request, the cluster stalls, and 'Supersede CLUSTER-ID' confirms that a new cluster
-                        replaces that one. Read only while status.identity is unset.
+                        Selects the data to use when PersistentVolumeClaims of an earlier cluster with this name exist.
+                        'Adopt CLUSTER-ID' continues that cluster. 'New' creates another cluster and keeps the claims.
+                        If the claims came from the same request, the cluster stalls, and 'Supersede CLUSTER-ID'
+                        confirms that a new cluster replaces the earlier one. The field is read only while
+                        status.identity is unset.
                       type: string
                       maxLength: 32
                       pattern: ^(New|(Adopt|Supersede) [0-9a-f]{16})$
                     restore:
                       description: >-
-                        What a new cluster begins with: a snapshot of etcd or RaftKV, or an archive. Read until the first member
-                        has it; an edit afterwards is without effect.
+                        Restores a new cluster from an etcd snapshot, a RaftKV snapshot or an archive. Set either from
+                        or backup. Changes have no effect once the first member has the data.
                       type: object
                       x-kubernetes-validations:
                         - rule: has(self.from) != has(self.backup)
@@ -142,12 +159,16 @@ spec:
                           message: "bootstrap.restore.at must be a time such as 2026-12-22T10:00:00Z"
                       properties:
                         backup:
-                          description: A RaftKVBackup of this namespace; the cluster begins when it is completed.
+                          description: >-
+                            Name of the RaftKVBackup in this namespace to restore. The cluster waits until the backup
+                            has completed. Mutually exclusive with from.
                           type: string
                           minLength: 1
                           maxLength: 253
                         from:
-                          description: Where the file is, or the archive.
+                          description: >-
+                            Location of the snapshot file or archive to restore. Set either s3 or volume. Mutually
+                            exclusive with backup.
                           type: object
                           x-kubernetes-validations:
                             - rule: has(self.s3) != has(self.volume)
@@ -212,24 +233,29 @@ spec:
                                   minLength: 1
                                   maxLength: 253
                         at:
-                          description: Of an archive, the cluster as it was then; without it, the newest state.
+                          description: >-
+                            Point in time to restore from an archive, for example 2026-12-22T10:00:00Z. If neither at
+                            nor revision is set, the newest state is restored.
                           type: string
                           maxLength: 40
                         revision:
-                          description: The same by a revision.
+                          description: Revision to restore from an archive. Mutually exclusive with at.
                           type: integer
                           format: int64
                           minimum: 1
                         bumpRevision:
                           description: >-
-                            So far above the backup's do revisions go on, and older ones are compacted, so that whoever watches
-                            begins anew. Above the number of changes since the backup; 1000000000000 will do.
+                            Amount added to the backup's revision. Older revisions are marked compacted, which forces
+                            watchers to resync. Choose more than the number of changes since the backup, for example
+                            1000000000000.
                           type: integer
                           format: int64
                           minimum: 1
                           maximum: 1000000000000
                     follow:
-                      description: A living cluster, etcd or RaftKV, whose data a new one takes over while it is used.
+                      description: >-
+                        Creates the cluster as a replica of a running etcd or RaftKV cluster, called the source. The
+                        source keeps serving clients while its data is replicated. Mutually exclusive with restore.
                       type: object
                       required: [endpoints]
                       x-kubernetes-validations:
@@ -237,7 +263,9 @@ spec:
                           message: "bootstrap.follow.endpoints are all http:// or all https://"
                       properties:
                         endpoints:
-                          description: Client URLs of all its members, such as http://etcd-1:2379.
+                          description: >-
+                            Client URLs of all members of the source, for example http://etcd-1:2379. All URLs must use
+                            the same scheme.
                           type: array
                           minItems: 1
                           maxItems: 50
@@ -245,8 +273,9 @@ spec:
                           items: {type: string, maxLength: 253, pattern: '^https?://[A-Za-z0-9.:\[\]-]+/?$'}
                         cutover:
                           description: >-
-                            Whether this cluster is to take its place now: all keys are compared, the source refuses writes,
-                            and this cluster takes them. Until then it refuses writes.
+                            If true, this cluster takes over from the source. All keys are compared, the source stops
+                            accepting writes, and this cluster starts accepting them. Until then, this cluster rejects
+                            writes. Defaults to false.
                           type: boolean
                         sourceIsClosed:
                           description: >-
@@ -260,32 +289,38 @@ spec:
                             Cannot be undone. Takes precedence over cutover.
                           type: boolean
                         caSecretName:
-                          description: Secret whose ca.crt has the authorities for the source's certificates.
+                          description: >-
+                            Name of a Secret whose ca.crt key holds the CA certificates that verify the source's
+                            certificates.
                           type: string
                           minLength: 1
                           maxLength: 253
                         clientSecretName:
-                          description: Secret with tls.crt and tls.key, a certificate for clients of the source.
+                          description: >-
+                            Name of a Secret whose tls.crt and tls.key keys hold a client certificate for the source.
                           type: string
                           minLength: 1
                           maxLength: 253
                         userSecretName:
-                          description: Secret with username and password of a user of the source with the role root.
+                          description: >-
+                            Name of a Secret whose username and password keys hold the credentials of a source user with
+                            the root role.
                           type: string
                           minLength: 1
                           maxLength: 253
                         rate:
-                          description: MiB that are read from the source in a second, at most.
+                          description: Maximum rate at which data is read from the source, in MiB per second.
                           type: integer
                           format: int32
                           minimum: 1
                           maximum: 100000
                 recovery:
                   description: >-
-                    The way back when the quorum is lost for good: this cluster is given up, and a new one goes on with what one
-                    member has, or with a backup. What else was acknowledged is lost; all disks are kept. status.recovery says
-                    what there is. Obeyed once, for this cluster id alone, and only while no leader answers; backTo only while
-                    one does.
+                    Recovers from a permanent loss of quorum, or restores a healthy cluster in place. The operator
+                    abandons this cluster and bootstraps a new one from one member's data or from a backup. Acknowledged
+                    writes that are not in that data are lost. All volumes are kept. status.recovery lists the surviving
+                    members. The request runs once, only for the cluster named in clusterID, and only while no leader
+                    responds. With backTo, it runs only while a leader does respond.
                   type: object
                   required: [clusterID]
                   x-kubernetes-validations:
@@ -293,21 +328,22 @@ spec:
                       message: "recovery takes backTo, for a cluster that is well, or member, for one that has lost its quorum: not both"
                   properties:
                     clusterID:
-                      description: The cluster that is given up, as in status.clusterID.
+                      description: ID of the cluster to abandon, as shown in status.clusterID.
                       type: string
                       maxLength: 16
                       pattern: ^[0-9a-f]{16}$
                     member:
                       description: >-
-                        Whose data the new cluster begins with, as in status.members, such as demo-2. Without it, those of
-                        bootstrap.restore.
+                        Name of the member whose data the new cluster starts with, as shown in status.members, for
+                        example demo-2. If unset, the data comes from bootstrap.restore. Mutually exclusive with backTo.
                       type: string
                       maxLength: 63
                       pattern: ^[a-z0-9]([a-z0-9-]*[a-z0-9])?-[1-9][0-9]*$
                     backTo:
                       description: >-
-                        A cluster that is well goes back to this backup, or this moment of an archive. All that it has is saved
-                        beside it first, and clients cannot write from then on. If that fails, nothing happens.
+                        Restores a healthy cluster in place from a backup, or from a point in time in an archive. The
+                        operator first saves the current data next to that backup, and clients cannot write from then
+                        on. If saving fails, the cluster is left unchanged.
                       type: object
                       x-kubernetes-validations:
                         - rule: has(self.from) != has(self.backup)
@@ -318,12 +354,16 @@ spec:
                           message: "recovery.backTo.at must be a time such as 2026-12-22T10:00:00Z"
                       properties:
                         backup:
-                          description: A RaftKVBackup of this namespace.
+                          description: >-
+                            Name of the RaftKVBackup in this namespace to restore in place. Mutually exclusive with
+                            from.
                           type: string
                           minLength: 1
                           maxLength: 253
                         from:
-                          description: Where the file is, or the archive.
+                          description: >-
+                            Location of the snapshot file or archive to restore in place. Set either s3 or volume.
+                            Mutually exclusive with backup.
                           type: object
                           x-kubernetes-validations:
                             - rule: has(self.s3) != has(self.volume)
@@ -388,24 +428,27 @@ spec:
                                   minLength: 1
                                   maxLength: 253
                         at:
-                          description: Of an archive, the cluster as it was then; without it, the newest state.
+                          description: >-
+                            Point in time to restore from an archive, for example 2026-12-22T10:00:00Z. If neither at
+                            nor revision is set, the newest state is restored.
                           type: string
                           maxLength: 40
                         revision:
-                          description: The same by a revision.
+                          description: Revision to restore from an archive. Mutually exclusive with at.
                           type: integer
                           format: int64
                           minimum: 1
                     switchedOff:
                       description: >-
-                        Hosts that are switched off, and stay so: what hangs there counts as stopped. One that is only cut off
-                        goes on acknowledging writes that will be lost.
+                        Names of Kubernetes nodes that are powered off and will stay off. The recovery treats pods that
+                        are stuck on them as stopped. Do not list a node that is merely unreachable, because its members
+                        can keep acknowledging writes that will be lost.
                       type: array
                       x-kubernetes-list-type: set
                       maxItems: 50
                       items: {type: string, minLength: 1, maxLength: 253}
                 consensus:
-                  description: How the members agree. The intervals are read when a node starts.
+                  description: Raft settings.
                   type: object
                   default: {maxVoters: 5, promoteAfter: 30s, heartbeatInterval: 100ms, electionTimeout: 1s}
                   x-kubernetes-validations:
@@ -417,7 +460,9 @@ spec:
                       message: consensus.electionTimeout must be at least five times consensus.heartbeatInterval
                   properties:
                     maxVoters:
-                      description: At most so many members vote; odd.
+                      description: >-
+                        Maximum number of voting members. Must be odd, from 1 to 9. Defaults to 5. Changing it restarts
+                        no member.
                       type: integer
                       format: int32
                       minimum: 1
@@ -427,15 +472,18 @@ spec:
                         - rule: self % 2 == 1
                           message: "consensus.maxVoters must be odd: 1, 3, 5, 7 or 9"
                     promoteAfter:
-                      description: A voter that has been silent for so long loses its vote to a standby.
+                      description: >-
+                        Time that a voter may be unresponsive before a standby member is promoted in its place. Defaults
+                        to 30s. Changing it restarts no member.
                       type: string
                       maxLength: 12
                       pattern: ^([0-9]{1,5}(ms|s|m|h))+$
                       default: 30s
                     leaderPreference:
                       description: >-
-                        Where the leader is wished: zones (topology.kubernetes.io/zone of the nodes), the best first, and
-                        last perhaps the word Writers, by which it follows the side that sends most writes.
+                        Zones in which the leader should run, most preferred first. A zone is a value of the node label
+                        topology.kubernetes.io/zone. The last entry may be the keyword Writers, which moves the leader
+                        toward the origin of most writes when zones are equally preferred. Defaults to no preference.
                       type: array
                       maxItems: 17
                       x-kubernetes-list-type: set
@@ -448,22 +496,28 @@ spec:
                         - rule: "!('Writers' in self) || self[size(self) - 1] == 'Writers'"
                           message: "consensus.leaderPreference: Writers stands last, it decides between equally good zones"
                     moveLeader:
-                      description: Hands the lead to one member, once.
+                      description: One-time request to transfer leadership to a member.
                       type: object
                       required: [memberID, term]
                       properties:
                         memberID:
-                          description: The voter that is to lead, as in status.members[].id. It does when it is well.
+                          description: >-
+                            ID of the voter that should become leader, as shown in status.members[].id. Leadership is
+                            transferred once that member is healthy and caught up.
                           type: string
                           maxLength: 16
                           pattern: ^[0-9a-f]{16}$
                         term:
-                          description: As in status.term. The wish ends with this term, so with any change of the leader.
+                          description: >-
+                            Current Raft term, as shown in status.term. The request expires with this term, so any
+                            leader change ends it.
                           type: integer
                           format: int64
                           minimum: 1
                     heartbeatInterval:
-                      description: Between two heartbeats of the leader.
+                      description: >-
+                        Interval between the leader's heartbeats, from 10ms to 10s. Defaults to 100ms. Changing it
+                        restarts the members one at a time.
                       type: string
                       maxLength: 12
                       pattern: ^([0-9]{1,5}(ms|s))+$
@@ -472,7 +526,10 @@ spec:
                         - rule: duration(self) >= duration('10ms') && duration(self) <= duration('10s')
                           message: consensus.heartbeatInterval must be from 10ms to 10s
                     electionTimeout:
-                      description: A follower that hears nothing for so long stands for election.
+                      description: >-
+                        Time that a follower waits without hearing from the leader before it starts an election. Must be
+                        from 50ms to 60s, and at least five times heartbeatInterval. Defaults to 1s. Changing it
+                        restarts the members one at a time.
                       type: string
                       maxLength: 12
                       pattern: ^([0-9]{1,5}(ms|s))+$
@@ -482,8 +539,9 @@ spec:
                           message: consensus.electionTimeout must be from 50ms to 60s
                 logBuffer:
                   description: >-
-                    The ADR log buffer: the stable storage in which every log entry is durable before it is
-                    acknowledged, drained to disk in the background.
+                    Settings of the log buffer in persistent memory (ADR). Each log entry is durable in the buffer
+                    before it is acknowledged, and is copied to disk in the background. If unset, members have no log
+                    buffer and flush to disk.
                   type: object
                   default: {medium: Disk, size: 64Mi, minimumDurability: power}
                   required: [medium]
@@ -495,14 +553,18 @@ spec:
                   properties:
                     medium:
                       description: >-
-                        PersistentMemory: a ring in the source. Disk: no ring, one flush per batch on the disk.
+                        Where log entries become durable. PersistentMemory uses a log buffer in the directory given in
+                        source. Disk uses no log buffer and flushes each batch to the member's volume. Cannot be
+                        changed.
                       type: string
                       enum: [PersistentMemory, Disk]
                       x-kubernetes-validations:
                         - rule: self == oldSelf
                           message: logBuffer.medium cannot be changed
                     size:
-                      description: Size of the ring, from 4Mi to 100Mi; a part of a mebibyte is left out.
+                      description: >-
+                        Size of each member's log buffer, from 4Mi to 100Mi, rounded down to a whole MiB. Defaults to
+                        64Mi. Changing it restarts the members one at a time.
                       anyOf: [{type: integer}, {type: string}]
                       x-kubernetes-int-or-string: true
                       maxLength: 32
@@ -514,26 +576,31 @@ spec:
                           message: logBuffer.size must be a size from 4Mi to 100Mi
                     minimumDurability:
                       description: >-
-                        What an acknowledged write must survive: power (a power failure), kernel (a kernel crash or
-                        warm reboot), process (the node's process only). A node that finds less refuses to start. At
-                        level process all hosts rebooting together means loss of the quorum.
+                        Failure that an acknowledged write must survive. The levels are power (a power failure), kernel
+                        (a kernel crash or warm reboot) and process (only a crash of the member's process). A member
+                        whose storage provides a lower level refuses to start. At level process, the cluster loses its
+                        quorum if all hosts reboot together. Defaults to power. Changing it restarts the members one at
+                        a time.
                       type: string
                       enum: [power, kernel, process]
                       default: power
                     drain:
-                      description: How the ring is copied to disk.
+                      description: Settings of the drain, which copies entries from the log buffer to disk.
                       type: object
                       default: {}
                       properties:
                         interval:
-                          description: Between two drains.
+                          description: >-
+                            Interval at which the log buffer is copied to disk. Defaults to 100ms. Changing it restarts
+                            the members one at a time.
                           type: string
                           maxLength: 12
                           pattern: ^([0-9]{1,5}(ms|s))+$
                           default: 100ms
                         size:
                           description: >-
-                            So much in the ring is drained at once, whatever the interval; from 1Mi to 100Mi.
+                            Amount of data in the log buffer that triggers a copy to disk before the interval has
+                            passed, from 1Mi to 100Mi. Defaults to 8Mi. Changing it restarts the members one at a time.
                           anyOf: [{type: integer}, {type: string}]
                           x-kubernetes-int-or-string: true
                           maxLength: 32
@@ -544,7 +611,9 @@ spec:
                                 quantity(string(self)).compareTo(quantity('100Mi')) <= 0
                               message: logBuffer.drain.size must be a size from 1Mi to 100Mi
                     source:
-                      description: Where the stable memory is.
+                      description: >-
+                        Location of the persistent memory. Required if medium is PersistentMemory, and not allowed
+                        otherwise. Cannot be changed.
                       type: object
                       required: [hostPath]
                       x-kubernetes-validations:
@@ -553,14 +622,16 @@ spec:
                       properties:
                         hostPath:
                           description: >-
-                            A folder of each host, the DAX mount itself, writable for the pods' user (65532). It must
-                            exist: it is never created when missing. Pod Security levels baseline and restricted forbid
-                            hostPath: the namespace needs level privileged.
+                            Directory on the DAX mount of each Kubernetes node. It must already exist and be writable by
+                            the pods' user (65532 by default). The namespace requires the Pod Security level privileged,
+                            because baseline and restricted forbid hostPath volumes.
                           type: object
                           required: [path]
                           properties:
                             path:
-                              description: The folder, absolute. Cannot be changed.
+                              description: >-
+                                Absolute path of the directory on each Kubernetes node. It must exist and be writable by
+                                the pods' user. Cannot be changed.
                               type: string
                               minLength: 2
                               maxLength: 255
@@ -568,14 +639,15 @@ spec:
                                 - rule: self.startsWith('/') && !self.contains('..')
                                   message: logBuffer.source.hostPath.path must be absolute, without '..'
                 storage:
-                  description: The disk of each member.
+                  description: Persistent volume of each member.
                   type: object
                   default: {retentionPolicy: {whenDeleted: Retain, whenScaled: Delete}}
                   properties:
                     size:
                       description: >-
-                        Of each member's disk, e.g. 20Gi, 1.5Ti or 500G. A new cluster without it gets twice its quota, and
-                        1Gi. It can grow.
+                        Size of each member's volume, for example 20Gi, 1.5Ti or 500G. If unset, a new cluster uses
+                        twice options.quotaBackendBytes plus 1Gi. It can be increased but not decreased. Volumes grow in
+                        place if the StorageClass allows expansion. Otherwise the members are replaced one at a time.
                       anyOf: [{type: integer}, {type: string}]
                       x-kubernetes-int-or-string: true
                       maxLength: 32
@@ -588,7 +660,8 @@ spec:
                           message: storage.size cannot be made smaller, disks only grow
                     storageClassName:
                       description: >-
-                        Without it, the Kubernetes cluster's default class. Members move to another one by replacement.
+                        StorageClass of the members' volumes. If unset, the default StorageClass is used. Changing it
+                        replaces the members with new ones on the new class.
                       type: string
                       minLength: 1
                       maxLength: 253
@@ -599,24 +672,30 @@ spec:
                       type: string
                       enum: [ReadWriteOnce, ReadWriteOncePod]
                     retentionPolicy:
-                      description: What becomes of disks and rings. What was found corrupt is always kept.
+                      description: >-
+                        Whether volumes and log buffers are kept or deleted when they are no longer used. Data that was
+                        found to be corrupt is always kept.
                       type: object
                       default: {}
                       properties:
                         whenDeleted:
-                          description: When this object is deleted.
+                          description: >-
+                            Whether volumes and log buffers are kept (Retain) or deleted (Delete) when this
+                            RaftKVCluster is deleted. Defaults to Retain.
                           type: string
                           enum: [Retain, Delete]
                           default: Retain
                         whenScaled:
-                          description: When a member is removed.
+                          description: >-
+                            Whether a member's volume and log buffer are kept (Retain) or deleted (Delete) when the
+                            member is removed. Defaults to Delete.
                           type: string
                           enum: [Retain, Delete]
                           default: Delete
                 replaceMembers:
                   description: >-
-                    Members whose places new ones are to take, running or not, as in status.members[].id. An id that no
-                    member has is without effect.
+                    IDs of members to replace with new members, as shown in status.members[].id. A listed member is
+                    replaced whether or not it is running. An ID that matches no member is ignored.
                   type: array
                   maxItems: 64
                   x-kubernetes-list-type: set
@@ -625,25 +704,26 @@ spec:
                     maxLength: 16
                     pattern: ^[0-9a-f]{16}$
                 nodeLossPolicy:
-                  description: When a member that does not come back is replaced.
+                  description: Controls when the operator replaces a member that does not come back.
                   type: object
                   default: {}
                   properties:
                     replaceAfter:
                       description: >-
-                        After so long without its host, disk or ring, one minute at least. Proven loss and corruption are not
-                        waited for.
+                        Time that a member's Kubernetes node, volume or log buffer may be missing before the member is
+                        replaced. The minimum is one minute. A member with proven data loss or corruption is replaced
+                        without waiting. Defaults to 10m.
                       type: string
                       maxLength: 12
                       pattern: ^([0-9]{1,5}(s|m|h))+$
                       default: 10m
                 options:
-                  description: How each member keeps its data.
+                  description: Server settings of each member. Changing any of them restarts the members one at a time.
                   type: object
                   default: {}
                   properties:
                     autoCompaction:
-                      description: Old values of keys are dropped by themselves.
+                      description: Automatic compaction, which discards old revisions of keys.
                       type: object
                       default: {}
                       x-kubernetes-validations:
@@ -651,21 +731,25 @@ spec:
                           message: options.autoCompaction.retention must be a whole number with mode Revision
                       properties:
                         mode:
-                          description: "What retention is: a time (Periodic), or a number of revisions (Revision)."
+                          description: >-
+                            Whether retention is a duration (Periodic) or a number of revisions (Revision). Defaults to
+                            Periodic. Changing it restarts the members one at a time.
                           type: string
                           enum: [Periodic, Revision]
                           default: Periodic
                         retention:
                           description: >-
-                            How much history is kept, e.g. 1h, or 1000 with mode Revision; 0: all, until a client compacts it,
-                            as Kubernetes' API server does. A new cluster without it gets 1h, or 10000.
+                            Amount of history to keep, for example 1h, or 1000 in Revision mode. 0 keeps all history
+                            until a client compacts it, as the Kubernetes API server does. If unset, a new cluster uses
+                            1h, or 10000 in Revision mode. Changing it restarts the members one at a time.
                           type: string
                           maxLength: 12
                           pattern: ^([0-9]{1,9}|([0-9]{1,5}(s|m|h))+)$
                     quotaBackendBytes:
                       description: >-
-                        Size of the database at which writes are refused, e.g. 8Gi, up to 1Ti; 2Gi where it is not set.
-                        storage.size must be twice as much, and 1Gi.
+                        Database size at which writes are rejected, for example 8Gi. The maximum is 1Ti. storage.size
+                        must be at least twice this value plus 1Gi. Defaults to 2Gi. Changing it restarts the members
+                        one at a time.
                       anyOf: [{type: integer}, {type: string}]
                       x-kubernetes-int-or-string: true
                       maxLength: 32
@@ -675,7 +759,10 @@ spec:
                             quantity(string(self)).compareTo(quantity('1Ti')) <= 0
                           message: options.quotaBackendBytes must be a size such as 8Gi, at most 1Ti
                     maxRequestBytes:
-                      description: Largest request of a client; 1.5Mi where it is not set. At most three eighths of logBuffer.size, or 48Mi without a log buffer (24Mi before version 0.3.0).
+                      description: >-
+                        Maximum size of a client request. This field accepts up to 36Mi. With a log buffer, the limit is
+                        three eighths of logBuffer.size. Without one, members older than 0.3.0 accept up to 24Mi.
+                        Defaults to 1.5Mi. Changing it restarts the members one at a time.
                       anyOf: [{type: integer}, {type: string}]
                       x-kubernetes-int-or-string: true
                       maxLength: 32
@@ -685,25 +772,31 @@ spec:
                             quantity(string(self)).compareTo(quantity('36Mi')) <= 0
                           message: options.maxRequestBytes must be a size such as 1536Ki, at most 36Mi
                     maxTxnOperations:
-                      description: Most operations in a branch of a transaction; 128 where it is not set.
+                      description: >-
+                        Maximum number of operations in one branch of a transaction. Defaults to 128. Changing it
+                        restarts the members one at a time.
                       type: integer
                       format: int32
                       minimum: 1
                       maximum: 100000
                     logRetention:
                       description: >-
-                        What is kept of the log for members that lag; who lags more gets a snapshot. The bound that is reached
-                        first counts.
+                        Amount of Raft log that is kept for lagging members. A member that lags further receives a
+                        snapshot. The limit that is reached first applies.
                       type: object
                       properties:
                         entries:
-                          description: Entries kept; 50000 where it is not set.
+                          description: >-
+                            Maximum number of log entries that are kept for lagging members. Defaults to 50000. Changing
+                            it restarts the members one at a time.
                           type: integer
                           format: int32
                           minimum: 1
                           maximum: 100000000
                         size:
-                          description: Their size on the disk; 256Mi where it is not set.
+                          description: >-
+                            Maximum size on disk of the log entries that are kept for lagging members. The minimum is
+                            256Ki. Defaults to 256Mi. Changing it restarts the members one at a time.
                           anyOf: [{type: integer}, {type: string}]
                           x-kubernetes-int-or-string: true
                           maxLength: 32
@@ -711,13 +804,15 @@ spec:
                             - rule: isQuantity(string(self)) && quantity(string(self)).compareTo(quantity('256Ki')) >= 0
                               message: options.logRetention.size must be a size such as 256Mi, at least 256Ki
                     logLevel:
-                      description: Least severe lines that a node writes to its log; info where it is not set.
+                      description: >-
+                        Minimum level of the members' log lines. Defaults to info. Changing it restarts the members one
+                        at a time.
                       type: string
                       enum: [debug, info, warn, error]
                     extraArgs:
                       description: >-
-                        Other flags of a node, such as --corrupt-check-time=1h. They are checked before any member restarts
-                        for them.
+                        Additional flags for raftkv node, for example --corrupt-check-time=1h. Changing them restarts
+                        the members one at a time. The flags are validated before any member restarts.
                       type: array
                       maxItems: 32
                       x-kubernetes-list-type: atomic
@@ -729,22 +824,24 @@ spec:
                             !self.exists(one, one.matches('^--(name|data-dir|number|namespace|cluster-name|zone|host-name|operated|force-new.*|found-anew|initial-.*cluster.*|(listen|initial-advertise|advertise)-.*|.*-file|.*client-cert-auth|config-file|resolver|newest-disk-patience|adr-drain-dir)(=|$)'))
                           message: "options.extraArgs: flags of identity, recovery, addresses and certificates are set by the operator"
                 upgrade:
-                  description: How long an upgrade can be taken back.
+                  description: Controls how long an upgrade can be rolled back.
                   type: object
                   default: {}
                   properties:
                     finalizeAfter:
                       description: >-
-                        When every member has run a newer release for so long without a break, what it brings is switched
-                        on, and no older one can be started any more. Never holds that until another value is set.
+                        Time that all members must run a newer version without interruption before the upgrade is
+                        finalized. Finalizing enables the new version's features, and older versions can no longer
+                        start. The value Never postpones finalization until you set a duration. Defaults to 24h.
                       type: string
                       maxLength: 12
                       pattern: ^(Never|([0-9]{1,5}(s|m|h))+)$
                       default: 24h
                 tls:
                   description: >-
-                    Members, clients and the operator speak TLS. {} is enough: the operator makes the certificates and
-                    renews them. A living cluster comes to it, and back, in steps, while its clients go on.
+                    Enables TLS for members, clients and the operator. With an empty object, the operator issues and
+                    renews the certificates. Adding or removing this field restarts each member twice, one at a time,
+                    while the cluster keeps serving clients.
                   type: object
                   x-kubernetes-validations:
                     - rule: "!has(self.issuerRef) || !has(self.secretName)"
@@ -754,15 +851,21 @@ spec:
                   properties:
                     clients:
                       description: >-
-                        Both: clients may come with and without TLS, on the same port. Required: only with it. Without this
-                        field a new cluster requires it, and one that got TLS later takes both.
+                        Whether clients must use TLS. Required accepts only TLS connections. Both accepts TLS and
+                        plaintext connections on the same port. If unset, a cluster that was created with TLS uses
+                        Required, and a cluster that enabled TLS later uses Both. Changing it restarts the members one
+                        at a time.
                       type: string
                       enum: [Both, Required]
                     clientCertAuth:
-                      description: Clients that speak TLS must show a certificate of the same authority.
+                      description: >-
+                        If true, clients that use TLS must present a certificate signed by the cluster's CA. Defaults to
+                        false. Changing it restarts the members one at a time.
                       type: boolean
                     names:
-                      description: Further host names and addresses by which clients reach the members.
+                      description: >-
+                        Additional hostnames and IP addresses by which clients reach the members. They are added to the
+                        members' certificate.
                       type: array
                       maxItems: 32
                       items:
@@ -770,31 +873,36 @@ spec:
                         maxLength: 253
                         pattern: ^((\*\.)?[a-z0-9]([-a-z0-9.]*[a-z0-9])?|[0-9a-fA-F.]*:[0-9a-fA-F:.]+)$
                     issuerRef:
-                      description: Has cert-manager issue the certificates.
+                      description: >-
+                        Reference to a cert-manager issuer that issues the certificates instead of the operator.
+                        Mutually exclusive with secretName.
                       type: object
                       required: [name]
                       properties:
-                        name: {description: Name of the issuer., type: string, minLength: 1, maxLength: 253}
-                        kind: {description: "Issuer (the default), ClusterIssuer, or another one's kind.", type: string, maxLength: 63}
-                        group: {description: Its API group; cert-manager.io by default., type: string, maxLength: 253}
+                        name: {description: Name of the cert-manager issuer., type: string, minLength: 1, maxLength: 253}
+                        kind: {description: "Kind of the issuer, which is Issuer, ClusterIssuer or the kind of an external issuer. Defaults to Issuer.", type: string, maxLength: 63}
+                        group: {description: API group of the issuer. Defaults to cert-manager.io., type: string, maxLength: 253}
                     secretName:
                       description: >-
-                        A Secret with tls.crt, tls.key and ca.crt for the members, which somebody else keeps and renews.
+                        Name of a Secret with the members' certificate (tls.crt, tls.key and ca.crt), which you provide
+                        and renew. Requires clientSecretName. Mutually exclusive with issuerRef.
                       type: string
                       minLength: 1
                       maxLength: 253
-                    clientSecretName: {description: The same for clients; the operator is one., type: string, minLength: 1, maxLength: 253}
+                    clientSecretName: {description: "Name of a Secret with a client certificate (tls.crt, tls.key and ca.crt), which you provide and renew. The operator uses it to connect to the members. Requires secretName.", type: string, minLength: 1, maxLength: 253}
                 securityContext:
                   description: >-
-                    User and groups of the pods. Without this field all are 65532; with it, those that are not named are
-                    left out. {} is for a platform that assigns them to the namespace, as OpenShift does.
+                    User and group IDs of the pods. If unset, all three IDs are 65532. If set, the pods get only the IDs
+                    that are listed. Use an empty object on a platform that assigns IDs per namespace, such as
+                    OpenShift. Changing it restarts the members one at a time.
                   type: object
                   properties:
-                    runAsUser: {description: User of the pods., type: integer, format: int64, minimum: 1, maximum: 4294967294}
-                    runAsGroup: {description: Their group., type: integer, format: int64, minimum: 0, maximum: 4294967294}
-                    fsGroup: {description: Group that owns their volumes., type: integer, format: int64, minimum: 0, maximum: 4294967294}
+                    runAsUser: {description: User ID that the pods run as., type: integer, format: int64, minimum: 1, maximum: 4294967294}
+                    runAsGroup: {description: Group ID that the pods run as., type: integer, format: int64, minimum: 0, maximum: 4294967294}
+                    fsGroup: {description: Group ID that owns the pods' volumes., type: integer, format: int64, minimum: 0, maximum: 4294967294}
                 resources:
-                  description: Of the node's container.
+                  description: >-
+                    Compute resources of each member's container. Changing them restarts the members one at a time.
                   type: object
                   x-kubernetes-validations:
                     - rule: >-
@@ -804,7 +912,7 @@ spec:
                       message: "resources: no request can be above its limit"
                   properties:
                     requests:
-                      description: What each member is sure to have.
+                      description: Resources reserved for each member.
                       type: object
                       maxProperties: 16
                       x-kubernetes-validations:
@@ -814,7 +922,7 @@ spec:
                         anyOf: [{type: integer}, {type: string}]
                         x-kubernetes-int-or-string: true
                     limits:
-                      description: What each member may use at most.
+                      description: Maximum resources that each member may use.
                       type: object
                       maxProperties: 16
                       x-kubernetes-validations:
@@ -824,20 +932,26 @@ spec:
                         anyOf: [{type: integer}, {type: string}]
                         x-kubernetes-int-or-string: true
                 auth:
-                  description: Who may log in, and what each may do. Without it the operator leaves users and roles alone.
+                  description: >-
+                    Authentication, users and roles that the operator manages. If unset, the operator does not modify
+                    users or roles.
                   type: object
                   properties:
                     enabled:
-                      description: Whether clients have to log in. It is switched on when all users and roles are there.
+                      description: >-
+                        If true, clients must authenticate. The operator enables authentication after it has created all
+                        users and roles. Defaults to true.
                       type: boolean
                       default: true
                     rootPasswordSecretName:
-                      description: Secret whose key password has root's. Without it one is drawn.
+                      description: >-
+                        Name of a Secret whose password key holds the root password. If unset, a random password is
+                        generated.
                       type: string
                       minLength: 1
                       maxLength: 253
                     roles:
-                      description: What users may do.
+                      description: Roles to create. Each role grants access to keys or key ranges.
                       type: array
                       maxItems: 100
                       x-kubernetes-list-type: map
@@ -846,8 +960,11 @@ spec:
                         type: object
                         required: [name]
                         properties:
-                          name: {type: string, minLength: 1, maxLength: 63}
+                          name: {description: Name of the role., type: string, minLength: 1, maxLength: 63}
                           permissions:
+                            description: >-
+                              Keys that the role may access. Each entry sets either prefix, or key with an optional
+                              rangeEnd.
                             type: array
                             maxItems: 100
                             x-kubernetes-list-type: atomic
@@ -857,14 +974,15 @@ spec:
                                 - rule: "has(self.prefix) != has(self.key) && (has(self.key) || !has(self.rangeEnd))"
                                   message: "auth.roles: a permission has either prefix, or key and perhaps rangeEnd"
                               properties:
-                                access: {type: string, enum: [Read, Write, ReadWrite], default: ReadWrite}
-                                prefix: {type: string, maxLength: 1024}
-                                key: {type: string, minLength: 1, maxLength: 1024}
-                                rangeEnd: {type: string, maxLength: 1024}
+                                access: {description: Type of access to grant. Defaults to ReadWrite., type: string, enum: [Read, Write, ReadWrite], default: ReadWrite}
+                                prefix: {description: Grants access to all keys with this prefix., type: string, maxLength: 1024}
+                                key: {description: "Grants access to this key, or to the range that starts at this key if rangeEnd is set.", type: string, minLength: 1, maxLength: 1024}
+                                rangeEnd: {description: Exclusive end of the range that starts at key., type: string, maxLength: 1024}
                     users:
                       description: >-
-                        Who logs in, besides root. The Secret CLUSTER-user-NAME has what an application needs for it: host, port,
-                        uri, username, password, and certificates. A user that is taken out of the list is deleted.
+                        Users to create in addition to root. For each user, the Secret CLUSTER-user-NAME holds the host,
+                        port, uri, username, password and certificates that an application needs. Removing a user from
+                        the list deletes the user.
                       type: array
                       maxItems: 100
                       x-kubernetes-list-type: map
@@ -876,19 +994,23 @@ spec:
                           - rule: self.name != 'root'
                             message: "auth.users: root is always there"
                         properties:
-                          name: {type: string, maxLength: 63, pattern: '^[a-z0-9]([-a-z0-9]*[a-z0-9])?$'}
+                          name: {description: Name of the user. It cannot be root., type: string, maxLength: 63, pattern: '^[a-z0-9]([-a-z0-9]*[a-z0-9])?$'}
                           roles:
+                            description: Names of the roles that are granted to the user.
                             type: array
                             maxItems: 32
                             x-kubernetes-list-type: set
                             items: {type: string, maxLength: 63}
-                          passwordSecretName: {type: string, minLength: 1, maxLength: 253}
+                          passwordSecretName: {description: "Name of a Secret whose password key holds the user's password. If unset, a random password is generated.", type: string, minLength: 1, maxLength: 253}
                 pod:
-                  description: What is added to the members' pods.
+                  description: >-
+                    Additional settings for the members' pods. Changing them restarts the members one at a time.
                   type: object
                   properties:
                     labels:
-                      description: Beside the operator's own.
+                      description: >-
+                        Labels added to the members' pods, in addition to the operator's own. Changing them restarts the
+                        members one at a time.
                       type: object
                       maxProperties: 32
                       additionalProperties: {type: string, maxLength: 63}
@@ -898,7 +1020,9 @@ spec:
                             self[k].matches('^([A-Za-z0-9]([-_.A-Za-z0-9]*[A-Za-z0-9])?)?$'))
                           message: "pod.labels must be labels: names and values of at most 63 characters"
                     annotations:
-                      description: Beside the operator's own.
+                      description: >-
+                        Annotations added to the members' pods, in addition to the operator's own. Changing them
+                        restarts the members one at a time.
                       type: object
                       maxProperties: 32
                       additionalProperties: {type: string, maxLength: 4096}
@@ -1031,17 +1155,17 @@ spec:
                           effect: {type: string, enum: [NoSchedule, PreferNoSchedule, NoExecute]}
                           tolerationSeconds: {type: integer, format: int64}
                 service:
-                  description: The Service for clients, named after the cluster.
+                  description: Settings of the client Service, which has the same name as the cluster.
                   type: object
                   properties:
                     type:
                       description: >-
-                        ClusterIP where it is not set. NodePort and LoadBalancer let clients in from outside; they reach the
-                        Service, not single members.
+                        Type of the client Service. NodePort and LoadBalancer admit clients from outside Kubernetes.
+                        Those clients can reach the Service but not individual members. Defaults to ClusterIP.
                       type: string
                       enum: [ClusterIP, NodePort, LoadBalancer]
                     labels:
-                      description: Beside the operator's own.
+                      description: Labels added to the client Service, in addition to the operator's own.
                       type: object
                       maxProperties: 32
                       additionalProperties: {type: string, maxLength: 63}
@@ -1051,7 +1175,8 @@ spec:
                             self[k].matches('^([A-Za-z0-9]([-_.A-Za-z0-9]*[A-Za-z0-9])?)?$'))
                           message: "service.labels must be labels: names and values of at most 63 characters"
                     annotations:
-                      description: Such as those that a cloud's load balancer is set up by.
+                      description: >-
+                        Annotations added to the client Service, for example to configure a cloud load balancer.
                       type: object
                       maxProperties: 32
                       additionalProperties: {type: string, maxLength: 4096}
@@ -1173,26 +1298,32 @@ spec:
                               cidr: {type: string, maxLength: 49, pattern: '^[0-9a-fA-F:.]+/[0-9]{1,3}$'}
                               except: {type: array, maxItems: 32, items: {type: string, maxLength: 49, pattern: '^[0-9a-fA-F:.]+/[0-9]{1,3}$'}}
                 scheduling:
-                  description: Which hosts may carry members.
+                  description: >-
+                    Constraints on the Kubernetes nodes that members run on. Changing any field except leaveHosts
+                    restarts the members one at a time.
                   type: object
                   default: {}
                   properties:
                     antiAffinity:
                       description: >-
-                        Whether two members may share a host: Required (never) or Preferred (when there is no other).
+                        Whether two members may share a Kubernetes node. Required never allows it. Preferred allows it
+                        when no other node is available. Defaults to Required. Changing it restarts the members one at a
+                        time.
                       type: string
                       enum: [Required, Preferred]
                       default: Required
                     leaveHosts:
                       description: >-
-                        Nodes that members are to leave, by name: each moves with its disk where it can, else another one
-                        takes its place.
+                        Names of Kubernetes nodes to move members off. A member moves with its volume if the volume can
+                        be attached elsewhere. Otherwise a new member replaces it.
                       type: array
                       maxItems: 50
                       x-kubernetes-list-type: set
                       items: {type: string, minLength: 1, maxLength: 253, pattern: "^[a-z0-9]([-.a-z0-9]*[a-z0-9])?$"}
                     nodeSelector:
-                      description: Labels that a host must have.
+                      description: >-
+                        Labels that a Kubernetes node must have to run a member. Changing them restarts the members one
+                        at a time.
                       type: object
                       maxProperties: 32
                       additionalProperties: {type: string, maxLength: 63}
@@ -1259,12 +1390,13 @@ spec:
                                         operator: {type: string, enum: [In, NotIn, Exists, DoesNotExist, Gt, Lt]}
                                         values: {type: array, maxItems: 64, items: {type: string, maxLength: 63}}
                     priorityClassName:
-                      description: How important the pods are, by a PriorityClass.
+                      description: PriorityClass of the members' pods. Changing it restarts the members one at a time.
                       type: string
                       maxLength: 253
                     topologySpreadConstraints:
                       description: >-
-                        How evenly the members are spread, such as over zones, as in a pod; they themselves are counted.
+                        Constraints that spread the members across failure domains such as zones, as in a pod. They
+                        count the pods of this cluster's members. Changing them restarts the members one at a time.
                       type: array
                       maxItems: 8
                       x-kubernetes-list-type: atomic
@@ -1276,7 +1408,7 @@ spec:
                           topologyKey: {type: string, minLength: 1, maxLength: 317}
                           whenUnsatisfiable: {type: string, enum: [DoNotSchedule, ScheduleAnyway]}
                     tolerations:
-                      description: Taints of hosts that members put up with.
+                      description: Tolerations of the members' pods. Changing them restarts the members one at a time.
                       type: array
                       maxItems: 32
                       x-kubernetes-list-type: atomic
@@ -1289,41 +1421,47 @@ spec:
                           effect: {type: string, enum: [NoSchedule, PreferNoSchedule, NoExecute]}
                           tolerationSeconds: {type: integer, format: int64}
             status:
-              description: What is.
+              description: Observed state of the cluster, as reported by the operator.
               type: object
               properties:
-                observedGeneration: {description: The generation of the spec that all of this is about., type: integer, format: int64}
+                observedGeneration: {description: Generation of the spec that this status reflects., type: integer, format: int64}
                 phase:
                   description: >-
-                    Bootstrapping, Following, TakingOver, Running, Scaling, Updating, Recovering, Hibernating, Hibernated, Waking,
-                    Paused, Stalled or Deleting.
+                    Lifecycle phase of the cluster. One of Bootstrapping, Following, TakingOver, Running, Scaling,
+                    Updating, Recovering, Hibernating, Hibernated, Waking, Paused, Stalled or Deleting.
                   type: string
                 message:
-                  description: The state in one sentence.
+                  description: Human-readable summary of the current state.
                   type: string
-                replicas: {description: Members., type: integer, format: int32}
-                readyReplicas: {description: Members that are ready., type: integer, format: int32}
-                votingMembers: {description: Members that vote., type: integer, format: int32}
-                selector: {description: Labels of the pods., type: string}
+                replicas: {description: Number of members., type: integer, format: int32}
+                readyReplicas: {description: Number of members that are ready., type: integer, format: int32}
+                votingMembers: {description: Number of voting members., type: integer, format: int32}
+                selector: {description: "Label selector for the cluster's pods, used by the scale subresource.", type: string}
                 quorum:
-                  description: Safe, Critical (one more loss would cost the quorum), Lost or Unknown.
+                  description: >-
+                    State of the quorum. One of Safe, Critical (one more failure would lose the quorum), Lost or
+                    Unknown.
                   type: string
-                clusterID: {description: Id that was issued once., type: string}
-                leader: {description: 'The leading member; empty: none answers.', type: string}
-                term: {description: Raft's term., type: integer, format: int64}
-                version: {description: What the members run., type: string}
+                clusterID: {description: "ID of the cluster, in hexadecimal. It is assigned once, at bootstrap.", type: string}
+                leader: {description: Name of the leader. Empty if no leader responds., type: string}
+                term: {description: Current Raft term., type: integer, format: int64}
+                version: {description: "Version that the members run. If they run different versions, all are listed, separated by commas.", type: string}
                 featureLevel:
-                  description: What all members can do together. It rises when an upgrade becomes final, and never falls.
+                  description: >-
+                    Level of the features that all members support. It increases when an upgrade is finalized and never
+                    decreases.
                   type: integer
                   format: int32
-                oldestVersion: {description: The oldest version that can still be started., type: string}
+                oldestVersion: {description: Oldest version that the cluster can be rolled back to., type: string}
                 durability:
-                  description: What an acknowledged write survives, by the weakest member.
+                  description: >-
+                    Durability level of the weakest member (power, kernel or process). It names the failure that an
+                    acknowledged write survives.
                   type: string
                 identity:
                   description: >-
-                    What was issued once (cluster id, numbers, which member id belongs to which disk). Written by the
-                    operator by compare-and-swap; not to be edited.
+                    Cluster identity, which records the cluster ID, the member numbers and the volume that belongs to
+                    each member ID. The operator updates it by compare-and-swap. Do not edit it.
                   type: object
                   required: [clusterID, phase, nextNumber]
                   properties:
@@ -1342,7 +1480,9 @@ spec:
                     clients: {type: string}
                     asleep: {type: boolean}
                     defaults:
-                      description: What this cluster has where its spec says nothing, as it was when the cluster was made.
+                      description: >-
+                        Defaults that were recorded when the cluster was created. They apply to fields that are unset in
+                        the spec.
                       type: object
                       properties:
                         image: {type: string}
@@ -1366,13 +1506,13 @@ spec:
                           diskUUID: {type: string}
                           condemned: {type: string}
                 recovery:
-                  description: While no leader answers, what is left of the cluster, and the way on.
+                  description: Surviving members and the suggested recovery. Present only while no leader responds.
                   type: object
                   properties:
                     clusterID: {type: string}
-                    member: {description: Who has most of those whose disk can be had., type: string}
+                    member: {description: Member with the most advanced data among those whose volumes are available., type: string}
                     message: {type: string}
-                    command: {description: 'What gives this cluster up and goes on with that member''s data, or is needed before.', type: string}
+                    command: {description: "Command that abandons this cluster and recovers from that member's data, or a command that must be run first.", type: string}
                     members:
                       type: array
                       x-kubernetes-list-type: map
@@ -1382,12 +1522,12 @@ spec:
                         required: [name]
                         properties:
                           name: {type: string}
-                          disk: {description: Whether it is there., type: string}
-                          lastIndex: {description: The last entry of its log., type: integer, format: int64}
+                          disk: {description: Whether the member's volume is available., type: string}
+                          lastIndex: {description: Index of the last entry in the member's log., type: integer, format: int64}
                           lastTerm: {type: integer, format: int64}
                           revision: {type: integer, format: int64}
                 members:
-                  description: Each member, as it is.
+                  description: Observed state of each member.
                   type: array
                   x-kubernetes-list-type: map
                   x-kubernetes-list-map-keys: [name]
@@ -1395,37 +1535,42 @@ spec:
                     type: object
                     required: [name]
                     properties:
-                      name: {description: As its StatefulSet., type: string}
-                      number: {description: In its cluster; never used again., type: integer, format: int32}
-                      id: {description: Member id., type: string}
-                      role: {description: 'Leader, Voter, Learner, Standby or Removed.', type: string}
-                      ready: {description: Whether its pod is ready., type: boolean}
-                      host: {description: The host that it runs on., type: string}
-                      version: {description: The version that it runs., type: string}
-                      durability: {description: What an acknowledged write survives there., type: string}
-                      medium: {description: 'Of its log: pmem, file or disk.', type: string}
-                      reason: {description: What keeps it from being ready., type: string}
+                      name: {description: Name of the member and of its StatefulSet., type: string}
+                      number: {description: Number of the member within the cluster. Numbers are never reused., type: integer, format: int32}
+                      id: {description: "Member ID, in hexadecimal.", type: string}
+                      role: {description: "Role of the member. One of Leader, Voter, Learner, Standby or Removed.", type: string}
+                      ready: {description: Whether the member's pod is ready., type: boolean}
+                      host: {description: Kubernetes node that the member runs on., type: string}
+                      version: {description: Version that the member runs., type: string}
+                      durability: {description: "Durability level of this member (power, kernel or process).", type: string}
+                      medium: {description: "Medium of the member's log. One of pmem, file or disk.", type: string}
+                      reason: {description: Machine-readable reason why the member is not ready., type: string}
                       message:
-                        description: What keeps it from being ready, in the words of whoever knows.
+                        description: >-
+                          Human-readable explanation of why the member is not ready, quoted from the component that
+                          reported it.
                         type: string
-                      notReadySince: {description: Since when it has not been ready., type: string, format: date-time}
-                      removedSince: {description: Since when it has been removed., type: string, format: date-time}
-                      tls: {description: Whether it takes TLS from clients., type: boolean}
+                      notReadySince: {description: Time at which the member became not ready., type: string, format: date-time}
+                      removedSince: {description: Time at which the member was removed from the cluster., type: string, format: date-time}
+                      tls: {description: Whether the member accepts TLS connections from clients., type: boolean}
                       missingSince:
-                        description: Since when there has been a ground to replace it.
+                        description: >-
+                          Time since which the member's Kubernetes node, volume or log buffer has been missing.
+                          nodeLossPolicy.replaceAfter counts from this time.
                         type: string
                         format: date-time
                 tls:
-                  description: How far the members are on the way to TLS, and until when certificates hold; null without TLS.
+                  description: >-
+                    Progress of the TLS rollout and expiry times of the certificates. Null if TLS is not used.
                   type: object
                   nullable: true
                   properties:
-                    clients: {description: "What every member takes from clients: Off, Both or Required.", type: string}
-                    peers: {description: The same between members., type: string}
-                    clientSecret: {description: The Secret with a certificate for clients and the authorities to check members against., type: string}
-                    expires: {description: When the first of them expires., type: string, format: date-time}
+                    clients: {description: "TLS mode that all members apply to clients. One of Off, Both or Required.", type: string}
+                    peers: {description: "TLS mode between members. One of Off, Both or Required.", type: string}
+                    clientSecret: {description: Name of the Secret that holds a client certificate and the CA certificates that verify the members., type: string}
+                    expires: {description: Earliest expiry time of the certificates., type: string, format: date-time}
                     certificates:
-                      description: The Secrets with certificates.
+                      description: Secrets that hold certificates, with their expiry times.
                       type: array
                       x-kubernetes-list-type: map
                       x-kubernetes-list-map-keys: [secret]
@@ -1465,7 +1610,8 @@ spec:
                         type: string
                         format: date-time
                 currentOperation:
-                  description: What is under way, about which member, since when; null at rest.
+                  description: >-
+                    Operation in progress, with the affected member and the start time. Null if there is none.
                   type: object
                   nullable: true
                   properties:
@@ -1474,7 +1620,7 @@ spec:
                     description: {type: string}
                     startedAt: {type: string, format: date-time}
                 conditions:
-                  description: For programs and for kubectl wait.
+                  description: Standard Kubernetes conditions, for automation and kubectl wait.
                   type: array
                   x-kubernetes-list-type: map
                   x-kubernetes-list-map-keys: [type]

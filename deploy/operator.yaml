@@ -1,4 +1,4 @@
-# The operator itself, for all namespaces. Apply crd.yaml, crd-backups.yaml and rbac.yaml first.
+# Deployment of the operator for all namespaces. Apply crd.yaml, crd-backups.yaml and rbac.yaml first.
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -6,9 +6,9 @@ metadata:
   namespace: raftkv-system
   labels: {app.kubernetes.io/name: raftkv-operator}
 spec:
-  # The one that holds the Lease acts, the other takes over when it ends or is silent.
+  # The pod that holds the Lease is active. The other takes over when that pod exits or stops renewing the Lease.
   replicas: 2
-  # An older operator would act beside this one, since it knows no Lease.
+  # Older operator versions do not use the Lease, so during a rolling update both versions would be active.
   strategy: {type: Recreate}
   selector:
     matchLabels: {app.kubernetes.io/name: raftkv-operator}
@@ -35,7 +35,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: operator
-          image: raftkv:0.3.0  # as `make image` has built it and the hosts have loaded it; or yours in a registry
+          image: raftkv:0.3.0  # built by `make image` and loaded on every node; or use an image in your registry
           args: [operator, --listen=$(POD_IP):8080, --log-format=json]
           env:
             - name: POD_IP

@@ -1,5 +1,5 @@
-# What the operator may do. This is the cluster-wide variant; for single namespaces make the ClusterRole a Role in each of
-# them, bind it by a RoleBinding, and start the operator with --namespace for each.
+# Permissions of the operator for all namespaces. To restrict it to some namespaces, turn the ClusterRole into a Role in
+# each of them, bind each Role with a RoleBinding, and pass --namespace to the operator for each namespace.
 apiVersion: v1
 kind: Namespace
 metadata:
@@ -16,18 +16,20 @@ kind: ClusterRole
 metadata:
   name: raftkv-operator
 rules:
-  # The custom resource: its finalizer and the annotation of kopf are patched, its status is reported and latched.
+  # The operator patches a cluster's finalizer and kopf's annotation. It writes the observed state and the cluster
+  # identity to the status.
   - apiGroups: [raftkv.dev]
     resources: [raftkvclusters]
     verbs: [get, list, watch, patch]
   - apiGroups: [raftkv.dev]
     resources: [raftkvclusters/status]
     verbs: [get, patch]
-  # Owner references that block the owner's deletion ask for this where that admission plugin is on.
+  # The OwnerReferencesPermissionEnforcement admission plugin requires this for owner references that set
+  # blockOwnerDeletion.
   - apiGroups: [raftkv.dev]
     resources: [raftkvclusters/finalizers]
     verbs: [update]
-  # Backups and their schedules: the operator makes and removes those of a schedule, and reports on all.
+  # The operator creates and deletes the backups of a schedule, and reports the status of all backups and schedules.
   - apiGroups: [raftkv.dev]
     resources: [raftkvbackups]
     verbs: [get, list, watch, create, patch, delete]
@@ -40,7 +42,7 @@ rules:
   - apiGroups: [raftkv.dev]
     resources: [raftkvbackups/finalizers, raftkvbackupschedules/finalizers]
     verbs: [update]
-  # The archive of a schedule, and what brings a new cluster after a living one.
+  # Deployments run a schedule's archive and a replica cluster's `raftkv follow` process.
   - apiGroups: [apps]
     resources: [deployments]
     verbs: [get, create, update, delete]
@@ -48,7 +50,8 @@ rules:
   - apiGroups: [apps]
     resources: [statefulsets]
     verbs: [get, list, watch, create, update, delete]
-  # Pods are watched, and evicted to restart them; those that do not run are deleted. Those of backups are created.
+  # The operator watches pods and evicts them to restart members. It deletes pods that are not running, and creates
+  # backup pods.
   - apiGroups: [""]
     resources: [pods]
     verbs: [get, list, watch, create, delete]
@@ -58,8 +61,9 @@ rules:
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
     verbs: [get, list, watch, create, patch, delete]
-  # The zone of a member's host: a label of the Node, which its pod cannot read. And whether the host of a member that does
-  # not run is still there, and its disk on it: without this leave neither is known, and no member is given up for it.
+  # The operator reads a member's zone from a Node label, which the pod itself cannot read. It also checks whether the
+  # node of a stopped member, and a local volume on it, still exist. Without this permission it cannot detect their loss
+  # and replaces no member for that reason.
   - apiGroups: [""]
     resources: [nodes]
     verbs: [get, list]
@@ -67,11 +71,11 @@ rules:
   - apiGroups: [""]
     resources: [persistentvolumes]
     verbs: [get, list]
-  # The optional policy of a cluster (spec.networkPolicy).
+  # The optional NetworkPolicy of a cluster (spec.networkPolicy).
   - apiGroups: [networking.k8s.io]
     resources: [networkpolicies]
     verbs: [get, create, update, delete]
-  # Services and disruption budgets are watched, so that one that is deleted or changed is put right at once.
+  # Services and PodDisruptionBudgets are watched, so that a deleted or modified object is repaired immediately.
   - apiGroups: [""]
     resources: [services]
     verbs: [get, list, watch, create, patch, delete]
@@ -79,15 +83,15 @@ rules:
   - apiGroups: [""]
     resources: [secrets]
     verbs: [get, create, patch, delete]
-  # What cert-manager is asked for, where spec.tls.issuerRef names it.
+  # cert-manager Certificates, for clusters that set spec.tls.issuerRef.
   - apiGroups: [cert-manager.io]
     resources: [certificates]
     verbs: [get, create, patch]
   - apiGroups: [policy]
     resources: [poddisruptionbudgets]
     verbs: [get, list, watch, create, patch, delete]
-  # Events are left on transitions. Those about a member that is held up are read: a pod that is forbidden, or a mount that
-  # fails, is told nowhere else.
+  # The operator emits Events on state changes. It also reads the Events of a member that cannot start, because a
+  # rejected pod or a failed mount is reported nowhere else.
   - apiGroups: [""]
     resources: [events]
     verbs: [create, patch, list]
@@ -105,7 +109,7 @@ subjects:
     name: raftkv-operator
     namespace: raftkv-system
 ---
-# Of two operators one acts: the holder of a Lease beside them.
+# Leader election. Only the operator pod that holds the Lease in this namespace is active.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata:
@@ -130,7 +134,7 @@ subjects:
     name: raftkv-operator
     namespace: raftkv-system
 ---
-# Whoever may view a namespace may view its clusters, and who may edit or administer it may do so with them.
+# Aggregated roles. Users with the built-in view, edit or admin role get the same access to RaftKV resources.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:

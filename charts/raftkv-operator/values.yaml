@@ -1,119 +1,125 @@
-# Operators; only one acts, the others take over when it ends or is silent for 15 seconds.
+# Number of operator pods. Only one is active. Another takes over when the active pod exits or is unresponsive for 15
+# seconds.
 replicaCount: 2
 podDisruptionBudget:
-  # With several operators: keep one while hosts are drained.
+  # Create a PodDisruptionBudget that keeps one operator pod running during node drains. Applies only with more than one
+  # replica.
   enabled: true
 
 image:
-  # The operator's image in a registry of yours: none is published. Left as it is, the hosts must have loaded what
-  # `make image` has built.
+  # Repository of the operator's image. No image is published, so push one to your own registry. With the default, every
+  # Kubernetes node must have loaded the image that `make image` builds.
   repository: raftkv
-  # Empty: the chart's appVersion.
+  # Image tag. If empty, the chart's appVersion is used.
   tag: ""
-  # sha256:...: this very image, whatever the tag names. Clusters have spec.image.digest for theirs.
+  # Digest (`sha256:...`) that pins the operator's image, regardless of the tag. To pin the members' image, set
+  # `spec.image.digest` on the cluster.
   digest: ""
-  # Always, IfNotPresent or Never.
+  # Image pull policy: Always, IfNotPresent or Never.
   pullPolicy: IfNotPresent
-# Repository of the members' image in clusters that are made from now on and name none themselves; those that are there keep
-# theirs. Empty: the operator's, with -node in the place of -operator.
+# Repository of the members' image for new clusters that do not set `spec.image.repository`. Existing clusters keep
+# their repository. If empty, `image.repository` is used, with a trailing `-operator` replaced by `-node`.
 nodeImage: ""
-# Secrets to pull the operator's image with, as in a pod.
+# Secrets for pulling the operator's image, as in a pod.
 imagePullSecrets: []
 
-# In the place of raftkv-operator in the label app.kubernetes.io/name. Cannot be changed by an upgrade.
+# Replaces `raftkv-operator` in the label `app.kubernetes.io/name`. Cannot be changed in an upgrade.
 nameOverride: ""
-# Name of the chart's objects. Empty: the release's name.
+# Name of the chart's objects. If empty, the release name is used.
 fullnameOverride: ""
-# Labels of all objects, beside the chart's own.
+# Labels added to all of the chart's objects.
 commonLabels: {}
 
-# Namespaces to look after; empty: all, by a ClusterRole. With names, the operator gets a Role in each and no more.
+# Namespaces that the operator manages. If empty, it manages all namespaces through a ClusterRole. Otherwise it gets
+# only a Role in each listed namespace.
 namespaces: []
 
 crds:
-  # Install and upgrade the CRD with the chart. It is kept when the chart is uninstalled, since deleting it would delete
-  # every cluster.
+  # Install and upgrade the CRDs with the chart. They are kept when the chart is uninstalled, because deleting them
+  # would delete every cluster.
   install: true
 
 rbac:
-  # Let those who may view, edit or administer a namespace do so with its RaftKV clusters: two ClusterRoles that
-  # Kubernetes adds to its own.
+  # Create two ClusterRoles that aggregate into the built-in view, edit and admin roles, so that users with those roles
+  # get the same access to RaftKV resources.
   aggregate: true
 
 serviceAccount:
-  # Empty: the name of the other objects.
+  # Name of the operator's ServiceAccount. If empty, it has the same name as the chart's other objects.
   name: ""
-  # For platforms that read rights from there.
+  # Annotations of the ServiceAccount, for platforms that grant permissions through them.
   annotations: {}
 
-# debug, info, warn or error.
+# Log level of the operator: debug, info, warn or error.
 logLevel: info
-# json or text.
+# Log format of the operator: json or text.
 logFormat: json
-# More arguments of the operator.
+# Additional command-line arguments for the operator.
 extraArgs: []
-# More environment variables of the operator, as in a container's env.
+# Additional environment variables for the operator, as in a container's `env`.
 extraEnv: []
 
-# Port of /healthz, /readyz and /metrics.
+# Port that serves /healthz, /readyz and /metrics.
 port: 8080
 
-# The operator's user id. null leaves it out, for a platform that assigns one to the namespace; on OpenShift it is left
-# out by itself.
+# User ID of the operator. Set it to null on a platform that assigns IDs per namespace. On OpenShift it is omitted
+# automatically.
 runAsUser: 65532
-# Added to the security context of the pod, and in the place of what the chart says there.
+# Fields merged into the pod's security context. They override the chart's own.
 podSecurityContext: {}
-# The same for the container.
+# Fields merged into the container's security context. They override the chart's own.
 securityContext: {}
 
-# Of the operator's pod, beside prometheus.io/scrape and prometheus.io/port or in their place.
+# Annotations added to the operator's pods. They can override `prometheus.io/scrape` and `prometheus.io/port`.
 podAnnotations: {}
-# Of the operator's pod.
+# Labels added to the operator's pods.
 podLabels: {}
 resources:
-  # What is kept free for it.
+  # Resources reserved for the operator's container.
   requests: {cpu: 50m, memory: 128Mi}
-  # What it may use at most.
+  # Maximum resources that the operator's container may use.
   limits: {memory: 512Mi}
-# As in a pod.
+# PriorityClass of the operator's pods.
 priorityClassName: ""
-# As in a pod.
+# Node selector of the operator's pods.
 nodeSelector: {}
-# As in a pod. They take precedence over the chart's own, which evict the operator from an unreachable node at once and
-# from a node that is not ready after 30 seconds.
+# Tolerations of the operator's pods. They take precedence over the chart's own, which evict the operator from an
+# unreachable node immediately and from a node that is not ready after 30 seconds.
 tolerations: []
-# As in a pod.
+# Affinity of the operator's pods.
 affinity: {}
-# As in a pod; without a labelSelector the operator's own pods are meant. Empty: on different hosts where possible.
+# Topology spread constraints of the operator's pods. A constraint without a `labelSelector` selects the operator's
+# pods. If empty, the pods run on different nodes where possible.
 topologySpreadConstraints: []
 
 podMonitor:
-  # Scrape the operator, the members of all clusters that it looks after, and what archives or follows beside them. Needs
-  # the CRDs of the Prometheus operator.
+  # Scrape the operator, the members of all clusters that it manages, and their archive and follower pods. Requires the
+  # Prometheus Operator's CRDs.
   enabled: false
-  # Empty: as Prometheus does elsewhere.
+  # Scrape interval. If empty, the default interval of Prometheus applies.
   interval: ""
-  # Labels by which your Prometheus finds it.
+  # Labels that your Prometheus uses to select the PodMonitor.
   labels: {}
-  # Scrape the members once more, for alerts and dashboards that were made for etcd, such as its own mixin: each cluster
-  # as a job named etcd-NAMESPACE/CLUSTER.
+  # Scrape the members a second time, with each cluster as a job named `etcd-NAMESPACE/CLUSTER`. Use this for alerts and
+  # dashboards that were written for etcd, such as the etcd mixin.
   etcd: false
 prometheusRule:
-  # Bring the alerts of docs/alerts.md. Needs the CRDs of the Prometheus operator.
+  # Install the alerts that docs/alerts.md describes. Requires the Prometheus Operator's CRDs.
   enabled: false
-  # Labels by which your Prometheus finds it.
+  # Labels that your Prometheus uses to select the PrometheusRule.
   labels: {}
 
 dashboards:
-  # A ConfigMap for each dashboard, which Grafana's sidecar finds by its label.
+  # Create a ConfigMap for each Grafana dashboard. Grafana's sidecar discovers them by label.
   enabled: false
-  # Labels by which the sidecar finds them.
+  # Labels that the sidecar uses to select the ConfigMaps.
   labels: {grafana_dashboard: "1"}
-  # Such as the folder in which they are shown.
+  # Annotations of the ConfigMaps, for example to set the Grafana folder.
   annotations: {}
 
 networkPolicy:
-  # Let nobody in but to /healthz and /metrics. What the operator itself may reach is not limited.
+  # Create a NetworkPolicy that allows ingress to the operator only on the port of /healthz and /metrics. Egress is not
+  # restricted.
   enabled: false
-  # Who may come in, as in a NetworkPolicy's from; empty: everybody.
+  # Sources that may connect, as in a NetworkPolicy's `from` list. If empty, every source is allowed.
   from: []

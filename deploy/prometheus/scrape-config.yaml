@@ -1,10 +1,10 @@
-# Prometheus scrape jobs for RaftKV: they find the members' pods and the operator's through the Kubernetes API.
-# Put them under `scrape_configs:`. Outside the cluster, give kubernetes_sd_configs an api_server, TLS and credentials.
+# Prometheus scrape jobs that discover RaftKV's pods through the Kubernetes API. Add them under `scrape_configs:`. If
+# Prometheus runs outside Kubernetes, add api_server, TLS settings and credentials to each kubernetes_sd_configs.
 - job_name: raftkv
   kubernetes_sd_configs:
     - role: pod
   relabel_configs:
-    # Members: pods with the cluster's label, on the port named "metrics".
+    # Keep the port named "metrics" of pods that have the cluster label. These are the members.
     - source_labels: [__meta_kubernetes_pod_label_raftkv_dev_cluster, __meta_kubernetes_pod_container_port_name]
       regex: .+;metrics
       action: keep
@@ -17,9 +17,10 @@
     - source_labels: [__meta_kubernetes_pod_node_name]
       target_label: node
 
-# For alerts and dashboards that were made for etcd, its own mixin among them: the members once more, each cluster as a
-# job named etcd-NAMESPACE/CLUSTER, and no label but that and instance, over which they add up. Leave it out if you have
-# none. Where they take the cluster's name from another label than `job`, set their clusterLabel.
+# Optional job for alerts and dashboards that were written for etcd, such as the etcd mixin. It scrapes the members a
+# second time, with each cluster as a job named etcd-NAMESPACE/CLUSTER. The only target labels are job and instance,
+# because those rules aggregate over them. If your rules read the cluster name from a label other than `job`, set their
+# clusterLabel.
 - job_name: etcd
   kubernetes_sd_configs:
     - role: pod
@@ -33,7 +34,7 @@
       replacement: etcd-$1
       target_label: job
   metric_relabel_configs:
-    # Of RaftKV's own series there is one of each: dashboards and alerts would count them twice.
+    # Drop RaftKV's own series. The raftkv job already has them, and dashboards and alerts would count them twice.
     - source_labels: [__name__]
       regex: (raftkv|adr|raft)_.+
       action: drop
@@ -42,7 +43,7 @@
   kubernetes_sd_configs:
     - role: pod
   relabel_configs:
-    # The operator: its name, of the chart or of deploy/operator.yaml, on the port named "http".
+    # Keep the port named "http" of the operator's pods, as labelled by the chart or by deploy/operator.yaml.
     - source_labels: [__meta_kubernetes_pod_label_app_kubernetes_io_name, __meta_kubernetes_pod_container_port_name]
       regex: raftkv-operator;http
       action: keep
@@ -55,7 +56,8 @@
   kubernetes_sd_configs:
     - role: pod
   relabel_configs:
-    # `raftkv archive` and `raftkv follow`, by such a name, on the port named "metrics". Their instance is the cluster.
+    # Keep the port named "metrics" of `raftkv archive` and `raftkv follow` pods. Their instance label names the
+    # cluster.
     - source_labels: [__meta_kubernetes_pod_label_app_kubernetes_io_name, __meta_kubernetes_pod_container_port_name]
       regex: raftkv-(archive|follow);metrics
       action: keep

@@ -1,5 +1,5 @@
-# Three members without persistent memory: every batch is flushed to the member's disk before it is acknowledged, so that
-# an acknowledged write survives a power failure. Everything else is left to its default.
+# Three members without persistent memory. Each batch of writes is flushed to disk before it is acknowledged, so
+# acknowledged writes survive a power failure. All other fields use their defaults.
 apiVersion: raftkv.dev/v1alpha1
 kind: RaftKVCluster
 metadata:

@@ -1,7 +1,7 @@
-# Three members, each with its log buffer in a folder of its host. For trying things out: on an ordinary file system an
-# acknowledged write survives the node's process only (minimumDurability: process), and deleting the cluster deletes its
-# data. With persistent memory behind the path, say `power`; without any, leave logBuffer out: every batch is then
-# flushed to disk.
+# Three members for evaluation, each with a log buffer in a directory on its Kubernetes node. Do not use this sample in
+# production. On an ordinary file system, acknowledged writes survive only a crash of the member's process
+# (minimumDurability: process). Deleting the cluster also deletes its data. If the path is on persistent memory, set
+# minimumDurability to power. Without persistent memory, remove logBuffer, and each batch is flushed to disk.
 apiVersion: raftkv.dev/v1alpha1
 kind: RaftKVCluster
 metadata:

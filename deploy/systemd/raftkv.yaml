@@ -1,5 +1,5 @@
-# /etc/raftkv/raftkv.yaml of the first of three members: etcd's names (docs/reference/flags.md). The others differ in their
-# name and addresses.
+# Example /etc/raftkv/raftkv.yaml for the first of three members. The keys are etcd's (see docs/reference/flags.md). On
+# the other members, change the name and the addresses.
 name: n1
 data-dir: /var/lib/raftkv/data
 listen-client-urls: https://10.0.0.1:2379,https://127.0.0.1:2379
@@ -20,7 +20,7 @@ peer-transport-security:
   client-cert-auth: true
   trusted-ca-file: /etc/kubernetes/pki/etcd/ca.crt
 
-# As kubeadm sets it for etcd: the API server's caches are told every 5 seconds how far a quiet watch has come.
+# kubeadm sets the same value for etcd. The API server's watch caches get a progress notification every 5 seconds.
 watch-progress-notify-interval: 5s
-# The API server compacts history itself.
+# Auto-compaction is not configured, because the API server compacts the history itself.
 quota-backend-bytes: 8589934592

@@ -1,5 +1,6 @@
-# kubeadm's static pod of etcd, with RaftKV in it: `patches.directory` of kubeadm's configuration names this folder.
-# The flags stay as kubeadm writes them. It runs as root, as etcd does there, since certificates and data are root's.
+# Patch that runs RaftKV in kubeadm's static etcd pod. Set `patches.directory` in the kubeadm configuration to this
+# directory. The flags that kubeadm generates are unchanged. The container runs as root, as etcd does, because root owns
+# the certificates and the data.
 - {op: replace, path: /spec/containers/0/image, value: "raftkv:0.3.0"}
 - {op: replace, path: /spec/containers/0/command/0, value: /opt/raftkv/bin/raftkv}
 - {op: add, path: /spec/containers/0/command/1, value: node}

@@ -74,10 +74,10 @@ SETTINGS: tuple[Flag, ...] = (
         "config-file",
         values.optional_path,
         None,
-        "YAML with etcd's names. It counts alone: other flags and variables have no effect beside it.",
+        "YAML configuration file in etcd's format. If set, all other flags and environment variables are ignored.",
     ),
-    _etcd("name", str, "default", "Name of this member, for people."),
-    _etcd("data-dir", Path, None, "Folder of this member's disk. Default: NAME.raftkv in the current folder."),
+    _etcd("name", str, "default", "Human-readable name of this member."),
+    _etcd("data-dir", Path, None, "Data directory of this member. Defaults to NAME.raftkv in the current directory."),
     _etcd(
         "wal-dir",
         values.optional_path,
@@ -88,20 +88,20 @@ SETTINGS: tuple[Flag, ...] = (
         "listen-client-urls",
         parse_client_urls,
         "http://localhost:2379",
-        "URLs on which clients are served: http, https, or unix and unixs for a Unix socket.",
+        "URLs to listen on for clients. The scheme is http or https, or unix or unixs for a Unix socket.",
     ),
-    _etcd("listen-peer-urls", parse_urls, "http://localhost:2380", "URLs on which other members are served."),
+    _etcd("listen-peer-urls", parse_urls, "http://localhost:2380", "URLs to listen on for other members."),
     _etcd(
         "listen-metrics-urls",
         parse_client_urls,
         "",
-        "Further URLs for /metrics, /health, /livez and /readyz.",
+        "Additional URLs that serve /metrics, /health, /livez and /readyz.",
     ),
     _etcd(
         "initial-advertise-peer-urls",
         parse_urls,
         "http://localhost:2380",
-        "URLs at which other members reach this one; they make up its id when it is started by hand.",
+        "URLs at which other members reach this member. A standalone member's ID is derived from them.",
     ),
     _etcd(
         "advertise-client-urls", parse_client_urls, "http://localhost:2379", "URLs at which clients reach this member."
@@ -110,36 +110,40 @@ SETTINGS: tuple[Flag, ...] = (
         "initial-cluster",
         parse_initial_cluster,
         "",
-        "Members at the start by hand, name=URL with commas. Default: this member alone.",
+        "Initial members of a standalone cluster, as comma-separated NAME=URL pairs. Defaults to this member alone.",
     ),
     _etcd(
         "initial-cluster-state",
         values.choice("new", "existing"),
         "new",
-        "new: the members of --initial-cluster found a cluster; existing: this member was added to one by MemberAdd.",
+        "Use new to bootstrap a cluster from --initial-cluster. Use existing to join a cluster after MemberAdd.",
     ),
     _etcd(
-        "initial-cluster-token", str, "etcd-cluster", "Sets apart clusters that have the same URLs: part of the ids."
+        "initial-cluster-token",
+        str,
+        "etcd-cluster",
+        "Token that distinguishes clusters with the same URLs. Cluster and member IDs are derived from it.",
     ),
     _etcd(
         "force-new-cluster",
         values.boolean,
         "false",
-        "The quorum is gone for good: say what would be lost by making this member a new cluster of its own.",
+        "After a permanent loss of quorum, report what would be lost by turning this member into a new one-member "
+        "cluster. To proceed, also set --force-new-cluster-accept-loss.",
         switch=True,
     ),
     Flag(
         "force-new-cluster-accept-loss",
         values.cluster_id,
         "",
-        "Id of the cluster whose loss is accepted: with it --force-new-cluster is done.",
+        "ID of the cluster to abandon. Confirms the data loss, so that --force-new-cluster takes effect.",
     ),
-    _etcd("heartbeat-interval", values.positive, "100", "Milliseconds between two heartbeats of the leader."),
+    _etcd("heartbeat-interval", values.positive, "100", "Interval between the leader's heartbeats, in milliseconds."),
     _etcd(
         "election-timeout",
         values.positive,
         "1000",
-        "Milliseconds without a leader after which a member stands for election.",
+        "Time without a leader after which a member starts an election, in milliseconds.",
     ),
     _etcd(
         "max-request-bytes",
@@ -148,53 +152,61 @@ SETTINGS: tuple[Flag, ...] = (
         "Maximum request size in bytes: up to 3/8 of --adr-size, or 48 MiB without a log buffer. "
         "Set the same value on all members.",
     ),
-    _etcd("max-txn-ops", values.positive, "128", "Most operations in a branch of a transaction."),
+    _etcd("max-txn-ops", values.positive, "128", "Maximum number of operations in one branch of a transaction."),
     _etcd(
         "quota-backend-bytes",
         values.integer,
         "0",
-        "Size of the backend at which writes are refused; 0: 2 GiB, negative: none.",
+        "Database size in bytes at which writes are rejected. 0 means 2 GiB. A negative value disables the quota.",
     ),
     _etcd(
         "auto-compaction-mode",
         values.choice("periodic", "revision", **{"": "periodic"}),
         "periodic",
-        "Whether --auto-compaction-retention is a time or a number of revisions.",
+        "Whether --auto-compaction-retention is a duration (periodic) or a number of revisions (revision).",
     ),
     _etcd(
         "auto-compaction-retention",
         values.retention,
         "0",
-        "How much history is kept: 1 or 1h an hour, 5m five minutes; with mode revision 1000 so many revisions. "
-        "0: all, until it is compacted by hand.",
+        "Amount of history to keep. "
+        "In periodic mode, a duration such as 5m or 1h, or a number of hours. "
+        "In revision mode, a number of revisions. "
+        "0 disables automatic compaction.",
     ),
     _etcd(
         "watch-progress-notify-interval",
         values.progress_interval,
         "10m",
-        "How often a quiet watch that asks for it is told how far it has come; at least 100ms.",
+        "Interval between progress notifications on an idle watch that requests them. The minimum is 100ms.",
         former="experimental-watch-progress-notify-interval",
     ),
     _etcd(
         "max-learners",
         values.positive,
         "1",
-        "Most learners that MemberAdd accepts, by hand.",
+        "Maximum number of learners that MemberAdd accepts in a standalone cluster.",
         former="experimental-max-learners",
     ),
     _etcd(
         "strict-reconfig-check",
         values.boolean,
         "true",
-        "Refuse changes of the membership that would lose the quorum.",
+        "Reject membership changes that would lose the quorum.",
         switch=True,
     ),
-    _etcd("pre-vote", values.boolean, "true", "Ask for votes before raising the term.", switch=True),
+    _etcd(
+        "pre-vote",
+        values.boolean,
+        "true",
+        "Use Raft pre-vote: a member checks that it can win an election before it increases its term.",
+        switch=True,
+    ),
     _etcd(
         "cert-file",
         values.optional_path,
         None,
-        "Certificate for clients (PEM).",
+        "Server certificate presented to clients (PEM).",
         keys=("client-transport-security.cert-file",),
     ),
     _etcd(
@@ -225,7 +237,7 @@ SETTINGS: tuple[Flag, ...] = (
         "peer-cert-file",
         values.optional_path,
         None,
-        "Certificate for other members, as server and as client (PEM).",
+        "Certificate presented to other members, on both incoming and outgoing connections (PEM).",
         keys=("peer-transport-security.cert-file",),
     ),
     _etcd(
@@ -383,27 +395,27 @@ SETTINGS: tuple[Flag, ...] = (
         "bcrypt-cost",
         values.bcrypt_cost,
         "10",
-        "How long it takes to hash a password of a user, or to try one: each more, 4 to 31, doubles it.",
+        "bcrypt cost of password hashes, from 4 to 31. Each increment doubles the time to hash or check a password.",
     ),
     _etcd(
         "auth-token",
         values.auth_token,
         "simple",
-        "Tokens that users get who log in: simple, or signed ones with "
-        "jwt,sign-method=RS256,priv-key=FILE,pub-key=FILE,ttl=10m.",
+        "Type of token issued to authenticated users. "
+        "Use simple, or jwt,sign-method=RS256,priv-key=FILE,pub-key=FILE,ttl=10m for signed tokens.",
         exception=conditions.auth_token,
     ),
     _etcd(
         "auth-token-ttl",
         values.positive,
         "300",
-        "Seconds after which a simple token that is not used has to be asked for anew.",
+        "Time after which an unused simple token expires, in seconds.",
     ),
     _etcd(
         "initial-corrupt-check",
         values.boolean,
         "false",
-        "Compare data with the other members before clients are served; one that differs from most of them ends.",
+        "Compare data with the other members before serving clients. A member that differs from the majority exits.",
         switch=True,
         former="experimental-initial-corrupt-check",
     ),
@@ -411,14 +423,14 @@ SETTINGS: tuple[Flag, ...] = (
         "corrupt-check-time",
         values.duration,
         "0s",
-        "How often the leader compares the data of all members; 0s: never.",
+        "Interval at which the leader compares the data of all members. 0s disables the check.",
         former="experimental-corrupt-check-time",
     ),
     _etcd(
         "compact-hash-check-enabled",
         values.boolean,
         "false",
-        "The leader compares the data of all members after compactions.",
+        "Have the leader compare the data of all members after each compaction.",
         switch=True,
         former="experimental-compact-hash-check-enabled",
     ),
@@ -426,14 +438,14 @@ SETTINGS: tuple[Flag, ...] = (
         "compact-hash-check-time",
         values.duration,
         "1m",
-        "How often it looks whether there was one.",
+        "Interval at which the leader looks for a new compaction, if --compact-hash-check-enabled is set.",
         former="experimental-compact-hash-check-time",
     ),
     _etcd(
         "feature-gates",
         values.feature_gates,
         "",
-        "etcd's other way to set two of these: InitialCorruptCheck=true,CompactHashCheck=true. Others have no effect.",
+        "etcd feature gates, for example InitialCorruptCheck=true,CompactHashCheck=true. Other gates have no effect.",
         exception=conditions.feature_gates,
     ),
     _etcd(
@@ -475,91 +487,115 @@ SETTINGS: tuple[Flag, ...] = (
         "log-retention-entries",
         values.positive,
         "50000",
-        "Entries kept in the log though the backend has them, for members that lag; who lags more gets a snapshot.",
+        "Maximum number of applied log entries kept for lagging members. "
+        "A member that lags further receives a snapshot.",
     ),
     Flag(
         "log-retention-bytes",
         values.size,
         "256Mi",
-        "The same bound in bytes of the log on disk; the one that is reached first counts. It is met by segments.",
+        "Maximum size on disk of the log kept for lagging members, enforced in whole segments. "
+        "This limit or --log-retention-entries applies, whichever is reached first.",
     ),
-    Flag("adr-path", Path, None, "Folder of the ADR log buffer. Without it the log is flushed to disk (disk mode)."),
-    Flag("adr-size", values.size, "64Mi", "Size of the ADR log buffer, 4Mi to 100Mi."),
-    Flag("adr-drain-dir", Path, None, "Folder of the log's segments on disk. Default: inside --data-dir."),
+    Flag(
+        "adr-path",
+        Path,
+        None,
+        "Directory of the log buffer, normally on persistent memory. If unset, the log is flushed to disk (disk mode).",
+    ),
+    Flag("adr-size", values.size, "64Mi", "Size of the log buffer, from 4Mi to 100Mi."),
+    Flag(
+        "adr-drain-dir", Path, None, "Directory of the log segments on disk. Defaults to a directory inside --data-dir."
+    ),
     Flag(
         "adr-drain-interval",
         values.duration,
         "100ms",
-        "Longest time until an entry is drained from the buffer to disk.",
+        "Maximum time before an entry is copied from the log buffer to disk.",
     ),
     Flag(
-        "adr-drain-size", values.size, "8Mi", "So many bytes in the buffer are drained at once, whatever the interval."
+        "adr-drain-size",
+        values.size,
+        "8Mi",
+        "Amount of data in the log buffer that triggers a copy to disk before --adr-drain-interval has passed.",
     ),
     Flag(
         "minimum-durability",
         values.choice(*_LEVELS),
         "power",
-        "What an acknowledged write must survive at least; the node refuses to start where it would not.",
+        "Failure that an acknowledged write must survive: power, kernel or process. "
+        "The member refuses to start if its storage provides a lower level.",
     ),
     Flag(
         "client-tls",
         values.choice(*_TLS_MODES),
         "url",
-        "url: TLS where a URL is https; both: with and without TLS on the same port, while clients move; "
-        "required: TLS only.",
+        "TLS mode for clients. "
+        "url uses TLS on https URLs. "
+        "both accepts TLS and plaintext on the same port, for migrating clients. "
+        "required accepts only TLS.",
     ),
     Flag(
         "peer-tls",
         values.choice(*_TLS_MODES),
         "url",
-        "The same for other members. both: they are connected to by TLS, and without where that fails; "
-        "required: by TLS only, whatever their URLs say.",
+        "TLS mode between members, with the values of --client-tls. "
+        "both connects with TLS and falls back to plaintext. "
+        "required uses only TLS, regardless of the URLs' schemes.",
     ),
-    Flag("metrics-tls", values.choice(*_TLS_MODES), "url", "The same for --listen-metrics-urls."),
+    Flag(
+        "metrics-tls",
+        values.choice(*_TLS_MODES),
+        "url",
+        "TLS mode for --listen-metrics-urls, with the values of --client-tls.",
+    ),
     Flag(
         "metrics-prefixes",
         values.prefixes,
         "",
-        f"Prefixes of keys, with commas, of which /metrics tells what they hold; at most {values.MOST_PREFIXES}. "
-        "Whoever may scrape reads their names.",
+        f"Comma-separated key prefixes whose usage /metrics reports. The maximum is {values.MOST_PREFIXES} prefixes. "
+        "Anyone who can scrape the metrics can read the prefixes.",
     ),
     Flag(
         "operated",
         values.boolean,
         "false",
-        "Wait for an identity from the operator instead of --initial-cluster.",
+        "Wait for the operator to assign an identity, instead of using --initial-cluster.",
         switch=True,
     ),
     Flag(
         "found-anew",
         parse_found_anew,
         "",
-        "For the operator: makes a new cluster, under these ids, of what the data folder has of one that is given up, "
-        "and ends.",
+        "Used by the operator. "
+        "Bootstraps a new cluster with the given IDs from an abandoned cluster's data directory, then exits.",
     ),
-    Flag("number", values.integer, "0", "Number of this member in its cluster, given by the operator."),
-    Flag("namespace", str, "", "Namespace of the cluster, kept in the manifest."),
-    Flag("cluster-name", str, "", "Name of the cluster, kept in the manifest."),
-    Flag("zone", str, "", "Zone of this member."),
-    Flag("admin-token-file", Path, None, "File with the bearer token that the admin service asks for."),
+    Flag("number", values.integer, "0", "Number of this member within its cluster, assigned by the operator."),
+    Flag("namespace", str, "", "Kubernetes namespace of the cluster, recorded in the data directory's manifest."),
+    Flag("cluster-name", str, "", "Name of the cluster, recorded in the data directory's manifest."),
+    Flag("zone", str, "", "Availability zone of this member."),
+    Flag("admin-token-file", Path, None, "File that holds the bearer token required by the admin service."),
     Flag(
         "resolver",
         values.resolver,
         "dns",
-        "How names of members are found: dns, or hosts-file:PATH (re-read when changed).",
+        "Resolver for members' hostnames: dns, or hosts-file:PATH. The file is read again when it changes.",
     ),
     Flag(
         "newest-disk-patience",
         values.duration,
         "10s",
-        "How long a restarted member waits for missing ones to confirm that its disk is the newest; 0s: for ever.",
+        "Time that a restarted member waits for unreachable members to confirm that its disk is not an older copy. "
+        "After that, a quorum that includes the member itself is enough. "
+        "0s waits forever.",
     ),
-    Flag("host-name", str, "", "Name of the host, kept with the ring. Default: the system's."),
+    Flag("host-name", str, "", "Hostname that is recorded with the log buffer. Defaults to the system's hostname."),
     Flag(
         "finalize-upgrade-after",
         values.duration_or_never,
         "24h",
-        "How long an upgrade by hand can be taken back once all members run it, or never: then it always can.",
+        "Time that all members of a standalone cluster must run a new version before the upgrade is finalized and can "
+        "no longer be rolled back. The value never disables finalization.",
     ),
     # Accepted without effect.
     _ignored("snapshot-count", _LOG_RETENTION),
