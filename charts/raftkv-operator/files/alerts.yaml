@@ -1,5 +1,5 @@
-# Alerts on RaftKV clusters, for `rule_files:` of a Prometheus that scrapes as scrape-config.yaml says, or by the chart
-# (prometheusRule.enabled). docs/alerts.md says of each what to do.
+# Alerting rules for RaftKV. Add this file to `rule_files:` of a Prometheus that uses scrape-config.yaml, or install the
+# rules with the chart (prometheusRule.enabled). docs/alerts.md has a runbook for each alert.
 groups:
   - name: raftkv
     rules:
@@ -45,7 +45,7 @@ groups:
           runbook: docs/alerts.md#raftkvmembersnotready
 
       - alert: RaftKVMemberDown
-        # Members by hand: where their job is, and no pod. Of those on Kubernetes the operator tells.
+        # Covers standalone members, whose targets have no pod label. The operator reports members on Kubernetes.
         expr: up{pod=""} == 0 and on (job) max_over_time(raftkv_build_info{pod=""}[1d])
         for: 5m
         labels: {severity: warning}
