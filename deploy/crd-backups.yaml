@@ -63,18 +63,18 @@ spec:
                       message: to cannot be changed
                   properties:
                     volume:
-                      description: A folder of a volume, by its claim in the same namespace.
+                      description: Directory on a PersistentVolumeClaim in the same namespace.
                       type: object
                       required:
                         - claimName
                       properties:
                         claimName:
-                          description: The PersistentVolumeClaim.
+                          description: Name of the PersistentVolumeClaim.
                           type: string
                           minLength: 1
                           maxLength: 253
                         path:
-                          description: In the volume; without it, the volume itself.
+                          description: Path within the volume. Defaults to the volume's root.
                           type: string
                           maxLength: 255
                           pattern: ^[A-Za-z0-9_.=-]+(/[A-Za-z0-9_.=-]+)*$
@@ -82,18 +82,18 @@ spec:
                             - rule: '!self.contains(''..'')'
                               message: path must not have '..' in it
                     s3:
-                      description: S3-compatible storage.
+                      description: Location in S3-compatible object storage.
                       type: object
                       required:
                         - bucket
                       properties:
                         bucket:
-                          description: It must be there.
+                          description: Name of the bucket, which must already exist.
                           type: string
                           maxLength: 63
                           pattern: ^[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]$
                         path:
-                          description: What the objects' names begin with.
+                          description: Path within the bucket, which prefixes the object keys.
                           type: string
                           maxLength: 255
                           pattern: ^[A-Za-z0-9_.=-]+(/[A-Za-z0-9_.=-]+)*$
@@ -101,30 +101,33 @@ spec:
                             - rule: '!self.contains(''..'')'
                               message: path must not have '..' in it
                         endpoint:
-                          description: https://HOST:PORT of a server that is not AWS's.
+                          description: URL of the S3 server, as https://HOST:PORT. If unset, AWS S3 is used.
                           type: string
                           maxLength: 253
                           pattern: ^https?://[A-Za-z0-9.:\[\]-]+/?$
                         region:
-                          description: Without it, us-east-1.
+                          description: Region of the bucket. Defaults to us-east-1.
                           type: string
                           maxLength: 63
                           pattern: ^[A-Za-z0-9-]+$
                         style:
-                          description: Whether the bucket is named in the path or in the host's name.
+                          description: >-
+                            Whether the bucket name is in the URL's path (path) or hostname (virtual). Defaults to auto.
                           type: string
                           enum:
                             - auto
                             - path
                             - virtual
                         secretName:
-                          description: Secret with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and perhaps AWS_SESSION_TOKEN. Without
-                            it, the role of the machine.
+                          description: >-
+                            Name of a Secret with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and optionally
+                            AWS_SESSION_TOKEN. If unset, the cloud identity of the pod or its node is used.
                           type: string
                           minLength: 1
                           maxLength: 253
                         caSecretName:
-                          description: Secret whose ca.crt has the authorities for the server's certificate.
+                          description: >-
+                            Name of a Secret whose ca.crt key holds the CA certificates that verify the S3 server.
                           type: string
                           minLength: 1
                           maxLength: 253
@@ -308,18 +311,18 @@ spec:
                       message: 'name exactly one place: s3 or volume'
                   properties:
                     volume:
-                      description: A folder of a volume, by its claim in the same namespace.
+                      description: Directory on a PersistentVolumeClaim in the same namespace.
                       type: object
                       required:
                         - claimName
                       properties:
                         claimName:
-                          description: The PersistentVolumeClaim.
+                          description: Name of the PersistentVolumeClaim.
                           type: string
                           minLength: 1
                           maxLength: 253
                         path:
-                          description: In the volume; without it, the volume itself.
+                          description: Path within the volume. Defaults to the volume's root.
                           type: string
                           maxLength: 255
                           pattern: ^[A-Za-z0-9_.=-]+(/[A-Za-z0-9_.=-]+)*$
@@ -327,18 +330,18 @@ spec:
                             - rule: '!self.contains(''..'')'
                               message: path must not have '..' in it
                     s3:
-                      description: S3-compatible storage.
+                      description: Location in S3-compatible object storage.
                       type: object
                       required:
                         - bucket
                       properties:
                         bucket:
-                          description: It must be there.
+                          description: Name of the bucket, which must already exist.
                           type: string
                           maxLength: 63
                           pattern: ^[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]$
                         path:
-                          description: What the objects' names begin with.
+                          description: Path within the bucket, which prefixes the object keys.
                           type: string
                           maxLength: 255
                           pattern: ^[A-Za-z0-9_.=-]+(/[A-Za-z0-9_.=-]+)*$
@@ -346,30 +349,33 @@ spec:
                             - rule: '!self.contains(''..'')'
                               message: path must not have '..' in it
                         endpoint:
-                          description: https://HOST:PORT of a server that is not AWS's.
+                          description: URL of the S3 server, as https://HOST:PORT. If unset, AWS S3 is used.
                           type: string
                           maxLength: 253
                           pattern: ^https?://[A-Za-z0-9.:\[\]-]+/?$
                         region:
-                          description: Without it, us-east-1.
+                          description: Region of the bucket. Defaults to us-east-1.
                           type: string
                           maxLength: 63
                           pattern: ^[A-Za-z0-9-]+$
                         style:
-                          description: Whether the bucket is named in the path or in the host's name.
+                          description: >-
+                            Whether the bucket name is in the URL's path (path) or hostname (virtual). Defaults to auto.
                           type: string
                           enum:
                             - auto
                             - path
                             - virtual
                         secretName:
-                          description: Secret with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and perhaps AWS_SESSION_TOKEN. Without
-                            it, the role of the machine.
+                          description: >-
+                            Name of a Secret with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and optionally
+                            AWS_SESSION_TOKEN. If unset, the cloud identity of the pod or its node is used.
                           type: string
                           minLength: 1
                           maxLength: 253
                         caSecretName:
-                          description: Secret whose ca.crt has the authorities for the server's certificate.
+                          description: >-
+                            Name of a Secret whose ca.crt key holds the CA certificates that verify the S3 server.
                           type: string
                           minLength: 1
                           maxLength: 253

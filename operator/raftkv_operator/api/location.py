@@ -33,50 +33,52 @@ SCHEMA: Final[Object] = {
     "x-kubernetes-validations": [{"rule": "has(self.s3) != has(self.volume)", "message": MESSAGE_ONE_PLACE}],
     "properties": {
         "volume": {
-            "description": "A folder of a volume, by its claim in the same namespace.",
+            "description": "Directory on a PersistentVolumeClaim in the same namespace.",
             "type": "object",
             "required": ["claimName"],
             "properties": {
-                "claimName": {"description": "The PersistentVolumeClaim.", **_NAME},
-                "path": {"description": "In the volume; without it, the volume itself.", **_PATH},
+                "claimName": {"description": "Name of the PersistentVolumeClaim.", **_NAME},
+                "path": {"description": "Path within the volume. Defaults to the volume's root.", **_PATH},
             },
         },
         "s3": {
-            "description": "S3-compatible storage.",
+            "description": "Location in S3-compatible object storage.",
             "type": "object",
             "required": ["bucket"],
             "properties": {
                 "bucket": {
-                    "description": "It must be there.",
+                    "description": "Name of the bucket, which must already exist.",
                     "type": "string",
                     "maxLength": 63,
                     "pattern": "^[a-z0-9][a-z0-9.-]{1,61}[a-z0-9]$",
                 },
-                "path": {"description": "What the objects' names begin with.", **_PATH},
+                "path": {"description": "Path within the bucket, which prefixes the object keys.", **_PATH},
                 "endpoint": {
-                    "description": "https://HOST:PORT of a server that is not AWS's.",
+                    "description": "URL of the S3 server, as https://HOST:PORT. If unset, AWS S3 is used.",
                     "type": "string",
                     "maxLength": 253,
                     "pattern": r"^https?://[A-Za-z0-9.:\[\]-]+/?$",
                 },
                 "region": {
-                    "description": "Without it, us-east-1.",
+                    "description": "Region of the bucket. Defaults to us-east-1.",
                     "type": "string",
                     "maxLength": 63,
                     "pattern": "^[A-Za-z0-9-]+$",
                 },
                 "style": {
-                    "description": "Whether the bucket is named in the path or in the host's name.",
+                    "description": "Whether the bucket name is in the URL's path (path) or hostname (virtual). "
+                    "Defaults to auto.",
                     "type": "string",
                     "enum": ["auto", "path", "virtual"],
                 },
                 "secretName": {
-                    "description": "Secret with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and perhaps "
-                    "AWS_SESSION_TOKEN. Without it, the role of the machine.",
+                    "description": "Name of a Secret with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and optionally "
+                    "AWS_SESSION_TOKEN. If unset, the cloud identity of the pod or its node is used.",
                     **_NAME,
                 },
                 "caSecretName": {
-                    "description": "Secret whose ca.crt has the authorities for the server's certificate.",
+                    "description": "Name of a Secret whose ca.crt key holds the CA certificates that verify the S3 "
+                    "server.",
                     **_NAME,
                 },
             },
