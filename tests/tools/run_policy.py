@@ -20,6 +20,8 @@ ALLOWED_SKIPS = (
     "needs interpreted modules",
     "FRESH=1 tries new seeds",
     "make test-moves runs it",
+    # The test has no cases, as when every RPC is implemented.
+    "got empty parameter set",
     # The test needs a property of the hardware or kernel, which no package provides.
     "no IPv6 here",
     "cannot be used here",

@@ -276,9 +276,8 @@ def test_a_member_is_added_started_promoted_and_removed(tmp_path: Path) -> None:
         read = run(made, "get", "before", "--print-value-only", endpoints=joiner.endpoint)
         assert read == "joining\n"
         assert "Removed member" not in run(made, "member", "remove", "99", check=False)
-        assert f"Member {identifier:x} removed" in run(
-            made, "member", "remove", f"{identifier:x}", endpoints=first.endpoint
-        ).replace("  ", " ")
+        removed = run(made, "member", "remove", f"{identifier:x}", endpoints=first.endpoint)
+        assert f"Member {identifier:16x} removed" in removed  # etcdctl pads short IDs
         assert len(as_json(made, "member", "list", endpoints=first.endpoint)["members"]) == 1
         assert run(made, "put", "after", "removal", endpoints=first.endpoint) == "OK\n"
 
