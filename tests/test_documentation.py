@@ -16,7 +16,7 @@ import reference
 
 _ROOT = Path(__file__).parents[1]
 _READMES = [_ROOT / folder / "README.md" for folder in ("", "client", "charts/raftkv-operator")]
-_PAGES = sorted([*(_ROOT / "docs").rglob("*.md"), *_READMES])
+_PAGES = sorted([*(_ROOT / "docs").rglob("*.md"), *_READMES, _ROOT / "CONTRIBUTING.md"])
 
 
 @cache

@@ -1,6 +1,6 @@
 """Members of two releases in one cluster, upgraded and taken back under load, as people do it without Kubernetes.
 
-`make test` collects nothing of this folder, since no file's name begins with `test_`: `make test-upgrade` names them.
+pytest does not collect this directory, because no file name begins with `test_`. `make test-upgrade` names the files.
 """
 
 from __future__ import annotations
