@@ -57,6 +57,9 @@ class LoopTransport:
 
     # what the node calls
 
+    def pause_metadata(self, _names: list[str]) -> None:
+        """The calls of this transport have no metadata."""
+
     def poll(self, _timeout: float, _frames: int = 0, _seconds: float = 0.0) -> Arrived:
         arrived, self._next = self._next, Arrived()
         arrived.peer, self._frames = list(self._frames.items()), {}

@@ -34,6 +34,7 @@ def take(*, is_learner: bool, leader_id: int) -> tuple[list[int], list[tuple[int
 
     node = cast(Any, object.__new__(Node))
     node.metrics, node.stopping = Metrics(), False
+    node.metrics.leader_changes = 1  # Before its first leader, a member lets such calls wait.
     node.member = SimpleNamespace(
         is_learner=is_learner,
         leader_id=leader_id,
