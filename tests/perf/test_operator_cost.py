@@ -13,8 +13,8 @@ from operator_cost import Size, at_rest, bench, edits, marginal, verdict
 
 CLUSTERS = 3
 EDITS = 6
-REQUESTS_PER_EDIT = 20
-"""Two fresh reads of eight requests each, before and after the one action; the status; Events."""
+REQUESTS_PER_EDIT = 24
+"""Two fresh reads of ten requests each, before and after the one action; the status; Events."""
 REQUESTS_AT_REST = 7
 """By the whole operator while nothing happens: at most one new connection for each of kopf's watches."""
 REST_SECONDS = 25.0
