@@ -130,6 +130,7 @@ def running(
         yield {trial.__name__: pool.submit(_noting, trial, kubectl) for trial in asked}
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("trial", TRIALS, ids=lambda trial: trial.__name__)
 def test_no_healthy_disk_is_given_up(
     trial: Callable[[Kubectl], None], running: dict[str, Future[Noted]], request: pytest.FixtureRequest

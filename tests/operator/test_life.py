@@ -343,7 +343,10 @@ def _before(replicas: int, then: int | None) -> World:
 
 
 @pytest.mark.parametrize("when", ["before", "after"])
-@pytest.mark.parametrize(("replicas", "then"), [(3, None), (3, 5), (5, 3), (1, 3), (3, 1)])
+@pytest.mark.parametrize(
+    ("replicas", "then"),
+    [(1, 3), (3, 1), *(pytest.param(*sizes, marks=pytest.mark.long) for sizes in [(3, None), (3, 5), (5, 3)])],
+)
 def test_a_crash_at_any_side_effect_is_survived(replicas: int, then: int | None, when: str) -> None:
     undisturbed = _before(replicas, then)
     first = undisturbed.side_effects + 1

@@ -18,14 +18,13 @@ from compared_sides import Answer
 from debian import PackageUnavailable
 from raftkv_node.pb import rpc_pb2
 
-OPERATIONS = 5000
-
 
 @pytest.mark.slow
-def test_the_same_operations_are_answered_alike(tmp_path: Path) -> None:
+@pytest.mark.parametrize("operations", [1500, pytest.param(5000, marks=pytest.mark.long)])
+def test_the_same_operations_are_answered_alike(tmp_path: Path, operations: int) -> None:
     try:
         with pair(tmp_path) as both:
-            assert not compare(both, seed=1, operations=OPERATIONS)
+            assert not compare(both, seed=1, operations=operations)
     except PackageUnavailable as error:
         pytest.skip(f"no etcd to compare with: {error}")
 

@@ -18,6 +18,7 @@ _BUILD_SECONDS = 900
 
 pytestmark = [
     pytest.mark.slow,
+    pytest.mark.long,
     pytest.mark.skipif(shutil.which("cargo") is None, reason="cargo is not installed"),
 ]
 
