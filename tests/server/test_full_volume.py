@@ -85,14 +85,14 @@ def test_d14_a_member_that_filled_its_volume_starts_again(node: Boxed, mode: str
 
 @pytest.mark.skipif(not _read_only_mounts(), reason="this user may not mount, not even in a name space of its own")
 def test_health_fails_while_a_full_volume_blocks_the_log(node: Boxed) -> None:
+    """Only the log is on the volume, because a backend that cannot commit stops the member."""
+    node.arguments += ["--data-dir", str(node.folder / "elsewhere"), "--wal-dir", str(node.data_dir / "wal")]
     node.start()
     wait_until("healthy member", node.healthy)
     filler = Path(f"/proc/{node.keeper}/root{node.data_dir}/filler")
     with channel(node.endpoint) as connection:
         stub = rpc_pb2_grpc.KVStub(connection)
         stub.Put(rpc_pb2.PutRequest(key=b"k"), timeout=20)
-        wait_until("backend commit", lambda: node.metric("etcd_disk_backend_commit_duration_seconds_count") > 0)
-        time.sleep(1)  # A backend commit on the full volume would stop the member instead.
         with pytest.raises(OSError, match="No space"):
             filler.write_bytes(bytes(VOLUME_BYTES))
         blocked = stub.Put.future(rpc_pb2.PutRequest(key=b"k", value=bytes(1 << 20)), timeout=60)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -199,14 +200,19 @@ def test_neither_passwords_nor_tokens_are_written_down(three: Cluster, root: Cli
     ann = root.log_in("ann", PASSWORD)
     ann.kv.Put(put(b"a/written"))
     refusal(Client(three.members[0], ann.token[:-1]).kv.Put, put(b"a/written"))
+    three.wait_healthy()  # After a linearizable read, each member has the write in its log.
     for member in three.members:
         files = [file for file in member.folder.rglob("*") if file.is_file()]
         rings = Path(member.arguments[member.arguments.index("--adr-path") + 1])
         files += [file for file in rings.rglob("*") if file.is_file()]
-        assert any(b"a/written" in file.read_bytes() for file in files), "this looks where the log is"
+        contents = {}
         for file in files:
-            assert PASSWORD.encode() not in file.read_bytes(), file
-            assert ann.token.encode() not in file.read_bytes(), file
+            with suppress(FileNotFoundError):  # The running member renames its temporary files.
+                contents[file] = file.read_bytes()
+        assert any(b"a/written" in data for data in contents.values()), "this looks where the log is"
+        for file, data in contents.items():
+            assert PASSWORD.encode() not in data, file
+            assert ann.token.encode() not in data, file
 
 
 def test_a_password_that_is_compared_holds_up_nobody(tmp_path: Path) -> None:

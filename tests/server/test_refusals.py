@@ -11,6 +11,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+from debian import PackageUnavailable
+from etcd_process import etcd_programs
 from processes import RAFTKV, NodeProcess, channel, free_ports, wait_until
 from raftkv_node.adr import (
     EXIT_ABSENT,
@@ -244,15 +246,18 @@ def test_a_running_member_ends_well_by_either_signal(node: NodeProcess) -> None:
         assert node.wait() == 0, node.log_text()
 
 
-@pytest.mark.skipif(shutil.which("etcd") is None, reason="there is no etcd here")
 @pytest.mark.parametrize("inner", ["", "member"])
 def test_the_data_folder_of_an_etcd(node: NodeProcess, inner: str) -> None:
     """It is whole, and etcd's: whoever moves to RaftKV is told how, and can go back."""
+    try:
+        program = etcd_programs() / "etcd"
+    except PackageUnavailable as error:
+        pytest.skip(f"there is no etcd: {error}")
     client, peer = (f"http://127.0.0.1:{port}" for port in free_ports(2))
     node.folder.mkdir(parents=True)
     folder = node.folder / "etcd"
     words = ["--listen-client-urls", client, "--advertise-client-urls", client, "--listen-peer-urls", peer]
-    with subprocess.Popen(["etcd", "--data-dir", folder, *words], stderr=subprocess.DEVNULL) as etcd:
+    with subprocess.Popen([program, "--data-dir", folder, *words], stderr=subprocess.DEVNULL) as etcd:
         wait_until("log of etcd", lambda: (folder / "member" / "snap" / "db").exists() and etcd.poll() is None)
         etcd.terminate()
     files = {path: path.read_bytes() for path in folder.rglob("*") if path.is_file()}

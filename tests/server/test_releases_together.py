@@ -12,7 +12,7 @@ from processes import Cluster, NodeProcess, channel, wait_until
 from raftkv_node import __version__
 from raftkv_node.adr.feature_level import noted_level
 from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2, rpc_pb2_grpc
-from raftkv_node.releases import FEATURE_LEVEL
+from raftkv_node.releases import FEATURE_LEVEL, FIRST_RELEASE
 
 PRETENDS = """
 import sys
@@ -112,7 +112,7 @@ def test_l1_l2_l4_the_level_rises_after_the_last_upgrade_and_keeps_the_old_relea
 
     third.restart(old=True)
     wait_until("a refusal", lambda: "peer refuses this member" in third.log_text())
-    assert f"start release {__version__} or later there" in third.log_text()
+    assert f"start release {FIRST_RELEASE[FEATURE_LEVEL]} or later there" in third.log_text()
     assert third.get("/health")[0] != 200 and leader.healthy()
 
     third.restart(old=False)
