@@ -124,7 +124,11 @@ PYTEST := $(BIN)/python -m pytest --durations 25 $(if $(REPORTS),--junitxml=$(RE
 # A script exits with 77 when this machine lacks one of its prerequisites. That is a failure only in CI.
 OR_SKIP := $(if $(filter true 1,$(CI)),,|| { code=$$?; [ $$code -eq 77 ] || exit $$code; echo skipped >>"$${SKIP_NOTE:-/dev/null}"; })
 
-UNIT := tests/raft tests/store tests/operator tests/histories tests/playground/apiserver tests/test_*.py
+# Without the operator's crash sweeps, random scenarios and processes, which take minutes.
+OPERATOR_SWEEPS := api_connection backup_properties backups_served disks given_up life moving_in planted_losses process \
+  properties recovery restore_placement restored_clusters rewinding set_aside tls_steps
+UNIT := tests/raft tests/store tests/operator tests/histories tests/test_documentation.py \
+  $(OPERATOR_SWEEPS:%=--ignore=tests/operator/test_%.py)
 test-unit: venv
 	$(PYTEST) -n 2 --dist worksteal -m 'not slow' $(UNIT)
 

@@ -40,7 +40,7 @@ SUITES = (
         test_all="--jobs=2 --output-sync --keep-going cluster-images compiled releases test-rust",
     ),
     Suite("sources", test="test-sources ONCE=1", test_all="test-sources ONCE=1 LONG=1"),
-    Suite("compiled", test="test-compiled", test_all="test-compiled LONG=1"),
+    Suite("compiled", test="--keep-going test-compiled", test_all="--keep-going test-compiled LONG=1"),
     Suite("upgrade", test="test-upgrade SHORT=1", test_all="test-upgrade"),
     Suite("package", test="package-test SHORT=1", test_all="package-test"),
     Suite("demo", test="demo", test_all="demo"),
