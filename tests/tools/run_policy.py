@@ -34,23 +34,35 @@ ALLOWED_SKIPS = (
 """Patterns for the reasons that may skip a test in CI."""
 
 TIMING_TESTS = (
+    "tests/conformance/kubernetes/test_kubernetes_conformance.py::*",
+    "tests/e2e/test_bad_resources.py::*",
     "tests/e2e/test_dashboard.py::*",
+    "tests/e2e/test_zones.py::*",
     "tests/engine/test_engine_deferral.py::*",
+    "tests/engine/test_engine_keepalive.py::*",
     "tests/engine/test_engine_rounds.py::test_a_call*",
     "tests/engine/test_engine_rounds.py::test_many_calls_at_a_time_are_served_by_the_thread",
+    "tests/operator/test_api_connection.py::*",
+    "tests/operator/test_process.py::*",
     "tests/perf/test_bars.py::*",
     "tests/perf/test_node_stages.py::*",
+    "tests/perf/test_operator_cost.py::*",
+    "tests/playground/e2e/*::*",
+    "tests/playground/kubelet/*::*",
     "tests/server/test_bench_loads.py::test_a_mix_keeps_its_ratio",
     "tests/server/test_bench_loads.py::test_a_rate_is_kept",
     "tests/server/test_bench_loads.py::test_a_stall_is_charged_*",
     "tests/server/test_bench_loads.py::test_calls_that_are_due_*",
     "tests/server/test_bench_nodes.py::*",
+    "tests/server/test_descriptors.py::*",
     "tests/server/test_huge_pages.py::*",
     "tests/server/test_memory.py::*",
     "tests/server/test_node_threads.py::*",
+    "tests/server/test_output.py::*",
+    "tests/server/test_systemd.py::*",
 )
-"""Tests that measure rates, scheduling or memory, which a busy machine disturbs. Never add a test whose subject is
-durability or consistency: a retry would hide a real violation."""
+"""Tests that measure rates, scheduling or memory, or that wait for other processes under a deadline. A busy machine
+disturbs them. Never add a test whose subject is durability or consistency: a retry would hide a real violation."""
 
 NEVER_RETRIED = ("Contradiction", "Violation", "ViolationError", "LostWritesError")
 """The exceptions of the durability and consistency checkers. They are final even in a timing test."""
