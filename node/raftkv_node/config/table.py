@@ -351,7 +351,7 @@ SETTINGS: tuple[Flag, ...] = (
         values.boolean,
         "false",
         "Generate a self-signed certificate for members if --peer-cert-file is unset. "
-        "It encrypts traffic but authenticates nobody.",
+        "It encrypts traffic but does not authenticate.",
         switch=True,
         keys=("peer-transport-security.auto-tls",),
         exception=conditions.peer_auto_tls,

@@ -1,4 +1,4 @@
-"""Self-signed certificates for ``--auto-tls`` and ``--peer-auto-tls``. They encrypt traffic but authenticate nobody."""
+"""Self-signed certificates for ``--auto-tls`` and ``--peer-auto-tls``. They encrypt traffic but prove no identity."""
 
 from __future__ import annotations
 
