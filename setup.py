@@ -16,22 +16,75 @@ NODE = "node/raftkv_node"
 # The modules that run on a member's event loop thread. Code that other threads run is deliberately excluded, because
 # compiled code holds the GIL until it blocks or returns to interpreted code. The log is also excluded, because its
 # correctness in every crash state is verified only for the interpreted code.
-COMPILED = {
-    "raft": "__init__ configuration core elections errors invariants log membership messages progress quorum raft "
-    "reading reads ready replication snapshots types",
-    "store": "accounts ahead cache catchup chunk commands deletion encoding entry index intervals keyranges leases "
-    "leasing mvcc parcels permissions permits prefixes purge sessions store swaps txn validate watch watchcodec "
-    "watchers",
-    "server": "member node",
-    "server/consensus": "ahead applier reads replica sweeping writes",
-    "server/leases": "keep_alives lessor",
-    "server/membership": "configuration_changes leader_moves preference",
-    "server/peers": "gate introductions links",
-    "server/process": "answers metrics",
-    "server/services": "kv",
-    "server/streams": "watches",
-    "api": "kv",
-}
+COMPILED = (
+    "api/kv",
+    "raft/__init__",
+    "raft/configuration",
+    "raft/core",
+    "raft/elections",
+    "raft/errors",
+    "raft/invariants",
+    "raft/log",
+    "raft/membership",
+    "raft/messages",
+    "raft/progress",
+    "raft/quorum",
+    "raft/raft",
+    "raft/reading",
+    "raft/reads",
+    "raft/ready",
+    "raft/replication",
+    "raft/snapshots",
+    "raft/types",
+    "server/consensus/ahead",
+    "server/consensus/applier",
+    "server/consensus/reads",
+    "server/consensus/replica",
+    "server/consensus/sweeping",
+    "server/consensus/writes",
+    "server/leases/keep_alives",
+    "server/leases/lessor",
+    "server/member",
+    "server/membership/configuration_changes",
+    "server/membership/leader_moves",
+    "server/membership/preference",
+    "server/node",
+    "server/peers/gate",
+    "server/peers/introductions",
+    "server/peers/links",
+    "server/process/answers",
+    "server/process/metrics",
+    "server/services/kv",
+    "server/streams/watches",
+    "store/accounts",
+    "store/ahead",
+    "store/cache",
+    "store/catchup",
+    "store/chunk",
+    "store/commands",
+    "store/deletion",
+    "store/encoding",
+    "store/entry",
+    "store/index",
+    "store/intervals",
+    "store/keyranges",
+    "store/leases",
+    "store/leasing",
+    "store/mvcc",
+    "store/parcels",
+    "store/permissions",
+    "store/permits",
+    "store/prefixes",
+    "store/purge",
+    "store/sessions",
+    "store/store",
+    "store/swaps",
+    "store/txn",
+    "store/validate",
+    "store/watch",
+    "store/watchcodec",
+    "store/watchers",
+)
 BUILDS = {"bdist_wheel", "build", "build_ext"}
 BUILDS_THE_ENGINE = BUILDS | {"develop", "dist_info", "editable_wheel", "install"}
 CARGO_AT_LEAST = (1, 85)
@@ -46,12 +99,12 @@ def need_cargo() -> None:
         return
     wanted = ".".join(map(str, CARGO_AT_LEAST))
     try:
-        said = subprocess.run(["cargo", "--version"], capture_output=True, text=True, check=True).stdout
+        output = subprocess.run(["cargo", "--version"], capture_output=True, text=True, check=True).stdout
     except (OSError, subprocess.CalledProcessError) as error:
         sys.exit(f"RaftKV's engine is written in Rust: install cargo {wanted} or newer (https://rustup.rs). {error}")
-    found = re.search(r"(\d+)\.(\d+)", said)
+    found = re.search(r"(\d+)\.(\d+)", output)
     if found is None or tuple(map(int, found.groups())) < CARGO_AT_LEAST:
-        sys.exit(f"RaftKV's engine needs cargo {wanted} or newer (https://rustup.rs); here is {said.strip()}")
+        sys.exit(f"RaftKV's engine needs cargo {wanted} or newer (https://rustup.rs); found {output.strip()}")
 
 
 def extensions() -> list:
@@ -60,7 +113,7 @@ def extensions() -> list:
         return []
     from mypyc.build import mypycify
 
-    files = [f"{NODE}/{package}/{module}.py" for package, modules in COMPILED.items() for module in modules.split()]
+    files = [f"{NODE}/{module}.py" for module in COMPILED]
     return mypycify(
         ["--config-file", "pyproject.toml", *files],
         opt_level=os.environ.get("MYPYC_OPT_LEVEL", "2"),

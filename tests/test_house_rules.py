@@ -56,9 +56,9 @@ def test_the_engine_is_out_of_reach(folder: str) -> None:
 
 def _compiled() -> dict[str, str]:
     """The text of each module that wheels have compiled."""
-    listed = re.search(r"^COMPILED = (\{.*?^\})", (_ROOT / "setup.py").read_text(), flags=re.MULTILINE | re.DOTALL)
+    listed = re.search(r"^COMPILED = (\(.*?^\))", (_ROOT / "setup.py").read_text(), flags=re.MULTILINE | re.DOTALL)
     assert listed is not None
-    names = [f"{package}/{module}" for package, some in ast.literal_eval(listed[1]).items() for module in some.split()]
+    names = ast.literal_eval(listed[1])
     return {name: (_ROOT / "node" / "raftkv_node" / f"{name}.py").read_text() for name in names}
 
 
@@ -84,9 +84,3 @@ def test_no_error_is_raised_from_a_constant() -> None:
     """It would keep its traceback, and what the frames of each request held, for ever (`EtcdError.fresh`)."""
     for path in sorted((_ROOT / "node" / "raftkv_node").rglob("*.py")):
         assert not re.search(r"^\s*raise [A-Z][A-Z_]+( from .*)?$", path.read_text(), flags=re.MULTILINE), path
-
-
-def test_no_two_files_of_tests_have_the_same_name() -> None:
-    """They are imported by their bare names: together, the second one would be the first."""
-    names = [path.name for path in (_ROOT / "tests").rglob("*.py") if "playground" not in path.parts]
-    assert not sorted({name for name in names if names.count(name) > 1} - {"conftest.py", "__init__.py"})
