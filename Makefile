@@ -53,7 +53,7 @@
 #   make freeze-release
 #                keeps what the release leaves behind and shows, for the tests of all later ones (docs/internals/releases.md)
 #   make bench [ROWS=NAME,...] [SCALE=0.1]
-#                RaftKV against etcd, row by row, with a verdict on each (tests/perf/bars.py --list); about half an hour
+#                RaftKV against etcd, row by row, with a verdict on each (benchmarks/bars.py --list); about half an hour
 #   make bench-plots
 #                curves over the number of clients, as SVG, into docs/images
 #   make dashboard-pictures
@@ -109,8 +109,8 @@ $(COMPILED)/.built: $(VENV)/.built setup.py $(shell find node operator playgroun
 	$(WITH_COMPILED) $(BIN)/raftkv --version | grep compiled
 	touch $@
 
-# tests/tools/suites.py lists the suites of each level, runs them, and prints a summary table.
-RUN_LEVEL = MAKE="$(MAKE)" $(BIN)/python tests/tools/suites.py $@ $(if $(SUITES),--only $(SUITES))
+# tools/suites.py lists the suites of each level, runs them, and prints a summary table.
+RUN_LEVEL = MAKE="$(MAKE)" $(BIN)/python tools/suites.py $@ $(if $(SUITES),--only $(SUITES))
 check: venv
 	@$(RUN_LEVEL)
 
@@ -133,13 +133,13 @@ test-unit: venv
 	$(PYTEST) -n 2 --dist worksteal -m 'not slow' $(UNIT)
 
 # These tests run on the compiled modules, as wheels and images ship them. With ONCE=1, test-sources leaves them out.
-ON_COMPILED := tests/raft/ tests/store/ tests/server/ tests/histories/ tests/chaos/ tests/perf/test_instructions.py
+ON_COMPILED := tests/raft/ tests/store/ tests/server/ tests/histories/ tests/chaos/ tests/benchmarks/test_instructions.py
 test-sources: venv
 	$(if $(ONCE),TESTED_COMPILED="$(ON_COMPILED) tests/simulation/") $(PYTEST) -n 2 --dist loadfile --no-loadscope-reorder
 
 test-rust:
 	cargo test --quiet --locked --no-default-features --manifest-path node/native/Cargo.toml
-	cargo test --quiet --locked --release --manifest-path tests/tools/slowfs/Cargo.toml
+	cargo test --quiet --locked --release --manifest-path tests/support/slowfs/Cargo.toml
 
 # The simulation replaces parts of the server, so only the consensus core is compiled for it.
 test-compiled: test-compiled-node test-compiled-core
@@ -151,7 +151,7 @@ test-compiled-core: compiled
 	TEST_COMPILED=core PYTHONPATH=$(COMPILED_CORE) $(PYTEST) -n 2 --dist worksteal tests/simulation
 
 package-test: venv
-	$(BIN)/python tests/tools/package_run.py
+	$(BIN)/python tools/package_run.py
 
 # auditwheel names the oldest system that it runs on.
 wheel: venv
@@ -160,7 +160,7 @@ wheel: venv
 	$(BIN)/python -m pip wheel --no-deps --no-build-isolation --wheel-dir build/wheel .
 	$(PYTHON) -m venv build/wheel/tools && build/wheel/tools/bin/pip install --quiet auditwheel patchelf
 	PATH="$(CURDIR)/build/wheel/tools/bin:$$PATH" auditwheel repair --wheel-dir dist build/wheel/*.whl
-	$(BIN)/python tests/tools/package_run.py --wheel "$$(ls -t dist/*.whl | head -1)"
+	$(BIN)/python tools/package_run.py --wheel "$$(ls -t dist/*.whl | head -1)"
 
 image:
 	PUSH="$(PUSH)" PLATFORMS="$(PLATFORMS)" BASE="$(BASE)" packaging/build.sh
@@ -179,8 +179,8 @@ charts: venv
 	$(BIN)/python -m pytest -q tests/chart tests/e2e/test_chart.py
 
 docs: venv
-	$(BIN)/python tests/tools/reference.py
-	$(BIN)/python -m pytest -q tests/test_documentation.py tests/adr/test_log_library.py
+	$(BIN)/python tools/reference.py
+	$(BIN)/python -m pytest -q tests/test_documentation.py tests/node/adr/test_log_library.py
 
 format: venv
 	$(BIN)/ruff format .
@@ -219,7 +219,7 @@ e2e-cluster: venv
 	$(CLUSTER) e2e $(if $(SHORT),--short) $(if $(ONLY),--only '$(ONLY)') $(OR_SKIP)
 
 etcd-e2e: compiled
-	$(WITH_COMPILED) $(BIN)/python tests/conformance/etcd_e2e/etcd_e2e_run.py $(if $(ONLY),--only '$(ONLY)') \
+	$(WITH_COMPILED) $(BIN)/python tests/conformance/etcd_e2e/run.py $(if $(ONLY),--only '$(ONLY)') \
 	  $(if $(JOBS),--jobs $(JOBS)) $(if $(STORE),--etcd) $(OR_SKIP)
 
 # The short form is in `make test`.
@@ -249,24 +249,24 @@ kubernetes: venv
 	$(if $(STORE),,$(ON_KUBERNETES) $(BIN)/python -m pytest tests/e2e/test_chart.py)
 	$(if $(STORE),,$(ON_KUBERNETES) --operator $(BIN)/python -m pytest tests/e2e)
 
-# Its bounds and seeds: tests/adr/crash_table.py.
+# Its bounds and seeds: tests/support/adr/crash_table.py.
 crash-states: venv
-	CRASH_SECONDS=$(CRASH_SECONDS) CRASH_SEED=$(CRASH_SEED) CRASH_STATES=$(CRASH_STATES) CRASH_ONLY="$(CRASH_ONLY)" $(BIN)/python tests/adr/crash_table.py
+	CRASH_SECONDS=$(CRASH_SECONDS) CRASH_SEED=$(CRASH_SEED) CRASH_STATES=$(CRASH_STATES) CRASH_ONLY="$(CRASH_ONLY)" $(BIN)/python tests/support/adr/crash_table.py
 
 fuzz: venv
-	SECONDS_EACH=$(SECONDS_EACH) FUZZ_ONLY="$(FUZZ_ONLY)" $(BIN)/python tests/fuzz/fuzz_table.py
+	SECONDS_EACH=$(SECONDS_EACH) FUZZ_ONLY="$(FUZZ_ONLY)" $(BIN)/python tests/fuzz/table.py
 
 # Real members under overlapping faults, their clients' histories checked. With PLANT=NAME, 0 means that it was found.
 chaos: compiled
-	$(WITH_COMPILED) $(BIN)/python tests/chaos/chaos_run.py --seconds $(CHAOS_SECONDS) $(if $(CHAOS_SEED),--seed $(CHAOS_SEED)) $(if $(PLANT),--plant $(PLANT))
+	$(WITH_COMPILED) $(BIN)/python tests/chaos/run.py --seconds $(CHAOS_SECONDS) $(if $(CHAOS_SEED),--seed $(CHAOS_SEED)) $(if $(PLANT),--plant $(PLANT))
 
 # Exit code 77: there is no Prometheus for this machine.
 alerts: venv
-	$(BIN)/python tests/alerts/alerts_run.py $(if $(ONLY),--only $(ONLY)) $(OR_SKIP)
+	$(BIN)/python tests/alerts/run.py $(if $(ONLY),--only $(ONLY)) $(OR_SKIP)
 
 # Released versions beside this one, standalone and under the operator. SHORT=1: only the previous release. SEED= repeats a run.
 releases: venv
-	$(BIN)/python tests/tools/releases.py $(if $(SHORT),--previous)
+	$(BIN)/python tools/releases.py $(if $(SHORT),--previous)
 
 test-upgrade: compiled releases
 	$(if $(SHORT),SHORT=1) $(if $(SEED),SEED=$(SEED)) TEST_COMPILED=all $(WITH_COMPILED) \
@@ -275,26 +275,26 @@ test-upgrade: compiled releases
 # Power cuts on a real DAX file system. Exit code 77 says that this machine cannot run it, and why.
 test-dax: venv
 	$(BIN)/python -m compileall -q node/raftkv_node
-	$(BIN)/python tests/dax/dax_cuts.py --cuts $(CUTS) $(if $(PLANT),--plant $(PLANT)) $(if $(SEED),--seed $(SEED)) $(OR_SKIP)
+	$(BIN)/python tests/dax/cuts.py --cuts $(CUTS) $(if $(PLANT),--plant $(PLANT)) $(if $(SEED),--seed $(SEED)) $(OR_SKIP)
 
 freeze-release: venv
 	PYTHONPATH=client $(BIN)/python tests/compat/freeze.py
 
 bench: compiled
-	$(WITH_COMPILED) $(BIN)/python tests/perf/bars.py $(if $(ROWS),--rows $(ROWS)) $(if $(ROUNDS),--rounds $(ROUNDS)) $(if $(SCALE),--scale $(SCALE))
+	$(WITH_COMPILED) $(BIN)/python benchmarks/bars.py $(if $(ROWS),--rows $(ROWS)) $(if $(ROUNDS),--rounds $(ROUNDS)) $(if $(SCALE),--scale $(SCALE))
 
 bench-plots: compiled
-	$(WITH_COMPILED) $(BIN)/python tests/perf/plots.py $(if $(ROUNDS),--rounds $(ROUNDS))
+	$(WITH_COMPILED) $(BIN)/python benchmarks/plots.py $(if $(ROUNDS),--rounds $(ROUNDS))
 
 dashboard-pictures: compiled
-	$(WITH_COMPILED) $(BIN)/python tests/perf/dashboard_pictures.py
+	$(WITH_COMPILED) $(BIN)/python benchmarks/dashboard_pictures.py
 
 bench-operator: compiled
-	$(WITH_COMPILED) $(BIN)/python tests/perf/operator_cost.py $(if $(CLUSTERS),--clusters $(CLUSTERS)) $(if $(MEMBERS),--members $(MEMBERS)) \
+	$(WITH_COMPILED) $(BIN)/python benchmarks/operator_cost.py $(if $(CLUSTERS),--clusters $(CLUSTERS)) $(if $(MEMBERS),--members $(MEMBERS)) \
 	  $(if $(REST),--rest $(REST)) $(if $(STARTS),--starts $(STARTS))
 
 bench-engine: venv
-	$(BIN)/python tests/perf/engine_bench.py
+	$(BIN)/python benchmarks/engine_bench.py
 
 # Debian's packages that the tests drive: etcdctl, h2load, QEMU and what a virtual
 # machine with persistent memory needs, valgrind to count instructions, a browser, zsh, kubectl where there is none.
@@ -314,4 +314,4 @@ clean:
 protocol: venv
 	cd node && ../$(BIN)/python -m grpc_tools.protoc -I . --python_out=. --pyi_out=. --grpc_python_out=. raftkv_node/pb/*.proto
 	rm -f node/raftkv_node/pb/{kv,auth}_pb2_grpc.py
-	$(BIN)/python tests/tools/client_protocol.py
+	$(BIN)/python tools/client_protocol.py

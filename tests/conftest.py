@@ -17,9 +17,9 @@ TESTED_COMPILED = tuple(os.environ.get("TESTED_COMPILED", "").split())
 LONGEST = (
     "tests/image/",
     "tests/chaos/",
-    "tests/perf/test_instructions.py",
+    "tests/benchmarks/test_instructions.py",
     "tests/e2e/test_nothing_good_is_lost.py",
-    "tests/server/test_large_cluster.py",
+    "tests/node/server/test_large_cluster.py",
     "tests/simulation/test_member_simulation.py",
     "tests/simulation/test_lease_simulation.py",
 )

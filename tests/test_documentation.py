@@ -3,16 +3,13 @@
 from __future__ import annotations
 
 import re
-import sys
 from fnmatch import fnmatchcase
 from functools import cache
 from pathlib import Path
 
 import pytest
 
-sys.path.insert(0, str(Path(__file__).parent / "tools"))
-
-import reference
+from tools import reference
 
 _ROOT = Path(__file__).parents[1]
 _READMES = [_ROOT / folder / "README.md" for folder in ("", "client", "charts/raftkv-operator")]

@@ -1,4 +1,4 @@
-"""CI cannot pass by skipping tests or by retrying a data-safety check (`tests/tools/run_policy.py`)."""
+"""CI cannot pass by skipping tests or by retrying a data-safety check (`tests/support/run_policy.py`)."""
 
 import os
 import subprocess
@@ -6,13 +6,13 @@ import sys
 from fnmatch import fnmatchcase
 from pathlib import Path
 
-import fixed_seeds
 import pytest
-import run_policy
-import suites
+
+from tests.support import fixed_seeds, run_policy
+from tools import suites
 
 ROOT = Path(__file__).parents[1]
-TIMING_FILE = "tests/server/test_memory.py"
+TIMING_FILE = "tests/node/server/test_memory.py"
 FAILS_ONCE = """
 import pathlib
 
@@ -57,7 +57,7 @@ def test_a_missing_prerequisite_fails_only_in_ci(tmp_path, source, in_ci):
     [
         (TIMING_FILE, "AssertionError", "1 passed, 1 rerun"),
         (TIMING_FILE, "LostWritesError", "1 failed"),
-        ("tests/adr/test_crash_states.py", "AssertionError", "1 failed"),
+        ("tests/node/adr/test_crash_states.py", "AssertionError", "1 failed"),
     ],
 )
 def test_only_timing_failures_of_listed_tests_are_retried(tmp_path, name, error, outcome):

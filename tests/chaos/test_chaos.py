@@ -13,20 +13,21 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-import chaos_disks
 import pytest
-from chaos_disks import Disk, Trouble
-from chaos_faults import closed, together
-from chaos_links import FREE, Links, Rule, link_host, listen_host
-from chaos_load import LARGE_BYTES, lean
-from chaos_members import LIMITED, build_clock, free_peer_port
-from chaos_plan import EPOCHS, SECONDS, Deck, Epoch, Kind, plan_round, usable_kinds
-from chaos_plants import PLANTS
-from chaos_run import Settings, run
-from chaos_table import table
 from raftkv_node.pb import rpc_pb2
 
-NO_DISKS = chaos_disks.usable()
+from tests.chaos import disks
+from tests.chaos.disks import Disk, Trouble
+from tests.chaos.faults import closed, together
+from tests.chaos.links import FREE, Links, Rule, link_host, listen_host
+from tests.chaos.load import LARGE_BYTES, lean
+from tests.chaos.members import LIMITED, build_clock, free_peer_port
+from tests.chaos.plan import EPOCHS, SECONDS, Deck, Epoch, Kind, plan_round, usable_kinds
+from tests.chaos.plants import PLANTS
+from tests.chaos.run import Settings, run
+from tests.chaos.table import table
+
+NO_DISKS = disks.usable()
 PATIENCE_SECONDS = 20.0
 QUIET_SECONDS = 0.5
 DAY_SECONDS = 86400

@@ -6,7 +6,6 @@ import json
 import os
 import shutil
 import subprocess
-import sys
 import tempfile
 from dataclasses import dataclass
 from functools import cache
@@ -15,9 +14,7 @@ from typing import Any
 
 import yaml
 
-sys.path.insert(0, str(Path(__file__).parents[1] / "tools"))
-
-from conda import PackageUnavailable, installed
+from tools.conda import PackageUnavailable, installed
 
 CHART = Path(__file__).parents[2] / "charts" / "raftkv-operator"
 _PACKAGE = "kubernetes-helm=4.2"

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import re
 import subprocess
-import sys
 from pathlib import Path
 from typing import Any
 
@@ -12,9 +11,7 @@ import pytest
 import yaml
 from raftkv_operator import metrics
 
-sys.path.insert(0, str(Path(__file__).parents[1] / "tools"))
-
-from debian import PackageUnavailable, unpacked
+from tools.debian import PackageUnavailable, unpacked
 
 ROOT = Path(__file__).parents[2]
 ALERTS = ROOT / "deploy" / "prometheus" / "alerts.yaml"

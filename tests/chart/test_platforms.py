@@ -5,8 +5,9 @@ from pathlib import Path
 
 import pytest
 import yaml
-from helm import CHART, helm, render, why_not
 from raftkv_operator.resources.network_policy import OPERATOR_PODS_VARIABLE, operator_peer
+
+from tests.chart.helm import CHART, helm, render, why_not
 
 pytestmark = pytest.mark.skipif(why_not() is not None, reason=why_not() or "")
 LABEL_VALUE = re.compile(r"[A-Za-z0-9]([-_.A-Za-z0-9]{0,61}[A-Za-z0-9])?")

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-import sys
 from pathlib import Path
 from typing import Any
 
@@ -11,9 +10,7 @@ import pytest
 import yaml
 from raftkv_operator.arguments import LEASE_VARIABLE
 
-sys.path.insert(0, str(Path(__file__).parent))
-
-from helm import CHART, Release, RenderError, helm, render, why_not
+from tests.chart.helm import CHART, Release, RenderError, helm, render, why_not
 
 ROOT = Path(__file__).parents[2]
 pytestmark = pytest.mark.skipif(why_not() is not None, reason=why_not() or "")

@@ -2,17 +2,13 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 from raftkv_client import Client
 
-sys.path.insert(0, str(Path(__file__).parent))
-
-from client_clusters import endpoints, members
-from processes import Cluster
+from tests.support.client.clusters import endpoints, members
+from tests.support.server.processes import Cluster
 
 
 @pytest.fixture(scope="module")

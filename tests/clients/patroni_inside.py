@@ -17,14 +17,10 @@ import urllib.request
 from pathlib import Path
 from typing import Any
 
-sys.path.insert(0, str(Path(__file__).parents[1] / "engine"))
-sys.path.insert(0, str(Path(__file__).parents[1] / "server"))
-sys.path.insert(0, str(Path(__file__).parents[1] / "tools"))
-
-from certificates import Authority
-from debian import unpacked
-from patroni_members import TTL_SECONDS, Database
-from processes import Cluster, NodeProcess, cluster, wait_until
+from tests.clients.patroni_members import TTL_SECONDS, Database
+from tests.support.engine.certificates import Authority
+from tests.support.server.processes import Cluster, NodeProcess, cluster, wait_until
+from tools.debian import unpacked
 
 START_SECONDS = 120
 

@@ -13,12 +13,9 @@ import sys
 from pathlib import Path
 from typing import Any
 
-sys.path.insert(0, str(Path(__file__).parents[1] / "server"))
-sys.path.insert(0, str(Path(__file__).parents[1] / "tools"))
-
-from etcd_process import EtcdProcess, etcd_programs
-from processes import NodeProcess, cluster
-from suites_sources import SUITES, Suite
+from tests.clients.suites_sources import SUITES, Suite
+from tests.support.server.etcd_process import EtcdProcess, etcd_programs
+from tests.support.server.processes import NodeProcess, cluster
 
 FIRST_PORT = 2379
 SUITE_SECONDS = 900

@@ -19,12 +19,10 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from xml.etree import ElementTree
 
-sys.path.insert(0, str(Path(__file__).parents[1] / "tools"))
-
-import patroni_members
-from debian import PackageUnavailable, unpacked
-from suites_known import KNOWN
-from suites_sources import SUITES, Suite
+from tests.clients import patroni_members
+from tests.clients.suites_known import KNOWN
+from tests.clients.suites_sources import SUITES, Suite
+from tools.debian import PackageUnavailable, unpacked
 
 OWN_NETWORK = (
     *("unshare", "--net", "--pid", "--fork", "--kill-child", "--mount-proc"),

@@ -2,15 +2,10 @@
 
 from __future__ import annotations
 
-import sys
-from pathlib import Path
-
 import pytest
 
-sys.path.insert(0, str(Path(__file__).parent))
-
-from suites_run import missing, tried
-from suites_sources import SUITES
+from tests.clients.suites_run import missing, tried
+from tests.clients.suites_sources import SUITES
 
 pytestmark = pytest.mark.slow
 

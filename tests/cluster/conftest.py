@@ -2,19 +2,15 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable, Iterator
-from pathlib import Path
 from typing import Any
 
 import pytest
 
-sys.path.insert(0, str(Path(__file__).parents[1] / "e2e"))
-
-from host_control import REAL, own_namespace
-from kube import Kubectl
-from load import NOTED
-from trials import Trial
+from tests.e2e.host_control import REAL, own_namespace
+from tests.e2e.kube import Kubectl
+from tests.e2e.load import NOTED
+from tests.e2e.trials import Trial
 
 collect_ignore_glob = [] if REAL else ["test_*.py"]
 

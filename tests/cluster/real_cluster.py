@@ -10,15 +10,13 @@ import sys
 from collections.abc import Sequence
 from pathlib import Path
 
-import cluster_hosts as hosts
-import cluster_setup as setup
-import cluster_suite
-from cluster_hosts import KUBECONFIG, ClusterError
-from cluster_setup import WORKERS
-from conda import PackageUnavailable
-from helm import RenderError
-from image_build import BuildError, missing_prerequisite
-from kube import ScenarioError
+from tests.chart.helm import RenderError
+from tests.cluster import hosts, setup, suite
+from tests.cluster.hosts import KUBECONFIG, ClusterError
+from tests.cluster.setup import WORKERS
+from tests.e2e.kube import ScenarioError
+from tests.image.build import BuildError, missing_prerequisite
+from tools.conda import PackageUnavailable
 
 _EXIT_UNAVAILABLE = 77
 """The exit code of every test script for a missing prerequisite."""
@@ -45,7 +43,7 @@ def _e2e(short: bool, only: str) -> int:
     temporary = not hosts.states()
     try:
         setup.up(WORKERS)
-        return cluster_suite.run_short() if short else cluster_suite.run_all(only)
+        return suite.run_short() if short else suite.run_all(only)
     finally:
         if temporary:
             setup.report("deleting the cluster")

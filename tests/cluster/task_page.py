@@ -11,9 +11,10 @@ from pathlib import Path
 from typing import Any
 
 import yaml
-from cluster_hosts import ROOT
-from helm import program as helm_program
-from kube import ScenarioError
+
+from tests.chart.helm import program as helm_program
+from tests.cluster.hosts import ROOT
+from tests.e2e.kube import ScenarioError
 
 _COMMAND_SECONDS = 600
 

@@ -8,9 +8,9 @@ from __future__ import annotations
 import sys
 from pathlib import Path
 
-import frozen_data
-import public_surface
 from raftkv_node import __version__
+
+from tests.compat import frozen_data, public_surface
 
 HERE = Path(__file__).parent
 

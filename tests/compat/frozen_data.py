@@ -13,16 +13,12 @@ import json
 import os
 import shutil
 import signal
-import sys
 import tarfile
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).parents[1] / "server"))
-
-from processes import Cluster, NodeProcess, channel, free_ports, wait_until
 from raftkv_node.adr import (
     Files,
     Identity,
@@ -39,6 +35,8 @@ from raftkv_node.adr.manifest import read_manifest
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from raftkv_node.store import Store, commands, install
 from raftkv_node.store.snapshot import SnapshotSink, SnapshotSource
+
+from tests.support.server.processes import Cluster, NodeProcess, channel, free_ports, wait_until
 
 HOST = "frozen"
 """Which host the members believe to be on."""

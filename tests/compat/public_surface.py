@@ -12,25 +12,23 @@ import importlib
 import inspect
 import json
 import re
-import sys
 import tempfile
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 from unittest import mock
 
-sys.path.insert(0, str(Path(__file__).parents[1] / "server"))
-
 import raftkv_node
 import raftkv_operator.metrics
 import yaml
-from processes import cluster
 from prometheus_client.metrics_core import Metric
 from prometheus_client.parser import text_string_to_metric_families
 from raftkv_node import adr, cli, config
 from raftkv_node.api.methods import Method
 from raftkv_node.pb import admin_pb2
 from raftkv_node.server import lifecycle
+
+from tests.support.server.processes import cluster
 
 ROOT = Path(raftkv_node.__file__).parents[2]
 """Of the sources that are installed."""

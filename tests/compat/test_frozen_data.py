@@ -9,8 +9,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from frozen_data import contents, fill
-from processes import NodeProcess, free_ports, wait_until
 from raftkv_node.adr import Files, Log, Recovered
 from raftkv_node.adr import tools as adr
 from raftkv_node.config import parse_arguments
@@ -22,9 +20,12 @@ from raftkv_node.server.peers.disk_openings import DiskOpenings
 from raftkv_node.server.process import losses, newer
 from raftkv_node.server.process.identity import load_or_format
 from raftkv_node.store import Store, decode_batch, install
-from recorded import DATA, Recorded, manifest_of, unpack
-from releases import RELEASES
-from test_transfers import Workers
+
+from tests.compat.frozen_data import contents, fill
+from tests.compat.recorded import DATA, Recorded, manifest_of, unpack
+from tests.node.server.test_transfers import Workers
+from tests.support.server.processes import NodeProcess, free_ports, wait_until
+from tools.releases import RELEASES
 
 ARCHIVES = sorted(DATA.glob("*/*.tar.xz"))
 

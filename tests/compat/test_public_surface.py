@@ -7,7 +7,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from public_surface import Surface, broken, surface
+
+from tests.compat.public_surface import Surface, broken, surface
 
 FROZEN = sorted((Path(__file__).parent / "surface").glob("*.json"))
 

@@ -10,8 +10,9 @@ from pathlib import Path
 from typing import TypeVar
 
 import pytest
-from dax_disk import Disk, DiskServer, Flushes, Loss
-from dax_load import History
+
+from tests.dax.disk import Disk, DiskServer, Flushes, Loss
+from tests.dax.load import History
 
 T = TypeVar("T")
 SECTOR = 512

@@ -19,7 +19,8 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
-from kube import Kubectl, ScenarioError, wait_until
+
+from tests.e2e.kube import Kubectl, ScenarioError, wait_until
 
 GROUP = "cert-manager.io"
 _LIFE = timedelta(days=90)

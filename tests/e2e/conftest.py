@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from pathlib import Path
@@ -11,14 +10,10 @@ from typing import Any
 
 import pytest
 
-sys.path.insert(0, str(Path(__file__).parents[1] / "server"))
-sys.path.insert(0, str(Path(__file__).parent))
-sys.path.insert(0, str(Path(__file__).parents[1] / "tools"))
-
-from host_control import REAL, own_namespace
-from kube import NAME, SAMPLE, START_SECONDS, Kubectl, playground, settled, wait_until
-from load import NOTED, Row, table
-from trials import Trial
+from tests.e2e.host_control import REAL, own_namespace
+from tests.e2e.kube import NAME, SAMPLE, START_SECONDS, Kubectl, playground, settled, wait_until
+from tests.e2e.load import NOTED, Row, table
+from tests.e2e.trials import Trial
 
 _FOLDER = Path(__file__).parent
 _rows: dict[str, Row] = {}

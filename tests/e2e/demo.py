@@ -20,9 +20,7 @@ import time
 import urllib.request
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).parent))
-
-from kube import (
+from tests.e2e.kube import (
     CLIENT_PORT,
     METRICS_PORT,
     NAME,
@@ -37,7 +35,7 @@ from kube import (
     settled,
     wait_until,
 )
-from writer import Writer, check_writes
+from tests.e2e.writer import Writer, check_writes
 
 # Bounds of the scenario, generous for a small and busy machine: they tell "hangs" from "works", not fast from slow.
 _STEP_SECONDS = 180.0

@@ -4,19 +4,14 @@ from __future__ import annotations
 
 import os
 import re
-import sys
 import uuid
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-import kube
-from kube import Kubectl
-
-sys.path.insert(0, str(Path(__file__).parents[1] / "cluster"))
-
-import cluster_hosts
-import cluster_setup
+from tests.cluster import hosts, setup
+from tests.e2e import kube
+from tests.e2e.kube import Kubectl
 
 REAL = bool(os.environ.get("REAL_CLUSTER"))
 """Whether the tests run on the cluster of `make cluster`. tests/cluster/real_cluster.py sets the variable."""
@@ -27,7 +22,7 @@ FOREIGN = bool(os.environ.get("KUBECONFIG")) and not REAL
 def switch_off(kubectl: Kubectl, node: str) -> None:
     """Crashes a host."""
     if REAL:
-        cluster_hosts.kill(node)
+        hosts.kill(node)
     else:
         kube.switch_off(kubectl, node)
 
@@ -35,7 +30,7 @@ def switch_off(kubectl: Kubectl, node: str) -> None:
 def switch_on(kubectl: Kubectl, node: str) -> None:
     """Starts a host that was switched off."""
     if REAL:
-        cluster_hosts.start(node)
+        hosts.start(node)
     else:
         kube.switch_on(kubectl, node)
 
@@ -60,7 +55,7 @@ def pod_processes(kubectl: Kubectl, pod: str, pattern: str) -> list[int]:
 @contextmanager
 def own_namespace() -> Iterator[Kubectl]:
     """A new namespace on the real cluster, which is deleted afterwards."""
-    kubectl = Kubectl(cluster_hosts.KUBECONFIG, f"e2e-{uuid.uuid4().hex[:6]}")
+    kubectl = Kubectl(hosts.KUBECONFIG, f"e2e-{uuid.uuid4().hex[:6]}")
     kubectl.run("create", "namespace", kubectl.namespace)
     try:
         kube.wait_until("a service account", lambda: bool(kubectl.get("serviceaccount", "default")), kube.START_SECONDS)
@@ -72,13 +67,13 @@ def own_namespace() -> Iterator[Kubectl]:
 @contextmanager
 def real_hosts(count: int) -> Iterator[Kubectl]:
     """A new namespace on the real cluster, with `count` workers. All hosts are repaired afterwards."""
-    cluster_setup.ensure_workers(count)
+    setup.ensure_workers(count)
     try:
         with own_namespace() as kubectl:
             yield kubectl
     finally:
-        cluster_setup.reset_workers(cluster_setup.WORKERS)
-        cluster_setup.wait_for_operator()
+        setup.reset_workers(setup.WORKERS)
+        setup.wait_for_operator()
 
 
 @contextmanager

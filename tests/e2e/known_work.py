@@ -7,8 +7,9 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field
 
 import grpc
-from kube import CLIENT_PORT
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
+
+from tests.e2e.kube import CLIENT_PORT
 
 PUTS, RANGES, REFUSED, VALUE_BYTES = 200, 100, 5, 10_000
 """Calls of each kind to every member; those that are refused are puts without a key."""

@@ -9,8 +9,9 @@ from dataclasses import dataclass
 from typing import Any
 
 import grpc
-from kube import CLIENT_PORT, Kubectl, member_pods, wait_until
-from writer import LostWritesError, Writer, check_writes, plain
+
+from tests.e2e.kube import CLIENT_PORT, Kubectl, member_pods, wait_until
+from tests.e2e.writer import LostWritesError, Writer, check_writes, plain
 
 SERVES_SECONDS = 480.0
 """It tells "hangs" from "works", with many members on two processors."""

@@ -7,8 +7,8 @@ import subprocess
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from kube import ROOT, Kubectl
-from releases import RELEASES, program, release
+from tests.e2e.kube import ROOT, Kubectl
+from tools.releases import RELEASES, program, release
 
 
 class ReleasedOperator:

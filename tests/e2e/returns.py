@@ -6,9 +6,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from typing import Any
 
-from kube import CLIENT_PORT, START_SECONDS, Kubectl, member_pods, settled, wait_until
-from trials import DISK, Trial
-from writer import History, Writer, check_writes
+from tests.e2e.kube import CLIENT_PORT, START_SECONDS, Kubectl, member_pods, settled, wait_until
+from tests.e2e.trials import DISK, Trial
+from tests.e2e.writer import History, Writer, check_writes
 
 CLAIM = "saved"
 """Of the volume for backups, which several hosts may use."""

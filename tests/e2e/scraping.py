@@ -7,8 +7,8 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from pathlib import Path
 
-from kube import ROOT, Kubectl
-from prometheus import Prometheus, prometheus, shipped_jobs
+from tests.e2e.kube import ROOT, Kubectl
+from tests.support.prometheus import Prometheus, prometheus, shipped_jobs
 
 DASHBOARDS = sorted((ROOT / "deploy" / "grafana").glob("*.json"))
 

@@ -8,9 +8,10 @@ from collections.abc import Callable
 from typing import Any
 
 import grpc
-from kube import CLIENT_PORT, Kubectl
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
-from writer import Connect, plain
+
+from tests.e2e.kube import CLIENT_PORT, Kubectl
+from tests.e2e.writer import Connect, plain
 
 TAKEN_UP_SECONDS = 300.0
 """Kubelets write changed Secrets anew when they get to it."""

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 import pytest
-from kube import START_SECONDS, wait_until
-from trials import DISK
+
+from tests.e2e.kube import START_SECONDS, wait_until
+from tests.e2e.trials import DISK
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 

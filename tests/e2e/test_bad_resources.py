@@ -8,7 +8,8 @@ from typing import Any
 
 import pytest
 import yaml
-from kube import SAMPLE, Kubectl, ScenarioError, wait_until
+
+from tests.e2e.kube import SAMPLE, Kubectl, ScenarioError, wait_until
 
 _NAME = "bad"
 

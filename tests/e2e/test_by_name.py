@@ -9,7 +9,8 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from trials import DISK, Trial
+
+from tests.e2e.trials import DISK, Trial
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 

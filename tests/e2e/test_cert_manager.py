@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 
 import pytest
-from cert_manager import GROUP, CertManager, cert_manager, is_there
-from kube import Kubectl, member_pods
-from secured import TAKEN_UP_SECONDS, by_tls, shown
-from trials import DISK, Trial
+
+from tests.e2e.cert_manager import GROUP, CertManager, cert_manager, is_there
+from tests.e2e.kube import Kubectl, member_pods
+from tests.e2e.secured import TAKEN_UP_SECONDS, by_tls, shown
+from tests.e2e.trials import DISK, Trial
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 

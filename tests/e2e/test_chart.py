@@ -3,17 +3,14 @@
 from __future__ import annotations
 
 import os
-import sys
 from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 import yaml
-from kube import NAME, ROOT, SAMPLE, START_SECONDS, Kubectl, playground, settled, wait_until
 
-sys.path.insert(0, str(ROOT / "tests" / "chart"))
-
-from helm import CHART, helm, why_not
+from tests.chart.helm import CHART, helm, why_not
+from tests.e2e.kube import NAME, SAMPLE, START_SECONDS, Kubectl, playground, settled, wait_until
 
 _SPACE = "raftkv-system"
 _RELEASE = "raftkv"

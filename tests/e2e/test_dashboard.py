@@ -13,10 +13,11 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 
 import pytest
-from debian import PackageUnavailable
-from known_work import PUTS, RANGES, REFUSED, VALUE_BYTES, Work
-from kube import NAME, Kubectl, member_pods, wait_until
-from scraping import DASHBOARDS, Prometheus, filled, named, scraping
+
+from tests.e2e.known_work import PUTS, RANGES, REFUSED, VALUE_BYTES, Work
+from tests.e2e.kube import NAME, Kubectl, member_pods, wait_until
+from tests.e2e.scraping import DASHBOARDS, Prometheus, filled, named, scraping
+from tools.debian import PackageUnavailable
 
 _DATA_SECONDS = 120.0
 _HOUR = 3600.0

@@ -7,13 +7,14 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from debian import PackageUnavailable
-from etcd_process import EtcdProcess
-from kube import START_SECONDS, Kubectl, ScenarioError, member_pods, wait_until
-from machine import free_ports
-from secured import client_of
-from trials import DISK, Trial
-from writer import Writer, check_writes
+
+from tests.e2e.kube import START_SECONDS, Kubectl, ScenarioError, member_pods, wait_until
+from tests.e2e.secured import client_of
+from tests.e2e.trials import DISK, Trial
+from tests.e2e.writer import Writer, check_writes
+from tests.support.machine import free_ports
+from tests.support.server.etcd_process import EtcdProcess
+from tools.debian import PackageUnavailable
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 

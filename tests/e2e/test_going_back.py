@@ -11,9 +11,10 @@ from datetime import UTC, datetime
 from pathlib import Path
 
 import pytest
-from host_control import FOREIGN
-from kube import START_SECONDS, Kubectl, member_pods, wait_until
-from returns import (
+
+from tests.e2e.host_control import FOREIGN
+from tests.e2e.kube import START_SECONDS, Kubectl, member_pods, wait_until
+from tests.e2e.returns import (
     CLAIM,
     check_kept,
     check_saved,
@@ -24,9 +25,9 @@ from returns import (
     wait_for_more,
     writing,
 )
-from test_lost_quorum import told_after_resuming
-from trials import DISK, Trial
-from writer import History, check_writes
+from tests.e2e.test_lost_quorum import told_after_resuming
+from tests.e2e.trials import DISK, Trial
+from tests.e2e.writer import History, check_writes
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 

@@ -8,11 +8,12 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 import pytest
-from kube import CLIENT_PORT, START_SECONDS, Kubectl, member_pods, wait_until
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
-from secured import client_of
-from trials import DISK, Trial
-from writer import History, check_writes
+
+from tests.e2e.kube import CLIENT_PORT, START_SECONDS, Kubectl, member_pods, wait_until
+from tests.e2e.secured import client_of
+from tests.e2e.trials import DISK, Trial
+from tests.e2e.writer import History, check_writes
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 

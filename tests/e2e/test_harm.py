@@ -9,8 +9,9 @@ import time
 from collections.abc import Callable, Iterator
 
 import pytest
-from kube import Kubectl, ScenarioError, default_class
-from trials import Trial
+
+from tests.e2e.kube import Kubectl, ScenarioError, default_class
+from tests.e2e.trials import Trial
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 

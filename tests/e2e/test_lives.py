@@ -7,10 +7,11 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from kube import Kubectl, default_class, member_pods
-from load import under_load
-from trials import DISK, Trial
-from writer import check_writes
+
+from tests.e2e.kube import Kubectl, default_class, member_pods
+from tests.e2e.load import under_load
+from tests.e2e.trials import DISK, Trial
+from tests.e2e.writer import check_writes
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 NewCluster = Callable[..., Trial]

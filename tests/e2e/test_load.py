@@ -2,19 +2,16 @@
 
 from __future__ import annotations
 
-import sys
 from pathlib import Path
 from typing import Any, cast
 
 import pytest
-
-sys.path.insert(0, str(Path(__file__).parents[1] / "server"))
-
-from kube import Kubectl
-from load import NOTED, Row, table, under_load
-from processes import cluster
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
-from writer import LostWritesError, plain
+
+from tests.e2e.kube import Kubectl
+from tests.e2e.load import NOTED, Row, table, under_load
+from tests.e2e.writer import LostWritesError, plain
+from tests.support.server.processes import cluster
 
 
 class _Kubectl:

@@ -10,14 +10,15 @@ from typing import Any
 
 import grpc
 import pytest
-from host_control import FOREIGN, own_hosts, switch_off, switch_on
-from kube import CLIENT_PORT, Kubectl, member_pods, settled, wait_until
-from load import under_load
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
-from returns import check_kept, claim_volume, save, wait_for_another, wait_for_more, writing
-from test_nothing_good_is_lost import NODE_GRACE_SECONDS
-from trials import DISK, Trial
-from writer import History, Writer, check_writes
+
+from tests.e2e.host_control import FOREIGN, own_hosts, switch_off, switch_on
+from tests.e2e.kube import CLIENT_PORT, Kubectl, member_pods, settled, wait_until
+from tests.e2e.load import under_load
+from tests.e2e.returns import check_kept, claim_volume, save, wait_for_another, wait_for_more, writing
+from tests.e2e.test_nothing_good_is_lost import NODE_GRACE_SECONDS
+from tests.e2e.trials import DISK, Trial
+from tests.e2e.writer import History, Writer, check_writes
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 

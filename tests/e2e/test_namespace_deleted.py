@@ -6,8 +6,9 @@ from collections.abc import Callable
 
 import pytest
 import yaml
-from kube import SAMPLE, START_SECONDS, Kubectl, settled, wait_until
-from trials import DISK, Trial
+
+from tests.e2e.kube import SAMPLE, START_SECONDS, Kubectl, settled, wait_until
+from tests.e2e.trials import DISK, Trial
 
 pytestmark = pytest.mark.slow
 

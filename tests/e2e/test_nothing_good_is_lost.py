@@ -10,10 +10,11 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 
 import pytest
-from host_control import FOREIGN, own_hosts, switch_off, switch_on
-from kube import Kubectl
-from load import NOTED
-from trials import DISK, Trial
+
+from tests.e2e.host_control import FOREIGN, own_hosts, switch_off, switch_on
+from tests.e2e.kube import Kubectl
+from tests.e2e.load import NOTED
+from tests.e2e.trials import DISK, Trial
 
 pytestmark = pytest.mark.slow
 

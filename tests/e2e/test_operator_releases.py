@@ -7,11 +7,12 @@ import shlex
 from pathlib import Path
 
 import pytest
-from kube import playground
 from raftkv_node import __version__ as PRESENT
-from released_operator import released_operator
-from releases import RELEASES, is_known, program
-from trials import DISK, Trial
+
+from tests.e2e.kube import playground
+from tests.e2e.released_operator import released_operator
+from tests.e2e.trials import DISK, Trial
+from tools.releases import RELEASES, is_known, program
 
 OLDEST = next(iter(RELEASES))
 _STEPS = ((PRESENT, 5), (OLDEST, 3), (PRESENT, 4))

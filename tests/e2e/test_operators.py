@@ -13,9 +13,10 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import pytest
-from kube import Kubectl, ScenarioError, playground, processes, wait_until
-from machine import free_ports
-from trials import DISK, Trial
+
+from tests.e2e.kube import Kubectl, ScenarioError, playground, processes, wait_until
+from tests.e2e.trials import DISK, Trial
+from tests.support.machine import free_ports
 
 AWAY_SECONDS = float(os.environ.get("AWAY_SECONDS", "30"))
 """How long API server and operator are away; AWAY_SECONDS=600 is the long form."""

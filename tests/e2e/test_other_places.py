@@ -8,9 +8,10 @@ import signal
 from collections.abc import Iterator
 
 import pytest
-from host_control import FOREIGN, own_hosts
-from kube import default_class
-from trials import Trial
+
+from tests.e2e.host_control import FOREIGN, own_hosts
+from tests.e2e.kube import default_class
+from tests.e2e.trials import Trial
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 

@@ -12,8 +12,9 @@ import urllib.request
 from pathlib import Path
 
 import pytest
-from browser import PROGRAM, Tab, browser
-from kube import Kubectl
+
+from tests.e2e.kube import Kubectl
+from tests.support.browser import PROGRAM, Tab, browser
 
 SECONDS = 60.0
 _NUMBER = "Number(document.getElementById('{}').textContent.replaceAll(',', ''))"

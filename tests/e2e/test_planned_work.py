@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import pytest
-from trials import DISK
+
+from tests.e2e.trials import DISK
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 

@@ -13,10 +13,11 @@ from typing import Any
 
 import grpc
 import pytest
-from host_control import FOREIGN, pod_processes
-from kube import Kubectl, wait_until
 from raftkv_node import __version__
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
+
+from tests.e2e.host_control import FOREIGN, pod_processes
+from tests.e2e.kube import Kubectl, wait_until
 
 _POD = "mover"
 _RING = "/mnt/pmem0/raftkv"

@@ -7,9 +7,10 @@ import json
 from collections.abc import Callable
 
 import pytest
-from kube import Kubectl, member_pods
-from trials import DISK, Trial
-from writer import History, check_writes
+
+from tests.e2e.kube import Kubectl, member_pods
+from tests.e2e.trials import DISK, Trial
+from tests.e2e.writer import History, check_writes
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 

@@ -5,8 +5,9 @@ from __future__ import annotations
 import json
 
 import pytest
-from kube import NAME, START_SECONDS, Kubectl, cluster, settled, wait_until
-from load import under_load
+
+from tests.e2e.kube import NAME, START_SECONDS, Kubectl, cluster, settled, wait_until
+from tests.e2e.load import under_load
 
 pytestmark = pytest.mark.slow
 

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import pytest
-from kube import START_SECONDS, wait_until
-from secured import client_of
-from trials import DISK
+
+from tests.e2e.kube import START_SECONDS, wait_until
+from tests.e2e.secured import client_of
+from tests.e2e.trials import DISK
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 

@@ -2,19 +2,16 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
-from kube import START_SECONDS, Kubectl, member_pods
-from trials import DISK, Trial
-from writer import History, check_writes
 
-sys.path.insert(0, str(Path(__file__).parents[1] / "backup"))
-
-from s3_server import KEY, SECRET, s3_server
+from tests.e2e.kube import START_SECONDS, Kubectl, member_pods
+from tests.e2e.trials import DISK, Trial
+from tests.e2e.writer import History, check_writes
+from tests.support.backup.s3_server import KEY, SECRET, s3_server
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 

@@ -5,7 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 
 import pytest
-from trials import DISK, Trial
+
+from tests.e2e.trials import DISK, Trial
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
 

@@ -7,10 +7,11 @@ from collections.abc import Callable
 
 import grpc
 import pytest
-from kube import Kubectl
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
-from secured import client_of
-from trials import Trial
+
+from tests.e2e.kube import Kubectl
+from tests.e2e.secured import client_of
+from tests.e2e.trials import Trial
 
 pytestmark = pytest.mark.slow
 

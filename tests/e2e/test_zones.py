@@ -5,8 +5,9 @@ from __future__ import annotations
 import json
 
 import pytest
-from kube import NAME, Kubectl, cluster, settled, wait_until
-from load import under_load
+
+from tests.e2e.kube import NAME, Kubectl, cluster, settled, wait_until
+from tests.e2e.load import under_load
 
 ZONE = "topology.kubernetes.io/zone"
 _MOVE_SECONDS = 180.0

@@ -10,9 +10,9 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from host_control import pod_processes
-from kube import START_SECONDS, Kubectl, ScenarioError, cluster, member_pods, settled, wait_until
-from load import Load, under_load
+from tests.e2e.host_control import pod_processes
+from tests.e2e.kube import START_SECONDS, Kubectl, ScenarioError, cluster, member_pods, settled, wait_until
+from tests.e2e.load import Load, under_load
 
 REPLACE_AFTER_SECONDS = 60.0
 """`nodeLossPolicy.replaceAfter` of all trials: the shortest that the operator takes."""

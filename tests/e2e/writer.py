@@ -13,8 +13,9 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 import grpc
-from kube import CLIENT_PORT, ScenarioError
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
+
+from tests.e2e.kube import CLIENT_PORT, ScenarioError
 
 _CHANNEL_OPTIONS = [
     ("grpc.initial_reconnect_backoff_ms", 50),

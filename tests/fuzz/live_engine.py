@@ -12,13 +12,9 @@ import struct
 import sys
 import time
 from collections.abc import Callable
-from pathlib import Path
 
-sys.path.append(str(Path(__file__).parents[1] / "engine"))
-sys.path.append(str(Path(__file__).parents[1] / "tools"))
-
-from engine_harness import ECHO, FLOOD, Harness
-from machine import memory_bytes
+from tests.support.engine.harness import ECHO, FLOOD, Harness
+from tests.support.machine import memory_bytes
 
 PREFACE = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"
 DATA, HEADERS, RST_STREAM, SETTINGS, PING, GOAWAY, WINDOW_UPDATE, CONTINUATION = 0, 1, 3, 4, 6, 7, 8, 9

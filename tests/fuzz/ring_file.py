@@ -18,14 +18,15 @@ from types import SimpleNamespace
 from typing import Any
 from unittest import mock
 
-from adr_crash import laboratory
-from adr_harness import KIB, SMALL_RING_BYTES, Machine, Member
 from raftkv_node._engine import RingImage, crc32c
 from raftkv_node.adr import Files, Log, LogError, Record, Recovered, configuration, entry, hard_state, mark, tools
 from raftkv_node.adr import ringfile as ringfile_module
 from raftkv_node.adr.manifest import Manifest, State, write_manifest
 from raftkv_node.adr.ringfile import DATA_OFFSET_BYTES, HEADER_PAGE_BYTES
 from raftkv_node.adr.segments import SEGMENT_HEADER_BYTES, decode_header
+
+from tests.support.adr.crash import laboratory
+from tests.support.adr.harness import KIB, SMALL_RING_BYTES, Machine, Member
 
 DATA_BYTES = 2 * KIB
 RING_BYTES = DATA_OFFSET_BYTES + DATA_BYTES

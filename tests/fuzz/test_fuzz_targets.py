@@ -7,8 +7,9 @@ import time
 import tracemalloc
 
 import pytest
-from fixed_seeds import choose_seed
-from fuzz_targets import BYTES_MORE, BYTES_PER_BYTE, TARGETS, Target, mutated
+
+from tests.fuzz.targets import BYTES_MORE, BYTES_PER_BYTE, TARGETS, Target, mutated
+from tests.support.fixed_seeds import choose_seed
 
 MUTATIONS = 300
 #: Those that go through files and folders.

@@ -7,8 +7,8 @@ import subprocess
 import sys
 from pathlib import Path
 
-from fixed_seeds import choose_seed
-from live_engine import ATTACKS
+from tests.fuzz.live_engine import ATTACKS
+from tests.support.fixed_seeds import choose_seed
 
 SECONDS = 4.0
 

@@ -5,14 +5,15 @@ from __future__ import annotations
 import random
 
 import pytest
-from history_anomalies import PLANTS, Plant
-from history_brute import explains
-from history_checker import COMPACTED, Contradiction, check
-from history_generator import Generator
-from history_records import History, Operation, Outcome, Watch
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from raftkv_node.pb import rpc_pb2
+
+from tests.support.histories.anomalies import PLANTS, Plant
+from tests.support.histories.brute import explains
+from tests.support.histories.checker import COMPACTED, Contradiction, check
+from tests.support.histories.generator import Generator
+from tests.support.histories.records import History, Operation, Outcome, Watch
 
 SEEDS = st.integers(0, 1 << 40)
 

@@ -9,7 +9,8 @@ import json
 import subprocess
 
 import pytest
-from image_build import missing_prerequisite, product_image
+
+from tests.image.build import missing_prerequisite, product_image
 
 
 def _docker(*arguments: str, seconds: float = 120) -> subprocess.CompletedProcess[str]:

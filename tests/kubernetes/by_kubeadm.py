@@ -18,10 +18,11 @@ from typing import Any
 
 import pytest
 import yaml
-from control_plane import START_SECONDS, Process, programs, running
-from isolated import isolated
-from kube import ROOT, Kubectl, wait_until
-from processes import RAFTKV
+
+from tests.e2e.kube import ROOT, Kubectl, wait_until
+from tests.kubernetes.control_plane import START_SECONDS, Process, programs, running
+from tests.kubernetes.isolated import isolated
+from tests.support.server.processes import RAFTKV
 
 HOSTS = ("10.77.0.1", "10.77.0.2", "10.77.0.3")
 _DEPLOY = ROOT / "deploy"

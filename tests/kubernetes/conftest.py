@@ -3,22 +3,14 @@
 from __future__ import annotations
 
 import os
-import sys
 from collections.abc import Iterator
-from pathlib import Path
 
 import pytest
 
-sys.path.insert(0, str(Path(__file__).parent))
-sys.path.insert(0, str(Path(__file__).parents[1] / "conformance" / "etcd"))
-sys.path.insert(0, str(Path(__file__).parents[1] / "server"))
-sys.path.insert(0, str(Path(__file__).parents[1] / "tools"))
-
-import conda
-import debian
-from compared_run import EtcdProcess
-from control_plane import COMPACTION_SECONDS, EVENT_SECONDS, ApiServer, programs, running
-from processes import Cluster, cluster
+from tests.conformance.etcd.compared_run import EtcdProcess
+from tests.kubernetes.control_plane import COMPACTION_SECONDS, EVENT_SECONDS, ApiServer, programs, running
+from tests.support.server.processes import Cluster, cluster
+from tools import conda, debian
 
 
 @pytest.fixture(scope="module")

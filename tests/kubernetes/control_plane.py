@@ -7,7 +7,6 @@ import json
 import signal
 import ssl
 import subprocess
-import sys
 import time
 import urllib.error
 import urllib.request
@@ -18,14 +17,10 @@ from typing import Any
 
 import yaml
 
-sys.path.insert(0, str(Path(__file__).parents[1] / "e2e"))
-sys.path.insert(0, str(Path(__file__).parents[1] / "engine"))
-sys.path.insert(0, str(Path(__file__).parents[1] / "tools"))
-
-from certificates import Authority
-from conda import installed
-from kube import Kubectl
-from machine import free_ports
+from tests.e2e.kube import Kubectl
+from tests.support.engine.certificates import Authority
+from tests.support.machine import free_ports
+from tools.conda import installed
 
 PACKAGE = "kubernetes-server=1.34"
 START_SECONDS = 120.0

@@ -10,14 +10,10 @@ from __future__ import annotations
 
 import os
 import sys
-from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).parents[1] / "chart"))
-sys.path.insert(0, str(Path(__file__).parent))
-
-import helm
-from control_plane import programs
-from debian import PackageUnavailable, unpacked
+from tests.chart import helm
+from tests.kubernetes.control_plane import programs
+from tools.debian import PackageUnavailable, unpacked
 
 POD_NETWORK = "10.77.0.0/20"
 _INSIDE = "TEST_ISOLATED"

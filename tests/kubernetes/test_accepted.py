@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import sys
 from collections.abc import Iterator
 from copy import deepcopy
 from pathlib import Path
@@ -10,19 +9,16 @@ from typing import Any
 
 import pytest
 import yaml
-from control_plane import ApiServer
-from kube import ROOT, wait_until
 from raftkv_operator.api import constants
 from raftkv_operator.api.types import ClusterSpec
 from raftkv_operator.resources import member, network_policy
 
-sys.path.insert(0, str(Path(__file__).parents[1] / "operator"))
-sys.path.insert(0, str(Path(__file__).parents[1] / "chart"))
-
-import test_manifests as manifests
-import test_pod_settings as settings
-import test_values as chart
-from helm import render, why_not
+from tests.chart import test_values as chart
+from tests.chart.helm import render, why_not
+from tests.e2e.kube import ROOT, wait_until
+from tests.kubernetes.control_plane import ApiServer
+from tests.operator import test_manifests as manifests
+from tests.operator import test_pod_settings as settings
 
 pytestmark = pytest.mark.slow
 

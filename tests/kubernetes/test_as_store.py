@@ -8,9 +8,10 @@ from typing import Any
 from urllib.parse import quote
 
 import pytest
-from control_plane import COMPACTION_SECONDS, EVENT_SECONDS, ApiServer
-from kube import ScenarioError, wait_until
-from processes import Cluster
+
+from tests.e2e.kube import ScenarioError, wait_until
+from tests.kubernetes.control_plane import COMPACTION_SECONDS, EVENT_SECONDS, ApiServer
+from tests.support.server.processes import Cluster
 
 pytestmark = pytest.mark.slow
 

@@ -6,10 +6,11 @@ import shutil
 import subprocess
 from pathlib import Path
 
-import conda
 import pytest
-from control_plane import ApiServer, programs, running
-from processes import RAFTKV, cluster, wait_until
+
+from tests.kubernetes.control_plane import ApiServer, programs, running
+from tests.support.server.processes import RAFTKV, cluster, wait_until
+from tools import conda
 
 MAPS = "/api/v1/namespaces/default/configmaps"
 BUMP = 1_000_000_000_000

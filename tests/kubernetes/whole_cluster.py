@@ -22,18 +22,15 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-sys.path.insert(0, str(Path(__file__).parents[1] / "server"))
-sys.path.insert(0, str(Path(__file__).parents[1] / "chart"))
-sys.path.insert(0, str(Path(__file__).parent))
-
-from control_plane import ApiServer, Process, running
-from helm import CHART, helm
-from isolated import POD_NETWORK, isolate, isolated
-from kube import Kubectl, wait_until
-from processes import cluster
 from raftkv_playground.controllers.scheduling import SELECTED_NODE
 from raftkv_playground.controllers.storage import PROVISIONER, build_volume, requested, storage_classes
 from raftkv_playground.objects import quantity
+
+from tests.chart.helm import CHART, helm
+from tests.e2e.kube import Kubectl, wait_until
+from tests.kubernetes.control_plane import ApiServer, Process, running
+from tests.kubernetes.isolated import POD_NETWORK, isolate, isolated
+from tests.support.server.processes import cluster
 
 SERVICE_NETWORK = "127.96.0.0/16"
 """Kubernetes takes loopback addresses for Services, and the kubelet's proxy can listen on them."""

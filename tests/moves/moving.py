@@ -13,9 +13,10 @@ from pathlib import Path
 from typing import Any
 
 import grpc
-from etcd_process import EtcdProcess, etcd_programs
-from processes import RAFTKV, Cluster, NodeProcess, channel, cluster, wait_until
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
+
+from tests.support.server.etcd_process import EtcdProcess, etcd_programs
+from tests.support.server.processes import RAFTKV, Cluster, NodeProcess, channel, cluster, wait_until
 
 ALL = {"key": b"\0", "range_end": b"\0"}
 

@@ -5,10 +5,6 @@ import signal
 import socket
 
 import pytest
-from debian import PackageUnavailable
-from etcd_process import EtcdProcess
-from moving import Client, Follow, assert_same, urls, wait_level
-from processes import cluster, wait_until
 from raftkv_node.backup.follow import closure, continuity
 from raftkv_node.backup.follow.follower import Follower
 from raftkv_node.backup.follow.progress import Progress
@@ -17,6 +13,11 @@ from raftkv_node.backup.follow.source import Rate, Source
 from raftkv_node.backup.follow.steps import FOLLOWING, LOADING, Overtaken, Target
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.store.encoding import record, record_id
+
+from tests.moves.moving import Client, Follow, assert_same, urls, wait_level
+from tests.support.server.etcd_process import EtcdProcess
+from tests.support.server.processes import cluster, wait_until
+from tools.debian import PackageUnavailable
 
 
 @pytest.fixture

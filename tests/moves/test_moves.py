@@ -11,9 +11,15 @@ from typing import Any
 
 import grpc
 import pytest
-from debian import PackageUnavailable
-from etcd_process import EtcdProcess
-from moving import (
+from raftkv_node.backup.follow import cutover
+from raftkv_node.backup.follow.follower import Follower
+from raftkv_node.backup.follow.progress import Progress
+from raftkv_node.backup.follow.remote import Access, Remote, RemoteError
+from raftkv_node.backup.follow.source import Rate, Source
+from raftkv_node.backup.follow.steps import Target
+from raftkv_node.pb import rpc_pb2
+
+from tests.moves.moving import (
     Client,
     Follow,
     Holder,
@@ -26,14 +32,9 @@ from moving import (
     urls,
     wait_level,
 )
-from processes import Cluster, cluster, wait_until
-from raftkv_node.backup.follow import cutover
-from raftkv_node.backup.follow.follower import Follower
-from raftkv_node.backup.follow.progress import Progress
-from raftkv_node.backup.follow.remote import Access, Remote, RemoteError
-from raftkv_node.backup.follow.source import Rate, Source
-from raftkv_node.backup.follow.steps import Target
-from raftkv_node.pb import rpc_pb2
+from tests.support.server.etcd_process import EtcdProcess
+from tests.support.server.processes import Cluster, cluster, wait_until
+from tools.debian import PackageUnavailable
 
 FULL = os.environ.get("MOVES") == "full"
 SIZE = 3 if FULL else 1

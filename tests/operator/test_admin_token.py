@@ -8,13 +8,14 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from operator_fakes import FakeMembers
-from operator_world import NAMESPACE, World, settled
 from raftkv_operator import metrics
 from raftkv_operator.act.tokens import Tokens
 from raftkv_operator.loop import ClusterLoop
 from raftkv_operator.observe.seams import PODS, SECRETS, MemberError
 from raftkv_operator.resources.shared import read_token
+
+from tests.support.operator.fakes import FakeMembers
+from tests.support.operator.world import NAMESPACE, World, settled
 
 NEW = "bmV3"  # "new"
 

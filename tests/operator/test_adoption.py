@@ -6,11 +6,12 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
-from operator_world import NAME, ViolationError, World, sample, settled
 from raftkv_operator.api import constants
 from raftkv_operator.api.types import hex_id
 from raftkv_operator.observe.seams import CLAIMS, PODS, STATEFUL_SETS
 from raftkv_operator.observe.views import ClaimView, NotedConfiguration
+
+from tests.support.operator.world import NAME, ViolationError, World, sample, settled
 
 
 def created_again(replicas: int = 3, word: str = "", keep: int | None = None) -> World:

@@ -6,9 +6,10 @@ from pathlib import Path
 
 import pytest
 import yaml
-from conda import PackageUnavailable, installed
-from operator_world import World, sample, settled
 from raftkv_operator.observe.seams import KubeError
+
+from tests.support.operator.world import World, sample, settled
+from tools.conda import PackageUnavailable, installed
 
 PATCH = yaml.safe_load((Path(__file__).parents[2] / "deploy/argocd/health.yaml").read_text())
 SCRIPT = PATCH["data"]["resource.customizations.health.raftkv.dev_RaftKVCluster"]

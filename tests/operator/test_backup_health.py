@@ -5,11 +5,12 @@ from __future__ import annotations
 from datetime import timedelta
 
 import pytest
-from backup_world import RESULT, BackupWorld
 from raftkv_operator import metrics
 from raftkv_operator.backups.objects import ANNOTATION_CHECK, LABEL_TASK
 from raftkv_operator.backups.removal import TIME_LIMIT
 from raftkv_operator.observe.seams import BACKUPS, CLUSTERS, DEPLOYMENTS, EVENTS, PODS, SCHEDULES, SECRETS
+
+from tests.support.operator.backup_world import RESULT, BackupWorld
 
 HOUR = 3600
 S3 = {"s3": {"bucket": "prod", "secretName": "keys"}}

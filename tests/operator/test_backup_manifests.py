@@ -9,11 +9,12 @@ import cel
 import jsonschema_rs
 import pytest
 import yaml
-from backup_world import TO, BackupWorld
 from raftkv_operator.api.location import SCHEMA
 from raftkv_operator.backups.spec import BackupSpec, ScheduleSpec
 from raftkv_operator.observe.seams import BACKUPS, CLUSTERS, DEPLOYMENTS, PODS, SCHEDULES, Resource
-from test_manifests import _broken_rules, _defaulted, _json_schema, _nodes
+
+from tests.operator.test_manifests import _broken_rules, _defaulted, _json_schema, _nodes
+from tests.support.operator.backup_world import TO, BackupWorld
 
 ROOT = Path(__file__).parents[2]
 CRDS = {

@@ -17,12 +17,13 @@ from copy import deepcopy
 from datetime import timedelta
 
 import pytest
-from backup_world import RESULT, BackupWorld
-from fixed_seeds import choose_seed
-from operator_world import NAME, World, sample
 from raftkv_operator.backups import record
 from raftkv_operator.backups.objects import LABEL_SCHEDULE
 from raftkv_operator.observe.seams import BACKUPS, CLUSTERS, SCHEDULES
+
+from tests.support.fixed_seeds import choose_seed
+from tests.support.operator.backup_world import RESULT, BackupWorld
+from tests.support.operator.world import NAME, World, sample
 
 TO = {"s3": {"bucket": "prod", "secretName": "keys"}}
 NAMES = ("monday", "tuesday")

@@ -5,11 +5,12 @@ from __future__ import annotations
 import json
 
 import pytest
-from backup_world import RESULT, TO, BackupWorld
 from raftkv_operator.backups.backup import MAX_VERIFY_PODS
 from raftkv_operator.backups.objects import ANNOTATION_DUE, LABEL_TASK
 from raftkv_operator.backups.record import ANNOTATION_FILE, ANNOTATION_RESULT
 from raftkv_operator.observe.seams import BACKUPS, CLUSTERS, EVENTS, PODS, SCHEDULES
+
+from tests.support.operator.backup_world import RESULT, TO, BackupWorld
 
 HOUR, DAY = 3600, 86400
 IDENTITY = ("place", "revision", "hash", "sizeBytes", "completedAt", "clusterID")

@@ -7,7 +7,6 @@ from itertools import pairwise
 from typing import Any
 
 import pytest
-from backup_world import START, BackupWorld
 from raftkv_node.backup.restore_cli import verify_parser
 from raftkv_operator.api.last_backup import OPENS, goal
 from raftkv_operator.api.location import BackupLocation
@@ -17,6 +16,8 @@ from raftkv_operator.backups.backup import MAX_FAILURES
 from raftkv_operator.backups.keeper import Keeper
 from raftkv_operator.observe.seams import BACKUPS, CLUSTERS, DEPLOYMENTS, PODS, SCHEDULES
 from raftkv_operator.observe.views import parse_time
+
+from tests.support.operator.backup_world import START, BackupWorld
 
 HOUR, DAY = 3600, 86400
 

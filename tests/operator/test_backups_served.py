@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from backup_world import TO
 from raftkv_operator.observe.seams import BACKUPS, SCHEDULES, Resource
 from raftkv_playground.apply import apply, documents
 from raftkv_playground.client import Resource as ApiResource
-from test_process import ROOT, Api, Operator, api, start, until
+
+from tests.operator.test_process import ROOT, Api, Operator, api, start, until
+from tests.support.operator.backup_world import TO
 
 __all__ = ["api", "start"]
 

@@ -6,9 +6,10 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from operator_world import NAME, World, sample, settled
 from raftkv_operator.api import constants
 from raftkv_operator.observe.seams import CLAIMS
+
+from tests.support.operator.world import NAME, World, sample, settled
 
 IDENTITY = (constants.ANNOTATION_CLUSTER_ID, constants.ANNOTATION_MEMBER_ID, constants.ANNOTATION_DISK_UUID)
 

@@ -6,11 +6,12 @@ from collections.abc import Callable
 from typing import Any
 
 import pytest
-from operator_world import NAME, World, quorum, settled
 from raftkv_operator.api import constants
 from raftkv_operator.decide import budget
 from raftkv_operator.loop import ClusterLoop
 from raftkv_operator.observe.seams import CLAIMS, DISRUPTION_BUDGETS, PODS
+
+from tests.support.operator.world import NAME, World, quorum, settled
 
 
 def allowed(world: World) -> int:

@@ -2,17 +2,15 @@
 
 from __future__ import annotations
 
-import sys
 from datetime import timedelta
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).parents[1] / "engine"))
-
-from engine_harness import Harness
-from operator_world import NAME
 from raftkv_node import _engine as native
 from raftkv_operator.api import constants
-from test_kept_certificates import MEMBERS, annotate, created, secrets
+
+from tests.operator.test_kept_certificates import MEMBERS, annotate, created, secrets
+from tests.support.engine.harness import Harness
+from tests.support.operator.world import NAME
 
 
 def test_members_with_old_and_new_secrets_hear_each_other(tmp_path: Path) -> None:

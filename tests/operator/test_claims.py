@@ -1,9 +1,10 @@
 """Members' claims: their access mode, and their protection from pruning."""
 
 import pytest
-from operator_fakes import FakeKube
-from operator_world import World, sample, settled
 from raftkv_operator.observe.seams import CLAIMS, PERSISTENT_VOLUMES, PODS, KubeError
+
+from tests.support.operator.fakes import FakeKube
+from tests.support.operator.world import World, sample, settled
 
 ONCE, ONCE_POD = "ReadWriteOnce", "ReadWriteOncePod"
 SYNC, COMPARE = "argocd.argoproj.io/sync-options", "argocd.argoproj.io/compare-options"

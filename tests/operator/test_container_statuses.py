@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import pytest
-from operator_world import SIDECAR, World, sample, settled
 from raftkv_operator.api import constants
 from raftkv_operator.kubectl.picture import picture
 from raftkv_operator.observe.containers import current_termination, exit_message
 from raftkv_operator.observe.seams import PODS
+
+from tests.support.operator.world import SIDECAR, World, sample, settled
 
 OLD = {"terminated": {"exitCode": 70, "message": "raftkv: the disk is full"}}
 

@@ -4,13 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import base64
-import sys
 from datetime import timedelta
 from functools import cache
-from pathlib import Path
 
 import pytest
-from operator_world import NAME, NAMESPACE, World, copy_of, sample
 from raftkv_node.pb import rpc_pb2
 from raftkv_operator.act.accounts import AccountKeeper
 from raftkv_operator.act.members import Channels
@@ -19,11 +16,21 @@ from raftkv_operator.certificates import pem
 from raftkv_operator.observe.cache import CHILDREN, Cache
 from raftkv_operator.observe.seams import CLAIMS, CLUSTERS, SECRETS
 from raftkv_operator.observe.secret_reader import POLL_INTERVAL
-from test_kept_certificates import AUTHORITY, CLIENTS, HOSTS, MEMBERS, annotate, created, give, handshake, part, secrets
 
-sys.path.insert(0, str(Path(__file__).parents[1] / "server"))
-
-from processes import cluster
+from tests.operator.test_kept_certificates import (
+    AUTHORITY,
+    CLIENTS,
+    HOSTS,
+    MEMBERS,
+    annotate,
+    created,
+    give,
+    handshake,
+    part,
+    secrets,
+)
+from tests.support.operator.world import NAME, NAMESPACE, World, copy_of, sample
+from tests.support.server.processes import cluster
 
 CREDENTIALS = (AUTHORITY, MEMBERS, CLIENTS, "demo-user-root", "demo-user-shop")
 SERVICE = f"{NAME}.default.svc"

@@ -4,16 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import base64
-import sys
 from collections.abc import Iterator
 from dataclasses import replace
-from pathlib import Path
 from typing import Any, cast
 
 import grpc
 import pytest
-from operator_accounts import FakeAccounts
-from operator_world import World, settled
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from raftkv_operator.act.accounts import TRIED_AGAIN, TRY_AGAIN_SECONDS, AccountKeeper
 from raftkv_operator.act.members import Channels
@@ -23,9 +19,9 @@ from raftkv_operator.decide.accounts import MARK, Accounts, steps
 from raftkv_operator.observe.seams import SECRETS, Members
 from raftkv_operator.resources.common import Owner
 
-sys.path.insert(0, str(Path(__file__).parents[1] / "server"))
-
-from processes import Cluster, cluster
+from tests.support.operator.accounts import FakeAccounts
+from tests.support.operator.world import World, settled
+from tests.support.server.processes import Cluster, cluster
 
 OWNER = Owner(Names("default", "demo"), "uid", 1)
 SHOP: Object = {

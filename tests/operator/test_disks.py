@@ -5,9 +5,10 @@ from __future__ import annotations
 from functools import cache
 
 import pytest
-from operator_world import NAME, World, raft_voters, sample
 from raftkv_operator.loop import ClusterLoop
 from raftkv_operator.observe.seams import CLAIMS, PODS, KubeError
+
+from tests.support.operator.world import NAME, World, raft_voters, sample
 
 
 @cache

@@ -6,7 +6,6 @@ import asyncio
 from dataclasses import replace
 
 import pytest
-from operator_world import World, sample, settled
 from raftkv_operator.api import constants
 from raftkv_operator.api.types import ClusterSpec
 from raftkv_operator.decide.evidence import ground, vanishing
@@ -15,6 +14,8 @@ from raftkv_operator.decide.picture import Picture
 from raftkv_operator.decide.stopping import objection
 from raftkv_operator.observe.seams import DISRUPTION_BUDGETS
 from raftkv_operator.observe.views import Observed
+
+from tests.support.operator.world import World, sample, settled
 
 
 def picture(world: World) -> Picture:

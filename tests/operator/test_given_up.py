@@ -6,9 +6,6 @@ from datetime import timedelta
 from typing import Any
 
 import pytest
-from operator_fakes import FakeKube
-from operator_hosts import HOSTS
-from operator_world import NAME, World, copy_of, raft_voters, sample, settled
 from raftkv_operator.api import constants
 from raftkv_operator.api.types import Object
 from raftkv_operator.loop import ClusterLoop
@@ -23,6 +20,10 @@ from raftkv_operator.observe.seams import (
     KubeError,
     Resource,
 )
+
+from tests.support.operator.fakes import FakeKube
+from tests.support.operator.hosts import HOSTS
+from tests.support.operator.world import NAME, World, copy_of, raft_voters, sample, settled
 
 HOUR = timedelta(hours=1)
 

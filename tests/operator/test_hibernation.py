@@ -5,9 +5,10 @@ from __future__ import annotations
 from datetime import timedelta
 
 import pytest
-from operator_world import NAME, World, sample, settled
 from raftkv_operator.decide import hibernation
 from raftkv_operator.observe.seams import CLAIMS, PODS, STATEFUL_SETS
+
+from tests.support.operator.world import NAME, World, sample, settled
 
 
 def asleep(replicas: int) -> World:

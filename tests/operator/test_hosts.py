@@ -7,11 +7,12 @@ from datetime import timedelta
 from typing import Any
 
 import pytest
-from operator_world import NAME, World, settled
 from raftkv_operator.observe.host import HostView
 from raftkv_operator.observe.hosts import KEEP, KEEP_ON_ERROR, Hosts
 from raftkv_operator.observe.seams import NODES, KubeError
 from raftkv_operator.observe.views import Observed
+
+from tests.support.operator.world import NAME, World, settled
 
 
 def looked(world: World, hosts: Hosts) -> dict[str, HostView]:

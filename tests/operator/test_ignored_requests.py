@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import pytest
-from operator_world import World, sample, settled
+
+from tests.support.operator.world import World, sample, settled
 
 WRONG_ID = "00000000000000ff"
 

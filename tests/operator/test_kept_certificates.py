@@ -10,12 +10,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from operator_world import NAME, World, sample
 from raftkv_operator.api import constants
 from raftkv_operator.api.types import Object
 from raftkv_operator.certificates import pem
 from raftkv_operator.observe.seams import CERTIFICATES, SECRETS
 from raftkv_operator.observe.views import format_time
+
+from tests.support.operator.world import NAME, World, sample
 
 MEMBERS, CLIENTS, AUTHORITY = f"{NAME}-tls", f"{NAME}-tls-client", f"{NAME}-tls-ca"
 

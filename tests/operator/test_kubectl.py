@@ -13,7 +13,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from operator_world import World, sample, settled
 from raftkv_operator.api import constants
 from raftkv_operator.api.types import Names, Object
 from raftkv_operator.kubectl import bundle, edits, figures, text
@@ -21,7 +20,9 @@ from raftkv_operator.kubectl.picture import picture, pod_of
 from raftkv_operator.kubectl.table import Screen
 from raftkv_operator.observe.seams import CLAIMS, PODS
 from raftkv_operator.observe.views import parse_time
-from test_planted_losses import kept_out
+
+from tests.operator.test_planted_losses import kept_out
+from tests.support.operator.world import World, sample, settled
 
 FILE = Path(__file__).with_name("recordings") / "unschedulable.json"
 NOW = parse_time("2026-12-22T22:54:00Z")

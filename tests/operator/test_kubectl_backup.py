@@ -6,10 +6,11 @@ import json
 from typing import Self
 
 import pytest
-from backup_world import BackupWorld
 from raftkv_operator.backups.spec import BackupSpec
 from raftkv_operator.kubectl import backups, cli, commands
 from raftkv_operator.observe.seams import BACKUPS, CLUSTERS, SCHEDULES
+
+from tests.support.operator.backup_world import BackupWorld
 
 
 @pytest.mark.parametrize(

@@ -19,8 +19,9 @@ from raftkv_operator.api import constants
 from raftkv_operator.api.types import Object
 from raftkv_operator.kubectl import cli, commands
 from raftkv_operator.kubectl.table import Screen
-from test_kube_client import CONFIG
-from test_kubectl import recorded
+
+from tests.operator.test_kube_client import CONFIG
+from tests.operator.test_kubectl import recorded
 
 CLUSTERS = f"/apis/{constants.API_VERSION}/namespaces/shop/{constants.PLURAL}"
 CORE = "/api/v1/namespaces/shop"

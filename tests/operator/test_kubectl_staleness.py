@@ -9,10 +9,14 @@ from pathlib import Path
 
 import pytest
 import yaml
-from operator_world import settled
 from raftkv_operator.kubectl import cli, staleness
 from raftkv_operator.observe.seams import PODS
-from test_kubectl_commands import CLUSTERS, server  # noqa: F401 (a fixture)
+
+from tests.operator.test_kubectl_commands import (
+    CLUSTERS,
+    server,  # noqa: F401 (a fixture)
+)
+from tests.support.operator.world import settled
 
 LEASE = "/apis/coordination.k8s.io/v1/namespaces/raftkv-system/leases/raftkv-operator"
 MANIFEST = Path(__file__).parents[2] / "deploy" / "operator.yaml"

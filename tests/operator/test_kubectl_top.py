@@ -7,7 +7,11 @@ import json
 import pytest
 from raftkv_operator.kubectl import cli, rates
 from raftkv_operator.kubectl.table import Screen
-from test_kubectl_commands import Server, server  # noqa: F401  # a fixture
+
+from tests.operator.test_kubectl_commands import (
+    Server,
+    server,  # noqa: F401  # a fixture
+)
 
 TEXT = """
 # TYPE grpc_server_handled_total counter

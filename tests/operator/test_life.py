@@ -9,8 +9,6 @@ from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from operator_fakes import FakeMembers
-from operator_world import NAME, OperatorCrash, ViolationError, World, raft_voters, sample, settled
 from raftkv_operator import loop as loop_module
 from raftkv_operator.api import constants
 from raftkv_operator.decide import Wait
@@ -29,6 +27,9 @@ from raftkv_operator.observe.seams import (
     Resource,
 )
 from raftkv_operator.observe.zones import LABEL_ZONE, Zones
+
+from tests.support.operator.fakes import FakeMembers
+from tests.support.operator.world import NAME, OperatorCrash, ViolationError, World, raft_voters, sample, settled
 
 
 @pytest.mark.parametrize("replicas", [1, 2, 3, 4, 5, 7])

@@ -402,7 +402,7 @@ def test_defaults_of_the_crd_and_of_the_code_agree() -> None:
 
 
 def test_the_status_that_is_written_is_in_the_schema() -> None:
-    from operator_world import settled
+    from tests.support.operator.world import settled
 
     world = settled(3)
     world.scale(5)

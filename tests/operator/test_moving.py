@@ -6,14 +6,15 @@ from datetime import timedelta
 from typing import Any
 
 import pytest
-from operator_fakes import FakeKube
-from operator_hosts import HOSTS
-from operator_world import NAME, World, sample, settled
 from raftkv_operator.api.types import ClusterSpec, Object
 from raftkv_operator.loop import ClusterLoop
 from raftkv_operator.observe.affinity import reaches
 from raftkv_operator.observe.host import HostView
 from raftkv_operator.observe.seams import CLAIMS, PERSISTENT_VOLUMES, PODS, KubeError, Resource
+
+from tests.support.operator.fakes import FakeKube
+from tests.support.operator.hosts import HOSTS
+from tests.support.operator.world import NAME, World, sample, settled
 
 
 def live(world: World, loop: ClusterLoop, duration: timedelta = timedelta(hours=1), passes: int = 60) -> None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import sys
 from collections.abc import Callable
 from functools import cache
 from pathlib import Path
@@ -12,8 +11,6 @@ from typing import Any
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from operator_move import SOURCE
-from operator_world import OperatorCrash, World, sample, settled
 from raftkv_node.pb import admin_pb2, admin_pb2_grpc
 from raftkv_operator.act.members import Channels
 from raftkv_operator.api.follow import Follow, FollowerPlan
@@ -24,9 +21,9 @@ from raftkv_operator.observe.seams import DEPLOYMENTS, STATEFUL_SETS
 from raftkv_operator.resources.common import Owner
 from raftkv_operator.resources.follower import follower
 
-sys.path.insert(0, str(Path(__file__).parents[1] / "server"))
-
-from processes import cluster
+from tests.support.operator.move import SOURCE
+from tests.support.operator.world import OperatorCrash, World, sample, settled
+from tests.support.server.processes import cluster
 
 STEPS = 300
 

@@ -5,11 +5,12 @@ from __future__ import annotations
 from copy import deepcopy
 
 import pytest
-from operator_world import NAME, World, raft_voters, settled
 from raftkv_operator.api.types import Object
 from raftkv_operator.kubectl import edits
 from raftkv_operator.loop import ClusterLoop
 from raftkv_operator.observe.seams import CLAIMS, PODS
+
+from tests.support.operator.world import NAME, World, raft_voters, settled
 
 
 def ids(world: World) -> dict[str, str]:

@@ -4,10 +4,11 @@ from pathlib import Path
 
 import pytest
 import yaml
-from operator_fakes import FakeKube
-from operator_world import World, sample, settled
 from raftkv_operator.observe.seams import NETWORK_POLICIES, PODS, KubeError
 from raftkv_operator.resources.network_policy import OPERATOR_PODS_VARIABLE, operator_peer
+
+from tests.support.operator.fakes import FakeKube
+from tests.support.operator.world import World, sample, settled
 
 OPERATOR = yaml.safe_load((Path(__file__).parents[2] / "deploy/operator.yaml").read_text())
 SHOP = {"podSelector": {"matchLabels": {"app": "shop"}}}

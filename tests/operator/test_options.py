@@ -8,7 +8,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from operator_world import World, settled
 from raftkv_node.config import FLAGS, MAX_REQUEST_BYTES, SETTINGS, ConfigError, Treatment, parse_arguments
 from raftkv_operator.api import options
 from raftkv_operator.api.beginning import complete, given
@@ -17,6 +16,8 @@ from raftkv_operator.api.types import ClusterSpec, Names, Object
 from raftkv_operator.observe.seams import CLAIMS, PODS
 from raftkv_operator.resources import member as member_objects
 from raftkv_operator.resources.common import Owner
+
+from tests.support.operator.world import World, settled
 
 
 def parsed(given: Object, version: str = options.RELEASE, **groups: Any) -> NodeOptions:

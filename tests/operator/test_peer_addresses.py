@@ -1,8 +1,9 @@
 """The operator tells restarted members where their peers are, without waiting for a leader."""
 
-from operator_fakes import FakeMembers
-from operator_world import settled
 from raftkv_operator.observe.seams import PODS
+
+from tests.support.operator.fakes import FakeMembers
+from tests.support.operator.world import settled
 
 
 def test_the_first_pass_after_all_pods_were_deleted_sends_every_member_the_new_addresses(monkeypatch):

@@ -11,7 +11,6 @@ from dataclasses import replace
 from typing import Any
 
 import pytest
-from operator_world import NAME, ViolationError, World, sample, settled
 from raftkv_operator.act.executor import Executor
 from raftkv_operator.api.types import Latch
 from raftkv_operator.decide import actions, decide, formation, identity, membership, restarts
@@ -19,6 +18,8 @@ from raftkv_operator.decide.member import MemberView
 from raftkv_operator.decide.picture import Picture
 from raftkv_operator.observe.seams import CLAIMS, CLUSTERS
 from raftkv_operator.observe.views import Retirement
+
+from tests.support.operator.world import NAME, ViolationError, World, sample, settled
 
 # The package exports the function under the module's name.
 decide_module = sys.modules["raftkv_operator.decide.decide"]

@@ -9,8 +9,6 @@ from datetime import timedelta
 from typing import Any
 
 import pytest
-from operator_hosts import HOSTS
-from operator_world import NAME, ViolationError, World, sample, settled
 from raftkv_operator.api import constants
 from raftkv_operator.api.types import LatchedMember, Names
 from raftkv_operator.decide import actions, evidence, leaving, picture, replacement, restarts, stopping
@@ -20,6 +18,9 @@ from raftkv_operator.observe.seams import CLAIMS, STATEFUL_SETS
 from raftkv_operator.observe.views import Observed
 from raftkv_operator.resources.common import Owner
 from raftkv_operator.resources.member import stateful_set
+
+from tests.support.operator.hosts import HOSTS
+from tests.support.operator.world import NAME, ViolationError, World, sample, settled
 
 Scenario = Callable[[], World]
 

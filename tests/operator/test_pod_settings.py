@@ -1,15 +1,16 @@
 """Settings for member and helper pods: validation, the pods that get them, and the restarts that they cause."""
 
 import pytest
-from backup_world import BackupWorld
-from operator_world import sample, settled
 from raftkv_operator.api import constants
 from raftkv_operator.api.preparation import Preparation
 from raftkv_operator.api.types import ClusterSpec
 from raftkv_operator.observe.seams import BACKUPS, CLUSTERS, DEPLOYMENTS, PODS
 from raftkv_operator.observe.views import StatefulSetView
 from raftkv_operator.resources import helpers, member
-from test_manifests import OWNER, SCHEMA, _broken_rules, _validate
+
+from tests.operator.test_manifests import OWNER, SCHEMA, _broken_rules, _validate
+from tests.support.operator.backup_world import BackupWorld
+from tests.support.operator.world import sample, settled
 
 ZONES = [{"matchExpressions": [{"key": "zone", "operator": "In", "values": [zone]}]} for zone in "ab"]
 REQUIRED = "requiredDuringSchedulingIgnoredDuringExecution"

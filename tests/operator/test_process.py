@@ -17,8 +17,6 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from operator_fakes import FakeKube, FakeMembers
-from operator_world import NAME, NAMESPACE, World, sample, settled
 from raftkv_operator import logs, main, serving
 from raftkv_operator.act.lease import DURATION_SECONDS
 from raftkv_operator.api import constants
@@ -29,6 +27,9 @@ from raftkv_operator.wiring import Clusters, Health
 from raftkv_playground.apply import apply, documents
 from raftkv_playground.client import ApiClient
 from raftkv_playground.client import Resource as ApiResource
+
+from tests.support.operator.fakes import FakeKube, FakeMembers
+from tests.support.operator.world import NAME, NAMESPACE, World, sample, settled
 
 ROOT = Path(__file__).parents[2]
 PATIENCE_SECONDS = 60.0

@@ -13,15 +13,16 @@ from typing import Any
 
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
-from operator_fakes import FakeMembers
-from operator_hosts import HOSTS
-from operator_world import NAME, OperatorCrash, World, quorum, raft_voters, sample, settled
 from raftkv_operator.act.executor import Executor, NameTakenError, NotNowError
 from raftkv_operator.api import constants
 from raftkv_operator.api.types import Object
 from raftkv_operator.decide import Action, decide
 from raftkv_operator.loop import ClusterLoop
 from raftkv_operator.observe.seams import CLAIMS, NODES, PODS, STATEFUL_SETS, KubeError, MemberError
+
+from tests.support.operator.fakes import FakeMembers
+from tests.support.operator.hosts import HOSTS
+from tests.support.operator.world import NAME, OperatorCrash, World, quorum, raft_voters, sample, settled
 
 MEMBER = st.integers(0, 6)
 OPERATIONS = st.one_of(

@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from operator_world import World, sample, settled
 from raftkv_operator.api.template import Template
 from raftkv_operator.api.types import ClusterSpec, Object
 from raftkv_operator.observe.seams import PODS, STATEFUL_SETS
 from raftkv_operator.resources.member import template
+
+from tests.support.operator.world import World, sample, settled
 
 SECRETS = [{"name": "registry"}]
 

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import pytest
-from operator_world import NAME, World, sample
 from raftkv_operator.api import constants
 from raftkv_operator.api.bootstrap_requests import decode_requests
 from raftkv_operator.observe.seams import CLAIMS, CLUSTERS, STATEFUL_SETS
+
+from tests.support.operator.world import NAME, World, sample
 
 
 def manifest(identity="New", path="monday.db", **s3):

@@ -6,7 +6,6 @@ import json
 from typing import Any
 
 import pytest
-from operator_world import NAME, ViolationError, World, settled
 from raftkv_operator.api import constants
 from raftkv_operator.api.types import hex_id
 from raftkv_operator.decide import Stall, recovery
@@ -15,6 +14,8 @@ from raftkv_operator.kubectl.picture import picture
 from raftkv_operator.kubectl.table import Screen
 from raftkv_operator.loop import ClusterLoop
 from raftkv_operator.observe.seams import CLAIMS, PODS, STATEFUL_SETS
+
+from tests.support.operator.world import NAME, ViolationError, World, settled
 
 
 def word(world: World, **more: Any) -> None:

@@ -5,10 +5,11 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from first_operator import first_operator
-from operator_world import World, sample, settled
 from raftkv_operator.observe.seams import PODS, STATEFUL_SETS
 from raftkv_operator.resources import member as member_objects
+
+from tests.support.operator.first_release import first_operator
+from tests.support.operator.world import World, sample, settled
 
 FIRST = {**sample(3), "version": "0.1.0"}
 """As an API server keeps it: the version that was the default when the cluster was made."""

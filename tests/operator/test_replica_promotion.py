@@ -7,12 +7,13 @@ from copy import deepcopy
 from functools import cache
 
 import pytest
-from operator_move import SOURCE
-from operator_world import World, sample
 from raftkv_node.backup.follow.cli import parser
 from raftkv_operator.api.constants import ANNOTATION_POD
 from raftkv_operator.observe.following import FollowPhase
 from raftkv_operator.observe.seams import DEPLOYMENTS, SECRETS
+
+from tests.support.operator.move import SOURCE
+from tests.support.operator.world import World, sample
 
 
 def replica(**follow):

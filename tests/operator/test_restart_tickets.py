@@ -5,13 +5,14 @@ from __future__ import annotations
 import asyncio
 
 import pytest
-from operator_fakes import FakeKube, FakeMembers
-from operator_world import NAME, ViolationError, World, sample, settled
 from raftkv_operator.act.executor import Executor, NotNowError
 from raftkv_operator.decide import decide
 from raftkv_operator.decide.actions import RestartMember
 from raftkv_operator.observe.seams import CLAIMS, PODS, KubeError
 from raftkv_operator.observe.views import RestartTicket
+
+from tests.support.operator.fakes import FakeKube, FakeMembers
+from tests.support.operator.world import NAME, ViolationError, World, sample, settled
 
 
 def decided(world: World) -> tuple[Executor, RestartMember]:

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import pytest
-from operator_hosts import HOSTNAME
-from operator_world import World, sample
 from raftkv_node.backup.restore_cli import restore_parser
 from raftkv_operator.observe.seams import BACKUPS, CLAIMS, PERSISTENT_VOLUMES, PODS
+
+from tests.support.operator.hosts import HOSTNAME
+from tests.support.operator.world import World, sample
 
 ON_CLAIM = {"from": {"volume": {"claimName": "backups", "path": "demo.db"}}}
 MISSING = {"from": {"s3": {"bucket": "backups", "path": "missing.db"}}}

@@ -7,7 +7,6 @@ from typing import Any
 
 import pytest
 from google.protobuf import json_format
-from operator_world import NAME, OperatorCrash, World, sample
 from raftkv_node.pb import admin_pb2
 from raftkv_operator.act import members
 from raftkv_operator.api.location import BackupLocation
@@ -18,6 +17,8 @@ from raftkv_operator.decide.founding import bootstrap_request
 from raftkv_operator.loop import ClusterLoop
 from raftkv_operator.observe.seams import BACKUPS, PODS, STATEFUL_SETS, KubeError
 from raftkv_operator.observe.views import NodeIdentity, Settings
+
+from tests.support.operator.world import NAME, OperatorCrash, World, sample
 
 PLACE = "s3://backups/demo.db"
 

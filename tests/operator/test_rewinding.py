@@ -8,15 +8,16 @@ from typing import Any
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from operator_rules import is_saved
-from operator_world import NAME, ViolationError, World, settled
 from raftkv_operator.api.last_backup import OPENS
 from raftkv_operator.api.types import hex_id
 from raftkv_operator.decide import Rest, Stall, rewinding
 from raftkv_operator.decide.actions import WriteLatch
 from raftkv_operator.loop import ClusterLoop
 from raftkv_operator.observe.seams import BACKUPS, CLAIMS, STATEFUL_SETS
-from test_properties import SETTINGS, Life
+
+from tests.operator.test_properties import SETTINGS, Life
+from tests.support.operator.rules import is_saved
+from tests.support.operator.world import NAME, ViolationError, World, settled
 
 PLACE = "s3://backups/prod/old.db"
 

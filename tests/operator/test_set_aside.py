@@ -8,11 +8,12 @@ from typing import Any
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from operator_world import NAME, World, sample, settled
 from raftkv_operator.act import setbacks
 from raftkv_operator.observe.seams import CLAIMS, PODS, STATEFUL_SETS, KubeError, MemberError
 from raftkv_operator.status.events import transitions
-from test_properties import OPERATIONS, SETTINGS, Life
+
+from tests.operator.test_properties import OPERATIONS, SETTINGS, Life
+from tests.support.operator.world import NAME, World, sample, settled
 
 QUANTITY = (
     'StatefulSet in version "v1" cannot be handled as a StatefulSet: quantities must match the regular expression '

@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections import Counter
 
 import pytest
-from operator_hosts import HOSTS
-from operator_world import World, sample
 from raftkv_operator.decide.stopping import RESTART_TIMEOUT
 from raftkv_operator.observe.seams import PODS
+
+from tests.support.operator.hosts import HOSTS
+from tests.support.operator.world import World, sample
 
 PREFERRED = {"scheduling": {"antiAffinity": "Preferred"}}
 

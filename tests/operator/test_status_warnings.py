@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import pytest
-from operator_world import World, sample, settled
 from raftkv_node.pb import admin_pb2
 from raftkv_node.server.consensus.alarms import FENCES
 from raftkv_operator.act.members import _alarms
@@ -12,6 +11,8 @@ from raftkv_operator.kubectl import text
 from raftkv_operator.kubectl.picture import picture
 from raftkv_operator.kubectl.table import Screen
 from raftkv_operator.status.planned import GRACE
+
+from tests.support.operator.world import World, sample, settled
 
 
 def _run(world, passes=5):

@@ -8,12 +8,13 @@ from itertools import groupby
 from typing import Any
 
 import pytest
-from operator_hosts import HOSTS
-from operator_world import NAME, World, sample, settled
 from raftkv_operator.loop import ClusterLoop
 from raftkv_operator.observe.complaints import Complaints
 from raftkv_operator.observe.seams import CLAIMS, PODS
 from raftkv_operator.observe.views import ClaimView, Observed, PodView, StatefulSetView
+
+from tests.support.operator.hosts import HOSTS
+from tests.support.operator.world import NAME, World, sample, settled
 
 BASELINE = 'violates PodSecurity "baseline:latest": hostPath volumes (volume "ring")'
 

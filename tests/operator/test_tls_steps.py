@@ -6,13 +6,14 @@ import json
 from random import Random
 
 import pytest
-from operator_world import NAME, OperatorCrash, World, sample, settled
 from raftkv_operator.api import constants
 from raftkv_operator.api.tls import Stage
 from raftkv_operator.api.types import Object
 from raftkv_operator.loop import ClusterLoop, Rest
 from raftkv_operator.observe.seams import CLAIMS, CLUSTERS, PODS, STATEFUL_SETS
 from raftkv_operator.observe.views import controller_uid
+
+from tests.support.operator.world import NAME, OperatorCrash, World, sample, settled
 
 
 def secure(**tls: object) -> Object:

@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import asyncio
 
-from operator_fakes import FakeMembers
-from operator_world import NAME, NAMESPACE, settled
 from raftkv_operator.loop import ClusterLoop
 from raftkv_operator.observe.seams import MemberError
+
+from tests.support.operator.fakes import FakeMembers
+from tests.support.operator.world import NAME, NAMESPACE, settled
 
 
 def test_steps_do_not_wait_for_a_member_that_has_timed_out():

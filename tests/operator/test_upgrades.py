@@ -7,13 +7,14 @@ from datetime import timedelta
 from typing import Any
 
 import pytest
-from first_operator import first_operator
-from operator_world import NAME, World, sample, settled, version_of
 from raftkv_operator.api import constants
 from raftkv_operator.api.types import ClusterSpec, Object
 from raftkv_operator.api.versions import latest, older
 from raftkv_operator.loop import ClusterLoop
 from raftkv_operator.observe.seams import CLAIMS, PODS, STATEFUL_SETS
+
+from tests.support.operator.first_release import first_operator
+from tests.support.operator.world import NAME, World, sample, settled, version_of
 
 FIRST = {**sample(3), "version": "0.1.0"}
 

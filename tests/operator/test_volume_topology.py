@@ -5,11 +5,12 @@ from __future__ import annotations
 import asyncio
 
 import pytest
-from operator_world import World, sample
 from raftkv_operator.api.types import ClusterSpec
 from raftkv_operator.observe.affinity import selects
 from raftkv_operator.observe.host import HostView
 from raftkv_operator.observe.hosts import Hosts
+
+from tests.support.operator.world import World, sample
 
 HOSTNAME = "kubernetes.io/hostname"
 TOPOLVM = "topology.topolvm.io/node"

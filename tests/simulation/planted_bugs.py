@@ -21,10 +21,11 @@ from raftkv_node.raft import (
     Raft,
     Ready,
 )
-from simulation_node import SimNode
-from simulation_setup import Setup, changes, churn, crashes, freezes, mixed
-from simulation_storage import ModelLog
-from simulation_world import World
+
+from tests.simulation.node import SimNode
+from tests.simulation.setup import Setup, changes, churn, crashes, freezes, mixed
+from tests.simulation.storage import ModelLog
+from tests.simulation.world import World
 
 
 class OwnCountBeforeDurable(Raft):

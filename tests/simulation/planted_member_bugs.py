@@ -10,16 +10,6 @@ from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
 
-from adr_harness import last_lsn
-from planted_bugs import (
-    ChangeWithoutOwnTermCommit,
-    OwnCountBeforeDurable,
-    PriorTermCommit,
-    ResentForward,
-    ReusedReadContext,
-    TwoChangesInFlight,
-    VoteWithoutLogCheck,
-)
 from raftkv_node import adr
 from raftkv_node.adr.segments import Segments
 from raftkv_node.raft import Message, Raft, Ready, Snapshot
@@ -29,11 +19,22 @@ from raftkv_node.server.snapshots import receiving as receiving_module
 from raftkv_node.server.snapshots import sending as sending_module
 from raftkv_node.store import install
 from raftkv_node.store.snapshot import SnapshotSink
-from simulation_cluster import MemberWorld, absences, everything, storms
-from simulation_disk import SimFiles
-from simulation_member import MemberNode
-from simulation_pieces import SimStore
-from simulation_setup import Setup, changes, churn, freezes
+
+from tests.simulation.cluster import MemberWorld, absences, everything, storms
+from tests.simulation.disk import SimFiles
+from tests.simulation.member import MemberNode
+from tests.simulation.pieces import SimStore
+from tests.simulation.planted_bugs import (
+    ChangeWithoutOwnTermCommit,
+    OwnCountBeforeDurable,
+    PriorTermCommit,
+    ResentForward,
+    ReusedReadContext,
+    TwoChangesInFlight,
+    VoteWithoutLogCheck,
+)
+from tests.simulation.setup import Setup, changes, churn, freezes
+from tests.support.adr.harness import last_lsn
 
 
 class AcknowledgeBeforeFence(Replica):

@@ -27,9 +27,9 @@ from collections.abc import Iterable, Iterator
 from pathlib import Path
 from typing import Any
 
-from soak_record import NotAdded, Record, commit, ranges_of
-from soak_runs import GOALS, RUN_SECONDS, WEATHER, Outcome, Run, play, play_in_time, run_of
-from soak_shrink import shrink
+from tests.simulation.soak_record import NotAdded, Record, commit, ranges_of
+from tests.simulation.soak_runs import GOALS, RUN_SECONDS, WEATHER, Outcome, Run, play, play_in_time, run_of
+from tests.simulation.soak_shrink import shrink
 
 MAX_FAILURES = 5
 UNSHRUNK = ("LOST", "HANGS")

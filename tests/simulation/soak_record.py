@@ -15,7 +15,7 @@ from collections import Counter
 from collections.abc import Iterable
 from pathlib import Path
 
-from soak_runs import GOALS, WEATHER
+from tests.simulation.soak_runs import GOALS, WEATHER
 
 Ranges = tuple[tuple[int, int], ...]
 """First seeds and last ones, ascending, all inclusive."""

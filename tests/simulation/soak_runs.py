@@ -12,11 +12,11 @@ from collections.abc import Callable
 from types import FrameType
 from typing import Any
 
-from simulation_checks import Violation
-from simulation_cluster import SHAPES, MemberWorld
-from simulation_hard import HardWorld, failing_disks, losses, zones
-from simulation_node import Timing
-from simulation_setup import Faults, Setup
+from tests.simulation.checks import Violation
+from tests.simulation.cluster import SHAPES, MemberWorld
+from tests.simulation.hard import HardWorld, failing_disks, losses, zones
+from tests.simulation.node import Timing
+from tests.simulation.setup import Faults, Setup
 
 SHOWN_TRACE_LINES = 60
 RUN_SECONDS = 600

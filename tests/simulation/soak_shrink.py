@@ -12,8 +12,8 @@ import dataclasses
 import time
 from collections.abc import Iterator
 
-from simulation_setup import Faults, Setup
-from soak_runs import Outcome, play
+from tests.simulation.setup import Faults, Setup
+from tests.simulation.soak_runs import Outcome, play
 
 SEEDS = 12
 """So many seeds are tried for each smaller run."""

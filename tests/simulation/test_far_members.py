@@ -14,10 +14,11 @@ from statistics import median
 from raftkv_node.api.methods import Method
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.membership.preference import SETTLE_TIMEOUTS, WINDOW_TIMEOUTS, WINDOWS
-from simulation_member import MemberNode
-from simulation_node import Timing
-from simulation_setup import Setup
-from simulation_story import CALM, StoryWorld
+
+from tests.simulation.member import MemberNode
+from tests.simulation.node import Timing
+from tests.simulation.setup import Setup
+from tests.simulation.story import CALM, StoryWorld
 
 SITES = {1: "home", 2: "home", 3: "near", 4: "near", 5: "far"}
 ONE_WAY = {

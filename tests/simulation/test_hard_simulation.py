@@ -16,20 +16,20 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-import soak
-import soak_runs
-from planted_member_bugs import keep_the_file
 from raftkv_node.adr import disklog, opening, ringlog
 from raftkv_node.adr.errors import LogFailed
 from raftkv_node.adr.log import Log
 from raftkv_node.adr.segments import Segments
 from raftkv_node.adr.table import Action, Verdict, decide
-from simulation_checks import Checks, Violation
-from simulation_disk import Place
-from simulation_hard import HardWorld, failing_disks, losses
-from simulation_setup import Setup
-from soak_runs import Run, play, run_of
-from soak_shrink import shrink
+
+from tests.simulation import soak, soak_runs
+from tests.simulation.checks import Checks, Violation
+from tests.simulation.disk import Place
+from tests.simulation.hard import HardWorld, failing_disks, losses
+from tests.simulation.planted_member_bugs import keep_the_file
+from tests.simulation.setup import Setup
+from tests.simulation.soak_runs import Run, play, run_of
+from tests.simulation.soak_shrink import shrink
 
 FRESH_SECONDS = 30 if os.environ.get("FRESH") else 0
 PATIENCE = 30

@@ -11,10 +11,11 @@ from dataclasses import replace
 
 import pytest
 from raftkv_node.server.membership.roles import CALM_FACTOR, Cause
-from simulation_cluster import MemberWorld
-from simulation_node import Timing
-from simulation_setup import Faults, Setup
-from simulation_story import CALM, StoryWorld
+
+from tests.simulation.cluster import MemberWorld
+from tests.simulation.node import Timing
+from tests.simulation.setup import Faults, Setup
+from tests.simulation.story import CALM, StoryWorld
 
 PROMOTE_AFTER_SECONDS = 2.0
 UNITS_PER_SECOND = 100

@@ -13,8 +13,9 @@ from typing import Any
 import pytest
 from raftkv_node.server.leases.lessor import Lessor
 from raftkv_node.store import leasing
-from simulation_checks import Violation
-from simulation_leases import LeaseWorld, run_of
+
+from tests.simulation.checks import Violation
+from tests.simulation.leases import LeaseWorld, run_of
 
 SEEDS = os.environ.get("RAFT_SIMULATION_SEEDS")
 FIRST, LAST = (int(part) for part in (SEEDS or "0:12").split(":"))

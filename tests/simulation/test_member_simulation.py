@@ -10,11 +10,12 @@ import os
 import random
 
 import pytest
-from planted_bugs import ReusedReadContext
-from planted_member_bugs import BUGS, Planted
-from simulation_checks import Violation
-from simulation_cluster import INSTALLING, SHAPES, MemberWorld, absences, run_of
-from simulation_setup import freezes
+
+from tests.simulation.checks import Violation
+from tests.simulation.cluster import INSTALLING, SHAPES, MemberWorld, absences, run_of
+from tests.simulation.planted_bugs import ReusedReadContext
+from tests.simulation.planted_member_bugs import BUGS, Planted
+from tests.simulation.setup import freezes
 
 SEEDS = os.environ.get("RAFT_SIMULATION_SEEDS")
 FIRST, LAST = (int(part) for part in (SEEDS or "0:18").split(":"))

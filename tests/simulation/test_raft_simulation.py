@@ -8,10 +8,11 @@ from __future__ import annotations
 import os
 
 import pytest
-from planted_bugs import BUGS, Planted
-from simulation_checks import Violation
-from simulation_setup import PROFILES
-from simulation_world import World
+
+from tests.simulation.checks import Violation
+from tests.simulation.planted_bugs import BUGS, Planted
+from tests.simulation.setup import PROFILES
+from tests.simulation.world import World
 
 FIRST, LAST = (int(part) for part in os.environ.get("RAFT_SIMULATION_SEEDS", "0:18").split(":"))
 PATIENCE = 40

@@ -20,11 +20,12 @@ from raftkv_node.adr import Refusal, Refused
 from raftkv_node.server.peers import hello as hello_module
 from raftkv_node.server.peers import introductions as introductions_module
 from raftkv_node.server.peers.gate import Gate
-from simulation_checks import Violation
-from simulation_cluster import MemberWorld
-from simulation_member import MemberNode
-from simulation_setup import Faults, Setup
-from simulation_truth import Durable, Truth
+
+from tests.simulation.checks import Violation
+from tests.simulation.cluster import MemberWorld
+from tests.simulation.member import MemberNode
+from tests.simulation.setup import Faults, Setup
+from tests.simulation.truth import Durable, Truth
 
 SEEDS = range(6)
 PLANTED_SEEDS = range(20)

@@ -9,9 +9,10 @@ from collections import Counter
 from pathlib import Path
 
 import pytest
-import soak
-from soak_record import NotAdded, Record, both, joined, ranges_of
-from soak_runs import Outcome, Run
+
+from tests.simulation import soak
+from tests.simulation.soak_record import NotAdded, Record, both, joined, ranges_of
+from tests.simulation.soak_runs import Outcome, Run
 
 
 def record(commit: str, seeds: range, **counts: int) -> Record:

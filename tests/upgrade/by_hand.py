@@ -9,16 +9,17 @@ import os
 from pathlib import Path
 
 import pytest
-from certificates import Authority
-from chaos_load import Record
-from chaos_members import Patience
-from chaos_witnesses import Witnesses
-from fixed_seeds import choose_seed
-from history_checker import check
-from processes import Cluster, cluster, wait_until
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
-from releases import PREVIOUS
-from upgrade_members import PRESENT, RETENTION, TESTED_RELEASES, Journey, Member, is_outgrown, program
+
+from tests.chaos.load import Record
+from tests.chaos.members import Patience
+from tests.chaos.witnesses import Witnesses
+from tests.support.engine.certificates import Authority
+from tests.support.fixed_seeds import choose_seed
+from tests.support.histories.checker import check
+from tests.support.server.processes import Cluster, cluster, wait_until
+from tests.upgrade.members import PRESENT, RETENTION, TESTED_RELEASES, Journey, Member, is_outgrown, program
+from tools.releases import PREVIOUS
 
 KINDS = [(3, "adr")] if "SHORT" in os.environ else [(3, "adr"), (3, "disk"), (5, "adr"), (5, "disk")]
 

@@ -7,12 +7,13 @@ import shlex
 from pathlib import Path
 
 import pytest
-from kube import ScenarioError, playground
 from raftkv_node.releases import FEATURE_LEVEL, FIRST_RELEASE
-from released_operator import released_operator
-from releases import program
-from trials import Trial
-from upgrade_members import PRESENT, TESTED_RELEASES, is_outgrown
+
+from tests.e2e.kube import ScenarioError, playground
+from tests.e2e.released_operator import released_operator
+from tests.e2e.trials import Trial
+from tests.upgrade.members import PRESENT, TESTED_RELEASES, is_outgrown
+from tools.releases import program
 
 UNTOUCHED_SECONDS = 20.0
 

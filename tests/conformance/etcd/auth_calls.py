@@ -8,20 +8,17 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Iterator
-from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, cast
 
 import grpc
-
-sys.path.insert(0, str(Path(__file__).parents[2] / "server"))
-
-from processes import NodeProcess
 from raftkv_node.pb import auth_pb2 as a
 from raftkv_node.pb import election_pb2 as e
 from raftkv_node.pb import rpc_pb2 as r
 from raftkv_node.pb.lock_pb2 import LockRequest, UnlockRequest
-from users import READ, READWRITE, WRITE, Client, add_user
+
+from tests.support.server.processes import NodeProcess
+from tests.support.server.users import READ, READWRITE, WRITE, Client, add_user
 
 FOREIGN, OWN, EMPTY, LOCKING = 7, 8, 9, 10
 """Leases of a key that nobody but root may touch, of one that some may, of none, and of locks."""

@@ -6,9 +6,10 @@ import re
 from collections.abc import Callable, Iterator
 from typing import Any, NamedTuple
 
-from compared_sides import Answer
 from google.protobuf.message import Message
 from raftkv_node.pb import rpc_pb2
+
+from tests.conformance.etcd.compared_sides import Answer
 
 LONGEST_SERIES_SECONDS = 90
 UNDECODABLE = "grpc: error unmarshalling request"

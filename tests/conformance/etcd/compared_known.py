@@ -8,10 +8,11 @@ from dataclasses import dataclass
 from itertools import zip_longest
 from typing import Any
 
-from compared_answers import Difference, differences
-from compared_operations import Compressed, Operation, PassingLearner, ToItself
-from compared_sides import Answer
 from raftkv_node.pb import rpc_pb2
+
+from tests.conformance.etcd.compared_answers import Difference, differences
+from tests.conformance.etcd.compared_operations import Compressed, Operation, PassingLearner, ToItself
+from tests.conformance.etcd.compared_sides import Answer
 
 Range = rpc_pb2.RangeRequest
 NO_SPACE = "etcdserver: mvcc: database space exceeded"

@@ -18,18 +18,15 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from time import monotonic
 
-if __name__ == "__main__":
-    for folder in ("server", "tools"):
-        sys.path.insert(0, str(Path(__file__).parents[2] / folder))
-
-from compared_answers import Hashes, Normal, differences
-from compared_known import KNOWN, Met, explanation, parts
-from compared_operations import Operation, View, operation
-from compared_shrinking import fewest
-from compared_sides import Answer, Side
-from debian import PackageUnavailable, unpacked
-from processes import NodeProcess, cluster, wait_until
 from raftkv_node.pb import rpc_pb2
+
+from tests.conformance.etcd.compared_answers import Hashes, Normal, differences
+from tests.conformance.etcd.compared_known import KNOWN, Met, explanation, parts
+from tests.conformance.etcd.compared_operations import Operation, View, operation
+from tests.conformance.etcd.compared_shrinking import fewest
+from tests.conformance.etcd.compared_sides import Answer, Side
+from tests.support.server.processes import NodeProcess, cluster, wait_until
+from tools.debian import PackageUnavailable, unpacked
 
 SERIES = 250
 """Operations that begin together from nothing."""

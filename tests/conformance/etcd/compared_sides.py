@@ -10,7 +10,11 @@ from time import monotonic
 from typing import Any
 
 import grpc
-from compared_operations import (
+from google.protobuf import message_factory
+from google.protobuf.message import Message
+from raftkv_node.pb import election_pb2, health_pb2, lock_pb2, rpc_pb2, rpc_pb2_grpc
+
+from tests.conformance.etcd.compared_operations import (
     SENTINEL,
     Alarmed,
     Compressed,
@@ -28,10 +32,7 @@ from compared_operations import (
     Unwatch,
     Watching,
 )
-from google.protobuf import message_factory
-from google.protobuf.message import Message
-from processes import channel
-from raftkv_node.pb import election_pb2, health_pb2, lock_pb2, rpc_pb2, rpc_pb2_grpc
+from tests.support.server.processes import channel
 
 SECONDS = 20
 """For each answer; much longer than any takes."""

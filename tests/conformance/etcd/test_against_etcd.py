@@ -2,21 +2,17 @@
 
 from __future__ import annotations
 
-import sys
 from pathlib import Path
 
 import pytest
-
-sys.path.insert(0, str(Path(__file__).parents[2] / "server"))
-sys.path.insert(0, str(Path(__file__).parents[2] / "tools"))
-
-from compared_answers import differences
-from compared_known import Met, explanation
-from compared_run import compare, pair
-from compared_shrinking import fewest
-from compared_sides import Answer
-from debian import PackageUnavailable
 from raftkv_node.pb import rpc_pb2
+
+from tests.conformance.etcd.compared_answers import differences
+from tests.conformance.etcd.compared_known import Met, explanation
+from tests.conformance.etcd.compared_run import compare, pair
+from tests.conformance.etcd.compared_shrinking import fewest
+from tests.conformance.etcd.compared_sides import Answer
+from tools.debian import PackageUnavailable
 
 
 @pytest.mark.slow

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import queue
 import socket
-import sys
 import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -12,12 +11,10 @@ from typing import Any
 
 import grpc
 import pytest
-
-sys.path.insert(0, str(Path(__file__).parents[2] / "server"))
-
-from processes import Cluster, NodeProcess, channel, cluster, free_ports, wait_until
 from raftkv_node.api.methods import Method
 from raftkv_node.pb import health_pb2, health_pb2_grpc, rpc_pb2, rpc_pb2_grpc
+
+from tests.support.server.processes import Cluster, NodeProcess, channel, cluster, free_ports, wait_until
 
 Code = grpc.StatusCode
 Put, Range, Delete, Txn = rpc_pb2.PutRequest, rpc_pb2.RangeRequest, rpc_pb2.DeleteRangeRequest, rpc_pb2.TxnRequest

@@ -4,18 +4,14 @@ from __future__ import annotations
 
 import shutil
 import subprocess
-import sys
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Any
 
 import grpc
 import pytest
-
-sys.path.insert(0, str(Path(__file__).parents[2] / "server"))
-
-from processes import START_SECONDS, Cluster, channel, cluster, wait_until
 from raftkv_node.pb import auth_pb2, rpc_pb2, rpc_pb2_grpc
+
+from tests.support.server.processes import START_SECONDS, Cluster, channel, cluster, wait_until
 
 ETCDCTL = shutil.which("etcdctl")
 Code = grpc.StatusCode

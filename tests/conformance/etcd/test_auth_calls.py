@@ -11,10 +11,8 @@ from pathlib import Path
 
 import pytest
 
-sys.path.insert(0, str(Path(__file__).parents[2] / "server"))
-
-from auth_calls import answers
-from processes import START_SECONDS, Cluster, cluster
+from tests.conformance.etcd.auth_calls import answers
+from tests.support.server.processes import START_SECONDS, Cluster, cluster
 
 ETCDCTL = shutil.which("etcdctl")
 RECORDED = Path(__file__).with_name("auth-etcd-3.5.30.txt")

@@ -7,7 +7,6 @@ import re
 import shutil
 import signal
 import subprocess
-import sys
 import threading
 from collections.abc import Iterator
 from pathlib import Path
@@ -15,12 +14,9 @@ from typing import Any
 
 import grpc
 import pytest
-from raftkv_node.pb import election_pb2, election_pb2_grpc
+from raftkv_node.pb import election_pb2, election_pb2_grpc, rpc_pb2, rpc_pb2_grpc
 
-sys.path.insert(0, str(Path(__file__).parents[2] / "server"))
-
-from processes import START_SECONDS, Cluster, NodeProcess, channel, cluster, free_ports, wait_until
-from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
+from tests.support.server.processes import START_SECONDS, Cluster, NodeProcess, channel, cluster, free_ports, wait_until
 
 ETCDCTL = shutil.which("etcdctl")
 pytestmark = pytest.mark.skipif(ETCDCTL is None, reason="etcdctl is not installed (Debian's package etcd-client)")

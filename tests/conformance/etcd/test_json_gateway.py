@@ -13,7 +13,6 @@ import json
 import re
 import shlex
 import subprocess
-import sys
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
@@ -21,11 +20,9 @@ from shutil import which
 from typing import Any
 
 import pytest
-
-sys.path.insert(0, str(Path(__file__).parents[2] / "server"))
-
-from processes import Cluster, channel, cluster
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
+
+from tests.support.server.processes import Cluster, channel, cluster
 
 HEADERS = ("Access-Control-Allow-Origin", "Content-Type", "Transfer-Encoding", "X-Content-Type-Options")
 """Those that the recording tells."""

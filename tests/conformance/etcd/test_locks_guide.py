@@ -10,9 +10,7 @@ from pathlib import Path
 
 import pytest
 
-sys.path.insert(0, str(Path(__file__).parents[2] / "server"))
-
-from processes import START_SECONDS, Cluster, cluster
+from tests.support.server.processes import START_SECONDS, Cluster, cluster
 
 GUIDE = (Path(__file__).parents[3] / "docs" / "locks.md").read_text()
 

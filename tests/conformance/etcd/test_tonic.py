@@ -4,14 +4,11 @@ from __future__ import annotations
 
 import shutil
 import subprocess
-import sys
 from pathlib import Path
 
 import pytest
 
-sys.path.insert(0, str(Path(__file__).parents[2] / "server"))
-
-from processes import cluster
+from tests.support.server.processes import cluster
 
 _CRATE = Path(__file__).parents[1] / "tonic"
 _BUILD_SECONDS = 900

@@ -32,8 +32,9 @@ from pathlib import Path
 from typing import Any
 
 import aiohttp
-import recorded_normal as normal
 import yaml
+
+from tests.conformance.kubernetes import recorded_normal as normal
 
 HERE = Path(__file__).parent
 CONTROLLERS = "raftkv_playground.controllers.manager"

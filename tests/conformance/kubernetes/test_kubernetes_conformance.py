@@ -8,8 +8,9 @@ import sys
 from pathlib import Path
 
 import pytest
-import recorded_normal as normal
-from recorded_replay import Difference, Known, strict_labels
+
+from tests.conformance.kubernetes import recorded_normal as normal
+from tests.conformance.kubernetes.recorded_replay import Difference, Known, strict_labels
 
 HERE = Path(__file__).parent
 

@@ -8,7 +8,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from apiserver_harness import Scenario, cluster
+
+from tests.playground.apiserver.harness import Scenario, cluster
 
 
 @pytest.fixture

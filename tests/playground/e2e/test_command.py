@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from .conftest import Playground, eventually
+from tests.playground.e2e.conftest import Playground, eventually
 
 
 def up(*args: str) -> subprocess.CompletedProcess[str]:

@@ -12,7 +12,7 @@ import pytest
 from raftkv_playground.janitor import marked
 from raftkv_playground.objects import owner_reference
 
-from .conftest import Playground, eventually, fetch
+from tests.playground.e2e.conftest import Playground, eventually, fetch
 
 Object = dict[str, Any]
 

@@ -1,0 +1,129 @@
+"""How long others wait while one client deletes very many keys: etcd and RaftKV in one run, one after the other.
+
+    python benchmarks/large_delete.py [--keys 100000] [--size 1] [--rounds 3] [--etcd /usr/bin] [--folder /dev/shm]
+
+Three clients, each with a connection of its own, repeat one request: a put, a linearizable read, a serializable read.
+Told is the longest answer of each from the moment of the deletion until a second after its answer, the shortest and the
+median of the rounds, and how long the deletion took.
+"""
+
+from __future__ import annotations
+
+import argparse
+import statistics
+import threading
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+import grpc
+from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
+
+from benchmarks.clusters import Cluster, EtcdCluster, RaftKVCluster, end_as_interrupted
+
+PUTS_IN_TXN = 128
+VALUE = bytes(256)
+AFTER_SECONDS = 1.0
+TIMEOUT_SECONDS = 60.0
+
+
+def connect(cluster: Cluster) -> tuple[grpc.Channel, rpc_pb2_grpc.KVStub]:
+    """A connection of its own to the leader."""
+    options = [("grpc.use_local_subchannel_pool", 1), ("grpc.enable_http_proxy", 0)]
+    channel = grpc.insecure_channel(cluster.endpoints(leader_only=True), options=options)
+    return channel, rpc_pb2_grpc.KVStub(channel)
+
+
+def fill(kv: rpc_pb2_grpc.KVStub, keys: int) -> None:
+    """Keys below `d/`, as a Kubernetes API server names them."""
+    for first in range(0, keys, PUTS_IN_TXN):
+        names = [b"d/pods/namespace-%d/pod-%08d" % (at % 97, at) for at in range(first, min(first + PUTS_IN_TXN, keys))]
+        puts = [rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=name, value=VALUE)) for name in names]
+        kv.Txn(rpc_pb2.TxnRequest(success=puts), timeout=TIMEOUT_SECONDS)
+
+
+class Other:
+    """A client that repeats one request and remembers its longest answer."""
+
+    def __init__(self, cluster: Cluster, request: Callable[[rpc_pb2_grpc.KVStub], object]) -> None:
+        self._channel, self._kv = connect(cluster)
+        self._request = request
+        self._ended = threading.Event()
+        self.longest_seconds = 0.0
+        self._thread = threading.Thread(target=self._run)
+        self._thread.start()
+
+    def _run(self) -> None:
+        while not self._ended.is_set():
+            began = time.monotonic()
+            self._request(self._kv)
+            self.longest_seconds = max(self.longest_seconds, time.monotonic() - began)
+
+    def end(self) -> float:
+        """Its longest answer since `longest_seconds` was set to 0."""
+        self._ended.set()
+        self._thread.join()
+        self._channel.close()
+        return self.longest_seconds
+
+
+REQUESTS: dict[str, Callable[[rpc_pb2_grpc.KVStub], object]] = {
+    "put": lambda kv: kv.Put(rpc_pb2.PutRequest(key=b"other", value=VALUE), timeout=TIMEOUT_SECONDS),
+    "read": lambda kv: kv.Range(rpc_pb2.RangeRequest(key=b"other"), timeout=TIMEOUT_SECONDS),
+    "serializable read": lambda kv: kv.Range(
+        rpc_pb2.RangeRequest(key=b"other", serializable=True), timeout=TIMEOUT_SECONDS
+    ),
+}
+
+
+def measure(cluster: Cluster, keys: int) -> dict[str, float]:
+    """One deletion: seconds by what was waited for."""
+    channel, kv = connect(cluster)
+    fill(kv, keys)
+    time.sleep(AFTER_SECONDS)
+    others = {name: Other(cluster, request) for name, request in REQUESTS.items()}
+    time.sleep(AFTER_SECONDS)
+    for other in others.values():
+        other.longest_seconds = 0.0
+    began = time.monotonic()
+    answer = kv.DeleteRange(rpc_pb2.DeleteRangeRequest(key=b"d/", range_end=b"d0"), timeout=TIMEOUT_SECONDS)
+    found = {"the deletion": time.monotonic() - began}
+    time.sleep(AFTER_SECONDS)
+    found.update({name: other.end() for name, other in others.items()})
+    channel.close()
+    if answer.deleted != keys:
+        raise RuntimeError(f"{answer.deleted} keys were deleted, not {keys}")
+    return found
+
+
+def main() -> None:
+    """The command line."""
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--keys", type=int, default=100_000)
+    parser.add_argument("--size", type=int, default=1, help="members")
+    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--etcd", type=Path, default=Path("/usr/bin"), help="folder of the etcd binary")
+    parser.add_argument("--folder", type=Path, help="where the members' disks are")
+    chosen = parser.parse_args()
+    end_as_interrupted()
+    kinds: dict[str, Callable[[], Cluster]] = {
+        "etcd": lambda: EtcdCluster(chosen.size, chosen.etcd, chosen.folder),
+        "RaftKV": lambda: RaftKVCluster(chosen.size, chosen.folder),
+    }
+    seconds: dict[str, list[dict[str, float]]] = {kind: [] for kind in kinds}
+    for _ in range(chosen.rounds):
+        for kind, make in kinds.items():
+            with make() as cluster:
+                seconds[kind].append(measure(cluster, chosen.keys))
+    print(f"| {chosen.keys:,} keys, ms, shortest / median | " + " | ".join(seconds["etcd"][0]) + " |")
+    print("| --- |" + " ---: |" * len(seconds["etcd"][0]))
+    for kind, rounds in seconds.items():
+        cells = []
+        for name in rounds[0]:
+            values = [1000 * one[name] for one in rounds]
+            cells.append(f"{min(values):.0f} / {statistics.median(values):.0f}")
+        print(f"| {kind} | " + " | ".join(cells) + " |")
+
+
+if __name__ == "__main__":
+    main()

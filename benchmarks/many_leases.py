@@ -1,0 +1,112 @@
+"""What a million leases cost: memory, the restart of a member, a change of the leader; and keep-alives, which cost no
+entry of the log.
+
+    python benchmarks/many_leases.py [--leases 1000000] [--keep-alives 1000000] [--members 3]
+
+Three members of RaftKV on this machine, rings on tmpfs. The load generator shares the processors with them.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import time
+from collections.abc import Callable
+from pathlib import Path
+
+import grpc
+from raftkv_node.bench import loads
+from raftkv_node.bench.loads import LoadPlan
+from raftkv_node.bench.running import Size, grant
+from raftkv_node.bench.templates import Shape
+from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
+
+from benchmarks.bars import this_machine
+from benchmarks.clusters import Cluster, Member, RaftKVCluster, end_as_interrupted
+from benchmarks.loader import KEY_BYTES, PREFIX, run_plan
+
+_MEBIBYTE = 1 << 20
+_SECONDS = 120.0
+
+
+def entries(member: Member) -> int:
+    """The index of the last committed entry."""
+    with grpc.insecure_channel(member.endpoint) as channel:
+        return int(rpc_pb2_grpc.MaintenanceStub(channel).Status(rpc_pb2.StatusRequest(), timeout=_SECONDS).raftIndex)
+
+
+def is_kept_alive(member: Member, lease: int) -> bool:
+    """Whether somebody leads who keeps a lease alive."""
+    request = rpc_pb2.LeaseKeepAliveRequest(ID=lease - (1 << 64))
+    with grpc.insecure_channel(member.endpoint) as channel:
+        try:
+            return next(rpc_pb2_grpc.LeaseStub(channel).LeaseKeepAlive(iter([request]), timeout=1)).TTL > 0
+        except grpc.RpcError:
+            return False
+
+
+def serves(cluster: Cluster, member: Member) -> bool:
+    """Whether clients are answered."""
+    try:
+        return b'"true"' in cluster.get(member, "/health")
+    except OSError:
+        return False
+
+
+def seconds_until(condition: Callable[[], bool]) -> float:
+    """How long something takes."""
+    began = time.monotonic()
+    while not condition():
+        if time.monotonic() - began > _SECONDS:
+            raise TimeoutError("it takes too long")
+        time.sleep(0.01)
+    return time.monotonic() - began
+
+
+def keep_alives(cluster: Cluster, plan: LoadPlan, leases: int, calls: int) -> None:
+    """Their rate with so many in flight, and what the log has grown by."""
+    for in_flight in (100, 1000, 10_000):
+        before, leader = entries(cluster.leader()), cluster.target(leader_only=True)
+        result = run_plan(leader, plan, in_flight=in_flight, requests=calls, existing_keys=leases)
+        grown = entries(cluster.leader()) - before
+        print(
+            f"keep-alives, {in_flight:,} in flight: {result.per_second:,.0f}/s, p99 {result.p99_us / 1000:.1f} ms; "
+            f"{grown} entries for {calls:,}; the generator took {result.generator_cpu_seconds / result.seconds:.0%}"
+        )
+
+
+def main() -> None:
+    """Prints the figures."""
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--leases", type=int, default=1_000_000)
+    parser.add_argument("--keep-alives", type=int, default=1_000_000)
+    parser.add_argument("--members", type=int, default=3)
+    options = parser.parse_args()
+    end_as_interrupted()
+    machine = this_machine()
+    print(f"{machine['processors']} x {machine['processor']}; load {os.getloadavg()[0]:.1f}; {machine['commit']}")
+    plan = loads.keep_alives()
+    with RaftKVCluster(options.members, None, Path("/dev/shm")) as cluster:
+        fresh = [member.resident_bytes(shared=False) for member in cluster.members]
+        began = time.monotonic()
+        size = Size(key_space=options.leases, call_timeout_seconds=_SECONDS)
+        grant(cluster.target(leader_only=True), plan, size, Shape(PREFIX, KEY_BYTES, 0))
+        print(f"{options.leases:,} leases granted: {options.leases / (time.monotonic() - began):,.0f}/s")
+        leader = cluster.leader()
+        for member, before in zip(cluster.members, fresh, strict=True):
+            grown = (member.resident_bytes(shared=False) - before) / _MEBIBYTE
+            print(f"memory of {member.name}{' (leader)' if member is leader else ''}: {grown:,.0f} MiB more")
+        keep_alives(cluster, plan, options.leases, options.keep_alives)
+        follower = next(member for member in cluster.members if member is not leader)
+        cluster.stop(follower)
+        cluster.start(follower)
+        print(f"restart of a member, to serving: {seconds_until(lambda: serves(cluster, follower)):.1f} s")
+        assert leader.process is not None
+        leader.process.kill()
+        leader.process.wait()
+        took = seconds_until(lambda: is_kept_alive(follower, plan.first_lease))
+        print(f"the leader is killed: keep-alives are answered again after {took:.1f} s")
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,339 @@
+"""The stages about what many Kubernetes nodes make: millions of objects, renewals without end, watches and lists.
+
+Each of them measures while leases are renewed, by compare-and-swap on the revision last seen, as API servers do it.
+What goes on beside is an open loop at the same rate for every kind of cluster; the full rate is as much as each takes.
+"""
+
+from __future__ import annotations
+
+import math
+import random
+import time
+from collections import deque
+from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, field, replace
+
+import grpc
+from raftkv_node.bench import loads
+from raftkv_node.bench.loads import LoadPlan, Watchers
+from raftkv_node.bench.running import Outcome, Size, build, run
+from raftkv_node.bench.target import Target
+from raftkv_node.bench.templates import Shape
+from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
+
+from benchmarks.clusters import Cluster, Member
+from benchmarks.stages import Figures, Session, Wanted, busiest_seconds, look_at_fresh
+
+_DIGITS = 8
+_MILLION = 1_000_000
+_PACE = 2_000.0
+"""Renewals a second that go on beside what is measured: 20,000 nodes'."""
+_LOOK_SECONDS = 20.0
+_PATIENCE_SECONDS = 900.0
+"""At most until a member serves that has millions of objects to catch up with, or a compaction is done."""
+_FULL = 1_000
+"""In flight at the full rate."""
+_FULL_SECONDS = 900.0
+_MEASURED_CALLS = 200_000
+_LEASES = 100_000
+_PUTS_PER_TXN = 50
+_TXNS_UNDER_WAY = 8
+_WATCHERS = 10
+_FEW_SECONDS = 3.0
+_DAY_SECONDS = 86_400.0
+
+
+def _shape(prefix: bytes, value_bytes: int) -> Shape:
+    return Shape(prefix, len(prefix) + _DIGITS, value_bytes)
+
+
+LEASES = _shape(b"/bench/registry/leases/kube-node-lease/node-", 300)
+OBJECTS = _shape(b"/bench/registry/pods/default/pod-", 1024)
+
+
+@dataclass
+class Nodes:
+    """A cluster that holds so many leases, and who renews them."""
+
+    cluster: Cluster
+    wanted: Wanted
+    leases: int
+    target: Target = field(init=False)
+
+    def __post_init__(self) -> None:
+        self.target = self.cluster.target(leader_only=True)
+        self.have(LEASES)
+
+    def have(self, shape: Shape) -> None:
+        """Writes as many objects of a kind, anew where they are there. In transactions: one by one etcd takes minutes
+        for each million."""
+        value = random.Random(1).randbytes(shape.value_bytes)
+        with self.target.channel(self.target.endpoints[0]) as channel:
+            stub, under_way = rpc_pb2_grpc.KVStub(channel), deque[grpc.Future]()
+            for first in range(0, self.leases, _PUTS_PER_TXN):
+                request = rpc_pb2.TxnRequest()
+                for number in range(first, min(first + _PUTS_PER_TXN, self.leases)):
+                    request.success.add(request_put={"key": shape.key(number), "value": value})
+                under_way.append(stub.Txn.future(request, timeout=_PATIENCE_SECONDS))
+                if len(under_way) > _TXNS_UNDER_WAY:
+                    under_way.popleft().result()
+            for one in under_way:
+                one.result()
+
+    def seconds(self, full: float) -> float:
+        """A time, scaled."""
+        return max(_FEW_SECONDS, full * self.wanted.scale)
+
+    def renew(
+        self,
+        seconds: float,
+        *,
+        rate: float | None = _PACE,
+        watchers: int = 0,
+        may_miss_events: bool = False,
+    ) -> Outcome:
+        """Renewals for so long; without a rate as fast as they go."""
+        size = replace(self._size, duration_seconds=seconds, rate=rate)
+        plan = LoadPlan([loads.cas_operation(stamped=True)], Watchers(watchers, watchers), knows_revisions=True)
+        return _whole(run(self.target, plan, size, LEASES), may_miss_events=may_miss_events)
+
+    def renew_so_many(self, calls: int) -> Outcome:
+        """As fast as they go, lease after lease."""
+        return _whole(run(self.target, loads.cas(), replace(self._size, total=calls, sequential=True), LEASES))
+
+    @property
+    def _size(self) -> Size:
+        return Size(_FULL, _FULL // 20, total=None, key_space=self.leases, call_timeout_seconds=60.0)
+
+    def beside(self, what: Callable[[], object]) -> tuple[float, float]:
+        """Does something while leases are renewed: how long it took, and the renewals' p99 meanwhile."""
+        load = build(self.target, loads.cas(), replace(self._size, duration_seconds=_DAY_SECONDS, rate=_PACE), LEASES)
+        load.start()
+        try:
+            while not any(one.latency.count for one in load.snapshot().operations) and not load.wait(0.01):
+                pass  # it connects
+            began = time.monotonic()
+            what()
+            took = time.monotonic() - began
+        finally:
+            load.stop()
+            load.wait(10)
+        snapshot = load.snapshot()
+        if snapshot.failure:
+            raise RuntimeError(f"renewals failed: {snapshot.failure}")
+        if snapshot.errors:  # the time is worth having all the same, and so is what a stage measures next
+            self.wanted.notes.append(f"renewals failed beside what was measured: {snapshot.errors[0]}")
+            return took, math.inf
+        return took, snapshot.operations[0].latency.percentile(99) / 1e9
+
+    def p99_alone(self) -> float:
+        """Of renewals while nothing else is done. What is left to do of the objects that were just written must not
+        count as usual, so it is that of a second look."""
+        for _ in range(2):
+            _, p99 = self.beside(lambda: time.sleep(self.seconds(_LOOK_SECONDS)))
+        if math.isinf(p99):
+            raise RuntimeError("renewals fail while nothing else is done")
+        return p99
+
+    def compact(self, revision: int) -> float:
+        """Until what was before it is off the leader's disk; how long that took."""
+        began = time.monotonic()
+        with self.target.channel(self.target.endpoints[0]) as channel:
+            request = rpc_pb2.CompactionRequest(revision=revision, physical=True)
+            rpc_pb2_grpc.KVStub(channel).Compact(request, timeout=_PATIENCE_SECONDS)
+        return time.monotonic() - began
+
+
+def _whole(outcome: Outcome, *, may_miss_events: bool = False) -> Outcome:
+    """Raises when a call failed, or an event did not come."""
+    snapshot = outcome.snapshot
+    if outcome.interrupted:
+        raise KeyboardInterrupt
+    if outcome.errors or snapshot.failure:
+        raise RuntimeError(f"{outcome.errors} calls failed: {snapshot.failure or snapshot.errors[0][2]}")
+    if snapshot.events.count < snapshot.events_expected and not may_miss_events:
+        raise RuntimeError(f"only {snapshot.events.count} of {snapshot.events_expected} events came")
+    return outcome
+
+
+def million(cluster: Cluster, wanted: Wanted) -> Figures:
+    """A million leases of 300 bytes, each written twice, and as many objects of 1 KB, while renewals go on: what a
+    member's memory is; how long a compaction takes, or a member that is started again, or is new; and what each of the
+    three does to the renewals."""
+    nodes = Nodes(cluster, wanted, wanted.calls(_MILLION))
+    nodes.have(OBJECTS)
+    nodes.have(LEASES)
+    alone = nodes.p99_alone()
+    found: Figures = {"million-memory": cluster.resident_bytes(shared=not cluster.has_ring) / len(cluster.members)}
+    follower = next(one for one in cluster.members if one.endpoint != str(nodes.target.endpoints[0]))
+    if wanted.any(["million-compacts", "million-compaction"]):
+        found["million-compacts"], p99 = nodes.beside(lambda: nodes.compact(nodes.target.revision()))
+        found["million-compaction"] = p99 / alone
+    for name, away in (("million-restart", cluster.stop), ("million-joins", cluster.replace)):
+        if wanted.any([name, f"{name}-p99"]):
+            away(follower)
+            found[name], p99 = nodes.beside(lambda: _until_it_serves(cluster, follower))
+            found[f"{name}-p99"] = p99 / alone
+    return found
+
+
+def _until_it_serves(cluster: Cluster, member: Member) -> None:
+    """From its start to its first linearizable read."""
+    cluster.start(member)
+    cluster.wait_healthy(_PATIENCE_SECONDS)
+
+
+def full_rate(cluster: Cluster, wanted: Wanted) -> Figures:
+    """Renewals of 100,000 leases as fast as they go, three times five minutes. Each five minutes API servers compact
+    what was there five minutes before, so the third round is the first that is like all later ones: the first one's
+    history goes in it. What is written to disk for a renewal then, and what the database comes to."""
+    nodes = Nodes(cluster, wanted, wanted.calls(_LEASES))
+    share, filled = nodes.seconds(_FULL_SECONDS) / 3, nodes.target.revision()
+    nodes.renew(share, rate=None)
+    first = nodes.target.revision()
+    nodes.compact(filled)
+    nodes.renew(share, rate=None)
+    second, written = nodes.target.revision(), _written(cluster)
+    with ThreadPoolExecutor(1) as beside:
+        compaction = beside.submit(nodes.compact, first)
+        seconds = nodes.renew(share, rate=None).snapshot.elapsed_seconds
+        took = compaction.result()
+    third, largest = nodes.target.revision(), cluster.database_bytes()
+    return {
+        "full-rate": (third - second) / seconds,
+        "full-compacts": took,
+        "full-disk": (_written(cluster) - written) / (third - second),
+        "full-size": largest / max(second - filled, third - first),
+        "full-quota": largest,
+        "full-waits": cluster.ring_waits(),
+    }
+
+
+def _written(cluster: Cluster) -> int:
+    return sum(member.written_bytes() for member in cluster.members)
+
+
+def lease_watchers(cluster: Cluster, wanted: Wanted) -> Figures:
+    """Ten and a hundred watchers of all leases: what an event costs their member for each of them, beyond the renewal;
+    and how long the last event is behind the last renewal at the full rate."""
+    nodes = Nodes(cluster, wanted, wanted.calls(_LEASES // 5))
+    seconds, found, leader = nodes.seconds(_LOOK_SECONDS / 2), Figures(), cluster.leader()
+
+    def cost(watchers: int) -> float:
+        # Far from saturation: there, members that have more to do only make larger batches, at the same cost.
+        return _cpu(leader, lambda: nodes.renew(seconds, rate=_PACE / 4, watchers=watchers))
+
+    if wanted.any(["watcher", "watcher-growth"]):
+        cost(0)  # what is still to be done for the leases that were just written must count on neither side
+        before, few, between, many, after = (cost(watchers) for watchers in (0, _WATCHERS, 0, 10 * _WATCHERS, 0))
+        for name, watchers, more in (
+            ("watcher", _WATCHERS, few - (before + between) / 2),
+            ("watchers-100", 10 * _WATCHERS, many - (between + after) / 2),
+        ):
+            if more > 0:
+                found[name] = more / watchers
+            else:
+                wanted.notes.append(f"what {watchers} watchers cost was lost in the noise")
+    if {"watcher", "watchers-100"} <= set(found):
+        found["watcher-growth"] = found["watchers-100"] / found["watcher"]
+    if wanted.any(["watcher-full"]):
+        found |= _watcher_at_full_rate(nodes, seconds)
+    if wanted.any(["watchers-behind"]):
+        snapshot = nodes.renew(seconds, rate=None, watchers=_WATCHERS, may_miss_events=True).snapshot
+        missing = snapshot.events_expected - snapshot.events.count
+        if missing:
+            wanted.notes.append(
+                f"{missing:,} of {snapshot.events_expected:,} events had not come when nobody waited more"
+            )
+        behind = snapshot.events_elapsed_seconds - snapshot.elapsed_seconds
+        found["watchers-behind"] = math.inf if missing else max(1e-6, behind)
+    return found
+
+
+def _watcher_at_full_rate(nodes: Nodes, seconds: float) -> Figures:
+    """Where one message carries many events. Counted for those that came: a member that lets its watchers fall behind
+    has not had the work."""
+    leader = nodes.cluster.leader()
+
+    def alone() -> float:
+        return _cpu(leader, lambda: nodes.renew(seconds, rate=None))
+
+    before, began = alone(), leader.cpu_seconds()
+    outcome = nodes.renew(seconds, rate=None, watchers=_WATCHERS, may_miss_events=True)
+    used = (leader.cpu_seconds() - began) * 1e6
+    more = used - (before + alone()) / 2 * outcome.all_latencies().count
+    if more <= 0 or not outcome.snapshot.events.count:
+        nodes.wanted.notes.append("what watchers cost at the full rate was lost in the noise")
+        return {}
+    return {"watcher-full": more / outcome.snapshot.events.count}
+
+
+def _cpu(who: Cluster | Member, load: Callable[[], Outcome]) -> float:
+    """What all members, or one, use for each call, in microseconds."""
+    before = who.cpu_seconds()
+    outcome = load()
+    return (who.cpu_seconds() - before) / outcome.all_latencies().count * 1e6
+
+
+def pages(cluster: Cluster, wanted: Wanted) -> Figures:
+    """One client that lists a million leases in pages while they are renewed: keys a second, and what the renewals' p99
+    comes to."""
+    nodes = Nodes(cluster, wanted, wanted.calls(_MILLION))
+    alone = nodes.p99_alone()
+    found, slowest = Figures(), 0.0
+    for page in 500, 10_000:
+        plan = LoadPlan(loads.list_operations(page))
+        size = Size(1, 1, total=1, key_space=nodes.leases, call_timeout_seconds=60.0)
+        took, p99 = nodes.beside(lambda plan=plan, size=size: _whole(run(nodes.target, plan, size, LEASES)))  # type: ignore[misc]
+        found[f"pages-{page}"], slowest = nodes.leases / took, max(slowest, p99)
+    return {**found, "pages-renewals": slowest / alone}
+
+
+def _renewal_cost(nodes: Nodes) -> float:
+    """Of all members, for leases at random. Listing them first, as the load does, is no part of it."""
+    size = Size(_FULL, _FULL // 20, total=nodes.wanted.calls(_MEASURED_CALLS), key_space=nodes.leases)
+    load = build(nodes.target, loads.cas(), size, LEASES)
+    before = nodes.cluster.cpu_seconds()
+    load.start()
+    load.wait(_PATIENCE_SECONDS)
+    used, snapshot = nodes.cluster.cpu_seconds() - before, load.snapshot()
+    if snapshot.failure or snapshot.errors:
+        raise RuntimeError(f"renewals failed: {snapshot.failure or snapshot.errors[0]}")
+    return used / snapshot.operations[0].latency.count
+
+
+def history(cluster: Cluster, wanted: Wanted) -> Figures:
+    """CPU for a renewal with ten times the history, nothing of it compacted: 400,000 revisions and four million, each
+    in the middle of its measurement."""
+    nodes = Nodes(cluster, wanted, wanted.calls(_LEASES))
+    costs = []
+    for revisions in 400_000, 4 * _MILLION:
+        nodes.renew_so_many(max(1, wanted.calls(revisions - _MEASURED_CALLS // 2) - nodes.target.revision()))
+        costs.append(_renewal_cost(nodes))
+    return {"history-growth": costs[1] / costs[0]}
+
+
+def keys(cluster: Cluster, wanted: Wanted) -> Figures:
+    """CPU for a renewal with a million leases over that with 100,000."""
+    look_at_fresh(cluster)
+    costs = []
+    for leases in _LEASES, _MILLION:
+        nodes = Nodes(cluster, wanted, wanted.calls(leases))
+        nodes.have(LEASES)  # the first renewal of a key costs more than later ones
+        Session(cluster, wanted).settle()
+        costs.append(_renewal_cost(nodes))
+    return {"key-growth": costs[1] / costs[0]}
+
+
+def members(cluster: Cluster, wanted: Wanted) -> Figures:
+    """CPU for a renewal: of each member, on the average and beyond what it uses at rest; and of the leader's busiest
+    thread, whose job grows with those that it sends to."""
+    look_at_fresh(cluster)
+    assert cluster.fresh_processors is not None
+    nodes = Nodes(cluster, wanted, wanted.calls(_LEASES // 10))
+    seconds, leader = nodes.seconds(_LOOK_SECONDS), cluster.leader()
+    threads = leader.thread_seconds()
+    used = _cpu(cluster, lambda: nodes.renew(seconds)) - cluster.fresh_processors / _PACE * 1e6
+    found: Figures = {"leader-cost": busiest_seconds(leader, threads) / (seconds * _PACE) * 1e6}
+    return found | {"member-cost": used / len(cluster.members)} if used > 0 else found

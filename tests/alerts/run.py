@@ -1,0 +1,123 @@
+"""`make alerts`: each shipped alert is provoked for real once, and must go when its cause does.
+
+Members by hand and clusters on a playground get into trouble, and a real Prometheus evaluates the shipped rules, with
+shorter times. Ends with a table, and with 1 if an alert did not fire, stayed, or was not provoked.
+"""
+
+from __future__ import annotations
+
+import argparse
+import sys
+import tempfile
+import time
+from collections.abc import Callable
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import ExitStack
+from functools import partial
+from pathlib import Path
+
+from tests.alerts.by_hand import BY_HAND
+from tests.alerts.operated import HOSTS, LAST, OPERATOR, SIDE_BY_SIDE
+from tests.alerts.stage import Row, Stage, listen, write_rules
+from tests.e2e.kube import Kubectl, playground
+from tests.support.prometheus import prometheus, shipped_jobs
+from tools.debian import PackageUnavailable
+
+EXIT_UNABLE = 77
+NODE_GRACE_SECONDS = 21
+"""A kubelet reports every ten seconds."""
+
+
+def run(names: list[str]) -> int:
+    """The provocations of these names, or all."""
+    by_hand = [one for one in BY_HAND if not names or one.__name__ in names]
+    operated = [one for one in (*SIDE_BY_SIDE, *LAST) if not names or one.__name__ in names]
+    if not by_hand and not operated:
+        known = ", ".join(one.__name__ for one in (*BY_HAND, *SIDE_BY_SIDE, *LAST))
+        print(f"ONLY names none of: {known}", file=sys.stderr)
+        return 64
+    with ExitStack() as stack:
+        stage = Stage(Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="alerts-"))))
+        alerts, jobs = write_rules(stage.folder / "rules.yml"), stage.jobs()
+        kubectl = _playground(stage, stack) if operated else None
+        if kubectl is not None:
+            jobs += shipped_jobs(kubectl.run, stage.folder)
+        stage.watching = stack.enter_context(prometheus(stage.folder, jobs, stage.folder / "rules.yml"))
+        with ThreadPoolExecutor(16) as pool:
+            under_way = {one.__name__: pool.submit(one, stage) for one in by_hand}
+            if kubectl is not None:
+                under_way |= {one.__name__: pool.submit(one, stage, kubectl) for one in operated if one not in LAST}
+            failures = _failures(under_way)
+        for one in LAST:
+            if kubectl is not None and one in operated:
+                failures += _failures({one.__name__: _done(partial(one, stage, kubectl))})
+        _tell(stage.rows, alerts if not names else list(stage.rows))
+        _tell_others(stage)
+    for failure in failures:
+        print(failure)
+    missing = [] if names else [alert for alert in alerts if alert not in stage.rows]
+    return int(bool(failures or missing))
+
+
+def _playground(stage: Stage, stack: ExitStack) -> Kubectl:
+    address = listen()
+    options = ("--nodes=5", f"--node-grace={NODE_GRACE_SECONDS}", f"--operator-arg=--listen={address}", "--page=-1")
+    folder = stage.folder / "playground"
+    folder.mkdir()
+    kubectl = stack.enter_context(playground(folder, *options))
+    stack.enter_context(stage.scraped(address, **OPERATOR))
+    for label, numbers in HOSTS.items():
+        kubectl.run("label", "node", *(f"node-{number}" for number in numbers), f"{label}=yes")
+    return kubectl
+
+
+def _done(work: Callable[[], None]) -> Future[None]:
+    future: Future[None] = Future()
+    try:
+        future.set_result(work())
+    except Exception as error:
+        future.set_exception(error)
+    return future
+
+
+def _failures(under_way: dict[str, Future[None]]) -> list[str]:
+    return [f"{name}: {error!r}" for name, one in under_way.items() if (error := one.exception()) is not None]
+
+
+def _tell(rows: dict[str, Row], alerts: list[str]) -> None:
+    print(f"\n{'alert':26} {'provoked: ':44} {'fired after':>12} {'gone after':>11}")
+    for alert in alerts:
+        row = rows.get(alert, Row("not provoked"))
+        fired, gone = ("-" if one is None else f"{one:.0f} s" for one in (row.fired_after, row.gone_after))
+        print(f"{alert:26} {row.how:44} {fired:>12} {gone:>11}")
+    print("\nWhat they said:")
+    for alert in alerts:
+        if alert in rows and rows[alert].said:
+            print(f"  {alert}: {rows[alert].said}")
+
+
+def _tell_others(stage: Stage) -> None:
+    """All that has fired, so that a wrong one is seen."""
+    assert stage.watching is not None
+    found = stage.watching.series('max_over_time(ALERTS{alertstate="firing"}[1h])')
+    names = sorted(
+        f"{one['metric']['alertname']} of {one['metric'].get('cluster') or one['metric']['job']}" for one in found
+    )
+    print("\nAll that fired:", ", ".join(dict.fromkeys(names)))
+
+
+def main() -> int:
+    arguments = argparse.ArgumentParser(description=__doc__)
+    arguments.add_argument("--only", default="", metavar="NAME,...", help="these provocations")
+    began = time.monotonic()
+    try:
+        code = run([name for name in arguments.parse_args().only.split(",") if name])
+    except PackageUnavailable as error:
+        print(f"no Prometheus: {error}", file=sys.stderr)
+        return EXIT_UNABLE
+    print(f"\n{time.monotonic() - began:.0f} s")
+    return code
+
+
+if __name__ == "__main__":
+    sys.exit(main())

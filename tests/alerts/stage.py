@@ -1,0 +1,147 @@
+"""What every provocation needs: the shipped rules with shorter times, a Prometheus, and a note of what fired when."""
+
+from __future__ import annotations
+
+import re
+import threading
+import time
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any, Final
+
+import yaml
+
+from tests.support.machine import free_ports
+from tests.support.prometheus import Prometheus
+
+RULES: Final = Path(__file__).parents[2] / "deploy" / "prometheus" / "alerts.yaml"
+FASTER: Final = 60
+"""`for:`, windows and ages of an hour and more are so much shorter."""
+RETRIED: Final = {"RaftKVOperatorCannotAct": 10, "RaftKVArchiveFailing": 20}
+"""Less where the windows have to hold several tries, whose pauses are what they are."""
+WAIT_SECONDS: Final = 300.0
+FORGOTTEN_SECONDS: Final = 6.0
+"""Prometheus takes a target that is gone from its lists within five seconds: who ends then is not missed."""
+_SECONDS: Final = {"s": 1, "m": 60, "h": 3600}
+Rule = dict[str, Any]
+
+
+def shortened(rule: Rule) -> Rule:
+    """The rule for somebody who has less time. A window of days stays: it looks for what there was."""
+    factor = RETRIED.get(rule["alert"], FASTER)
+
+    def shorter(number: str, unit: str) -> str:
+        return f"{max(1, int(number) * _SECONDS[unit] // factor)}s"
+
+    expression = re.sub(r"\[(\d+)([smh])\]", lambda found: f"[{shorter(*found.groups())}]", rule["expr"])
+    expression = re.sub(r"> (\d{4,})$", lambda found: f"> {int(found[1]) // factor}", expression)
+    changed = {**rule, "expr": expression}
+    if "for" in rule:
+        changed["for"] = shorter(rule["for"][:-1], rule["for"][-1])
+    return changed
+
+
+def write_rules(path: Path) -> list[str]:
+    """A copy with short times; the alerts' names."""
+    groups = yaml.safe_load(RULES.read_text())["groups"]
+    for group in groups:
+        group["rules"] = [shortened(rule) for rule in group["rules"]]
+    path.write_text(yaml.safe_dump({"groups": groups}))
+    return [rule["alert"] for group in groups for rule in group["rules"]]
+
+
+@dataclass
+class Row:
+    """One alert of the table."""
+
+    how: str
+    fired_after: float | None = None
+    gone_after: float | None = None
+    said: str = ""
+
+
+@dataclass
+class Stage:
+    """Where alerts are provoked. Provocations run side by side: each looks at those of its own labels."""
+
+    folder: Path
+    watching: Prometheus | None = None
+    rows: dict[str, Row] = field(default_factory=dict)
+    _lock: threading.Lock = field(default_factory=threading.Lock)
+
+    @property
+    def targets(self) -> Path:
+        """Where Prometheus reads whom to scrape by hand."""
+        return self.folder / "targets"
+
+    def jobs(self) -> list[dict[str, Any]]:
+        """One for all targets that are given by hand; each target names its own."""
+        self.targets.mkdir(exist_ok=True)
+        return [{"job_name": "by-hand", "file_sd_configs": [{"files": [f"{self.targets}/*.yml"]}]}]
+
+    @contextmanager
+    def scraped(self, *addresses: str, **labels: str) -> Iterator[None]:
+        """Targets as a static configuration would have them, while the block lasts."""
+        name = f"{labels['job']}-{labels.get('cluster', '')}-{addresses[0]}".replace(":", "-")
+        fresh = self.targets / f"{name}.new"
+        fresh.write_text(yaml.safe_dump([{"targets": list(addresses), "labels": labels}]))
+        listed = fresh.rename(self.targets / f"{name}.yml")
+        try:
+            yield
+        finally:
+            listed.unlink()
+            time.sleep(FORGOTTEN_SECONDS)
+
+    def firing(self, alert: str, labels: Mapping[str, str]) -> str:
+        """What the alert says; empty if it does not fire."""
+        assert self.watching is not None
+        for one in self.watching.alerts():
+            if one["labels"]["alertname"] == alert and labels.items() <= one["labels"].items():
+                return str(one["annotations"]["summary"])
+        return ""
+
+    @contextmanager
+    def provokes(self, how: str, *alerts: str, **labels: str) -> Iterator[None]:
+        """The body is the cause: the alerts do not fire before, and do afterwards."""
+        for alert in alerts:
+            self._wait(f"{alert} is silent before it is provoked", alert, labels, fires=False)
+            with self._lock:
+                self.rows[alert] = Row(how)
+        yield
+        began = time.monotonic()
+        for alert in alerts:
+            said = self._wait(f"{alert} fires", alert, labels, fires=True)
+            self.rows[alert].fired_after, self.rows[alert].said = time.monotonic() - began, said
+
+    @contextmanager
+    def ends(self, *alerts: str, **labels: str) -> Iterator[None]:
+        """The body takes the cause away: the alerts go."""
+        yield
+        began = time.monotonic()
+        for alert in alerts:
+            self._wait(f"{alert} is gone", alert, labels, fires=False)
+            self.rows[alert].gone_after = time.monotonic() - began
+
+    def _wait(self, what: str, alert: str, labels: Mapping[str, str], *, fires: bool) -> str:
+        end = time.monotonic() + WAIT_SECONDS
+        while bool(said := self.firing(alert, labels)) != fires:
+            if time.monotonic() > end:
+                raise AssertionError(f"not within {WAIT_SECONDS:.0f} s: {what}")
+            time.sleep(0.3)
+        return said
+
+    def wait_for(self, expression: str, number: int = 1) -> None:
+        """Until a query has so many series: what was prepared is seen."""
+        assert self.watching is not None
+        end = time.monotonic() + WAIT_SECONDS
+        while len(self.watching.series(expression)) < number:
+            if time.monotonic() > end:
+                raise AssertionError(f"not within {WAIT_SECONDS:.0f} s: {number} series of {expression}")
+            time.sleep(0.3)
+
+
+def listen() -> str:
+    """A free address for somebody's metrics."""
+    return f"127.0.0.1:{free_ports(1)[0]}"

@@ -1,0 +1,57 @@
+"""Certificates by which the members of one cluster and its clients know each other, and their renewal."""
+
+from __future__ import annotations
+
+import socket
+import ssl
+from pathlib import Path
+
+import grpc
+
+from tests.support.engine.certificates import Authority
+from tests.support.server.processes import CHANNEL_OPTIONS
+
+HANDSHAKE_SECONDS = 5.0
+
+
+class Certificates:
+    """An authority, a client's pair, and a pair for each member, which it shows to clients and members alike."""
+
+    def __init__(self, folder: Path) -> None:
+        self._authority = Authority(folder)
+        self._client = self._authority.pair("client")
+
+    def renew(self, name: str, host: str) -> None:
+        """Writes a new pair over the old one: first the certificate, then its key."""
+        self._authority.pair(name, hosts=(host,))
+
+    def arguments(self, name: str) -> list[str]:
+        """A member's flags."""
+        folder, authority = Path(self._client.cert).parent, self._authority.file
+        pair = [str(folder / f"{name}.{end}") for end in ("crt", "key")]
+        return [
+            *("--cert-file", pair[0], "--key-file", pair[1], "--client-cert-auth", "--trusted-ca-file", authority),
+            *("--peer-cert-file", pair[0], "--peer-key-file", pair[1]),
+            *("--peer-client-cert-auth", "--peer-trusted-ca-file", authority),
+        ]
+
+    def line(self, endpoint: str, *options: tuple[str, int]) -> grpc.Channel:
+        """A client's channel."""
+        key, chain = self._client.pem()
+        credentials = grpc.ssl_channel_credentials(Path(self._authority.file).read_bytes(), key, chain)
+        return grpc.secure_channel(endpoint, credentials, options=(*CHANNEL_OPTIONS, *options))
+
+    def shows_newest(self, name: str, address: tuple[str, int], host: str) -> bool:
+        """Whether a new connection to this address is shown the member's newest certificate."""
+        context = ssl.create_default_context(cafile=self._authority.file)
+        context.load_cert_chain(self._client.cert, self._client.key)
+        newest = (Path(self._client.cert).parent / f"{name}.crt").read_text()
+        try:
+            with (
+                socket.create_connection(address, HANDSHAKE_SECONDS) as plain,
+                context.wrap_socket(plain, server_hostname=host) as line,
+            ):
+                shown = line.getpeercert(binary_form=True)
+        except OSError:
+            return False
+        return shown == ssl.PEM_cert_to_DER_cert(newest)

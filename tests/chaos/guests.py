@@ -1,0 +1,146 @@
+"""What clients do to members without wanting to harm: idle connections, watchers that stop reading, large values.
+
+None of it may cost another client its connection, or a watcher an event. So each ends with a proof: the watchers that
+were held up, or that began in the past, have been told of everything.
+"""
+
+from __future__ import annotations
+
+import random
+import socket
+import threading
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+
+from raftkv_node.pb import rpc_pb2
+
+from tests.chaos.load import LARGE, Delete, Op, Put, Record, Session, Txn, Watcher
+from tests.chaos.members import DESCRIPTORS, ChaosCluster, ChaosMember, Patience
+from tests.support.histories.records import Outcome
+
+VALUE_BYTES = 490_000
+AT_ONCE = 3
+"""So many fit into one request."""
+LARGE_END = b"large0"
+MOST_VALUES = 150
+"""75 MB: more than a member keeps for one connection."""
+STREAM_SECONDS = (60.0, 90.0)
+CONNECT_SECONDS = 1.0
+TOLD_SECONDS = 180.0
+"""Other faults may stand for some time yet."""
+
+
+@contextmanager
+def idle_connections(member: ChaosMember) -> Iterator[int]:
+    """More connections than a member may have descriptors; how many came about."""
+    with ExitStack() as stack:
+        made = 0
+        for _ in range(DESCRIPTORS * 3 // 2):
+            try:
+                stack.enter_context(socket.create_connection(("127.0.0.1", member.client_port), CONNECT_SECONDS))
+                made += 1
+            except OSError:
+                break
+        yield made
+
+
+class LargeValues:
+    """Writes large values, has them watched, and deletes them all at once. One at a time."""
+
+    def __init__(self, cluster: ChaosCluster, record: Record, watcher: type[Watcher] = Watcher) -> None:
+        self._cluster, self._record, self._watcher = cluster, record, watcher
+        self.lock = threading.Lock()
+
+    def watched_from_the_past(self, seed: str, enough: threading.Event) -> str:
+        """Watchers that ask for all of it afterwards, and are there when it is deleted; what it came to."""
+        rng = random.Random(seed)
+        with self._session(seed) as session, self._record.past_kept():
+            first, count = self._write(session, rng, MOST_VALUES, enough)
+            with self._watching(seed, rng.randint(1, 2), first) as watchers:
+                self._all_told(watchers, self._delete(session, rng))
+                return f"{count} values, {len(watchers)} watchers"
+
+    def watched_by_who_stops_reading(self, seed: str, enough: threading.Event) -> str:
+        """Watchers whose streams fill up, until they read on; what it came to."""
+        rng = random.Random(seed)
+        with self._session(seed) as session:
+            first, _ = self._write(session, rng, 1, enough)
+            with self._watching(seed, rng.randint(1, 5), first) as watchers:
+                for one in watchers:
+                    one.pause()
+                _, count = self._write(session, rng, MOST_VALUES, enough)
+                enough.wait()
+                for one in watchers:
+                    one.go_on()
+                self._all_told(watchers, self._delete(session, rng))
+                return f"{count} values, {len(watchers)} watchers"
+
+    @contextmanager
+    def _session(self, seed: str) -> Iterator[Session]:
+        session = Session(f"large-{seed}", self._record)
+        try:
+            yield session
+        finally:
+            session.close()
+
+    def _write(self, session: Session, rng: random.Random, most: int, enough: threading.Event) -> tuple[int, int]:
+        """Puts so many values, fewer if time is up, but one; the first one's revision, and how many."""
+        first, count = 0, 0
+        while count < most and not (first and enough.is_set()):
+            if session.member is None:
+                session.go_to(rng.choice(self._cluster.members))
+            puts = [Put(key=LARGE + b"%d" % (count + n), value=rng.randbytes(VALUE_BYTES)) for n in range(AT_ONCE)]
+            operation = session.call(Txn(success=[Op(request_put=put) for put in puts]))
+            if operation.outcome is Outcome.OK and operation.response is not None:
+                first = first or int(operation.response.header.revision)  # type: ignore[attr-defined]
+                count += AT_ONCE
+            else:
+                session.go_to(rng.choice(self._cluster.members))
+        return first, count
+
+    def _delete(self, session: Session, rng: random.Random) -> int:
+        """All of them in one revision, which it returns."""
+        revision = 0
+
+        def attempt() -> bool:
+            nonlocal revision
+            session.go_to(rng.choice(self._cluster.members))
+            operation = session.call(Delete(key=LARGE, range_end=LARGE_END))
+            if isinstance(operation.response, rpc_pb2.DeleteRangeResponse):
+                revision = operation.response.header.revision
+            return revision > 0
+
+        Patience("deletion of large values", TOLD_SECONDS).until(attempt)
+        return revision
+
+    @contextmanager
+    def _watching(self, seed: str, count: int, start_revision: int) -> Iterator[list[Watcher]]:
+        watchers = [
+            self._watcher(
+                f"large-watcher-{number}",
+                self._record,
+                self._cluster,
+                f"{seed}/{number}",
+                LARGE,
+                LARGE_END,
+                start_revision,
+                STREAM_SECONDS,
+            )
+            for number in range(count)
+        ]
+        for one in watchers:
+            one.start()
+        try:
+            yield watchers
+        finally:
+            for one in watchers:
+                one.stop()
+            for one in watchers:
+                one.join(30)
+
+    @staticmethod
+    def _all_told(watchers: list[Watcher], revision: int) -> None:
+        for one in watchers:
+            patience = Patience(f"{one.name} at revision {revision}", TOLD_SECONDS)
+            patience.until(lambda one=one: one.reached >= revision)  # type: ignore[misc]
+            one.vouch(revision)

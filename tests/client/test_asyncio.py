@@ -1,0 +1,156 @@
+"""The asyncio client: the same logic under tasks that are cancelled, time out and run beside each other."""
+
+from __future__ import annotations
+
+import asyncio
+import inspect
+from collections.abc import AsyncIterator, Callable, Coroutine
+from contextlib import asynccontextmanager
+from functools import wraps
+from typing import Any
+
+import pytest
+import raftkv_client
+from raftkv_client import DeadlineExceeded, Error, Key, LeaseLost, Put, aio
+
+from tests.support.client.clusters import endpoints
+from tests.support.server.processes import Cluster, wait_until
+
+SECONDS = 60
+
+
+def in_a_loop(test: Callable[..., Coroutine[Any, Any, None]]) -> Callable[..., None]:
+    @wraps(test)
+    def run(**fixtures: Any) -> None:
+        asyncio.run(asyncio.wait_for(test(**fixtures), SECONDS))
+
+    return run
+
+
+@asynccontextmanager
+async def connected(three: Cluster) -> AsyncIterator[aio.Client]:
+    async with aio.Client(endpoints(three)) as client:
+        yield client
+        await client.delete_prefix("")
+
+
+@pytest.mark.parametrize("name", ["Client", "Watch", "Lease", "Lock", "Leadership", "Leaders"])
+def test_both_clients_have_the_same_names_parameters_and_words(name: str) -> None:
+    threads, tasks = getattr(raftkv_client, name), getattr(aio, name)
+
+    def surface(one: type) -> dict[str, tuple[list[inspect.Parameter], str | None]]:
+        public = {key: value for key, value in inspect.getmembers(one, callable) if not key.startswith("_")}
+        return {
+            key: (list(inspect.signature(value).parameters.values()), value.__doc__) for key, value in public.items()
+        }
+
+    assert surface(threads) == surface(tasks)
+
+
+@in_a_loop
+async def test_keys_and_transactions(three: Cluster) -> None:
+    async with connected(three) as client:
+        await asyncio.gather(*(client.put(f"many/{number}", str(number)) for number in range(200)))
+        assert len(await client.get_prefix("many/")) == 200
+        done = await client.txn(when=[Key("a").missing], then=[Put("a", "1")])
+        assert done.succeeded and await client.create("a", "2") is None
+        assert (await client.modify("a", lambda old: (old or b"") + b"!")).value == b"1!"
+        with pytest.raises(Error, match="key is not provided"):
+            await client.put("", "")
+
+
+@in_a_loop
+async def test_a_wait_for_an_event_that_times_out_loses_none(three: Cluster) -> None:
+    async with connected(three) as client, client.watch_prefix("late/") as watch:
+        for number in range(5):
+            with pytest.raises(TimeoutError):
+                await asyncio.wait_for(anext(watch), 0.05)
+            await client.put("late/key", str(number))
+            assert int((await anext(watch)).kv.value) == number
+
+
+@in_a_loop
+async def test_a_watch_goes_on_over_the_death_of_its_member(three: Cluster) -> None:
+    async with connected(three) as client, aio.Client(endpoints(three)) as watcher:
+        async with watcher.watch("counted") as watch:
+            await client.put("counted", "0")
+            assert (await anext(watch)).kv.value == b"0"
+            victim = next(one for one in three.members if one.endpoint == watcher.endpoint)
+            victim.kill()
+            for number in range(1, 20):
+                await client.modify("counted", lambda _, text=str(number): text)
+            assert [int((await anext(watch)).kv.value) for _ in range(1, 20)] == list(range(1, 20))
+        victim.start()
+        await asyncio.to_thread(wait_until, "healthy member", victim.healthy)
+
+
+@in_a_loop
+async def test_closing_ends_the_iteration_of_another_task(three: Cluster) -> None:
+    async with connected(three) as client:
+        watch = client.watch("never")
+
+        async def all_events() -> list[object]:
+            return [event async for event in watch]
+
+        waiting = asyncio.create_task(all_events())
+        await asyncio.sleep(0.1)
+        watch.close()
+        assert await waiting == []
+
+
+@in_a_loop
+async def test_locks_wait_for_each_other_and_for_no_longer_than_allowed(three: Cluster) -> None:
+    async with connected(three) as client:
+        fences = []
+
+        async def work() -> None:
+            async with client.lock("jobs") as lock:
+                fences.append(lock.fence)
+                assert (await client.txn(when=[lock.held], then=[Put("job", "done")])).succeeded
+
+        async with client.lock("jobs"):
+            with pytest.raises(DeadlineExceeded):
+                await client.lock("jobs", timeout=0.2).acquire()
+            with pytest.raises(TimeoutError):
+                await asyncio.wait_for(client.lock("jobs").acquire(), 0.2)
+            assert len(await client.get_prefix("jobs/")) == 1
+        await asyncio.gather(*(work() for _ in range(10)))
+        assert len(fences) == 10 and fences == sorted(fences)
+
+
+@in_a_loop
+async def test_a_lost_lease_is_said(three: Cluster) -> None:
+    async with connected(three) as client:
+        async with client.lease(3) as lease:
+            await client.revoke(lease)
+            await lease.lost.wait()
+        async with client.lock("kept"):
+            waiting = client.lock("kept", ttl=3)
+            acquiring = asyncio.create_task(waiting.acquire())
+            while len(await client.get_prefix("kept/")) < 2:
+                await asyncio.sleep(0.02)
+            await client.revoke(waiting.lease)
+            with pytest.raises(LeaseLost):
+                await acquiring
+
+
+@in_a_loop
+async def test_leaders_come_one_after_the_other(three: Cluster) -> None:
+    async with connected(three) as client, client.leaders("office") as leaders:
+        async with client.elect("office", "first") as leadership:
+            assert (await anext(leaders)).value == b"first"
+            await leadership.proclaim("ready")
+            assert (await anext(leaders)).value == b"ready"
+        assert await client.leader("office") is None
+
+
+@in_a_loop
+async def test_a_closed_client_says_so(three: Cluster) -> None:
+    async with connected(three) as client:
+        watch = client.watch("never")
+        waiting = asyncio.create_task(anext(watch))
+        await asyncio.sleep(0.1)
+    with pytest.raises(Error, match="the client is closed"):
+        await waiting
+    with pytest.raises(Error, match="the client is closed"):
+        await client.get("a")

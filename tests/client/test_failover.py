@@ -1,0 +1,226 @@
+"""The Python client while members die, hang and come back; and what it sends again, step by step."""
+
+from __future__ import annotations
+
+import itertools
+import signal
+import threading
+import time
+from collections import Counter
+from collections.abc import Iterator
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+from raftkv_client import Client, DeadlineExceeded, Error, PermissionDenied, Unavailable, requests
+from raftkv_client.leases import Keeping
+from raftkv_client.members import Members
+from raftkv_client.protocol import message
+from raftkv_client.steps import Failure, Flow, Pause, Send
+
+from tests.support.client.clusters import endpoints, members
+from tests.support.machine import free_ports
+from tests.support.server.processes import Cluster, wait_until
+
+
+def test_no_write_is_lost_or_done_twice_while_members_die(three: Cluster, client: Client) -> None:
+    """Each value is written by one call. What the call said of it must be what the history has."""
+    done, unsure, not_done = [], [], []
+    stop = threading.Event()
+
+    def write(name: str) -> None:
+        with Client(endpoints(three)) as writer:
+            number = 0
+            while not stop.is_set():
+                value = f"{name}-{number}"
+                number += 1
+                try:
+                    writer.put("history", value)
+                    done.append(value)
+                except Error as error:
+                    (unsure if error.may_have_happened else not_done).append(value)
+
+    with client.watch("history") as watch:
+        writing = [threading.Thread(target=write, args=(str(one),)) for one in range(4)]
+        for one in writing:
+            one.start()
+        for victim in (three.members[0], three.leader()):
+            acknowledged = len(done)
+            victim.kill()
+            wait_until("writes after a death", lambda more=acknowledged + 50: len(done) > more)
+            victim.start()
+            wait_until("healthy member", victim.healthy)
+        stop.set()
+        for one in writing:
+            one.join()
+        client.put("history", "end")
+        values = (event.kv.value.decode() for event in watch)
+        seen = Counter(itertools.takewhile(lambda value: value != "end", values))
+    assert set(seen.values()) <= {1}
+    assert set(done) <= set(seen) <= {*done, *unsure}
+    assert not set(not_done) & set(seen)
+
+
+def test_a_member_that_hangs_is_left(three: Cluster) -> None:
+    with Client(endpoints(three), timeout=4) as client:
+        client.put("hung", "x")
+        hung = next(one for one in three.members if one.endpoint == client.endpoint)
+        hung.signal(signal.SIGSTOP)
+        try:
+            assert client.get("hung") is not None
+            assert client.endpoint != hung.endpoint
+            client.modify("hung", lambda _: "y")
+        finally:
+            hung.signal(signal.SIGCONT)
+
+
+def test_a_cluster_that_is_not_there_yet_is_waited_for(tmp_path: Path) -> None:
+    """The write was never sent, so it may go out again until somebody listens."""
+    with members(tmp_path, 1) as late:
+        late.members[0].kill()
+        with Client(endpoints(late), timeout=30) as client:
+            written: list[int] = []
+            writing = threading.Thread(target=lambda: written.append(client.put("early", "x").revision))
+            writing.start()
+            time.sleep(0.5)
+            late.members[0].start()
+            writing.join(40)
+            assert written
+
+
+def test_nobody_there_is_said_in_time() -> None:
+    begin = time.monotonic()
+    with Client([f"127.0.0.1:{port}" for port in free_ports(2)], timeout=0.5) as client:
+        with pytest.raises(Unavailable, match="Connection refused") as raised:
+            client.put("a", "b")
+        assert not raised.value.may_have_happened
+        with pytest.raises(Unavailable), client.watch("a"):
+            pass
+    assert time.monotonic() - begin < 10
+
+
+# From here on the logic alone: members are a list of what they answer.
+
+CONNECTION_REFUSED = Failure("UNAVAILABLE", "failed to connect to all addresses; last error: refused")
+CONNECTION_BROKE = Failure("UNAVAILABLE", "Socket closed")
+NO_LEADER = Failure("UNAVAILABLE", "etcdserver: no leader")
+TOO_MANY = Failure("RESOURCE_EXHAUSTED", "etcdserver: too many requests")
+LATE = Failure("DEADLINE_EXCEEDED", "Deadline Exceeded")
+OLD_TOKEN = Failure("UNAUTHENTICATED", "etcdserver: invalid auth token")
+WRITTEN = message("PutResponse")().SerializeToString()
+READ = message("RangeResponse")().SerializeToString()
+
+
+def tried(flow: Flow[object], answers: Iterator[bytes | Failure]) -> list[Send]:
+    """What was sent until the flow came to its end; it must use up all answers."""
+    sent: list[Send] = []
+    try:
+        step = next(flow)
+        while True:
+            if isinstance(step, Pause):
+                step = flow.send(None)
+                continue
+            assert isinstance(step, Send)
+            sent.append(step)
+            answer = next(answers)
+            step = flow.throw(answer) if isinstance(answer, Failure) else flow.send(answer)
+    except StopIteration:
+        assert next(answers, None) is None
+        return sent
+
+
+def put() -> requests.Request[object]:
+    return requests.put("key", "value", 0, False)
+
+
+@pytest.mark.parametrize("refusal", [CONNECTION_REFUSED, NO_LEADER, TOO_MANY], ids=lambda one: one.text[:25])
+def test_a_write_that_was_certainly_not_done_goes_to_the_next_member(refusal: Failure) -> None:
+    cluster = Members(3, 10, None, None, None)
+    sent = tried(cluster.ask(put()), iter([refusal, refusal, WRITTEN]))
+    assert [one.member for one in sent] == [0, 1, 2]
+    assert cluster.current == 2
+
+
+@pytest.mark.parametrize("loss", [CONNECTION_BROKE, LATE], ids=lambda one: one.text)
+def test_a_write_that_may_have_been_done_is_not_sent_again(loss: Failure) -> None:
+    cluster = Members(3, 10, None, None, None)
+    with pytest.raises(Error) as raised:
+        tried(cluster.ask(put()), iter([loss]))
+    assert raised.value.may_have_happened
+    assert cluster.current == 1
+    sent = tried(cluster.ask(requests.read(b"key")), iter([loss, loss, READ]))
+    assert [one.member for one in sent] == [1, 2, 0]
+
+
+def test_a_read_leaves_time_for_other_members() -> None:
+    sent = tried(Members(3, 8, None, None, None).ask(requests.read(b"key")), iter([LATE, READ]))
+    assert 3.5 < (sent[0].timeout or 0) <= 4
+    alone = tried(Members(1, 8, None, None, None).ask(requests.read(b"key")), iter([READ]))
+    assert 7.5 < (alone[0].timeout or 0) <= 8
+
+
+def test_the_time_for_a_call_is_kept() -> None:
+    with pytest.raises(DeadlineExceeded):
+        tried(Members(2, 0.01, None, None, None).ask(requests.read(b"key")), iter([LATE] * 100))
+
+
+def test_an_old_token_is_renewed_and_the_write_sent_again() -> None:
+    def token(text: str) -> bytes:
+        answer: bytes = message("AuthenticateResponse")(token=text).SerializeToString()
+        return answer
+
+    cluster = Members(1, 10, "root", "secret", None)
+    sent = tried(cluster.ask(put()), iter([token("one"), OLD_TOKEN, token("two"), WRITTEN]))
+    assert [dict(one.metadata).get("token") for one in sent] == [None, "one", None, "two"]
+    assert [one.method for one in sent] == ["Auth/Authenticate", "KV/Put"] * 2
+    assert len(tried(cluster.ask(put()), iter([WRITTEN]))) == 1
+
+
+def test_logins_come_to_an_end() -> None:
+    cluster = Members(1, 10, "root", "secret", None)
+    token = message("AuthenticateResponse")(token="never good").SerializeToString()
+    with pytest.raises(PermissionDenied, match="invalid auth token"):
+        tried(cluster.ask(put()), iter([token, OLD_TOKEN] * 10))
+
+
+def test_a_cluster_without_logins_takes_a_client_with_a_user() -> None:
+    needless = Failure("FAILED_PRECONDITION", "etcdserver: authentication is not enabled")
+    cluster = Members(1, 10, "root", "secret", None)
+    assert len(tried(cluster.ask(put()), iter([needless, WRITTEN]))) == 2
+    assert len(tried(cluster.ask(put()), iter([WRITTEN]))) == 1
+
+
+def test_a_lease_is_given_up_before_it_can_have_ended(monkeypatch: pytest.MonkeyPatch) -> None:
+    """From the last renewal that was answered, counted from when it was sent, whatever the members do after that."""
+    now = [100.0]
+    clock = SimpleNamespace(monotonic=lambda: now[0])
+    monkeypatch.setattr("raftkv_client.leases.time", clock)
+    monkeypatch.setattr("raftkv_client.members.time", clock)
+    keeping = Keeping(Members(2, 10, None, None, None), 6)
+    tried(keeping.grant(), iter([message("LeaseGrantResponse")(ID=7, TTL=6).SerializeToString()]))
+    flow, renewals = keeping.keep(), 0
+    step = next(flow)
+    with pytest.raises(StopIteration) as end:
+        while True:
+            if isinstance(step, Pause):
+                now[0] += step.seconds
+                step = flow.send(None)
+                continue
+            assert isinstance(step, Send)
+            renewals += 1
+            if renewals == 1:
+                sent_at = now[0]
+                now[0] += 1
+                step = flow.send(message("LeaseKeepAliveResponse")(ID=7, TTL=6).SerializeToString())
+            else:
+                now[0] += step.timeout or 0
+                step = flow.throw(LATE)
+    assert end.value.value is True and renewals > 2
+    assert sent_at + 4 < now[0] < sent_at + 6
+
+
+def test_every_request_is_told_to_the_observer() -> None:
+    told: list[tuple[str, str]] = []
+    cluster = Members(2, 10, None, None, lambda method, seconds, outcome: told.append((method, outcome)))
+    tried(cluster.ask(put()), iter([NO_LEADER, WRITTEN]))
+    assert told == [("KV/Put", "UNAVAILABLE"), ("KV/Put", "OK")]

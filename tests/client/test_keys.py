@@ -1,0 +1,124 @@
+"""Keys, ranges and transactions of the Python client."""
+
+from __future__ import annotations
+
+import threading
+
+import pytest
+from raftkv_client import Client, Compacted, Delete, Deleted, Error, Get, Key, Put, Range, Txn, Written
+
+from tests.support.client.clusters import compact
+from tests.support.server.processes import Cluster
+
+
+def test_a_key_from_its_creation_to_its_end(client: Client) -> None:
+    assert client.get("pet") is None
+    first = client.put("pet", "cat")
+    second = client.put(b"pet", b"dog", previous=True)
+    assert second.previous is not None and second.previous.value == b"cat"
+    found = client.get("pet")
+    assert found is not None
+    assert (found.key, found.value, found.version) == (b"pet", b"dog", 2)
+    assert (found.create_revision, found.mod_revision) == (first.revision, second.revision)
+    old = client.get("pet", revision=first.revision)
+    assert old is not None and old.value == b"cat"
+    gone = client.delete("pet", previous=True)
+    assert (gone.count, [one.value for one in gone.previous]) == (1, [b"dog"])
+    assert client.delete("pet").count == 0
+
+
+def test_a_range_of_many_pages_is_of_one_revision(client: Client) -> None:
+    """While it is read the keys that come late are deleted."""
+    for begin in range(0, 2500, 100):
+        client.txn(then=[Put(f"many/{number:04}", str(number)) for number in range(begin, begin + 100)])
+    before = client.get("many/0000")
+    assert before is not None
+
+    class Deleting(threading.Thread):
+        def run(self) -> None:
+            client.delete_prefix("many/2")
+
+    deleting = Deleting()
+    deleting.start()
+    found = client.get_prefix("many/")
+    deleting.join()
+    assert len(found) == found.count in (2000, 2500) and not found.more
+    assert [kv.key for kv in found] == sorted(kv.key for kv in found)
+    assert all(kv.mod_revision <= found.revision for kv in found)
+    assert len(client.get_prefix("many/", revision=before.mod_revision + 24)) == 2500
+
+
+def test_limits_keys_only_and_ranges(client: Client) -> None:
+    client.txn(then=[Put(name, "value") for name in "abcd"])
+    assert [kv.key for kv in client.get_range("b", "d")] == [b"b", b"c"]
+    limited = client.get_prefix("", limit=3, keys_only=True)
+    assert (len(limited), limited.more, limited.count) == (3, True, 4)
+    assert {kv.value for kv in limited} == {b""}
+    assert len(client.get_prefix("", serializable=True)) == 4
+
+
+def test_a_key_is_swapped_only_where_nobody_came_in_between(client: Client) -> None:
+    created = client.create("swap", "1")
+    assert created is not None and client.create("swap", "2") is None
+    replaced = client.replace("swap", "2", created)
+    assert replaced is not None and client.replace("swap", "3", created) is None
+    assert client.remove("swap", created) is None
+    assert client.get("swap") is not None
+    assert client.remove("swap", replaced)
+    assert client.get("swap") is None
+
+
+def test_no_change_is_lost_among_many_that_modify(client: Client) -> None:
+    def count() -> None:
+        for _ in range(20):
+            client.modify("counter", lambda old: str(int(old or 0) + 1))
+
+    counting = [threading.Thread(target=count) for _ in range(4)]
+    for one in counting:
+        one.start()
+    for one in counting:
+        one.join()
+    found = client.get("counter")
+    assert found is not None and (found.value, found.version) == (b"80", 80)
+    assert client.modify("counter", lambda old: "0").version == 81
+
+
+def test_a_transaction_takes_one_branch_and_tells_all(client: Client) -> None:
+    client.put("stock/apple", "3")
+    client.put("basket/apple", "1")
+    done = client.txn(
+        when=[Key("stock/apple").value == "3", Key("stock/pear").missing, Key("stock/apple").version < 2],
+        then=[
+            Put("stock/apple", "2"),
+            Get("stock/", prefix=True),
+            Txn(when=[Key("none").exists], then=[Put("none", "1")], otherwise=[Get("stock/apple")]),
+            Delete("basket/", prefix=True),
+        ],
+        otherwise=[Get("stock/apple")],
+    )
+    assert done.succeeded
+    written, found, inner, gone = done.results
+    assert isinstance(written, Written) and isinstance(found, Range) and isinstance(gone, Deleted)
+    assert [kv.value for kv in found] == [b"2"] and gone.count == 1
+    assert not inner.succeeded and inner.found[0].value == b"2"
+    assert not client.txn(when=[Key("stock/apple").mod_revision != 0], otherwise=[Get("stock/apple")]).found
+
+
+def test_a_comparison_by_python_itself_is_a_mistake() -> None:
+    with pytest.raises(TypeError, match="by the cluster"):
+        assert Key("a").value == "1"
+
+
+def test_errors_have_etcds_texts(client: Client) -> None:
+    with pytest.raises(Error, match="etcdserver: key is not provided") as refused:
+        client.put("", "value")
+    assert (refused.value.code, refused.value.may_have_happened) == ("INVALID_ARGUMENT", False)
+    with pytest.raises(Error, match="future revision"):
+        client.get("a", revision=1 << 40)
+
+
+def test_what_was_compacted_cannot_be_read(three: Cluster, client: Client) -> None:
+    old = client.put("compacted", "1").revision
+    compact(three, client.put("compacted", "2").revision)
+    with pytest.raises(Compacted, match="required revision has been compacted"):
+        client.get("compacted", revision=old)

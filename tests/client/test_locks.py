@@ -1,0 +1,176 @@
+"""Leases, locks and elections of the Python client, also beside etcdctl's."""
+
+from __future__ import annotations
+
+import shutil
+import signal
+import subprocess
+import threading
+import time
+
+import pytest
+from raftkv_client import Client, DeadlineExceeded, LeaseLost, Put
+
+from tests.support.client.clusters import endpoints
+from tests.support.server.processes import START_SECONDS, Cluster, wait_until
+
+ETCDCTL = shutil.which("etcdctl")
+needs_etcdctl = pytest.mark.skipif(ETCDCTL is None, reason="etcdctl is not installed (Debian's package etcd-client)")
+
+
+def test_a_lease_lives_as_long_as_it_is_open(client: Client) -> None:
+    with client.lease(2) as lease:
+        client.put("leased", "x", lease=lease)
+        time.sleep(lease.ttl + 1.5)
+        assert client.get("leased") is not None
+        assert not lease.lost.is_set()
+    assert client.get("leased") is None
+    assert not lease.lost.is_set()
+
+
+def test_a_lost_lease_is_said(client: Client) -> None:
+    told = threading.Event()
+    with client.lease(3, on_lost=told.set) as lease:
+        client.revoke(lease)
+        assert lease.lost.wait(START_SECONDS)
+        assert told.wait(START_SECONDS)
+        with pytest.raises(LeaseLost, match="requested lease not found"):
+            client.put("leased", "x", lease=lease)
+
+
+def test_a_lease_of_a_client_that_was_closed_is_lost(three: Cluster) -> None:
+    with Client(endpoints(three), timeout=1) as alone:
+        lease = alone.lease(3)
+        lease.open()
+        alone.close()
+        assert lease.lost.wait(START_SECONDS)
+
+
+def test_a_lease_is_lost_when_no_majority_answers(three: Cluster, client: Client) -> None:
+    with client.lease(3) as lease:
+        hung = three.members[1:]
+        for one in hung:
+            one.signal(signal.SIGSTOP)
+        try:
+            assert lease.lost.wait(START_SECONDS)
+        finally:
+            for one in hung:
+                one.signal(signal.SIGCONT)
+        three.wait_healthy()
+
+
+def test_a_lease_that_nobody_renews_ends(client: Client) -> None:
+    client.put("short", "x", lease=client.grant(2))
+    assert client.get("short") is not None
+    wait_until("end of the lease", lambda: client.get("short") is None)
+
+
+def test_a_lock_has_one_holder_at_a_time_and_growing_fences(client: Client) -> None:
+    inside: list[int] = []
+    fences: list[int] = []
+
+    def work() -> None:
+        for _ in range(3):
+            with client.lock("jobs") as lock:
+                inside.append(lock.fence)
+                assert len(inside) == 1
+                fences.append(lock.fence)
+                assert client.txn(when=[lock.held], then=[Put("job", "done")]).succeeded
+                inside.pop()
+
+    working = [threading.Thread(target=work) for _ in range(4)]
+    for one in working:
+        one.start()
+    for one in working:
+        one.join(START_SECONDS)
+    assert len(fences) == 12 and fences == sorted(set(fences))
+
+
+def test_a_lock_whose_holder_dies_goes_to_the_next_and_old_writes_are_refused(three: Cluster, client: Client) -> None:
+    """Its holder is dead to the cluster, and still believes that it holds."""
+    dying = Client(endpoints(three))
+    old = dying.lock("fenced", ttl=2)
+    old.acquire()
+    dying.close()
+    with client.lock("fenced", timeout=START_SECONDS) as lock:
+        assert lock.fence > old.fence
+        assert not client.txn(when=[old.held], then=[Put("guarded", "old")]).succeeded
+        assert client.txn(when=[lock.held], then=[Put("guarded", "new")]).succeeded
+    assert old.lost.wait(START_SECONDS)
+
+
+def test_waiting_for_a_lock_has_an_end(client: Client) -> None:
+    with client.lock("taken"):
+        with pytest.raises(DeadlineExceeded, match="somebody else has it"), client.lock("taken", timeout=0.5):
+            pass
+        assert len(client.get_prefix("taken/")) == 1
+    with client.lock("taken", timeout=5):
+        pass
+
+
+def test_who_waits_with_a_lost_lease_is_told(client: Client) -> None:
+    with client.lock("kept"):
+        waiting = client.lock("kept", ttl=3)
+        raised: list[BaseException] = []
+
+        def wait() -> None:
+            try:
+                waiting.acquire()
+            except LeaseLost as error:
+                raised.append(error)
+
+        thread = threading.Thread(target=wait)
+        thread.start()
+        wait_until("second claim", lambda: len(client.get_prefix("kept/")) == 2)
+        client.revoke(waiting.lease)
+        thread.join(START_SECONDS)
+        assert raised
+
+
+def test_leaders_come_one_after_the_other(client: Client) -> None:
+    assert client.leader("office") is None
+    with client.leaders("office") as leaders:
+        with client.elect("office", "first") as leadership:
+            found = client.leader("office")
+            assert found is not None and found.key == leadership.key
+            assert next(leaders).value == b"first"
+            leadership.proclaim("first, ready")
+            assert next(leaders).value == b"first, ready"
+        with client.elect("office", "second") as later:
+            assert later.fence > leadership.fence
+            assert next(leaders).value == b"second"
+            with pytest.raises(LeaseLost):
+                leadership.proclaim("still here")
+
+
+@needs_etcdctl
+@pytest.mark.parametrize("command", [("lock",), ("elect",)])
+def test_etcdctl_waits_for_this_client_and_the_other_way_round(
+    three: Cluster, client: Client, command: tuple[str, ...]
+) -> None:
+    name = f"shared-{command[0]}"
+    value = ("theirs",) if command[0] == "elect" else ()
+    with client.elect(name, "ours") as ours:
+        theirs = subprocess.Popen(
+            [str(ETCDCTL), f"--endpoints={','.join(endpoints(three))}", *command, name, *value],
+            stdout=subprocess.PIPE,
+            text=True,
+        )
+        try:
+            wait_until("etcdctl's claim", lambda: len(client.get_prefix(f"{name}/")) == 2)
+            assert client.leader(name) == client.get(ours.key)
+        except BaseException:
+            theirs.kill()
+            raise
+    try:
+        assert theirs.stdout is not None
+        held = theirs.stdout.readline().strip()
+        leader = client.leader(name)
+        assert leader is not None and leader.key.decode() == held
+        with pytest.raises(DeadlineExceeded), client.lock(name, timeout=0.3):
+            pass
+    finally:
+        theirs.terminate()
+        theirs.wait(START_SECONDS)
+    with client.lock(name, timeout=START_SECONDS) as again:
+        assert again.fence > ours.fence

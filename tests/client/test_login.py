@@ -1,0 +1,115 @@
+"""The Python client with users and passwords, and over TLS with certificates on both sides."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import grpc
+import pytest
+from raftkv_client import Client, PermissionDenied, Tls, Unavailable
+from raftkv_node.pb import auth_pb2, rpc_pb2, rpc_pb2_grpc
+
+from tests.support.client.clusters import Member, endpoints, members
+from tests.support.engine.certificates import Authority
+from tests.support.machine import free_ports
+from tests.support.server.processes import Cluster, channel
+
+
+@pytest.fixture(scope="module")
+def guarded(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    """A cluster that asks for logins: root, and a reader of what begins with open/."""
+    with members(tmp_path_factory.mktemp("login"), 1, "--bcrypt-cost", "4") as made:
+        with channel(endpoints(made)[0]) as connection:
+            auth = rpc_pb2_grpc.AuthStub(connection)
+            for name in ("root", "reader"):
+                auth.UserAdd(rpc_pb2.AuthUserAddRequest(name=name, password=f"{name}'s"))
+                auth.RoleAdd(rpc_pb2.AuthRoleAddRequest(name=name))
+                auth.UserGrantRole(rpc_pb2.AuthUserGrantRoleRequest(user=name, role=name))
+            permission = auth_pb2.Permission(permType="READ", key=b"open/", range_end=b"open0")
+            auth.RoleGrantPermission(rpc_pb2.AuthRoleGrantPermissionRequest(name="reader", perm=permission))
+            try:
+                auth.AuthEnable(rpc_pb2.AuthEnableRequest())
+            except grpc.RpcError as error:
+                if error.code() != grpc.StatusCode.UNIMPLEMENTED:
+                    raise
+                pytest.skip("these members do not ask for logins yet")
+        yield made
+
+
+def test_a_user_does_what_is_allowed(guarded: Cluster) -> None:
+    with Client(endpoints(guarded), user="root", password="root's") as root:
+        root.put("open/door", "ajar")
+        root.put("closed", "x")
+    with Client(endpoints(guarded), user="reader", password="reader's") as reader:
+        assert len(reader.get_prefix("open/")) == 1
+        with pytest.raises(PermissionDenied, match="etcdserver: permission denied"):
+            reader.put("open/door", "shut")
+        with pytest.raises(PermissionDenied), reader.watch("closed") as watch:
+            next(watch)
+
+
+def test_who_is_nobody_is_told_so(guarded: Cluster) -> None:
+    with Client(endpoints(guarded)) as nobody, pytest.raises(PermissionDenied, match="user name is empty"):
+        nobody.get("open/door")
+    wrong = Client(endpoints(guarded), user="root", password="guessed")
+    with wrong, pytest.raises(PermissionDenied, match="authentication failed"):
+        wrong.get("open/door")
+
+
+def test_tokens_that_a_restart_forgot_are_renewed(guarded: Cluster) -> None:
+    root = Client(endpoints(guarded), user="root", password="root's", timeout=30)
+    with root, root.watch("kept") as watch:
+        root.put("kept", "1")
+        assert next(watch).kv.value == b"1"
+        member = guarded.members[0]
+        member.kill()
+        member.start()
+        root.get("kept")
+        root.put("kept", "2")
+        assert next(watch).kv.value == b"2"
+
+
+class TlsMember(Member):
+    """A member whose clients come by TLS."""
+
+    def command(self) -> list[str]:
+        port = f"://127.0.0.1:{self.client_port}"
+        return [one.replace(f"http{port}", f"https{port}") for one in super().command()]
+
+
+def test_certificates_on_both_sides(tmp_path: Path) -> None:
+    authority = Authority(tmp_path)
+    server, mine = authority.pair("server"), authority.pair("client")
+    member = TlsMember("n1", tmp_path / "n1", *free_ports(2))
+    member.arguments = [
+        *("--initial-cluster", f"n1={member.peer_url}", "--client-cert-auth"),
+        *("--cert-file", server.cert, "--key-file", server.key, "--trusted-ca-file", authority.file),
+    ]
+    address = f"https://{member.endpoint}"
+    member.start()
+    try:
+        with Client(address, tls=Tls(authority.file, mine.cert, mine.key), timeout=60) as client:
+            assert client.put("secret", "x").revision
+        with Client(address, tls=Tls(authority.file), timeout=1) as unknown, pytest.raises(Unavailable):
+            unknown.get("secret")
+        with Client(address, timeout=1) as trusts_others, pytest.raises(Unavailable):
+            trusts_others.get("secret")
+    finally:
+        member.kill()
+
+
+@pytest.mark.parametrize(
+    ("addresses", "tls", "text"),
+    [
+        ("", None, "an endpoint is empty"),
+        ([], None, "no endpoint is given"),
+        ("ftp://here:1", None, "an endpoint is HOST:PORT"),
+        ("http://a:1,https://b:1", None, "either all endpoints are served by TLS, or none"),
+        ("http://a:1", Tls(), "either all endpoints are served by TLS, or none"),
+        ("a:1", Tls(cert_file="a"), "go together"),
+    ],
+)
+def test_what_cannot_be_connected_to_is_refused_at_once(addresses: str, tls: Tls | None, text: str) -> None:
+    with pytest.raises(ValueError, match=text):
+        Client(addresses, tls=tls)

@@ -1,0 +1,66 @@
+"""The Python client as others get it: its manual's examples, its protocol, an installation."""
+
+from __future__ import annotations
+
+import re
+import shutil
+import subprocess
+import sys
+import venv
+from pathlib import Path
+
+import pytest
+from raftkv_client import protocol
+
+from tests.support.client.clusters import endpoints
+from tests.support.engine.certificates import Authority
+from tests.support.server.processes import START_SECONDS, Cluster
+from tools import client_protocol
+
+ROOT = Path(__file__).parents[2]
+
+EXAMPLES = re.findall(r"^```python\n(.*?)^```", (ROOT / "client" / "README.md").read_text(), re.MULTILINE | re.DOTALL)
+PRINTED = ("b'blue'", "PUT b'config/colour' b'green'", "b'10.0.0.7:80 ready'", "b'grey'")
+
+
+def run_examples(under_test: Cluster, folder: Path, python: str, first: str = "", **environment: str) -> None:
+    """One after the other, as a reader would type them. The certificates are only read."""
+    assert len(EXAMPLES) > 8
+    Authority(folder).pair("client")
+    text = "\n".join([first, *EXAMPLES]).replace("demo:2379", ",".join(endpoints(under_test)))
+    command = [python, "-c", text]
+    done = subprocess.run(
+        command, cwd=folder, env=environment, capture_output=True, text=True, timeout=START_SECONDS, check=False
+    )
+    assert done.returncode == 0, done.stderr
+    assert set(PRINTED) <= set(done.stdout.splitlines())
+
+
+def test_the_examples_of_the_manual_run(three: Cluster, tmp_path: Path) -> None:
+    run_examples(three, tmp_path, sys.executable, PYTHONPATH=str(ROOT / "client"))
+
+
+@pytest.mark.slow
+def test_an_installation_works_beside_another_client(three: Cluster, tmp_path: Path) -> None:
+    """aetcd registers etcd's messages by the same names, in the pool that all share."""
+    sources = tmp_path / "client"
+    shutil.copytree(ROOT / "client", sources, ignore=shutil.ignore_patterns("build", "*.egg-info", "__pycache__"))
+    venv.create(tmp_path / "env", with_pip=True)
+    python = str(tmp_path / "env" / "bin" / "python")
+    install = [python, "-m", "pip", "install", "--quiet", "aetcd", str(sources)]
+    done = subprocess.run(install, capture_output=True, text=True, timeout=300, check=False)
+    if done.returncode and "No matching distribution found for aetcd" in done.stderr:
+        pytest.skip("no package index is there to install from")
+    assert done.returncode == 0, done.stderr
+    run_examples(three, tmp_path, python, "import aetcd")
+
+
+def test_the_protocol_is_that_of_the_proto_files() -> None:
+    assert client_protocol.TARGET.read_bytes() == client_protocol.protocol(), "make protocol writes it anew"
+
+
+def test_the_messages_are_not_in_the_pool_that_all_share() -> None:
+    from raftkv_node.pb import rpc_pb2
+
+    assert protocol.message("PutRequest") is not rpc_pb2.PutRequest
+    assert protocol.message("PutRequest").DESCRIPTOR.full_name == rpc_pb2.PutRequest.DESCRIPTOR.full_name

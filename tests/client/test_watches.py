@@ -1,0 +1,116 @@
+"""Watches of the Python client, over the ends of members and connections."""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Iterator
+
+import pytest
+from raftkv_client import Client, Compacted, DeadlineExceeded
+
+from tests.support.client.clusters import compact, endpoints
+from tests.support.server.processes import Cluster, NodeProcess, wait_until
+
+
+@pytest.fixture
+def watcher(three: Cluster) -> Iterator[Client]:
+    """Another client, which may lose its member."""
+    with Client(endpoints(three)) as made:
+        yield made
+
+
+def asked_by(client: Client, under_test: Cluster) -> NodeProcess:
+    return next(one for one in under_test.members if one.endpoint == client.endpoint)
+
+
+def test_events_say_what_happened(client: Client) -> None:
+    client.put("watched/before", "x")
+    with client.watch_prefix("watched/", previous=True) as watch:
+        first = client.put("watched/a", "1").revision
+        client.put("other", "x")
+        client.put("watched/a", "2")
+        gone = client.delete_prefix("watched/").revision
+        events = [next(watch) for _ in range(4)]
+    assert [(one.type, one.kv.key, one.kv.value) for one in events] == [
+        ("PUT", b"watched/a", b"1"),
+        ("PUT", b"watched/a", b"2"),
+        ("DELETE", b"watched/a", b""),
+        ("DELETE", b"watched/before", b""),
+    ]
+    assert [one.previous.value if one.previous else None for one in events] == [None, b"1", b"2", b"x"]
+    assert (events[0].kv.mod_revision, events[3].kv.mod_revision) == (first, gone)
+
+
+def test_a_watch_goes_on_over_the_death_of_its_member(three: Cluster, client: Client, watcher: Client) -> None:
+    """Nothing is lost and nothing comes twice, written before the death, while nobody watches, and after it."""
+    with watcher.watch_prefix("counted/") as watch:
+        client.put("counted/0", "0")
+        assert next(watch).kv.value == b"0"
+        victim = asked_by(watcher, three)
+        client.put("counted/1", "1")
+        victim.kill()
+        try:
+            for number in range(2, 50):
+                client.modify("counted/more", lambda _, text=str(number): text)
+            assert [int(next(watch).kv.value) for _ in range(1, 50)] == list(range(1, 50))
+            assert watcher.endpoint != victim.endpoint
+        finally:
+            victim.start()
+            wait_until("healthy member", victim.healthy)
+
+
+def test_a_watch_that_has_seen_nothing_yet_misses_nothing(three: Cluster, client: Client, watcher: Client) -> None:
+    """It began after the newest revision of then, not of when it connects again."""
+    client.put("quiet", "before")
+    with watcher.watch("quiet") as watch:
+        victim = asked_by(watcher, three)
+        victim.kill()
+        try:
+            client.modify("quiet", lambda _: "while nobody watched")
+            assert next(watch).kv.value == b"while nobody watched"
+        finally:
+            victim.start()
+            wait_until("healthy member", victim.healthy)
+
+
+def test_what_cannot_be_caught_up_with_is_said(three: Cluster, client: Client) -> None:
+    old = client.put("compacted", "1").revision
+    kept = client.put("compacted", "2").revision
+    compact(three, kept)
+    with pytest.raises(Compacted) as raised, client.watch("compacted", start_revision=old) as watch:
+        next(watch)
+    assert raised.value.compact_revision == kept
+    with client.watch("compacted", start_revision=kept) as watch:
+        assert next(watch).kv.value == b"2"
+
+
+def test_a_revision_counts_as_delivered_when_all_its_events_are(client: Client) -> None:
+    first = client.put("whole/a", "1").revision
+    client.put("whole/b", "1")
+    with client.watch_prefix("whole/") as watch:
+        begin = watch.revision
+        assert begin == first + 1
+        gone = client.delete_prefix("whole/").revision
+        next(watch)
+        assert watch.revision == begin
+        next(watch)
+        assert watch.revision == gone
+
+
+def test_closing_ends_the_iteration_of_another_thread(client: Client) -> None:
+    watch = client.watch("never")
+    seen: list[object] = []
+    waiting = threading.Thread(target=lambda: seen.extend(watch))
+    waiting.start()
+    time.sleep(0.1)
+    watch.close()
+    waiting.join(10)
+    assert not waiting.is_alive() and not seen
+
+
+def test_a_watch_may_have_an_end(client: Client) -> None:
+    begin = time.monotonic()
+    with pytest.raises(DeadlineExceeded), client.watch("never", timeout=0.3) as watch:
+        next(watch)
+    assert time.monotonic() - begin < 5

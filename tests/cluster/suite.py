@@ -1,0 +1,69 @@
+"""Selects and runs the tests of `make e2e-cluster`."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+
+from tests.cluster import hosts
+from tests.cluster.hosts import KUBECONFIG, ROOT
+from tests.cluster.setup import report
+from tests.cluster.workloads import prepare_workloads
+
+SHORT = "tests/cluster/test_smoke.py"
+DISRUPTIVE = (
+    SHORT,
+    "tests/cluster/test_host_faults.py",
+    "tests/e2e/test_other_places.py",
+    "tests/e2e/test_lost_quorum.py",
+    "tests/e2e/test_nothing_good_is_lost.py",
+    "tests/cluster/test_tasks.py",
+)
+"""These files crash hosts or reinstall the operator, so they run one at a time. All other files run in parallel."""
+PLAYGROUND_ONLY = {
+    "test_chart.py": "requires a cluster without the CRDs; the tasks install, upgrade and uninstall the chart",
+    "test_dashboard.py": "runs Prometheus against the playground's loopback addresses",
+    "test_etcd_moves_in.py": "runs etcd on loopback; task 12 runs it in pods",
+    "test_load.py": "tests the writer, not a cluster",
+    "test_operator_releases.py": "runs operators as local processes",
+    "test_operators.py": "suspends the playground's operator and API server",
+    "test_page.py": "tests the playground's web page",
+    "test_private_registry.py": "uses the playground's simulated registry",
+    "test_restores.py::test_a_cluster_begins_with_a_snapshot_of_etcd": "runs etcd on loopback",
+    "test_s3.py": "runs MinIO on loopback; task 7 runs it in a pod",
+}
+"""The scenarios in tests/e2e that are left out, each with the reason."""
+_JOBS = 3
+_NO_TEST_SELECTED = 5
+"""Exit code of pytest."""
+
+
+def _pytest(*arguments: str) -> int:
+    """Runs pytest in the control plane's network namespace, where pods and Services are reachable."""
+    environment = {**os.environ, "KUBECONFIG": str(KUBECONFIG), "REAL_CLUSTER": "1", "LONG": "1"}
+    command = ["nsenter", f"--net={hosts.network_namespace()}", sys.executable, "-m", "pytest", *arguments]
+    with subprocess.Popen(command, cwd=ROOT, env=environment) as process:
+        try:
+            return process.wait()
+        finally:
+            process.terminate()
+
+
+def run_short() -> int:
+    """Runs the short form. Returns pytest's exit code."""
+    report("running the short form")
+    return _pytest("--capture=no", "--verbose", SHORT)
+
+
+def run_all(only: str) -> int:
+    """Runs all tests whose names match `only`, as in pytest's -k. Returns pytest's exit code."""
+    prepare_workloads()  # the tests themselves cannot download anything
+    common = ("--verbose", "-k", only)
+    left_out = [f"--deselect=tests/e2e/{name}" for name in PLAYGROUND_ONLY] + [f"--ignore={one}" for one in DISRUPTIVE]
+    report("running the tests that share the hosts")
+    codes = {_pytest(*common, *left_out, f"--numprocesses={_JOBS}", "--dist=loadfile", "tests/e2e", "tests/cluster")}
+    report("running the tests that disrupt the hosts")
+    codes.add(_pytest(*common, *DISRUPTIVE))
+    report("finished")
+    return max(codes - {_NO_TEST_SELECTED}, default=_NO_TEST_SELECTED)

@@ -1,0 +1,272 @@
+"""Every task of docs/tasks.md, run with the page's own commands while a client writes.
+
+The tests share the cluster `demo` in the namespace `default`, as a reader's tasks would. Each also runs alone.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+import uuid
+from collections.abc import Iterator
+from contextlib import AbstractContextManager
+
+import pytest
+
+from tests.chart.helm import helm
+from tests.cluster import hosts, setup
+from tests.cluster.setup import KUBECTL, NAMESPACE, REGISTRY, RELEASE, VERSION
+from tests.cluster.task_page import commands, fields, inline, sections, shell
+from tests.cluster.tools import crashed, member_hosts, run_pod
+from tests.cluster.workloads import S3_CREDENTIALS, load_previous_release, start_etcd, start_minio
+from tests.e2e.host_control import real_hosts
+from tests.e2e.kube import START_SECONDS, Kubectl, member_pods, settled, wait_until
+from tests.e2e.load import Load, under_load
+from tests.e2e.trials import Trial
+from tests.e2e.writer import History, Writer, check_writes
+from tools.releases import PREVIOUS
+
+_HOSTS = 5
+_CRDS = [f"crd/raftkv{name}.raftkv.dev" for name in ("clusters", "backups", "backupschedules")]
+
+
+def _uninstall() -> None:
+    """Removes whatever is left of the operator and of `demo`."""
+    if KUBECTL.run("get", _CRDS[0], "--ignore-not-found"):
+        KUBECTL.everywhere("delete", "rkv,rkvbs,rkvb", "--all", "--all-namespaces")
+    helm("uninstall", RELEASE, f"--namespace={NAMESPACE}", "--ignore-not-found", kubeconfig=KUBECTL.kubeconfig)
+    KUBECTL.run("delete", *_CRDS, "--ignore-not-found")
+    KUBECTL.run("delete", "pvc,secret", "--all")
+
+
+@pytest.fixture(scope="module")
+def installed() -> Iterator[Trial]:
+    """The result of task 1, on a cluster that had no RaftKV."""
+    with real_hosts(_HOSTS):
+        _uninstall()
+        try:
+            push, *install = commands(1)
+            assert push == f"make image PUSH={REGISTRY}", "the hosts have the images under these names"
+            for command in install:
+                shell(command)
+            yield Trial(KUBECTL, "demo")
+        finally:
+            setup.ensure_workers(_HOSTS)
+            _uninstall()
+            setup.install_chart()
+
+
+@pytest.fixture
+def demo(installed: Trial) -> Trial:
+    """The cluster `demo` with three ready members."""
+    installed.wait("three members", lambda: settled(KUBECTL, 3))
+    return installed
+
+
+def _writes(trial: Trial) -> AbstractContextManager[Load]:
+    return under_load(trial.kubectl, trial.name, prefix=f"/{uuid.uuid4().hex[:8]}/")
+
+
+def _wait_for(trial: Trial, members: int) -> None:
+    trial.wait(f"{members} members", lambda: settled(trial.kubectl, members, trial.name))
+
+
+def _create(kubectl: Kubectl, name: str, spec: dict[str, object]) -> Trial:
+    """Creates a cluster with exactly this spec."""
+    trial = Trial(kubectl, name)
+    trial.resource["spec"] = spec
+    trial.make()
+    return trial
+
+
+def test_every_task_has_a_test() -> None:
+    tested = {int(found[1]) for name in globals() if (found := re.match(r"test_task_(\d+)", name))}
+    assert tested == set(sections())
+
+
+def test_task_01_installs_three_members_on_three_hosts(demo: Trial) -> None:
+    with _writes(demo):
+        assert len(set(member_hosts(demo).values())) == 3
+
+
+def test_task_02_reports_that_an_ordinary_directory_is_not_persistent_memory() -> None:
+    (probe,) = commands(2)
+    directory = str(hosts.log_buffers("node-1"))
+    output = shell(probe, {"/mnt/pmem0/raftkv": directory, f"{REGISTRY}/raftkv:{VERSION}": "raftkv-test"})
+    assert re.search(r"level\s+process", output), output
+
+
+def test_task_03_has_valid_sizes_and_a_working_benchmark(demo: Trial) -> None:
+    sizes = {**fields(3, "resources:"), **fields(3, "options:"), **fields(3, "storage:")}
+    # No host has two CPUs to spare, so the API server only validates the sizes.
+    KUBECTL.run("patch", "rkv/demo", "--type=merge", "--dry-run=server", "-p", json.dumps({"spec": sizes}))
+    service = KUBECTL.get("service", "demo")["spec"]["clusterIP"]
+    with _writes(demo):
+        shell(inline(3, "raftkv bench"), {"HOST": service, "--rate 5000": "--rate 100", "60s": "3s"})
+
+
+def test_task_04_lets_an_application_connect_with_tls(demo: Trial) -> None:
+    with _writes(demo):
+        shell(*commands(4))
+        demo.wait("TLS", lambda: demo.status()["tls"]["peers"] == "Required" and settled(KUBECTL, 3))
+        endpoint = inline(4, "https://").replace("NAMESPACE", KUBECTL.namespace)
+        application = {
+            "image": f"raftkv:{VERSION}",
+            "args": ["snapshot", "save", "/tmp/copy.db", f"--endpoints={endpoint}", "--cacert=/tls/ca.crt"],
+            "volumeMounts": [{"name": "tls", "mountPath": "/tls"}],
+        }
+        secret = {"name": "tls", "secret": {"secretName": inline(4, "demo-tls")}}
+        run_pod(KUBECTL, "application", application, volumes=[secret])
+
+
+def test_task_05_scales_from_three_to_five(demo: Trial) -> None:
+    scale, watch = commands(5)
+    with _writes(demo):
+        shell(scale)
+        _wait_for(demo, 5)
+        assert re.search(r"demo\s+5\s+5\s", shell(watch, {" -w": ""}))
+        shell(scale, {"5": "3"})
+        _wait_for(demo, 3)
+
+
+def test_task_06_changes_the_version_in_both_directions(demo: Trial) -> None:
+    upgrade_operator, set_version = commands(6)
+    read_version = inline(6, "kubectl get rkv")
+    load_previous_release()
+    with _writes(demo):
+        pods = demo.pods()
+        shell(upgrade_operator)
+        setup.wait_for_operator()
+        assert shell(read_version) == VERSION
+        assert demo.pods() == pods, "upgrading the operator restarts no member"
+        for version in (PREVIOUS, VERSION):
+            shell(set_version, {"NEW": version})
+            demo.wait(version, lambda version=version: shell(read_version) == version and settled(KUBECTL, 3))
+
+
+def test_task_07_backs_up_to_s3_and_restores(demo: Trial) -> None:
+    back_up, list_backups = commands(7)
+    endpoint = start_minio(KUBECTL, "backups")
+    KUBECTL.apply({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "backups"}, "stringData": S3_CREDENTIALS})
+    try:
+        with _writes(demo) as load:
+            shell(back_up, {"https://s3.example.com": endpoint})
+        (backup,) = KUBECTL.get("rkvb")["items"]
+        assert "Completed" in shell(list_backups)
+        spec = fields(7, "spec:")["spec"]
+        spec["bootstrap"]["restore"]["backup"] = backup["metadata"]["name"]
+        restored = _create(KUBECTL, "restored", spec)
+        _wait_for(restored, 3)
+        history = load.writer.history
+        saved = history.of_cluster(demo.status()["clusterID"], backup["status"]["revision"])
+        assert saved
+        check_writes(member_pods(KUBECTL, "restored"), History(saved, history.maybe, prefix=history.prefix))
+        restored.remove()
+    finally:
+        KUBECTL.run("delete", "statefulset,service", "minio")
+
+
+def test_task_10_names_the_slowest_stage(demo: Trial) -> None:
+    with _writes(demo):
+        output = shell(inline(10, "kubectl raftkv top"))
+    assert re.search(r"\b(append|replicate|quorum|queue|apply|reply)\b", output), output
+
+
+def _monitoring_crd(kind: str) -> dict[str, object]:
+    """A CRD of the Prometheus operator, without its schema."""
+    schema = {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": True}}
+    group, plural = "monitoring.coreos.com", f"{kind.lower()}s"
+    versions = [{"name": "v1", "served": True, "storage": True, "schema": schema}]
+    return {
+        "apiVersion": "apiextensions.k8s.io/v1",
+        "kind": "CustomResourceDefinition",
+        "metadata": {"name": f"{plural}.{group}"},
+        "spec": {
+            "group": group,
+            "scope": "Namespaced",
+            "names": {"kind": kind, "plural": plural},
+            "versions": versions,
+        },
+    }
+
+
+def test_task_11_installs_the_alerts(demo: Trial) -> None:
+    enable, inspect = commands(11)
+    KUBECTL.apply(_monitoring_crd("PodMonitor"), _monitoring_crd("PrometheusRule"))
+    KUBECTL.run("wait", "--for=condition=Established", "crd", "--all")
+    with _writes(demo):
+        shell(enable)
+        output = shell(inspect)
+    assert all(pod in output for pod in demo.pods())
+    system = Kubectl(KUBECTL.kubeconfig, NAMESPACE)
+    assert system.get("podmonitors", "-l", "release=prometheus")["items"]
+    (rules,) = system.get("prometheusrules", "-l", "release=prometheus")["items"]
+    alerts = {rule.get("alert") for group in rules["spec"]["groups"] for rule in group["rules"]}
+    assert set(re.findall(r"`(RaftKV\w+)`", sections()[11])) <= alerts
+
+
+def test_task_12_moves_from_a_running_etcd(installed: Trial, kubectl: Kubectl) -> None:
+    source = Writer(start_etcd(kubectl), "/etcd/", threads=2, pause_seconds=0.05)
+    source.start()
+    try:
+        wait_until("writes to etcd", lambda: source.count() > 50, START_SECONDS)
+        moved = _create(kubectl, "demo", fields(12, "spec:")["spec"])
+        read_phase = f"{inline(12, 'kubectl get rkv')} --namespace={kubectl.namespace}"
+        moved.wait("Following", lambda: '"Following"' in shell(read_phase))
+        moved.patch({"bootstrap": {"follow": fields(12, "cutover:")}})
+        moved.wait("TakingOver", lambda: '"TakingOver"' in shell(read_phase))
+    finally:
+        history = source.stop()
+    with _writes(moved):
+        kubectl.run("delete", "statefulset", "etcd", "--cascade=foreground")
+        moved.patch({"bootstrap": {"follow": fields(12, "sourceIsClosed:")}})
+        moved.wait("Done", lambda: '"Done"' in shell(read_phase) and settled(kubectl, 3))
+    check_writes(member_pods(kubectl), history)
+
+
+def test_task_09_leaves_a_host_and_replaces_a_broken_one(demo: Trial) -> None:
+    with _writes(demo):
+        left = demo.host_of(demo.followers()[0])
+        shell(inline(9, "kubectl raftkv leave-hosts"), {"node-2": left})
+        demo.wait("the move", lambda: left not in member_hosts(demo).values() and settled(KUBECTL, 3))
+        demo.patch({"scheduling": {"leaveHosts": None}})
+
+        broken = max(member_hosts(demo).values())  # never node-1, whose Node object the tests' kube-proxy watches
+        hosts.kill(broken)
+        demo.wait("the loss", lambda: demo.says(f"host {broken} is not ready"))
+        shell(inline(9, "kubectl raftkv replace"))
+        shell(inline(9, "kubectl delete node"), {"NAME": broken})
+        demo.wait("another host", lambda: broken not in member_hosts(demo).values() and settled(KUBECTL, 3))
+    setup.ensure_workers(_HOSTS)
+
+
+def test_task_08_continues_when_a_majority_of_hosts_returns(demo: Trial) -> None:
+    with _writes(demo):
+        with crashed(demo, *sorted(member_hosts(demo).values())[:2]):
+            demo.wait("the loss of the quorum", lambda: demo.status()["quorum"] == "Lost")
+        _wait_for(demo, 3)
+
+
+def test_task_08_recovers_from_the_last_member(demo: Trial) -> None:
+    with _writes(demo) as load:  # its check proves that every member has every write
+        old, lost = demo.status()["clusterID"], sorted(member_hosts(demo).values())[:2]
+    for host in lost:
+        hosts.kill(host)
+    demo.wait("the recovery command", lambda: "command" in demo.status()["recovery"])
+    status = shell(f"{inline(8, 'kubectl raftkv status')} || true")  # the exit code reports the lost quorum
+    shell(re.findall(r"kubectl patch .*'", status)[0])
+    demo.wait("the question about the hosts", lambda: demo.says("spec.recovery.switchedOff"))
+    shell(inline(8, "kubectl patch"), {'"NODE"': json.dumps(lost)[1:-1]})
+    demo.wait("a new cluster", lambda: demo.status()["clusterID"] != old and settled(KUBECTL, 3))
+    check_writes(member_pods(KUBECTL), load.writer.history)
+    with _writes(demo):
+        setup.ensure_workers(_HOSTS)
+
+
+def test_task_13_uninstalls_everything(demo: Trial) -> None:
+    for command in commands(13):
+        shell(command)
+    assert not KUBECTL.run("get", *_CRDS, "--ignore-not-found")
+    assert not KUBECTL.run("get", "pods,pvc,services", "-l", "raftkv.dev/cluster=demo")
+    system = Kubectl(KUBECTL.kubeconfig, NAMESPACE)
+    wait_until("the operator to exit", lambda: not system.run("get", "pods"), START_SECONDS)

@@ -1,0 +1,95 @@
+"""A disk that the log's own segments have filled: what the caller has in a synced commit goes first (D14)."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+from raftkv_node.adr import Files, Unusable, hard_state
+from raftkv_node.adr.ringlog import RingLog
+
+from tests.support.adr.harness import Member, durably, entries
+
+SEGMENT_BYTES = 2048
+
+
+class SmallDisk(Files):
+    """So much room in a folder."""
+
+    def __init__(self, folder: Path, room_bytes: int) -> None:
+        self._folder, self._room_bytes = folder, room_bytes
+
+    def free_bytes(self, path: Path) -> int:
+        used = sum(found.stat().st_size for found in self._folder.rglob("*") if found.is_file())
+        return max(0, self._room_bytes - used)
+
+    def pwrite(self, fd: int, data: bytes | memoryview, offset: int) -> None:
+        is_here = Path(f"/proc/self/fd/{fd}").readlink().is_relative_to(self._folder)
+        if is_here and self.free_bytes(self._folder) < len(data):
+            raise OSError(28, "No space left on device")
+        super().pwrite(fd, data, offset)
+
+
+def filled(member: Member) -> SmallDisk:
+    """A hundred entries in many segments, a crash, and no byte left."""
+    member.changes["zero_ahead_bytes"] = 0  # or an opening finds room by cutting them off
+    log, _ = member.open(segment_size_bytes=SEGMENT_BYTES)
+    for first in range(1, 101, 5):
+        durably(log, [hard_state(1, 9, first - 1), *entries(1, first, 5)])
+        if isinstance(log, RingLog):
+            log.drain()
+    durably(log, entries(1, 101, 1))
+    log.close(clean=False)
+    used = sum(path.stat().st_size for path in member.data.rglob("*") if path.is_file())
+    return SmallDisk(member.data, used)
+
+
+@pytest.mark.parametrize("committed", [30, 101])
+def test_d14_committed_segments_make_room_for_a_start(either: Member, committed: int) -> None:
+    disk = filled(either)
+    before = len(either.segments())
+    with pytest.raises(Unusable, match="no room"):
+        either.open(files=disk)
+    assert len(either.segments()) == before, "nobody says that they are not needed"
+    log, recovered = either.open(files=disk, committed_index=lambda: committed, spare_bytes=SEGMENT_BYTES)
+    assert recovered.last_index == 101
+    assert 1 < recovered.first_index <= committed + 1
+    assert len(either.segments()) > 5, "no more of them than are needed"
+    kept = log.read_entries(recovered.first_index, 102, 1 << 20)
+    assert [item.index for item in kept] == list(range(recovered.first_index, 102))
+    log.close(clean=False)
+    log, recovered = either.open()
+    assert recovered.last_index == 101
+    log.close()
+
+
+def test_d14_what_is_not_committed_stays_however_full_the_disk(either: Member) -> None:
+    disk = filled(either)
+    before = {path.name for path in either.segments()}
+    for committed in (0, 3):
+        with pytest.raises(Unusable, match="no room"):
+            either.open(files=disk, committed_index=lambda committed=committed: committed)
+        assert {path.name for path in either.segments()} >= before
+
+
+def test_with_room_enough_nobody_is_asked(either: Member) -> None:
+    filled(either)
+    before = {path.name for path in either.segments()}
+
+    def asked() -> int:
+        raise AssertionError("there is room")
+
+    log, _ = either.open(committed_index=asked)
+    assert {path.name for path in either.segments()} >= before
+    log.close()
+
+
+def test_d14_the_segment_behind_a_deleted_one_was_synced(either: Member) -> None:
+    """In disk mode nothing proves that of the newest one after a crash: the one before it has the votes, too."""
+    filled(either)
+    names = [path.name for path in either.segments()]
+    log, recovered = either.open(committed_index=lambda: 101, spare_bytes=1 << 60)
+    left = [path.name for path in either.segments() if path.name in names]
+    assert left == (names[-1:] if either.ring else names[-2:])
+    assert recovered.hard_state.vote == 9
+    log.close()

@@ -1,0 +1,23 @@
+"""The tests of backups start members as those of the server do, and a real S3-compatible server."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+
+from tests.support.backup.s3_server import S3Server, only_tests_credentials, s3_server
+
+
+@pytest.fixture(autouse=True)
+def _no_credentials_of_the_host(tmp_path_factory: pytest.TempPathFactory) -> Iterator[None]:
+    """No test ever asks a cloud for some."""
+    with only_tests_credentials(tmp_path_factory.getbasetemp()):
+        yield
+
+
+@pytest.fixture(scope="module")
+def s3(tmp_path_factory: pytest.TempPathFactory) -> Iterator[S3Server]:
+    """The server, which the tests of a file share."""
+    with s3_server(tmp_path_factory.mktemp("s3")) as server:
+        yield server

@@ -1,0 +1,168 @@
+"""`raftkv archive` beside real members: second histories, rotated credentials, the drill and `/status`."""
+
+from __future__ import annotations
+
+import json
+import shutil
+import subprocess
+import urllib.request
+from contextlib import contextmanager
+from pathlib import Path
+
+import pytest
+from raftkv_node.backup.archive.members import ClusterError, Members
+from raftkv_node.backup.credentials import Credentials
+from raftkv_node.backup.restore_cli import restore_main, verify_main
+from raftkv_node.backup.save import save_main
+from raftkv_node.bench.target import Endpoint, Target
+from raftkv_node.pb import rpc_pb2
+
+from tests.support.engine.certificates import Authority
+from tests.support.machine import free_ports
+from tests.support.server.processes import RAFTKV, Cluster, cluster, wait_until
+from tests.support.server.users import Client
+
+pytestmark = pytest.mark.slow
+
+
+@contextmanager
+def archiver(place, member, *flags):
+    """Runs the command, and yields a function that returns its `/status`."""
+    address = f"127.0.0.1:{free_ports(1)[0]}"
+    command = [RAFTKV, "archive", place, "--endpoints", member.endpoint, "--every=0.2s", "--listen", address, *flags]
+
+    def status():
+        assert process.poll() is None
+        try:
+            with urllib.request.urlopen(f"http://{address}/status", timeout=30) as answer:
+                return json.load(answer)
+        except OSError:
+            return {"revision": 0, "drill": {"last_success": None}}
+
+    with subprocess.Popen(command) as process:
+        try:
+            yield status
+            process.terminate()
+            assert process.wait(60) == 0
+        finally:
+            process.kill()
+
+
+def put(client, prefix, count):
+    for number in range(count):
+        revision = client.kv.Put(rpc_pb2.PutRequest(key=f"{prefix}{number}".encode())).header.revision
+    return revision
+
+
+def test_a_backup_that_is_restored_twice_cannot_be_archived_to_one_location(tmp_path, capsys):
+    backup, place = str(tmp_path / "backup.db"), str(tmp_path / "archive")
+    with cluster(tmp_path, 1, "disk") as made:
+        (member,) = made.members
+        assert save_main([backup, "--endpoints", member.endpoint]) == 0
+
+        def restore():
+            member.kill()
+            shutil.rmtree(member.data_dir)
+            flags = ["--name", member.name, "--initial-advertise-peer-urls", member.peer_url]
+            assert restore_main([backup, "--data-dir", str(member.data_dir), *flags]) == 0
+            made.start()
+            return Client(member)
+
+        first = restore()
+        with archiver(place, member) as status:
+            wait_until("a snapshot", lambda: status()["revision"])
+            revision = put(first, "first", 5)
+            wait_until("the writes", lambda: status()["revision"] == revision)
+        put(restore(), "second", 25)
+        command = [RAFTKV, "archive", place, "--endpoints", member.endpoint]
+        refused = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    assert refused.returncode == 70 and "holds another history of this cluster id" in refused.stderr
+    capsys.readouterr()
+    assert verify_main([place, "--json"]) == 0
+    assert json.loads(capsys.readouterr().out)["keys"] == 5
+
+
+@pytest.fixture(scope="module")
+def guarded(tmp_path_factory):
+    """A member with auth and an admin token, and root's client."""
+    folder = tmp_path_factory.mktemp("guarded")
+    (folder / "token").write_text("the-token")
+    with cluster(folder, 1, "disk", ("--bcrypt-cost=4", f"--admin-token-file={folder / 'token'}")) as made:
+        client = Client(made.members[0])
+        client.auth.UserAdd(rpc_pb2.AuthUserAddRequest(name="root", password="pw"))
+        client.auth.UserGrantRole(rpc_pb2.AuthUserGrantRoleRequest(user="root", role="root"))
+        client.auth.AuthEnable(rpc_pb2.AuthEnableRequest())
+        yield made.members[0], folder / "token"
+
+
+def test_the_token_suffices_for_archiving_repairs_and_drills(guarded, tmp_path):
+    member, token = guarded
+    root, place = Client(member).log_in("root"), tmp_path / "archive"
+    (tmp_path / "password").write_text("outdated")
+    flags = ("--token-file", token, "--user=root", "--password-file", tmp_path / "password", "--drill-every=1s")
+
+    def drilled(revision):
+        return lambda: (status()["drill"]["last_success"] or {}).get("revision") == revision
+
+    with archiver(place, member, *flags) as status:
+        root.kv.Compact(rpc_pb2.CompactionRequest(revision=put(root, "key", 3)))
+        wait_until("a drill", drilled(put(root, "key", 3)))
+        place.rename(tmp_path / "lost")
+        revision = put(root, "key", 3)
+        wait_until("a drill of the repaired archive", drilled(revision))
+        wait_until("no error", lambda: status()["error"] is None)
+        found = status()
+    assert found["restorable"] and found["revision"] == revision and found["age_seconds"] >= 0
+
+
+def test_a_changed_password_or_token_file_is_read_again(guarded, tmp_path):
+    member, token = guarded
+    root, secret = Client(member).log_in("root"), tmp_path / "secret"
+    root.auth.UserAdd(rpc_pb2.AuthUserAddRequest(name="archiver", password="old"))
+    root = root.log_in("root")
+    root.auth.UserGrantRole(rpc_pb2.AuthUserGrantRoleRequest(user="archiver", role="root"))
+    target = Target((Endpoint("127.0.0.1", member.client_port),))
+    secret.write_text("old")
+    by_password = Members(target, Credentials(None, "archiver", secret))
+    assert by_password.describe().cluster_id
+    root.log_in("root").auth.UserChangePassword(rpc_pb2.AuthUserChangePasswordRequest(name="archiver", password="new"))
+    for members, current in ((by_password, "new"), (Members(target, Credentials(secret)), token.read_text())):
+        with pytest.raises(ClusterError):
+            members.describe()
+        secret.write_text(current)
+        assert members.describe().cluster_id
+        members.close()
+
+
+def test_changed_certificate_files_are_read_again(tmp_path):
+    for name in ("old", "new"):
+        (tmp_path / name).mkdir()
+    old, new = Authority(tmp_path / "old", "old"), Authority(tmp_path / "new", "new")
+    server, client, renewed = new.pair("server"), old.pair("client"), new.pair("client")
+    (member,) = Cluster(tmp_path, 1, None).members
+    url = f"https://{member.endpoint}"
+    member.arguments += ["--listen-client-urls", url, "--advertise-client-urls", url, "--client-cert-auth"]
+    member.arguments += ["--cert-file", server.cert, "--key-file", server.key, "--trusted-ca-file", new.file]
+    endpoint = Endpoint("127.0.0.1", member.client_port)
+
+    def connect(ca, pair):
+        return Members(Target((endpoint,), True, Path(ca), Path(pair.cert), Path(pair.key)), Credentials())
+
+    def answers(members):
+        try:
+            return bool(members.describe().cluster_id)
+        except ClusterError:
+            return False
+
+    member.start()
+    try:
+        probe, members = connect(new.file, renewed), connect(old.file, client)
+        wait_until("the member", lambda: answers(probe))
+        assert not answers(members)
+        Path(client.key).unlink()  # In the middle of the rotation.
+        assert not answers(members)
+        for source, target in ((new.file, old.file), (renewed.cert, client.cert), (renewed.key, client.key)):
+            shutil.copyfile(source, target)
+        assert answers(members)
+    finally:
+        member.kill()

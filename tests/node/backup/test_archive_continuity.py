@@ -1,0 +1,360 @@
+"""An archive never blends two histories, repairs itself, and stays compatible with release 0.2.0."""
+
+from __future__ import annotations
+
+import importlib
+import random
+import subprocess
+import sys
+import threading
+from pathlib import Path
+
+import pytest
+from raftkv_node.backup.archive import archiver as archiver_module
+from raftkv_node.backup.archive import catalogue, segment_writer
+from raftkv_node.backup.archive.continuity import OtherHistory
+from raftkv_node.backup.archive.members import ClusterError
+from raftkv_node.backup.archive.replay import Blended
+from raftkv_node.backup.archive.segments import ENTRY, Damaged
+from raftkv_node.backup.restore_cli import verify_main
+from raftkv_node.backup.storage import open_storage
+
+from tests.support.backup.archive_world import Endpoints, World, settle
+from tests.support.fixed_seeds import choose_seed
+from tools.releases import RELEASES
+
+
+@pytest.fixture
+def world(tmp_path):
+    with World(tmp_path) as made:
+        yield made
+
+
+@pytest.fixture(scope="module")
+def released(tmp_path_factory):
+    """The archiver and replay modules of 0.2.0, from the repository's history."""
+    package = tmp_path_factory.mktemp("released") / "archive_0_2_0"
+    package.mkdir()
+    tree = f"{RELEASES['0.2.0']}:node/raftkv_node/backup/archive"
+    tar = subprocess.run(["git", "archive", tree], cwd=Path(__file__).parents[3], capture_output=True, check=False)
+    if tar.returncode:
+        pytest.skip("0.2.0 is not in this clone's history: run git fetch --unshallow")
+    subprocess.run(["tar", "-x", "-C", package], input=tar.stdout, check=True)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.syspath_prepend(package.parent)
+        # Its client module is replaced by `Endpoints`, so only the exception is needed.
+        patch.setitem(sys.modules, f"{package.name}.members", sys.modules[ClusterError.__module__])
+        yield tuple(importlib.import_module(f"{package.name}.{name}") for name in ("archiver", "replay"))
+
+
+def archive_with_0_2_0(released, world, cluster):
+    archiver = released[0].Archiver(Endpoints(cluster), world.storage, released[0].Plan(), lambda _line: None)
+    archiver._begin()
+    archiver._step()
+    if (upload := archiver._thread) is not None:
+        upload.join()
+
+
+def restore_with_0_2_0(released, world, revision=0):
+    return world.restore(revision, released[1].restored, released[1].Point)
+
+
+def keys(prefix, count):
+    return [f"{prefix}{number}" for number in range(count)]
+
+
+def archived(world, count=5):
+    """Returns a cluster and its archiver, which has stored a snapshot and then `count` keys, one in each segment."""
+    cluster = world.cluster()
+    archiver = settle(world.archiver(cluster))
+    for key in keys("first", count):
+        cluster.put(key)
+        archiver.step()
+    return cluster, archiver
+
+
+@pytest.mark.parametrize("written", [2, 5, 25], ids=["behind", "level", "ahead"])
+def test_a_second_history_is_refused_at_the_start(world, written):
+    first, _ = archived(world)
+    second = world.cluster()
+    second.put(*keys("second", written))
+    before = dict(world.storage.files)
+    with pytest.raises(OtherHistory, match="Archive it to an empty location"):
+        world.archiver(second).run(threading.Event())
+    assert world.storage.files == before
+    assert world.restore() == (6, first.state)
+
+
+def test_a_cluster_that_is_replaced_under_a_running_archiver_is_refused_until_the_location_is_emptied(world):
+    endpoints = Endpoints(world.cluster())
+    archiver = settle(world.archiver(endpoints))
+    endpoints.cluster.put(*keys("first", 5))
+    archiver.step()
+    second = endpoints.cluster = world.cluster()
+    second.put(*keys("second", 25))
+    with pytest.raises(OtherHistory):
+        archiver.step()
+    assert archiver.progress.restorable is None
+    world.storage.files.clear()
+    assert settle(archiver).progress.restorable.revision == 26
+    assert world.restore() == (26, second.state)
+
+
+def test_equal_last_entries_of_new_leaders_prove_nothing(world):
+    first, archiver = archived(world)
+    second = world.cluster()
+    second.put(*keys("second", 5))
+    first.elect()
+    second.elect()
+    archiver.step()
+    assert first.log[-1].data == second.log[-1].data and len(first.log) == len(second.log)
+    with pytest.raises(OtherHistory):
+        world.archiver(second).step()
+
+
+def test_without_a_proof_a_new_chain_starts_that_no_release_joins_to_the_old_one(world, released):
+    first, _ = archived(world)
+    second = world.cluster()
+    second.put(*keys("second", 6))
+    second.forget_log(keep=1)
+    archiver = settle(world.archiver(second))
+    second.put("later")
+    archiver.step()
+    assert [(one.base.revision, one.revision) for one in catalogue.read(world.storage).chains()] == [(1, 6), (7, 8)]
+    assert world.restore() == restore_with_0_2_0(released, world) == (8, second.state)
+    world.storage.delete(world.storage.names(".snapshot")[-1])
+    assert world.restore() == restore_with_0_2_0(released, world) == (6, first.state)
+
+
+def test_an_idle_cluster_without_its_log_is_compared_by_hash(world):
+    first, _ = archived(world)
+    second = world.cluster()
+    second.put(*keys("second", 5))
+    first.forget_log()
+    second.forget_log()
+    with pytest.raises(OtherHistory, match="hash"):
+        world.archiver(second).step()
+    assert settle(world.archiver(first)).progress.restorable.revision == 6
+
+
+def test_a_snapshot_without_an_anchor_is_never_extended(world):
+    first, second = world.cluster(), world.cluster()
+    first.put(*keys("first", 5))
+    first.forget_log()
+    endpoints = Endpoints(first)
+    archiver = settle(settle(world.archiver(endpoints)))
+    assert len(world.storage.names(".snapshot")) == 1
+    second.put(*keys("second", 6))
+    endpoints.cluster = second
+    settle(archiver)
+    assert world.restore() == (7, second.state)
+    assert world.restore(6) == (6, first.state)
+
+
+def test_a_restarted_archiver_continues_without_a_new_snapshot(world):
+    cluster = world.cluster()
+    cluster.elect()
+    settle(world.archiver(cluster))
+    cluster.answer_entries = 1  # As if every entry filled an answer.
+    for _ in range(2):
+        cluster.put("a", "b")
+        cluster.elect()
+        assert settle(world.archiver(cluster)).progress.restorable.revision == cluster.store.revision
+    assert len(world.storage.names(".snapshot")) == 1
+    assert world.restore() == (5, cluster.state)
+
+
+@pytest.mark.parametrize("own", [0, 5], ids=["after the snapshot", "after a segment"])
+def test_restore_refuses_a_segment_of_another_history_even_if_the_revisions_agree(world, own):
+    first, _ = archived(world, own)
+    with World(world.folder) as other:
+        archived(other, 8)
+        world.storage.files |= {name: other.storage.files[name] for name in other.storage.names(".entries")[own:]}
+    with pytest.raises(Blended, match=f"belongs to another history.*--to-revision={own + 1} or") as caught:
+        world.restore()
+    assert caught.value.exit_code == 75
+    assert world.restore(own + 1) == (own + 1, first.state)
+
+
+def test_restore_refuses_a_blend_that_0_2_0_wrote_and_a_new_archiver_replaces_it(world, released):
+    first, second = world.cluster(), world.cluster()
+    archive_with_0_2_0(released, world, first)
+    first.put(*keys("first", 5))
+    for _ in range(3):
+        first.mark_time()
+    archive_with_0_2_0(released, world, first)
+    second.put(*keys("second", 25))
+    archive_with_0_2_0(released, world, second)
+    assert set(restore_with_0_2_0(released, world)[1]) == {*keys("first", 5), *keys("second", 25)[8:]}
+    for revision in (0, 7, 20):
+        with pytest.raises(Blended, match="it ends at revision 26, but replaying it gives 23"):
+            world.restore(revision)
+    assert world.restore(6) == (6, first.state)
+    settle(world.archiver(second))
+    assert world.restore() == (26, second.state)
+
+
+def test_both_releases_take_turns_on_one_archive(world, released, monkeypatch):
+    monkeypatch.setattr(segment_writer, "MERGE_SEGMENTS", 3)
+    monkeypatch.setattr(segment_writer, "REPLACED_GRACE_SECONDS", 0)
+    cluster = world.cluster()
+    for turn in range(2):
+        cluster.put(*keys(f"old{turn}-", 2))
+        archive_with_0_2_0(released, world, cluster)
+        archiver = settle(world.archiver(cluster))
+        for key in keys(f"new{turn}-", 4):
+            cluster.put(key, value="v" * 100)
+            archiver.step()
+    for revision in range(3, 14):
+        expected = revision, cluster.states[revision]
+        assert world.restore(revision) == restore_with_0_2_0(released, world, revision) == expected
+
+
+@pytest.mark.parametrize("suffix", ["", "archive.json", ".snapshot", ".entries"])
+def test_deleted_files_are_noticed_in_the_next_step_and_replaced(world, suffix):
+    cluster, archiver = archived(world)
+    for name in world.storage.names(suffix):
+        world.storage.delete(name)
+    archiver.step()
+    if suffix in ("", ".snapshot"):
+        assert archiver.progress.restorable is None
+        assert archiver.progress.document()["age_seconds"] is None
+        assert next(archiver.progress.collect()).samples[0].value == float("inf")
+    archiver.wait_for_snapshot()
+    assert settle(archiver).progress.restorable.revision == 6
+    assert archiver.progress.repairs == (suffix != "archive.json")
+    assert world.restore() == (6, cluster.state)
+
+
+def test_a_hole_in_the_log_is_noticed_by_the_next_listing(world, monkeypatch):
+    cluster, archiver = archived(world)
+    world.storage.delete(world.storage.names(".entries")[2])
+    now = archiver_module.monotonic
+    monkeypatch.setattr(archiver_module, "monotonic", lambda: now() + 3600)
+    archiver.step()
+    assert archiver.progress.restorable.revision == world.restore(3)[0] == 3
+    archiver.wait_for_snapshot()
+    assert settle(archiver).progress.restorable.revision == 6
+    assert world.restore() == (6, cluster.state)
+
+
+def test_restoring_the_newest_point_warns_of_a_hole(world, tmp_path, capsys):
+    archived(world)
+    place = tmp_path / "archive"
+    for name, data in world.storage.files.items():
+        open_storage(str(place)).put_bytes(name, data)
+    assert verify_main([str(place)]) == 0 and not capsys.readouterr().err
+    (place / world.storage.names(".entries")[2]).unlink()
+    assert verify_main([str(place)]) == 0
+    assert "revisions after 3 are lost" in capsys.readouterr().err
+
+
+def test_deleted_files_are_reported_while_the_cluster_is_unreachable(world):
+    endpoints = Endpoints(world.cluster())
+    archiver = settle(world.archiver(endpoints))
+    endpoints.cluster = None
+    world.storage.delete(world.storage.names(".snapshot")[0])
+    with pytest.raises(ClusterError):
+        archiver.step()
+    assert archiver.progress.restorable is None
+
+
+def test_a_damaged_newest_chain_is_not_replaced_by_an_older_state(world):
+    cluster, _ = archived(world)
+    cluster.put("a", "b")
+    cluster.forget_log()
+    settle(world.archiver(cluster))
+    world.storage.files[world.storage.names(".snapshot")[-1]] = b"damaged"
+    with pytest.raises(Damaged):
+        world.restore()
+
+
+@pytest.mark.parametrize("value_bytes", [1, 100, 5000])
+def test_a_versioned_bucket_stores_less_than_three_times_the_log(world, monkeypatch, value_bytes):
+    monkeypatch.setattr(segment_writer, "REPLACED_GRACE_SECONDS", 0)
+    cluster, archiver = archived(world, 0)
+    before, first = world.storage.written_bytes, len(cluster.log)
+    for _ in range(315):
+        cluster.put("key", value="v" * value_bytes)
+        cluster.mark_time()
+        archiver.step()
+    log_bytes = sum(ENTRY.size + len(one.data) for one in cluster.log[first:])
+    assert world.storage.written_bytes - before < 3 * log_bytes
+    if value_bytes > 1:
+        assert len(world.storage.names(".entries")) == 3 + 15
+    assert world.restore() == (316, cluster.state)
+
+
+def _act(world, rng, cluster):
+    """Changes the cluster or loses files."""
+    action = rng.choice(["put"] * 6 + ["time", "elect", "compact", "forget", "lose", "lose", "wipe"])
+    if action == "put":
+        cluster.put(*rng.sample("abcdef", rng.randint(1, 3)), value=str(rng.random()))
+    elif action == "time":
+        cluster.mark_time()
+    elif action == "elect":
+        cluster.elect()
+    elif action == "compact":
+        cluster.compact(cluster.store.revision)
+    elif action == "forget":
+        cluster.forget_log(keep=rng.randint(0, 2))
+    elif action == "lose" and world.storage.files:
+        world.storage.delete(rng.choice(world.storage.names("")))
+    elif action == "wipe" and rng.random() < 0.4:
+        world.storage.files.clear()
+
+
+def _check_restorable(world, rng, archiver, cluster):
+    """Everything that the listing or the archiver reports must restore to a state that a cluster really had."""
+    if catalogue.ARCHIVE not in world.storage.files:
+        assert archiver.progress.restorable is None
+        return
+    for chain in catalogue.read(world.storage).chains():
+        wanted = rng.choice([chain.revision, rng.randint(chain.base.revision, chain.revision)])
+        revision, state = world.restore(wanted)
+        assert revision == wanted
+        assert any(one.states.get(revision) == state for one in world.clusters)
+    if archiver.progress.restorable is not None:
+        revision, state = world.restore()
+        assert revision == archiver.progress.restorable.revision == cluster.store.revision
+        # Without an anchor, an instant switch to an idle cluster at the same index and revision cannot be noticed.
+        candidates = [cluster] if archiver._end.anchor else world.clusters
+        assert any(one.states.get(revision) == state for one in candidates)
+
+
+@pytest.mark.parametrize("runs", [5, pytest.param(100, marks=pytest.mark.long)])
+def test_whatever_is_reported_as_restorable_restores_to_a_real_state(tmp_path, monkeypatch, runs):
+    """Clusters are restored again, rolled back and archived to one location, while files are lost."""
+    monkeypatch.setattr(archiver_module, "LIST_SECONDS", 0)
+    monkeypatch.setattr(archiver_module, "_LIST_SHARE", float("inf"))
+    monkeypatch.setattr(archiver_module, "PRUNE_SECONDS", 0)
+    monkeypatch.setattr(segment_writer, "MERGE_SEGMENTS", 3)
+    monkeypatch.setattr(segment_writer, "REPLACED_GRACE_SECONDS", 0)
+    outcomes = set()
+    first_seed = choose_seed()
+    for seed in range(first_seed, first_seed + runs):
+        print(f"seed {seed}")
+        rng = random.Random(seed)
+        with World(tmp_path) as world:
+            endpoints = Endpoints(world.cluster())
+            archiver = world.archiver(endpoints)
+            for _ in range(20):
+                if rng.random() < 0.2:
+                    origin = rng.choice(world.clusters)
+                    rolled_back = rng.randint(2, len(origin.log))
+                    choice = rng.choice([None, (), (origin, rolled_back)])
+                    endpoints.cluster = origin if choice is None else world.cluster(*choice)
+                for _ in range(rng.randint(0, 5)):
+                    _act(world, rng, endpoints.cluster)
+                if rng.random() < 0.3:
+                    archiver = world.archiver(endpoints, **rng.choice([{}, {"base_every_seconds": 0, "keep_bases": 2}]))
+                try:
+                    settle(archiver)
+                except OtherHistory:
+                    outcomes.add("refused")
+                    assert len(world.clusters) > 1 and archiver.progress.restorable is None
+                else:
+                    outcomes.add("archived")
+                    assert archiver.progress.restorable is not None
+                _check_restorable(world, rng, archiver, endpoints.cluster)
+    assert outcomes == {"refused", "archived"}

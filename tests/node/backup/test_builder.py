@@ -1,0 +1,99 @@
+"""A backend that is made of records answers as the one that they come from."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from raftkv_node.backup import builder as builders
+from raftkv_node.backup.builder import BackendBuilder
+from raftkv_node.store import Store, StoreCorrupt
+from raftkv_node.store.encoding import record, record_id
+
+from tests.support.backup.records import LEASE, Content, content, example
+
+
+def build(folder: Path, held: Content, step: int = 7, index: int = 1) -> bytes:
+    made = BackendBuilder(folder)
+    for at in range(0, len(held.stored), step):
+        made.add(held.stored[at : at + step])
+    made.finish(
+        revision=held.revision,
+        compact_revision=held.compact_revision,
+        leases=held.leases(),
+        accounts=held.accounts(),
+        index=index,
+        term=1,
+    )
+    return made.digest
+
+
+def test_a_backend_that_was_built_holds_what_the_backup_does(tmp_path: Path) -> None:
+    held = example(tmp_path / "source")
+    build(tmp_path / "built", held)
+    store = Store.open(tmp_path / "built", start_thread=False)
+    try:
+        assert (store.applied_index, store.applied_term) == (1, 1)
+        assert store.accounts.enabled
+        assert store.leases.keys(LEASE) == [b"leased"]
+        assert content(store) == held
+    finally:
+        store.close(commit=False)
+
+
+def test_release_0_1_0_refuses_what_was_built(tmp_path: Path) -> None:
+    """It reads version 1 only, and would start on a backend without leases and users as on its own."""
+    build(tmp_path / "built", Content([], 1, -1))
+    store = Store.open(tmp_path / "built", start_thread=False)
+    assert store.backend.version == 2
+    store.close(commit=False)
+
+
+def test_the_digest_is_of_the_content_however_it_comes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    held = example(tmp_path / "source")
+    digest = build(tmp_path / "built", held)
+    monkeypatch.setattr(builders, "HELD_BYTES", 500)
+    assert build(tmp_path / "again", held, step=1) == digest
+    held.known[b"s"] = held.known[b"s"][:-1] + b"\x63"
+    assert build(tmp_path / "other", held) != digest
+
+
+@pytest.mark.parametrize("numbers", [(3, 2), (2, 2)])
+def test_records_out_of_order_are_refused(tmp_path: Path, numbers: tuple[int, ...]) -> None:
+    made = BackendBuilder(tmp_path / "built")
+    made.add((record_id(one), record(b"k", one, one, 1, value=b"", lease=0)) for one in numbers)
+    with pytest.raises(StoreCorrupt, match="out of order"):
+        made.finish(revision=9, compact_revision=-1, leases=(), accounts={}, index=1, term=1)
+    made.close()
+
+
+def test_a_revision_above_the_newest_is_refused(tmp_path: Path) -> None:
+    made = BackendBuilder(tmp_path / "built")
+    made.add([(record_id(5), record(b"k", 5, 5, 1, value=b"", lease=0))])
+    with pytest.raises(StoreCorrupt, match="revision 5 is newer than the newest, 4"):
+        made.finish(revision=4, compact_revision=-1, leases=(), accounts={}, index=1, term=1)
+    made.close()
+
+
+FILL = """
+import sys
+from pathlib import Path
+from raftkv_node.backup.builder import BackendBuilder
+from raftkv_node.store.encoding import record, record_id
+made = BackendBuilder(Path(sys.argv[1]))
+made.add((record_id(n), record(b"k%d" % n, n, n, 1, value=bytes(1 << 20), lease=0)) for n in range(2, 260))
+made.finish(revision=300, compact_revision=-1, leases=(), accounts={}, index=1, term=1)
+print(Path("/proc/self/status").read_text())
+"""
+
+
+def test_memory_does_not_grow_with_the_backup(tmp_path: Path) -> None:
+    """256 MiB of values pass through a process that may not have as much."""
+    command = [sys.executable, "-c", FILL, str(tmp_path / "built")]
+    filled = subprocess.run(command, capture_output=True, timeout=60, check=True)
+    highest = re.search(rb"VmHWM:\s+(\d+) kB", filled.stdout)
+    assert highest is not None, filled.stderr
+    assert int(highest[1]) < 200 << 10

@@ -1,0 +1,129 @@
+"""``raftkv contents``: the prefixes, users and watches that fill a cluster, against what was put there."""
+
+from __future__ import annotations
+
+import base64
+import json
+import re
+import subprocess
+import threading
+from collections.abc import Iterator
+
+import grpc
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
+from raftkv_node.store.contents import prefix_of
+
+from tests.support.server.processes import RAFTKV, NodeProcess, cluster, wait_until
+
+
+@pytest.mark.parametrize(
+    ("key", "depth", "prefix"),
+    [
+        (b"/registry/pods/shop/cart", 2, b"/registry/pods/"),
+        (b"/registry/pods/shop/cart", 1, b"/registry/"),
+        (b"/registry/pods", 2, b"/registry/"),
+        (b"app/config/a", 1, b"app/"),
+        (b"app/config/a", 9, b"app/config/"),
+        (b"lonely", 2, b""),
+        (b"/lonely", 2, b"/"),
+        (b"/", 1, b"/"),
+        (b"", 1, b""),
+    ],
+)
+def test_a_prefix_ends_behind_a_slash(key: bytes, depth: int, prefix: bytes) -> None:
+    assert prefix_of(key, depth) == prefix
+
+
+@given(st.binary(max_size=12).map(lambda raw: raw.replace(b"a", b"/")), st.integers(1, 4))
+def test_a_prefix_is_one(key: bytes, depth: int) -> None:
+    prefix = prefix_of(key, depth)
+    assert key.startswith(prefix)
+    assert not prefix or prefix.endswith(b"/")
+    assert prefix_of(key, depth + 1).startswith(prefix)
+
+
+LISTED = r"/leases/,/images/large/,/none\xff"
+
+
+@pytest.fixture(scope="module")
+def filled(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
+    """Three large values, one key that was written a hundred times, one that was deleted, and two watches."""
+    with (
+        cluster(tmp_path_factory.mktemp("contents"), 1, "adr", ("--metrics-prefixes", LISTED)) as made,
+        grpc.insecure_channel(made.members[0].endpoint) as channel,
+    ):
+        node = made.members[0]
+        kv = rpc_pb2_grpc.KVStub(channel)
+        for number in range(3):
+            kv.Put(rpc_pb2.PutRequest(key=b"/images/large/%d" % number, value=bytes(100_000)))
+        for _ in range(100):
+            kv.Put(rpc_pb2.PutRequest(key=b"/leases/busy/one", value=bytes(100)))
+        kv.Put(rpc_pb2.PutRequest(key=b"plain", value=b"x"))
+        kv.DeleteRange(rpc_pb2.DeleteRangeRequest(key=b"plain"))
+        create = rpc_pb2.WatchCreateRequest(key=b"/leases/busy/", range_end=b"/leases/busy0")
+        requests = iter([rpc_pb2.WatchRequest(create_request=create)] * 2)
+        watch = rpc_pb2_grpc.WatchStub(channel).Watch(_and_wait(requests))
+        assert next(watch).created
+        assert next(watch).created
+        yield node
+        watch.cancel()
+
+
+def _and_wait(requests: Iterator[rpc_pb2.WatchRequest]) -> Iterator[rpc_pb2.WatchRequest]:
+    yield from requests
+    threading.Event().wait(60)
+
+
+def _ask(node: NodeProcess, *arguments: str) -> str:
+    command = [RAFTKV, "contents", "--endpoints", node.endpoint, *arguments]
+    return subprocess.run(command, capture_output=True, text=True, check=True, timeout=60).stdout
+
+
+def test_it_tells_what_is_there_and_what_came_lately(filled: NodeProcess) -> None:
+    (answer,) = json.loads(_ask(filled, "-o", "json")).values()
+    found = {base64.b64decode(one.get("prefix", "")): one for one in answer["prefixes"]}
+    assert found.keys() == {b"/images/large/", b"/leases/busy/", b""}
+    assert (found[b"/images/large/"]["keys"], found[b"/leases/busy/"]["keys"]) == ("3", "1")
+    assert 300_000 < int(found[b"/images/large/"]["bytes"]) < 301_000
+    assert found[b"/leases/busy/"]["oldRecords"] == "99"
+    assert found[b"/leases/busy/"]["writes"] == "100"
+    assert found[b""]["oldRecords"] == "2"
+    assert "keys" not in found[b""]
+    assert [(one["writes"]) for one in answer["writers"]] == ["105"]
+    assert [one["watches"] for one in answer["watching"]] == ["2"]
+
+
+def test_the_metrics_have_the_same_figures_for_prefixes_that_are_listed(filled: NodeProcess) -> None:
+    (answer,) = json.loads(_ask(filled, "--depth", "1", "-o", "json")).values()
+    leases = next(one for one in answer["prefixes"] if base64.b64decode(one.get("prefix", "")) == b"/leases/")
+    size = int(leases["bytes"]) + int(leases["oldBytes"])
+    wait_until("commit", lambda: f'raftkv_prefix_bytes{{prefix="/leases/"}} {size}.0\n' in filled.get("/metrics")[1])
+    text = filled.get("/metrics")[1]
+    found = re.findall(r'^raftkv_prefix_(\w+){prefix="(.+)"} (\S+)$', text, flags=re.MULTILINE)
+    figures = {(prefix, name): float(value) for name, prefix, value in found}
+    assert {prefix for prefix, _ in figures} == {"/leases/", "/images/large/", r"/none\\xff"}
+    assert [figures["/leases/", name] for name in ("keys", "writes_total", "watches")] == [1, 100, 2]
+    assert figures["/leases/", "written_bytes_total"] == size
+    assert [figures["/images/large/", name] for name in ("keys", "writes_total", "watches")] == [3, 3, 0]
+    assert "plain" not in text
+
+
+def test_people_get_tables_with_the_largest_first(filled: NodeProcess) -> None:
+    text = _ask(filled)
+    assert text.index("/images/large/") < text.index("/leases/busy/")
+    assert "n1" in text
+    by_writes = _ask(filled, "--by", "writes", "--top", "1")
+    assert "/leases/busy/" in by_writes
+    assert "/images/large/" not in by_writes
+    assert "2 more prefixes" in by_writes
+
+
+def test_a_member_that_does_not_answer_is_told_soon() -> None:
+    done = subprocess.run(
+        [RAFTKV, "contents", "--endpoints", "127.0.0.1:1"], capture_output=True, text=True, check=False, timeout=90
+    )
+    assert done.returncode == 1
+    assert done.stderr.startswith("raftkv contents: http://127.0.0.1:1: MemberList: ")

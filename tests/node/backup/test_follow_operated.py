@@ -1,0 +1,52 @@
+"""A cluster of the operator takes the place of a living one, with the token that its members ask for."""
+
+from __future__ import annotations
+
+import subprocess
+from pathlib import Path
+
+import grpc
+from raftkv_node.pb import admin_pb2, rpc_pb2
+
+from tests.node.server.test_operated import Cluster, settings
+from tests.support.server.processes import RAFTKV, cluster, wait_until
+from tests.support.server.users import Client
+
+
+def test_an_operated_cluster_follows_and_takes_over(tmp_path: Path) -> None:
+    (node,) = (made := Cluster(tmp_path, 1)).nodes
+    with cluster(tmp_path / "source", 1, "disk") as source:
+        (old,) = source.members
+        Client(old).kv.Put(rpc_pb2.PutRequest(key=b"k", value=b"before"))
+        node.start()
+        try:
+            node.call("Bootstrap", admin_pb2.BootstrapRequest(identity=node.identity(), settings=settings(1)))
+            made.change("SetSettings", settings=settings(1, opened=True))
+            follow = [
+                *(RAFTKV, "follow", "--source", old.endpoint, "--endpoints", node.endpoint),
+                *("--admin-token-file", str(tmp_path / "token"), "--buffer"),
+            ]
+            follower = subprocess.Popen([*follow, str(tmp_path / "follow")])
+            try:
+                here = Client(node).kv
+
+                def has(value: bytes) -> bool:
+                    try:
+                        found = here.Range(rpc_pb2.RangeRequest(key=b"k")).kvs
+                    except grpc.RpcError as error:
+                        assert "takes in a snapshot" in error.details()
+                        return False
+                    return bool(found) and found[0].value == value
+
+                wait_until("the first state", lambda: node.healthy() and has(b"before"))
+                Client(old).kv.Put(rpc_pb2.PutRequest(key=b"k", value=b"meanwhile"))
+                wait_until("what was written meanwhile", lambda: has(b"meanwhile"))
+                over = [*follow, str(tmp_path / "cutover"), "--cutover", "--source-is-closed"]
+                subprocess.run(over, check=True, timeout=60)
+                here.Put(rpc_pb2.PutRequest(key=b"k", value=b"after"))
+                assert follower.wait(30) == 0, "it ends by itself"
+            finally:
+                follower.kill()
+                follower.wait()
+        finally:
+            node.kill()

@@ -1,0 +1,160 @@
+"""An operated cluster from a backup: one disk has it, under the ids that were issued, and the others join empty."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+from dataclasses import replace
+from datetime import UTC, datetime
+from functools import partial, reduce
+from pathlib import Path
+
+import pytest
+from raftkv_node.backup.restore import IssuedMember, is_there, restore_issued
+from raftkv_node.pb import admin_pb2, rpc_pb2
+from raftkv_node.server.process import unfinished
+from raftkv_node.server.process.identity import RESTORING, ForeignFolder, load_or_format
+from raftkv_node.store import StoreCorrupt
+from raftkv_operator.api import constants
+from raftkv_operator.api.location import BackupLocation
+from raftkv_operator.api.restore import Restore
+from raftkv_operator.api.types import ClusterSpec, Latch, LatchedMember
+from raftkv_operator.decide.founding import founding
+from raftkv_operator.decide.picture import Picture
+from raftkv_operator.observe.views import ClaimView, NodePhase, NodeView, Observed
+
+from tests.node.backup.test_restored_folder import killed_at
+from tests.node.server.test_operated import CLUSTER_ID, Cluster, Operated, settings
+from tests.support.backup.records import example
+from tests.support.server.processes import RAFTKV, cluster, wait_until
+from tests.support.server.users import Client
+
+
+def issued(node: Operated, disk_uuid: bytes, size: int = 1) -> admin_pb2.BootstrapRequest:
+    """What the operator would say to the first member."""
+    identity = admin_pb2.Identity(
+        cluster_id=CLUSTER_ID,
+        member_id=0xA1,
+        number=1,
+        disk_uuid=disk_uuid,
+        name=node.name,
+        peer_url=node.peer_url,
+    )
+    return admin_pb2.BootstrapRequest(identity=identity, settings=settings(size))
+
+
+def test_m1_the_disk_that_a_node_has_formatted_gets_the_backup_and_no_other(tmp_path: Path) -> None:
+    held = example(tmp_path / "source")
+    (node,) = Cluster(tmp_path, 1).nodes
+    try:
+        node.start()
+        disk = node.describe().identity.disk_uuid
+        assert node.stop() == 0
+        wanted = IssuedMember(node.data_dir, issued(node, disk), "default", "demo", formatted=True, origin="a.db")
+        others = issued(node, os.urandom(16))
+        with pytest.raises(ForeignFolder, match="for which the ids were issued"):
+            restore_issued(held, replace(wanted, request=others))
+        with pytest.raises(StoreCorrupt):
+            restore_issued(replace(held, stored=[*held.stored, held.stored[0]]), wanted)
+        node.start()
+        waiting = node.describe()
+        assert (waiting.phase, waiting.identity.disk_uuid) == (admin_pb2.PHASE_WAITING, disk), "it waits as before"
+        assert node.stop() == 0
+        restore_issued(held, wanted)
+        assert is_there(wanted)
+        with pytest.raises(ForeignFolder, match=r"made of a\.db already, and can no more be made of b\.db"):
+            is_there(replace(wanted, origin="b.db"))
+        node.start()
+        described = node.describe()
+        assert (described.phase, described.identity.member_id) == (admin_pb2.PHASE_LATCHED, 0xA1)
+        wait_until("leader", lambda: node.describe().leader_id == 0xA1)
+    finally:
+        node.kill()
+
+
+def test_m1_a_restore_that_is_killed_anywhere_leaves_the_disk_that_it_was(tmp_path: Path) -> None:
+    """Or the member. Whoever starts a node there without another try has it wait under the uuid that it has shown."""
+    held = example(tmp_path / "source", keys=5)
+    (node,) = Cluster(tmp_path, 1).nodes
+    for step in range(100):
+        folder = tmp_path / str(step)
+        folder.mkdir()
+        disk = load_or_format(folder, 1, node.name).disk_uuid
+        wanted = IssuedMember(folder, issued(node, disk), "default", "demo", formatted=True)
+        if not killed_at(step, folder, partial(restore_issued, held, wanted)):
+            break
+        if step % 2:
+            unfinished.give_up(folder)
+            found = load_or_format(folder, 1, node.name)
+            assert (found.disk_uuid, found.issued) == (disk, is_there(wanted))
+            assert not (folder / RESTORING).exists()
+            if not found.issued:
+                assert [one.name for one in folder.iterdir()] == ["identity"]
+        if not is_there(wanted):
+            restore_issued(held, wanted)
+        assert is_there(wanted)
+    assert step > 10
+
+
+def test_m1_one_member_begins_with_the_backup_and_another_joins(tmp_path: Path) -> None:
+    held = example(tmp_path / "source")
+    made = Cluster(tmp_path, 2)
+    first, second = made.nodes
+    request = issued(first, os.urandom(16), 2)
+    identity = request.identity
+    wanted = IssuedMember(first.data_dir, request, "default", "demo", bump_revision=1000)
+    restore_issued(held, wanted)
+    try:
+        for node in made.nodes:
+            node.start()
+        described = first.describe()
+        assert (described.phase, described.identity.member_id) == (admin_pb2.PHASE_LATCHED, 0xA1)
+        joining = second.identity()
+        made.change("AddMember", identity=joining)
+        second.call("Join", admin_pb2.JoinRequest(identity=joining, peers=[identity]))
+        made.change("SetSettings", settings=settings(2, opened=True))
+        shown = f"etcd_debugging_mvcc_current_revision {held.revision + 1000}"
+        wait_until("snapshot", lambda: shown in second.get("/metrics")[1])
+        assert first.stop() == 0
+        first.start()
+        wait_until("healthy", first.healthy)
+        assert Client(first).log_in("ann", "secret").token
+    finally:
+        for node in made.nodes:
+            node.kill()
+
+
+def test_the_operators_own_words_make_the_member(tmp_path: Path) -> None:
+    """What its init container is started with, on the disk on which a node waits; only the paths are those of here."""
+    backups = tmp_path / "backups"
+    backups.mkdir()
+    with cluster(tmp_path / "source", 1, "disk") as source:
+        (saved,) = source.members
+        Client(saved).kv.Put(rpc_pb2.PutRequest(key=b"k", value=b"v"))
+        subprocess.run(
+            [RAFTKV, "snapshot", "save", backups / "demo.db", "--endpoints", saved.endpoint], check=True, timeout=60
+        )
+    (node,) = Cluster(tmp_path, 1).nodes
+    try:
+        node.start()
+        disk = node.describe().identity.disk_uuid.hex()
+        assert node.stop() == 0
+        restore = Restore(BackupLocation(claim_name="backups", path="demo.db"), bump_revision=1000)
+        latch = Latch(CLUSTER_ID, "Latched", 2, founder=1, members=(LatchedMember(1, 0xA1, disk),), last_revision=5000)
+        seen = Observed(
+            datetime.now(UTC), "demo", "default", "uid", 1, "1", latch,
+            claims={1: ClaimView("data-demo-1", "uid", 1, CLUSTER_ID, 0xA1, disk)},
+            nodes={1: NodeView(NodePhase.WAITING, 1, disk)},
+        )  # fmt: skip
+        picture = Picture(ClusterSpec(replicas=1, restore=restore), seen, latch)
+        made = founding(picture, picture.members[0])
+        assert made is not None
+        paths = {"/backups/": f"{backups}/", constants.DATA_DIR: str(node.data_dir)}
+        words = [reduce(lambda word, path: word.replace(*path), paths.items(), word) for word in made.arguments]
+        for _ in range(2):  # it may run again
+            subprocess.run([RAFTKV, *words], check=True, timeout=60)
+        node.start()
+        assert node.describe().identity.member_id == 0xA1
+        wait_until("revision", lambda: "etcd_debugging_mvcc_current_revision 6000" in node.get("/metrics")[1])
+    finally:
+        node.kill()

@@ -1,0 +1,169 @@
+"""The folder that a restore makes: whose it is, what is refused, and what is left when it is cut off."""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Callable
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+
+import pytest
+from raftkv_node.adr import Identity as LogIdentity
+from raftkv_node.adr import Level, Log, LogOptions, Owned, Refused
+from raftkv_node.adr.places import lock
+from raftkv_node.backup.restore import NewMember, NotEmpty, restore
+from raftkv_node.backup.verify import verify
+from raftkv_node.config import ConfigError, parse_url
+from raftkv_node.server.membership.members import founders
+from raftkv_node.server.process.identity import RESTORING, ForeignFolder, load_or_format
+from raftkv_node.store import Store, StoreCorrupt, install
+
+from tests.support.backup.records import Content, content, example
+
+URLS = {name: f"http://{name}.example:2380" for name in ("a", "b", "c")}
+MEMBERS = tuple((name, (url,)) for name, url in URLS.items())
+
+
+def member(folder: Path, name: str = "a", token: str = "t", bump: int = 0) -> NewMember:
+    return NewMember(folder / name, name, (parse_url(URLS[name]),), MEMBERS, token, bump)
+
+
+@pytest.fixture(scope="module")
+def held(tmp_path_factory: pytest.TempPathFactory) -> Content:
+    return example(tmp_path_factory.mktemp("held"), keys=5)
+
+
+def test_m6_members_of_one_backup_are_of_one_new_cluster_and_others_of_another(held: Content, tmp_path: Path) -> None:
+    first, second = (restore(held, member(tmp_path, name)) for name in ("a", "b"))
+    assert (first.cluster_id, first.founding) == (second.cluster_id, second.founding)
+    assert first.member_id != second.member_id
+    assert first.disk_uuid != second.disk_uuid
+    others = {founders(MEMBERS, "t").cluster_id, first.cluster_id}
+    for number, (backup, wanted) in enumerate(
+        [
+            (held, member(tmp_path / "token", token="u")),
+            (held, member(tmp_path / "bumped", bump=5)),
+            (replace(held, revision=held.revision + 1), member(tmp_path / "later")),
+        ],
+        3,
+    ):
+        made = restore(backup, wanted)
+        others.add(made.cluster_id)
+        assert len(others) == number
+
+
+def test_revisions_go_on_above_what_clients_have_seen_and_older_ones_are_compacted(
+    held: Content, tmp_path: Path
+) -> None:
+    restore(held, member(tmp_path, bump=1000))
+    store = Store.open(tmp_path / "a" / install.BACKEND, start_thread=False)
+    try:
+        assert store.revision == store.compact_revision == held.revision + 1000
+        assert store.keys_total == verify(held).keys
+    finally:
+        store.close(commit=False)
+
+
+@pytest.mark.parametrize("name", ["identity", "notes.txt", "wal"])
+def test_a_folder_that_is_not_empty_is_refused_and_left_alone(name: str, held: Content, tmp_path: Path) -> None:
+    (tmp_path / "a").mkdir()
+    (tmp_path / "a" / name).write_text("precious")
+    with pytest.raises(NotEmpty, match=f"holds {name}: nothing was changed"):
+        restore(held, member(tmp_path))
+    assert [one.read_text() for one in (tmp_path / "a").iterdir()] == ["precious"]
+
+
+def test_a_member_that_the_cluster_does_not_name_is_refused(held: Content, tmp_path: Path) -> None:
+    with pytest.raises(ConfigError, match="does not name this member"):
+        restore(held, replace(member(tmp_path), name="z"))
+    assert not (tmp_path / "a").exists()
+
+
+def test_only_one_restore_works_in_a_folder(held: Content, tmp_path: Path) -> None:
+    (tmp_path / "a" / RESTORING).mkdir(parents=True)
+    other = lock(tmp_path / "a" / RESTORING, "test")
+    try:
+        with pytest.raises(Owned):
+            restore(held, member(tmp_path))
+    finally:
+        os.close(other)
+
+
+def test_a_member_does_not_start_where_a_restore_has_failed(held: Content, tmp_path: Path) -> None:
+    damaged = replace(held, stored=[*held.stored, held.stored[0]])
+    with pytest.raises(StoreCorrupt, match="out of order"):
+        restore(damaged, member(tmp_path))
+    with pytest.raises(ForeignFolder, match="was cut off or has failed"):
+        load_or_format(tmp_path / "a", 0, "a")
+    restore(held, member(tmp_path))
+
+
+def killed_at(step: int, folder: Path, run: Callable[[], object]) -> bool:
+    """A restore in a process of its own that ends before its ``step``th change to the folder; whether it came to it."""
+    child = os.fork()
+    if child == 0:
+        left = iter(range(step))
+
+        def look(event: str, arguments: tuple[object, ...]) -> None:
+            changes = event in ("os.mkdir", "os.rename", "os.remove", "os.rmdir") or (
+                event == "open" and isinstance(arguments[2], int) and arguments[2] & (os.O_CREAT | os.O_WRONLY)
+            )
+            if changes and str(folder) in str(arguments[0]) and next(left, None) is None:
+                os._exit(9)
+
+        sys.addaudithook(look)
+        try:
+            run()
+        except BaseException:
+            os._exit(1)
+        os._exit(0)
+    code = os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
+    assert code in (0, 9)
+    return code == 9
+
+
+def test_a_restore_that_is_killed_anywhere_leaves_nothing_that_starts_wrongly(held: Content, tmp_path: Path) -> None:
+    came_to_an_end = 0
+    for step in range(100):
+        wanted = member(tmp_path / str(step))
+        if not killed_at(step, wanted.data_dir, partial(restore, held, wanted)):
+            break
+        folder = wanted.data_dir
+        if (folder / "identity").exists():
+            came_to_an_end += 1
+            with pytest.raises(NotEmpty):
+                restore(held, wanted)
+        else:
+            if folder.exists() and any(folder.iterdir()):
+                with pytest.raises(ForeignFolder, match="was cut off"):
+                    load_or_format(folder, 0, "a")
+            restore(held, wanted)
+        starts_as_restored(folder, held)
+    assert step > 15
+    assert came_to_an_end
+
+
+def starts_as_restored(folder: Path, held: Content) -> None:
+    """Log and backend belong to the identity, to each other and to the backup."""
+    identity = load_or_format(folder, 0, "a")
+    owner = LogIdentity(identity.cluster_id, identity.member_id, 0, identity.disk_uuid)
+    log, recovered = Log.open(LogOptions(folder, owner, begun=identity.begun, minimum_durability=Level.PROCESS))
+    log.close()
+    assert (recovered.last_index, recovered.last_term, recovered.hard_state.vote) == (1, 1, 0)
+    store = Store.open(folder / install.BACKEND, start_thread=False)
+    try:
+        assert (store.applied_index, store.applied_term) == (1, 1)
+        assert content(store) == held
+    finally:
+        store.close(commit=False)
+
+
+def test_a_restored_folder_that_has_lost_its_log_does_not_start(held: Content, tmp_path: Path) -> None:
+    identity = restore(held, member(tmp_path))
+    for name in ("manifest.json", "feature-level"):
+        (tmp_path / "a" / name).unlink()
+    owner = LogIdentity(identity.cluster_id, identity.member_id, 0, identity.disk_uuid)
+    with pytest.raises(Refused, match="no manifest"):
+        Log.open(LogOptions(tmp_path / "a", owner, begun=True, minimum_durability=Level.PROCESS))

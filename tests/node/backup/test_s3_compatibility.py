@@ -1,0 +1,136 @@
+"""The S3 client against a strict store on loopback: checksums, part sizes, the trust store and rotated keys."""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import io
+import ssl
+import threading
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+
+import pytest
+from raftkv_node.backup.storage import StorageError, open_storage, s3, upload
+
+from tests.support.engine.certificates import Authority
+
+
+class StrictStore(BaseHTTPRequestHandler):
+    """Accepts uploads, but rejects AWS's additional checksums with the error that Google Cloud Storage returns."""
+
+    protocol_version = "HTTP/1.1"
+
+    def do_PUT(self):
+        if self._uses_additional_checksums():
+            return
+        body = self.rfile.read(int(self.headers["Content-Length"]))
+        intact = self.headers["Content-MD5"] == base64.b64encode(hashlib.md5(body).digest()).decode()
+        self.server.uploads.append((self.headers["Authorization"].partition("Credential=")[2].split("/")[0], len(body)))
+        self._answer(*((200, "") if intact else (400, "<Error><Code>BadDigest</Code></Error>")))
+
+    def do_POST(self):
+        if not self._uses_additional_checksums():
+            self.rfile.read(int(self.headers["Content-Length"]))
+            self._answer(200, "<Result><UploadId>1</UploadId></Result>")
+
+    def _uses_additional_checksums(self):
+        used = any("checksum" in name.lower() or name.lower() == "x-amz-trailer" for name in self.headers)
+        if used:
+            self.close_connection = True
+            while self.rfile.readline() not in (b"0\r\n", b""):  # The body is chunked.
+                pass
+            self._answer(403, "<Error><Code>SignatureDoesNotMatch</Code></Error>")
+        return used
+
+    def _answer(self, status, text):
+        self.send_response(status)
+        self.send_header("ETag", '"1"')
+        self.send_header("Content-Length", str(len(text)))
+        self.end_headers()
+        self.wfile.write(text.encode())
+
+    def log_message(self, *_arguments):
+        pass
+
+
+@pytest.fixture
+def store(tmp_path, monkeypatch):
+    """A store whose CA is in the system's trust store."""
+    authority = Authority(tmp_path)
+    pair = authority.pair("store")
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.load_cert_chain(pair.cert, pair.key)
+    monkeypatch.setenv("SSL_CERT_FILE", authority.file)
+    monkeypatch.delenv("REQUESTS_CA_BUNDLE", raising=False)
+    monkeypatch.setattr(s3, "_ATTEMPTS", 1)
+    with ThreadingHTTPServer(("127.0.0.1", 0), StrictStore) as server:
+        server.socket = context.wrap_socket(server.socket, server_side=True)
+        server.uploads = []
+        server.place = f"s3://bucket/file?endpoint=https://127.0.0.1:{server.server_port}"
+        threading.Thread(target=server.serve_forever, args=(0.02,), daemon=True).start()
+        yield server
+        server.shutdown()
+
+
+def test_uploads_carry_only_content_md5_and_trust_the_system_store(store):
+    storage = open_storage(store.place)
+    storage.put_bytes("small", b"data")
+    storage.put_bytes("large", bytes(9 << 20))
+    assert sorted(size for _, size in store.uploads) == [4, 1 << 20, 8 << 20]
+
+
+def test_configured_checksums_are_sent_and_named_when_the_store_rejects_them(store, monkeypatch):
+    monkeypatch.setenv("AWS_REQUEST_CHECKSUM_CALCULATION", "when_supported")
+    with pytest.raises(StorageError, match="AWS_REQUEST_CHECKSUM_CALCULATION"):
+        open_storage(store.place).put_bytes("small", b"data")
+
+
+def test_a_configured_ca_replaces_the_system_store_and_is_read_again(store, tmp_path):
+    other = Authority(tmp_path, "other")
+    storage = open_storage(f"{store.place}&ca={other.file}")
+    with pytest.raises(StorageError, match="certificate is not trusted"):
+        storage.put_bytes("a", b"")
+    Path(other.file).write_bytes((tmp_path / "ca.crt").read_bytes())
+    storage.put_bytes("a", b"")
+
+
+@pytest.mark.parametrize("size_bytes", [0, 78 << 30, 1 << 40, 4 << 40])
+def test_ten_thousand_parts_hold_a_file_that_exceeds_its_estimate_by_a_fifth(size_bytes):
+    assert 5 << 20 <= s3.part_bytes(size_bytes) <= 5 << 30
+    assert 10_000 * s3.part_bytes(size_bytes) >= 1.2 * size_bytes
+
+
+def test_the_part_size_follows_the_size_of_the_file(store, tmp_path, monkeypatch):
+    monkeypatch.setattr(s3, "_PLANNED_PARTS", 2)
+    (tmp_path / "file").write_bytes(bytes(20 << 20))
+    upload(tmp_path / "file", store.place)
+    open_storage(store.place).put("stream", io.BytesIO(bytes(20 << 20)), expected_bytes=24 << 20)
+    assert sorted(size >> 20 for _, size in store.uploads) == [8, 10, 10, 12]
+
+
+def test_rotated_keys_in_a_directory_are_used_instead_of_the_variables(store, tmp_path, monkeypatch):
+    monkeypatch.setenv("RAFTKV_S3_CREDENTIALS_DIR", str(tmp_path))
+    storage = open_storage(store.place)
+    storage.put_bytes("a", b"")
+    (tmp_path / "AWS_ACCESS_KEY_ID").write_text("first\n")
+    with pytest.raises(StorageError, match="AWS_SECRET_ACCESS_KEY is missing or empty"):
+        storage.put_bytes("a", b"")
+    (tmp_path / "AWS_SECRET_ACCESS_KEY").write_text("secret\n")
+    storage.put_bytes("a", b"")
+    (tmp_path / "AWS_ACCESS_KEY_ID").write_text("rotated\n")
+    storage.put_bytes("a", b"")
+    assert [key for key, _ in store.uploads] == ["tests-only", "first", "rotated"]
+
+
+def test_rotated_keys_in_the_shared_credentials_file_are_used(store, tmp_path, monkeypatch):
+    monkeypatch.delenv("AWS_ACCESS_KEY_ID")
+    monkeypatch.delenv("AWS_SECRET_ACCESS_KEY")
+    monkeypatch.setenv("AWS_SHARED_CREDENTIALS_FILE", str(tmp_path / "credentials"))
+    text = "[default]\naws_access_key_id = {}\naws_secret_access_key = secret\n"
+    (tmp_path / "credentials").write_text(text.format("first"))
+    storage = open_storage(store.place)
+    storage.put_bytes("a", b"")
+    (tmp_path / "credentials").write_text(text.format("rotated"))
+    storage.put_bytes("a", b"")
+    assert [key for key, _ in store.uploads] == ["first", "rotated"]

@@ -1,0 +1,173 @@
+"""``raftkv snapshot save`` and ``status`` as people run them."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+from shutil import copyfile
+
+import grpc
+import pytest
+from raftkv_node.backup import save
+from raftkv_node.backup.errors import Kind
+from raftkv_node.backup.storage import StorageError
+from raftkv_node.backup.storage.s3 import S3Storage
+from raftkv_node.pb import rpc_pb2
+from raftkv_node.store import StoreCorrupt
+
+from tests.support.server.processes import RAFTKV, Cluster, cluster, wait_until
+from tests.support.server.users import Client
+
+
+@pytest.fixture(scope="module")
+def one(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    with cluster(tmp_path_factory.mktemp("one"), 1, "adr", ("--bcrypt-cost", "4")) as made:
+        client = Client(made.members[0])
+        for number in range(5):
+            client.kv.Put(rpc_pb2.PutRequest(key=b"%d" % number, value=bytes(9000)))
+        client.auth.RoleAdd(rpc_pb2.AuthRoleAddRequest(name="root"))
+        client.auth.UserAdd(rpc_pb2.AuthUserAddRequest(name="root", password="pw"))
+        client.auth.UserGrantRole(rpc_pb2.AuthUserGrantRoleRequest(user="root", role="root"))
+        client.auth.AuthEnable(rpc_pb2.AuthEnableRequest())
+        yield made
+
+
+def run(*arguments: str | Path) -> subprocess.CompletedProcess[str]:
+    command = [RAFTKV, "snapshot", *map(str, arguments)]
+    return subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+
+
+def test_from_the_first_endpoint_that_answers(one: Cluster, tmp_path: Path) -> None:
+    path, secret = tmp_path / "backup.db", tmp_path / "password"
+    secret.write_text("pw\n")
+    endpoints = f"http://127.0.0.1:1,{one.members[0].endpoint}"
+    done = run("save", path, "--endpoints", endpoints, "--user=root", "--password-file", secret)
+    assert done.returncode == 0 and done.stdout == f"{path}: {path.stat().st_size} bytes, at revision 6\n", done.stderr
+    assert sorted(tmp_path.iterdir()) == [path, secret]
+    assert path.stat().st_mode & 0o77 == 0
+    status = json.loads(run("status", path, "--json").stdout)
+    assert (status["records"], status["users"], status["digest"]) == (5, 1, "right")
+    path.write_bytes(path.read_bytes()[:-4096])
+    broken = run("status", path)
+    assert broken.returncode == Kind.TRUNCATED.value and f"{path} is cut short" in broken.stderr
+
+
+def test_what_is_refused_leaves_the_last_backup(one: Cluster, tmp_path: Path) -> None:
+    path = tmp_path / "backup.db"
+    path.write_bytes(b"the last one")
+    for more, code, told in (
+        (("--user=root:wrong",), 1, "authentication failed"),
+        ((), 1, "user name is empty"),
+        (("--endpoints=",), 64, "names none"),
+    ):
+        done = run("save", path, "--endpoints", one.members[0].endpoint, *more)
+        assert done.returncode == code and told in done.stderr, done.stderr
+        assert path.read_bytes() == b"the last one" and len(list(tmp_path.iterdir())) == 1
+
+
+def test_a_last_snapshot_that_is_not_the_last_is_refused(
+    one: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    """A member that has lost the others gives what it has."""
+    client, old, path = Client(one.members[0]).log_in("root"), tmp_path / "old.db", tmp_path / "last.db"
+    flags = ["--user=root:pw", "--endpoints", one.members[0].endpoint]
+    assert run("save", old, *flags).returncode == 0
+    client.kv.Put(rpc_pb2.PutRequest(key=b"k"))
+    monkeypatch.setattr(save, "fetch", lambda _channel, part, *_login: copyfile(old, part))
+    assert save.save_main([str(path), "--stop-writes", *flags]) == 1
+    assert "name another member first" in capsys.readouterr().err
+    assert list(tmp_path.iterdir()) == [old]
+    client.kv.Put(rpc_pb2.PutRequest(key=b"k"))
+
+
+def test_writes_stop_with_a_snapshot_that_succeeds(one: Cluster, tmp_path: Path) -> None:
+    """And one that fails later lets none pass."""
+    client = Client(one.members[0]).log_in("root")
+    save = ("--stop-writes", "--user=root:pw", "--endpoints", one.members[0].endpoint)
+    missing = tmp_path / "no folder" / "backup.db"
+    missing.parent.write_text("")
+    assert run("save", missing, *save).returncode == 70
+    client.kv.Put(rpc_pb2.PutRequest(key=b"k"))
+    assert run("save", tmp_path / "last.db", *save).returncode == 0
+    assert run("save", missing, *save).returncode == 70
+    with pytest.raises(grpc.RpcError, match="corrupt cluster"):
+        client.kv.Put(rpc_pb2.PutRequest(key=b"k"))
+
+
+def test_credentials_that_allow_only_uploads_suffice(one: Cluster, monkeypatch: pytest.MonkeyPatch) -> None:
+    def denied(*_: object) -> None:
+        raise StorageError("access was denied")
+
+    uploaded = []
+    monkeypatch.setattr(S3Storage, "__init__", lambda *_: None)
+    monkeypatch.setattr(S3Storage, "put", lambda _self, name, *_: uploaded.append(name))
+    for method in ("get", "find", "list", "delete"):
+        monkeypatch.setattr(S3Storage, method, denied)
+    assert save.save_main(["s3://bucket/backup.db", "--endpoints", one.members[0].endpoint, "--user=root:pw"]) == 0
+    assert uploaded == ["backup.db"]
+
+
+def test_a_member_that_has_lost_the_others_is_told(tmp_path: Path) -> None:
+    with cluster(tmp_path, 2, "adr") as two:
+        one, other = two.members
+        other.kill()
+        wait_until("loss", lambda: not Client(one).maintenance.Status(rpc_pb2.StatusRequest()).leader)
+        endpoints, result = f"{one.endpoint},{other.endpoint}", tmp_path / "result"
+        done = run("save", tmp_path / "backup.db", "--endpoints", endpoints, "--result-file", result)
+    assert done.returncode == 0 and "newer writes may be missing" in done.stderr, done.stderr
+    assert json.loads(result.read_text())["quorum"] is False
+
+
+def test_one_that_has_lost_the_others_is_asked_last(
+    one: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    asked = []
+
+    def fetch(_channel: object, part: Path, _user: str, _password: str, alone: bool, _token: object) -> bool:
+        asked.append(alone)
+        if len(asked) == 1:
+            raise save.AloneError
+        copyfile(old, part)
+        return not alone
+
+    old, endpoint = tmp_path / "old.db", one.members[0].endpoint
+    assert run("save", old, "--user=root:pw", "--endpoints", endpoint).returncode == 0
+    monkeypatch.setattr(save, "fetch", fetch)
+    assert save.save_main([str(tmp_path / "new.db"), "--endpoints", f"{endpoint},{endpoint}"]) == 0
+    assert asked == [False, False]
+
+
+def test_a_verified_one_tells_a_program_what_is_in_it(one: Cluster, tmp_path: Path) -> None:
+    path, result = tmp_path / "new" / "folder" / "backup.db", tmp_path / "result"
+    flags = ["--endpoints", one.members[0].endpoint, "--user=root:pw"]
+    done = run("save", path, "--verify", "--result-file", result, *flags)
+    assert done.returncode == 0, done.stderr
+    told = json.loads(result.read_text())
+    assert told["keys"] >= 5
+    assert told == {"bytes": path.stat().st_size, "quorum": True, **json.loads(run("verify", path, "--json").stdout)}
+    assert list(path.parent.iterdir()) == [path]
+
+
+def test_what_no_member_could_start_on_gets_no_name(
+    one: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def refuse(_source: object) -> None:
+        raise StoreCorrupt("a record is in the wrong place")
+
+    monkeypatch.setattr(save, "verify", refuse)
+    flags = ["--verify", "--user=root:pw", "--endpoints", one.members[0].endpoint]
+    assert save.save_main([str(tmp_path / "backup.db"), *flags]) == Kind.CHANGED.value
+    assert "no member could start on it" in capsys.readouterr().err
+    assert not list(tmp_path.iterdir())
+
+
+def test_deleting_takes_what_a_killed_save_has_left_and_no_other_file(tmp_path: Path) -> None:
+    path, key = tmp_path / "backup.db", tmp_path / "key"
+    for one in (path, path.with_name("backup.db.part"), key):
+        one.write_text("x")
+    assert run("delete", path).returncode == 0 and run("delete", path).returncode == 0
+    refused = run("delete", key)
+    assert refused.returncode == 64 and "not called NAME.db" in refused.stderr
+    assert list(tmp_path.iterdir()) == [key]

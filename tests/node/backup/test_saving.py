@@ -1,0 +1,128 @@
+"""Maintenance.Snapshot: whole and of the moment, from any member, and nothing of it stays on the member's disk."""
+
+from __future__ import annotations
+
+import base64
+import hashlib
+import json
+import urllib.request
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any, cast
+
+import grpc
+import pytest
+from raftkv_node.backup.etcd_file import SnapshotFile
+from raftkv_node.pb import rpc_pb2
+from raftkv_node.server.services import saving
+from raftkv_node.server.services.saving import FOLDER, MAX_SNAPSHOTS
+from raftkv_node.server.streams.stepped import ServerStream
+from raftkv_node.store.errors import TOO_MANY_REQUESTS
+
+from tests.support.server.processes import Cluster, NodeProcess, cluster, free_ports, wait_until
+from tests.support.server.users import Client
+
+VALUES = 16
+
+
+@pytest.fixture(scope="module")
+def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    with cluster(tmp_path_factory.mktemp("saving"), 3, "adr") as made:
+        client = Client(made.members[0])
+        for number in range(VALUES):
+            client.kv.Put(rpc_pb2.PutRequest(key=b"large/%d" % number, value=bytes([number]) * (1 << 20)))
+        yield made
+
+
+def files(member: NodeProcess) -> list[Path]:
+    return list((member.data_dir / FOLDER).glob("*"))
+
+
+def save(member: NodeProcess, path: Path) -> SnapshotFile:
+    blobs = list(Client(member).maintenance.Snapshot(rpc_pb2.SnapshotRequest()))
+    path.write_bytes(b"".join(blob.blob for blob in blobs))
+    remaining = sum(len(blob.blob) for blob in blobs[:-1])
+    for blob in blobs[:-1]:
+        remaining -= len(blob.blob)
+        assert blob.remaining_bytes == remaining and blob.version and len(blob.blob) <= 32 << 10
+    assert len(blobs[-1].blob) == 32
+    return SnapshotFile(path)
+
+
+def test_every_member_has_what_was_acknowledged_anywhere(three: Cluster, tmp_path: Path) -> None:
+    writer = Client(three.leader())
+    for number, member in enumerate(three.members):
+        revision = writer.kv.Put(rpc_pb2.PutRequest(key=b"n", value=b"%d" % number)).header.revision
+        found = save(member, tmp_path / str(number))
+        assert found.revision >= revision
+        assert len(list(found.records(revision - 1))) == 1
+        wait_until("empty folder", lambda member=member: not files(member))
+
+
+def test_a_client_that_goes_leaves_nothing_and_one_too_many_is_refused(three: Cluster) -> None:
+    member = three.members[0]
+    client = Client(member)
+    slow = [client.maintenance.Snapshot(rpc_pb2.SnapshotRequest()) for _ in range(MAX_SNAPSHOTS)]
+    for stream in slow:
+        next(stream)
+    assert len(files(member)) == MAX_SNAPSHOTS
+    with pytest.raises(grpc.RpcError) as refused:
+        next(client.maintenance.Snapshot(rpc_pb2.SnapshotRequest()))
+    assert refused.value.code() == grpc.StatusCode.RESOURCE_EXHAUSTED
+    for stream in slow:
+        stream.cancel()
+    wait_until("empty folder", lambda: not files(member))
+    assert sum(len(blob.blob) for blob in client.maintenance.Snapshot(rpc_pb2.SnapshotRequest())) > VALUES << 20
+
+
+def test_over_the_json_gateway(three: Cluster) -> None:
+    request = urllib.request.Request(f"http://{three.members[1].endpoint}/v3/maintenance/snapshot", data=b"{}")
+    with urllib.request.urlopen(request, timeout=60) as answer:
+        blobs = [base64.b64decode(json.loads(line)["result"]["blob"]) for line in answer]
+    assert hashlib.sha256(b"".join(blobs[:-1])).digest() == blobs[-1]
+
+
+def test_a_learner_and_a_member_without_a_quorum_save_what_they_have(tmp_path: Path) -> None:
+    with cluster(tmp_path, 1, "adr") as made:
+        first = made.members[0]
+        Client(first).kv.Put(rpc_pb2.PutRequest(key=b"k", value=b"v"))
+        joiner = NodeProcess("n2", tmp_path / "n2", *free_ports(2))
+        Client(first).cluster.MemberAdd(rpc_pb2.MemberAddRequest(peerURLs=[joiner.peer_url], isLearner=True))
+        known = f"n1={first.peer_url},n2={joiner.peer_url}"
+        joiner.arguments = ["--initial-cluster", known, "--initial-cluster-state", "existing"]
+        joiner.arguments += ["--minimum-durability", "process"]
+        joiner.start()
+        try:
+            wait_until("learner", lambda: "\netcd_server_is_learner 1" in joiner.get("/metrics")[1])
+            wait_until("caught up", lambda: joiner.metric("etcd_debugging_mvcc_keys_total") == 1)
+            assert len(list(save(joiner, tmp_path / "of the learner").records())) == 1
+            left_behind = first.data_dir / FOLDER / "1.db"
+            first.kill()
+            left_behind.parent.mkdir(exist_ok=True)
+            left_behind.write_bytes(b"half")
+            assert len(list(save(joiner, tmp_path / "alone").records())) == 1
+            first.start()
+            wait_until("healthy", first.healthy)
+            assert not files(first)
+        finally:
+            joiner.kill()
+
+
+def test_one_that_stands_still_goes_once_its_place_is_wanted(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+    now = [0.0]
+    monkeypatch.setattr(saving, "monotonic", lambda: now[0])
+    service: Any = saving.SnapshotService(tmp_path, *[cast(Any, None)] * 3)
+    answers: list[object] = []
+    stream = ServerStream(1, 36, cast(Any, None), cast(Any, None))
+    service._room(stream, answers.append)
+    now[0] = 100.0
+    service.tick()
+    assert not answers
+    service._refused_at = 99.0
+    service.tick()
+    assert answers == [TOO_MANY_REQUESTS]
+    service._room(stream, answers.append)
+    stream.drained()
+    assert answers[1:] == [b""]
+    service.tick()
+    assert not service._awaited

@@ -1,0 +1,175 @@
+"""Where backups go: the same from a folder and from a real S3-compatible server."""
+
+from __future__ import annotations
+
+import io
+import os
+import random
+import signal
+import subprocess
+import sys
+import time
+from pathlib import Path
+
+import boto3
+import pytest
+from raftkv_node.backup.storage import (
+    NotStored,
+    Storage,
+    StorageError,
+    downloaded,
+    open_storage,
+    upload,
+)
+
+from tests.support.backup.s3_server import S3Server
+from tests.support.machine import free_ports
+
+
+@pytest.fixture(params=["folder", "s3"])
+def place(request: pytest.FixtureRequest, tmp_path: Path) -> str:
+    if request.param == "folder":
+        return str(tmp_path / "backups" / "here")
+    server: S3Server = request.getfixturevalue("s3")
+    return server.place(server.bucket(f"b{random.randrange(1 << 40)}") + "/some/prefix")
+
+
+def _names(storage: Storage, prefix: str = "") -> list[str]:
+    return [one.name for one in storage.list(prefix)]
+
+
+def test_what_is_put_is_found_listed_and_deleted(place: str) -> None:
+    storage = open_storage(place)
+    assert _names(storage) == []
+    storage.delete("nothing")
+    files = {"b/2": b"two", "b/10": b"", "a": b"one", "b.c": bytes(range(256)), "é": b"\0"}
+    for name, data in files.items():
+        storage.put_bytes(name, data)
+    assert _names(storage) == sorted(files, key=str.encode)
+    assert _names(storage, "b/") == ["b/10", "b/2"]
+    assert _names(storage, "b") == ["b.c", "b/10", "b/2"]
+    assert [one.size_bytes for one in storage.list("b/")] == [0, 3]
+    assert all(abs(one.changed - time.time()) < 600 for one in storage.list())
+    assert all(storage.get_bytes(name) == data for name, data in files.items())
+    assert storage.find("b/2").size_bytes == 3 and storage.find("b/1") is None
+    storage.put_bytes("a", b"another")
+    assert storage.get_bytes("a") == b"another"
+    storage.delete("b/2")
+    assert _names(storage, "b/") == ["b/10"]
+    with pytest.raises(NotStored, match="b/2 is not there"):
+        storage.get_bytes("b/2")
+
+
+def test_a_large_file_goes_there_and_back_in_parts(place: str, tmp_path: Path) -> None:
+    path = tmp_path / "large.db"
+    path.write_bytes(random.Random(3).randbytes(20 << 20))
+    target = place.replace("prefix", "prefix/large.db") if "://" in place else f"{place}/large.db"
+    upload(path, target)
+    with downloaded(target, tmp_path) as copy:
+        assert copy.read_bytes() == path.read_bytes()
+    assert copy.exists() == ("://" not in target)
+
+
+class _Breaks(io.BytesIO):
+    """A source that fails behind its first part."""
+
+    def read(self, size: int | None = -1) -> bytes:
+        if self.tell() > 9 << 20:
+            raise OSError(5, "the disk broke")
+        return super().read(size)
+
+
+def test_a_broken_upload_leaves_nothing(place: str) -> None:
+    storage = open_storage(place)
+    with pytest.raises(StorageError, match="the disk broke"):
+        storage.put("backup.db", _Breaks(bytes(20 << 20)))
+    assert _names(storage) == []
+
+
+def test_a_killed_upload_leaves_nothing(place: str) -> None:
+    program = (
+        "import sys; from raftkv_node.backup.storage import open_storage;"
+        "open_storage(sys.argv[1]).put('a.db', sys.stdin.buffer)"
+    )
+    with subprocess.Popen([sys.executable, "-c", program, place], stdin=subprocess.PIPE, env=os.environ) as process:
+        assert process.stdin is not None
+        process.stdin.write(bytes(20 << 20))
+        process.send_signal(signal.SIGKILL)
+    storage = open_storage(place)
+    assert _names(storage) == []
+    storage.clear(3600)
+    storage.clear(0)
+    if "://" not in place:
+        assert not [one for one in Path(place).rglob("*") if one.is_file()]
+
+
+@pytest.mark.parametrize(
+    ("options", "said"),
+    [
+        ("color=red", "color is no option"),
+        ("style=round", "style is one of auto, path, virtual"),
+        ("key=a", "a key needs encryption=aws:kms"),
+        ("endpoint=localhost", "endpoint is a URL"),
+    ],
+)
+def test_a_wrong_option_is_named(options: str, said: str) -> None:
+    with pytest.raises(StorageError, match=said) as caught:
+        open_storage(f"s3://bucket/prefix?{options}")
+    assert caught.value.exit_code == 64
+
+
+def test_credentials_in_a_place_are_refused_and_not_shown() -> None:
+    with pytest.raises(StorageError, match="AWS_ACCESS_KEY_ID") as caught:
+        open_storage("s3://name:hidden@bucket/prefix")
+    assert "hidden" not in str(caught.value)
+
+
+@pytest.mark.parametrize("place", ["", "ftp://host/x", "s3:///prefix"])
+def test_what_is_no_place_is_refused(place: str) -> None:
+    with pytest.raises(StorageError) as caught:
+        open_storage(place)
+    assert caught.value.exit_code == 64
+
+
+def test_each_refusal_of_the_server_says_what_to_change(s3: S3Server, monkeypatch: pytest.MonkeyPatch) -> None:
+    place = s3.place(f"{s3.bucket('refusals')}/x")
+    with pytest.raises(StorageError, match="there is no bucket missing: make it") as caught:
+        open_storage(s3.place("missing/x")).put_bytes("a", b"")
+    assert caught.value.exit_code == 70
+    with pytest.raises(StorageError, match="there is no bucket missing"):
+        open_storage(s3.place("missing/x")).find("a")
+    monkeypatch.setenv("AWS_SECRET_ACCESS_KEY", "another")
+    with pytest.raises(StorageError, match="check AWS_SECRET_ACCESS_KEY"):
+        list(open_storage(place).list())
+    monkeypatch.setenv("AWS_ACCESS_KEY_ID", "another")
+    with pytest.raises(StorageError, match="set AWS_ACCESS_KEY_ID"):
+        open_storage(place).put_bytes("a", b"")
+    monkeypatch.delenv("AWS_ACCESS_KEY_ID")
+    monkeypatch.delenv("AWS_SECRET_ACCESS_KEY")
+    with pytest.raises(StorageError, match="no credentials were found: set AWS_ACCESS_KEY_ID"):
+        open_storage(place).put_bytes("a", b"")
+
+
+def test_a_server_that_is_not_there_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("raftkv_node.backup.storage.s3._ATTEMPTS", 1)
+    (port,) = free_ports(1)
+    with pytest.raises(StorageError, match="nobody answers: check the endpoint"):
+        open_storage(f"s3://bucket/x?endpoint=http://127.0.0.1:{port}").put_bytes("a", b"")
+
+
+def test_the_server_is_asked_to_encrypt(s3: S3Server) -> None:
+    """MinIO has no keys here and says so: the wish has reached it."""
+    place = s3.place(f"{s3.bucket('encrypted')}/x", encryption="AES256", style="path")
+    with pytest.raises(StorageError, match=r"(?i)encryption|KMS"):
+        open_storage(place).put_bytes("a", b"")
+    assert "Contents" not in boto3.client("s3", endpoint_url=s3.endpoint, region_name="us-east-1").list_objects_v2(
+        Bucket="encrypted"
+    )
+
+
+def test_a_folder_that_cannot_be_used_is_named(tmp_path: Path) -> None:
+    (tmp_path / "file").write_text("")
+    with pytest.raises(StorageError, match="file"):
+        open_storage(str(tmp_path / "file" / "x")).put_bytes("a", b"")
+    with pytest.raises(StorageError, match="names no file"):
+        open_storage(str(tmp_path)).put_bytes("../a", b"")

@@ -1,0 +1,112 @@
+"""More than a connection may hold waits, and gets its turn: nothing is refused that would fit a little later."""
+
+from __future__ import annotations
+
+import socket
+import threading
+import time
+from collections.abc import Callable
+
+import grpc
+import h2.events
+
+from tests.node.engine.test_protocol import Raw, message
+from tests.support.engine.harness import ECHO, SIZE, Harness, wait_for
+
+MESSAGE_BYTES = 1_500_000
+
+
+def send_in_turns(raw: Raw, bodies: dict[int, bytes]) -> None:
+    """Sends the bodies of several requests a frame at a time, each stream in its turn, as clients in Go do."""
+    sent = dict.fromkeys(bodies, 0)
+    while sent:
+        moved = False
+        for stream in list(sent):
+            body, at = bodies[stream], sent[stream]
+            room = min(raw.h2.local_flow_control_window(stream), 16_384, len(body) - at)
+            if room > 0:
+                raw.h2.send_data(stream, body[at : at + room], end_stream=at + room == len(body))
+                sent[stream], moved = at + room, True
+            if sent[stream] == len(body):
+                del sent[stream]
+        raw.flush()
+        if not moved:  # all windows are used up: wait for one that opens, or for an answer that says no
+            seen = len(raw.events)
+            raw.pump(lambda seen=seen: len(raw.events) > seen)  # type: ignore[misc]
+            assert not raw.of(h2.events.StreamReset)
+
+
+def test_large_requests_that_come_together_wait_for_each_other(server: Harness) -> None:
+    """A hundred puts of 1.5 MB, each half way: more than the connection may hold, and none could be completed."""
+    raw = Raw(server.port)
+    streams = [raw.request(ECHO, end=False) for _ in range(100)]
+    send_in_turns(raw, {stream: message(bytes([stream % 251]) * MESSAGE_BYTES) for stream in streams})
+    for stream in streams:
+        body, fields = raw.answer(stream)
+        assert fields.get("grpc-status") == "0", fields
+        assert len(body) == MESSAGE_BYTES + 5 and body[-1] == stream % 251
+    raw.sock.close()
+
+
+def test_a_large_answer_does_not_refuse_the_next_call(server: Harness) -> None:
+    """While more was unsent than a connection may hold, all further calls on it were turned down."""
+    raw = Raw(server.port)
+    raw.auto_window = False
+    large = [raw.request(SIZE, message(b"30000000")) for _ in range(4)]
+    wait_for(lambda: len(server.unary) == len(large), "the large answers")
+    server.pause()  # returns when they are handed over
+    server.resume()
+    raw.pump(lambda: raw.of(h2.events.DataReceived))
+    small = raw.request(ECHO, message(b"small"))
+    raw.auto_window = True
+    raw.h2.increment_flow_control_window(1 << 30)
+    for stream in large:
+        raw.h2.increment_flow_control_window(1 << 30, stream)
+    raw.flush()
+    assert raw.answer(small) == (message(b"small"), raw.answer(small)[1])
+    assert all(len(raw.answer(stream)[0]) == 30_000_005 for stream in large)
+    raw.sock.close()
+
+
+def test_one_message_may_be_larger_than_what_a_connection_holds(launch: Callable[..., Harness]) -> None:
+    server = launch(max_message_bytes=3_000_000, max_queued_bytes_per_connection=1_000_000).start()
+    with grpc.insecure_channel(server.target, options=[("grpc.max_receive_message_length", -1)]) as channel:
+        echo = channel.unary_unary(ECHO)
+        calls = [echo.future(bytes(2_500_000), timeout=60) for _ in range(5)]
+        assert [len(call.result()) for call in calls] == [2_500_000] * 5
+
+
+def test_requests_that_come_before_their_answers_wait(server: Harness) -> None:
+    """By HTTP/1.1, more of them than the engine keeps: it reads on when it has answered."""
+    one = b"GET /next HTTP/1.1\r\nX: " + b"x" * 60_000 + b"\r\n\r\n"
+    with socket.create_connection(("127.0.0.1", server.port), timeout=20) as sock:
+        server.pause()
+        sender = threading.Thread(target=sock.sendall, args=(one * 200,))
+        sender.start()
+        wait_for(lambda: server.stat("http_calls") == 1, "the first request")
+        time.sleep(0.2)
+        server.resume()
+        answers = b""
+        while answers.count(b"GET /next ") < 200:
+            answers += (data := sock.recv(1 << 20))
+            assert data, answers[-100:]
+        sender.join()
+
+
+def test_room_that_a_client_gives_up_is_the_next_one_s(launch: Callable[..., Harness]) -> None:
+    """Of three messages the first is let in; the second waits for its end, and the third for that of the second."""
+    server = launch(max_queued_bytes_per_connection=1_000_000).start()
+    raw = Raw(server.port)
+    raw.answer(raw.request(ECHO, message(b"settled")))
+    body = message(bytes(900_000))
+    first, second, third = (raw.request(ECHO, body[:16_384], end=False) for _ in range(3))
+    raw.pump(lambda: raw.h2.local_flow_control_window(first) == len(body) - 16_384)
+    assert raw.h2.local_flow_control_window(second) < 262_144
+    raw.h2.reset_stream(first, 8)
+    raw.flush()
+    raw.pump(lambda: raw.h2.local_flow_control_window(second) == len(body) - 16_384)
+    assert raw.h2.local_flow_control_window(third) < 262_144
+    for stream in (second, third):
+        send_in_turns(raw, {stream: body[16_384:]})
+        assert raw.answer(stream)[0] == body
+    raw.sock.close()

@@ -1,0 +1,256 @@
+"""Alarms by hand and by themselves: what they refuse on which member, where they are told, and when they go."""
+
+from __future__ import annotations
+
+import io
+from collections import deque
+from collections.abc import Callable, Iterator
+from dataclasses import replace
+from pathlib import Path
+from time import monotonic
+from types import SimpleNamespace
+from typing import Any
+
+import grpc
+import pytest
+from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
+from raftkv_node.raft import ConfigurationChange, Entry, EntryType, initial_configuration
+from raftkv_node.server.consensus.alarms import AGAIN_SECONDS, SILENT_SECONDS, ClusterAlarms
+from raftkv_node.server.consensus.applier import Applier
+from raftkv_node.server.consensus.quota import Quota
+from raftkv_node.server.process.log import Logger
+from raftkv_node.server.process.metrics import Metrics
+from raftkv_node.store import commands
+from raftkv_node.store.alarms import Alarms
+from raftkv_node.store.store import Store
+
+from tests.support.server.processes import Cluster, NodeProcess, channel, cluster, wait_until
+
+Alarm = rpc_pb2.AlarmRequest
+NOSPACE, CORRUPT = rpc_pb2.NOSPACE, rpc_pb2.CORRUPT
+Code = grpc.StatusCode
+NO_SPACE = (Code.RESOURCE_EXHAUSTED, "etcdserver: mvcc: database space exceeded")
+IS_CORRUPT = (Code.DATA_LOSS, "etcdserver: corrupt cluster")
+VALUE = bytes(100_000)
+
+
+@pytest.fixture(scope="module")
+def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    with cluster(tmp_path_factory.mktemp("alarms"), 3, "adr", ("--quota-backend-bytes", str(2 << 20))) as made:
+        yield made
+
+
+def call(at: NodeProcess, service: str, rpc: str, request: Any) -> Any:
+    """An answer, or the error's code and text."""
+    with channel(at.endpoint) as connection:
+        stub = getattr(rpc_pb2_grpc, f"{service}Stub")(connection)
+        try:
+            return getattr(stub, rpc)(request, timeout=30, wait_for_ready=True)
+        except grpc.RpcError as error:
+            return error.code(), error.details()
+
+
+def alarm(at: NodeProcess, **fields: Any) -> list[tuple[int, int]]:
+    return [(one.memberID, one.alarm) for one in call(at, "Maintenance", "Alarm", Alarm(**fields)).alarms]
+
+
+def put(at: NodeProcess, key: bytes = b"k", value: bytes = b"v") -> Any:
+    return call(at, "KV", "Put", rpc_pb2.PutRequest(key=key, value=value))
+
+
+def works(answer: Any) -> bool:
+    return not isinstance(answer, tuple)
+
+
+def test_a_raised_no_space_refuses_puts_on_every_member_until_it_is_disarmed(three: Cluster) -> None:
+    first, second, third = three.members
+    own = call(first, "Maintenance", "Status", rpc_pb2.StatusRequest()).header.member_id
+    assert works(put(first))
+    assert alarm(first, action=Alarm.ACTIVATE, memberID=own, alarm=NOSPACE) == [(own, NOSPACE)]
+    assert alarm(second, action=Alarm.ACTIVATE, memberID=own, alarm=NOSPACE) == [(own, NOSPACE)]
+    request = rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=b"k"))
+    delete = rpc_pb2.RequestOp(request_delete_range=rpc_pb2.DeleteRangeRequest(key=b"x"))
+    for one in three.members:
+        assert put(one) == NO_SPACE
+        assert call(one, "KV", "Txn", rpc_pb2.TxnRequest(failure=[request])) == NO_SPACE
+        assert call(one, "Lease", "LeaseGrant", rpc_pb2.LeaseGrantRequest(TTL=60)) == NO_SPACE
+        assert works(call(one, "KV", "Txn", rpc_pb2.TxnRequest(success=[delete])))
+        assert works(call(one, "KV", "DeleteRange", rpc_pb2.DeleteRangeRequest(key=b"x")))
+        assert alarm(one) == alarm(one, alarm=NOSPACE) == [(own, NOSPACE)]
+        assert alarm(one, alarm=CORRUPT) == []
+        errors = call(one, "Maintenance", "Status", rpc_pb2.StatusRequest()).errors
+        assert list(errors) == [f"memberID:{own} alarm:NOSPACE "]
+        assert one.get("/health") == (503, '{"health":"false","reason":"ALARM NOSPACE"}')
+        assert one.get("/readyz")[0] == 200
+        wait_until("line in the log", lambda one=one: "an alarm is raised alarm=NOSPACE" in one.log_text())  # type: ignore[misc]
+    assert alarm(third, action=Alarm.DEACTIVATE, memberID=own, alarm=NOSPACE) == [(own, NOSPACE)]
+    assert alarm(third, action=Alarm.DEACTIVATE, memberID=own, alarm=NOSPACE) == []
+    assert all(works(put(one)) and alarm(one) == [] for one in three.members)
+
+
+def test_a_corrupt_cluster_is_read_and_nothing_else(three: Cluster) -> None:
+    first, second, _ = three.members
+    assert works(put(first))
+    lease = call(first, "Lease", "LeaseGrant", rpc_pb2.LeaseGrantRequest(TTL=60)).ID
+    assert alarm(first, action=Alarm.ACTIVATE, memberID=123, alarm=CORRUPT) == [(123, CORRUPT)]
+    refused: list[tuple[str, str, Any]] = [
+        ("KV", "Put", rpc_pb2.PutRequest(key=b"k")),
+        ("KV", "DeleteRange", rpc_pb2.DeleteRangeRequest(key=b"k")),
+        ("KV", "Compact", rpc_pb2.CompactionRequest(revision=2)),
+        ("Lease", "LeaseGrant", rpc_pb2.LeaseGrantRequest(TTL=60)),
+        ("Lease", "LeaseRevoke", rpc_pb2.LeaseRevokeRequest(ID=lease)),
+    ]
+    for service, rpc, request in refused:
+        assert call(second, service, rpc, request) == IS_CORRUPT, rpc
+    assert call(second, "KV", "Range", rpc_pb2.RangeRequest(key=b"k")).count == 1
+    assert "[-]data_corruption failed: alarm activated: CORRUPT" in second.get("/readyz")[1]
+    assert alarm(second, action=Alarm.DEACTIVATE, memberID=123, alarm=CORRUPT) == [(123, CORRUPT)]
+    assert works(call(second, "Lease", "LeaseRevoke", rpc_pb2.LeaseRevokeRequest(ID=lease)))
+
+
+def test_an_alarm_that_came_by_itself_goes_by_itself_and_outlives_a_restart(three: Cluster) -> None:
+    at, other, _ = three.members
+    answers = [put(at, b"%d" % number, VALUE) for number in range(40)]
+    assert answers[-1] == NO_SPACE
+    for one in three.members:
+        wait_until("alarm everywhere", lambda one=one: put(one) == NO_SPACE)  # type: ignore[misc]
+    assert alarm(other)
+    for one in three.members:
+        one.kill()
+    for one in three.members:
+        one.start()
+    wait_until("alarm after a restart", lambda: put(other) == NO_SPACE)
+    deleted = call(other, "KV", "DeleteRange", rpc_pb2.DeleteRangeRequest(key=b"0", range_end=b"\0"))
+    call(other, "KV", "Compact", rpc_pb2.CompactionRequest(revision=deleted.header.revision, physical=True))
+    wait_until("room", lambda: alarm(other) == [])
+    three.wait_healthy()
+    assert all(works(put(one, value=VALUE)) for one in three.members)
+
+
+@pytest.mark.interpreted("applies without a replica")
+def test_a_restart_between_two_entries_changes_nothing_of_what_stands(tmp_path: Path) -> None:
+    """An alarm may name a member that was removed before. It stands on all members, or on none."""
+    first = initial_configuration([1, 2, 7]).change(ConfigurationChange(remove=frozenset({7}))).leave()
+    later = replace(first, settings=b"later")
+    request = Alarm(action=Alarm.ACTIVATE, memberID=7, alarm=CORRUPT).SerializeToString()
+    alarm_entry = commands.encode_batch(2, 1, [commands.ALARM], [request])
+    found = []
+    for restarts in (False, True):
+        store = Store.open(tmp_path / str(restarts), start_thread=False)
+        apply = applying(store)
+        apply(EntryType.CONFIG, first.encode())
+        apply(EntryType.NORMAL, alarm_entry)
+        if restarts:
+            apply = applying(store)
+        apply(EntryType.CONFIG, later.encode())
+        found.append(dict(store.alarms.raised))
+        store.close()
+    assert found[0] == found[1] == {(CORRUPT, 7): False}
+
+
+def applying(store: Store) -> Callable[[EntryType, bytes], None]:
+    """A member's applier as it is when its process begins."""
+    replica: Any = SimpleNamespace(committed=deque(), applied=lambda index: None, installing=False)
+    nobody: Any = SimpleNamespace(find=lambda seq: None, settle=lambda seq: None, passed=lambda index, term: [])
+    ahead: Any = SimpleNamespace(ready=lambda entry: True, take=lambda entry: (None, {}))
+    applier = Applier(
+        1,
+        store=store,
+        replica=replica,
+        writes=nobody,
+        answers=nobody,
+        metrics=Metrics(),
+        ahead=ahead,
+        notify=lambda events: None,
+        count_origin=lambda origin, number: None,
+        term_begins=lambda term: None,
+    )
+
+    def apply(kind: EntryType, data: bytes) -> None:
+        replica.committed.append((Entry(1, store.applied_index + 1, kind, data), monotonic()))
+        applier.run(monotonic() + 60)
+
+    return apply
+
+
+# -- what a member decides --------------------------------------------------------------------------------------------
+
+
+class Turns:
+    """A member's alarms, and a log that applies at once what they propose."""
+
+    def __init__(self) -> None:
+        self.store: Any = SimpleNamespace(alarms=Alarms())
+        logger = Logger(stream=io.StringIO())
+        self.quota = Quota(self.store, logger)
+        self.proposed: list[rpc_pb2.AlarmRequest] = []
+        self.lost = False
+        writes: Any = SimpleNamespace(accept=self._accept)
+        self.alarms = ClusterAlarms(1, self.store, self.quota, writes, logger)
+
+    def _accept(self, kind: int, _calls: list[int], payloads: list[bytes], _now: float) -> None:
+        self.proposed += map(Alarm.FromString, payloads)
+        if not self.lost:
+            self.apply(kind, *payloads)
+
+    def apply(self, kind: int, *payloads: bytes) -> None:
+        for payload in payloads:
+            self.store.alarms.apply(kind, payload, SimpleNamespace())
+
+    def raised(self, member: int, kind: int = commands.ALARM_BY_ITSELF) -> None:
+        self.apply(kind, Alarm(action=Alarm.ACTIVATE, memberID=member, alarm=NOSPACE).SerializeToString())
+
+
+@pytest.fixture
+def turns() -> Turns:
+    return Turns()
+
+
+def test_nothing_is_proposed_before_the_cluster_is_there(turns: Turns) -> None:
+    turns.quota.exceeded = True
+    turns.alarms.tick(1, 0, True, ())
+    assert (turns.proposed, turns.alarms.names) == ([], {"NOSPACE"})
+    turns.alarms.tick(2, 1, True, ())
+    assert [one.action for one in turns.proposed] == [Alarm.ACTIVATE]
+
+
+def test_a_lost_alarm_is_proposed_again_but_not_with_every_tick(turns: Turns) -> None:
+    turns.quota.exceeded = turns.lost = True
+    for tenth in range(int(AGAIN_SECONDS * 20) + 2):
+        turns.alarms.tick(1 + tenth / 10, 1, False, ())
+    assert len(turns.proposed) == 3
+
+
+def test_what_a_client_has_raised_or_confirmed_is_left_to_clients(turns: Turns) -> None:
+    turns.raised(1)
+    turns.raised(1, commands.ALARM)
+    turns.raised(1)
+    turns.alarms.tick(1, 1, True, ())
+    assert turns.proposed == []
+
+
+def test_disarmed_it_keeps_out_what_has_room_no_longer(turns: Turns) -> None:
+    """One write was too large for what is left of the quota. Small ones are not."""
+    turns.store.quota_bytes, turns.store.db_size_in_use_bytes = 1 << 20, 0
+    turns.store.exceeds_quota = lambda size_bytes: size_bytes > 500
+    turns.quota.refused(50_000)
+    turns.alarms.tick(1, 1, True, ())
+    turns.alarms.tick(2, 1, True, ())
+    assert turns.alarms.names == {"NOSPACE"}
+    turns.apply(commands.ALARM, Alarm(action=Alarm.DEACTIVATE, memberID=1, alarm=NOSPACE).SerializeToString())
+    for second in range(3, 10):
+        turns.alarms.tick(second, 1, True, ())
+    assert (turns.alarms.names, len(turns.proposed)) == (set(), 1)
+
+
+def test_the_leader_withdraws_what_a_silent_member_has_raised(turns: Turns) -> None:
+    turns.raised(2)
+    turns.raised(3)
+    turns.raised(4, commands.ALARM)
+    look: Callable[[float, bool], None] = lambda now, leads: turns.alarms.tick(now, 1, leads, {2})  # noqa: E731
+    look(1, True)
+    look(1 + SILENT_SECONDS - 0.1, True)
+    look(1 + SILENT_SECONDS, False)
+    assert turns.proposed == []
+    look(1 + SILENT_SECONDS, True)
+    assert [(one.memberID, one.action) for one in turns.proposed] == [(3, Alarm.DEACTIVATE)]

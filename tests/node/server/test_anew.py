@@ -1,0 +1,266 @@
+"""M2, M5, M6: what one member of a lost cluster has, or a copy of its disk, becomes a new cluster under issued ids."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Iterator
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import grpc
+import pytest
+from raftkv_node.adr import EXIT_MISMATCH, Files, Log, LogOptions, entry, hard_state
+from raftkv_node.config import NodeConfig, parse_arguments
+from raftkv_node.pb import admin_pb2, rpc_pb2, rpc_pb2_grpc
+from raftkv_node.raft import Configuration, EntryType, Raft
+from raftkv_node.server.anew import REVISION_STEP, AnewError, found_anew
+from raftkv_node.server.consensus.replica import initial_state, raft_config
+from raftkv_node.server.member import log_options
+from raftkv_node.server.membership.members import bootstrap_configuration
+from raftkv_node.server.process.identity import Identity, load_or_format, save
+from raftkv_node.store import Store, commands, install
+
+from tests.node.server.test_operated import CLUSTER_ID, Cluster, Operated, form, settings
+from tests.support.server.processes import free_ports, wait_until
+from tests.support.server.users import Client
+
+NEW_CLUSTER, NEW_MEMBER, NEW_DISK = 0xBEEF, 0xB1, bytes(range(16))
+FLAG = f"from={CLUSTER_ID:x},cluster={NEW_CLUSTER:x},member={NEW_MEMBER:x},disk={NEW_DISK.hex()}"
+STEPS = 14
+
+
+@pytest.fixture
+def old(tmp_path: Path) -> Iterator[Cluster]:
+    """Three members, opened, that hold something."""
+    made = Cluster(tmp_path, 3)
+    for node in made.nodes:
+        node.start()
+    form(made)
+    yield made
+    for node in made.nodes:
+        if node.running:
+            node.kill()
+
+
+def prepared(node: Operated) -> int:
+    """The exit code of what runs before the node."""
+    arguments = node.arguments
+    node.arguments = [*arguments, "--found-anew", FLAG]
+    node.start()
+    node.arguments = arguments
+    return node.wait()
+
+
+def put(node: Operated, key: str, value: str) -> int:
+    """The revision that it got."""
+    request = rpc_pb2.PutRequest(key=key.encode(), value=value.encode())
+    return int(Client(node).kv.Put(request).header.revision)
+
+
+def get(node: Operated, key: str) -> str:
+    """The value."""
+    (found,) = Client(node).kv.Range(rpc_pb2.RangeRequest(key=key.encode())).kvs
+    return bytes(found.value).decode()
+
+
+def watched(node: Operated, revision: int) -> rpc_pb2.WatchResponse:
+    """What a watch that is resumed at a revision is told first after it was created."""
+    with grpc.insecure_channel(node.endpoint) as channel:
+        request = rpc_pb2.WatchRequest(create_request=rpc_pb2.WatchCreateRequest(key=b"kept", start_revision=revision))
+        answers = rpc_pb2_grpc.WatchStub(channel).Watch(iter([request]), timeout=30, wait_for_ready=True)
+        return next(one for one in answers if one.canceled or one.events)
+
+
+def test_m6_what_one_member_has_becomes_a_new_cluster_that_others_join(old: Cluster) -> None:
+    survivor, *lost = old.nodes
+    before = put(survivor, "kept", "1")
+    for node in old.nodes:
+        node.kill()
+    assert prepared(survivor) == 0, survivor.log_text()
+    survivor.start()
+    wait_until("healthy new cluster", survivor.healthy)
+    assert get(survivor, "kept") == "1"
+    identity = survivor.describe().identity
+    assert (identity.cluster_id, identity.member_id, identity.disk_uuid) == (NEW_CLUSTER, NEW_MEMBER, NEW_DISK)
+    assert put(survivor, "kept", "2") > before + REVISION_STEP
+    told = watched(survivor, before + 1)
+    assert told.canceled and told.compact_revision >= before + REVISION_STEP, "it is not left to miss what others wrote"
+    for node in lost:
+        node.start()
+    for node in lost:
+        wait_until("refusal", lambda node=node: "cluster ID mismatch" in node.log_text())  # type: ignore[misc]
+        node.kill()
+    joined = lost[0]
+    shutil.rmtree(joined.data_dir)
+    shutil.rmtree(joined.arguments[joined.arguments.index("--adr-path") + 1] + f"/{CLUSTER_ID:016x}")
+    joined.start()
+    new = admin_pb2.Identity()
+    new.CopyFrom(joined.identity())
+    new.cluster_id, new.member_id = NEW_CLUSTER, 0xB2
+    configuration = survivor.call("GetConfiguration", admin_pb2.GetConfigurationRequest())
+    assert len(configuration.members) == 1 and set(configuration.removed) >= {0xA1, 0xA2, 0xA3}
+    survivor.call(
+        "AddMember",
+        admin_pb2.AddMemberRequest(decided_at_index=configuration.configuration_index, identity=new),
+    )
+    joined.call("Join", admin_pb2.JoinRequest(identity=new, peers=[identity]))
+    wait_until("the same data", lambda: joined.describe().revision == survivor.describe().revision)
+    assert get(joined, "kept") == "2"
+    survivor.kill()
+    assert prepared(survivor) == 0, "a pod that is made anew does it again"
+    survivor.start()
+    wait_until("healthy again", survivor.healthy)
+    assert get(survivor, "kept") == "2"
+
+
+def test_m5_a_copy_becomes_a_cluster_of_its_own_beside_the_original_on_the_same_host(old: Cluster) -> None:
+    original = old.nodes[0]
+    put(original, "kept", "1")
+    assert original.stop() == 0
+    original.start()
+    wait_until("healthy", original.healthy)
+    ports = free_ports(2)
+    copy = Operated("demo-1", original.folder.parent / "copy", *ports)
+    copy.number = 1
+    shutil.copytree(original.data_dir, copy.data_dir)
+    copy.arguments = [*original.arguments]
+    copy.arguments[copy.arguments.index("--cluster-name") + 1] = "other"
+    copy.start()
+    assert copy.wait() != 0, "under the old ids it would be a second member of that name"
+    assert prepared(copy) == 0, copy.log_text()
+    copy.start()
+    wait_until("healthy copy", copy.healthy)
+    assert get(copy, "kept") == "1"
+    put(copy, "kept", "copy")
+    original.kill()
+    original.start()
+    wait_until("healthy original, with its log buffer", original.healthy)
+    assert get(original, "kept") == "1"
+    copy.kill()
+
+
+# -- step by step -----------------------------------------------------------------------------------------------------
+
+
+class Killed(BaseException):
+    """The process was killed."""
+
+
+class Mortal(Files):
+    """Kills the process before its n-th rename: the moment in which each step becomes true."""
+
+    left = 1 << 30
+
+    def rename(self, source: Path, target: Path) -> None:
+        Mortal.left -= 1
+        if Mortal.left < 0:
+            raise Killed
+        super().rename(source, target)
+
+
+def mortal_options(**fields: Any) -> LogOptions:
+    return LogOptions(**fields, files=Mortal())
+
+
+def configured(data: Path, *flags: str) -> NodeConfig:
+    return parse_arguments(
+        [
+            *("--operated", "--number", "2", "--name", "demo-2", "--data-dir", str(data)),
+            *("--minimum-durability", "process", "--namespace", "default", "--cluster-name", "demo", *flags),
+        ],
+        {},
+    )
+
+
+@pytest.fixture
+def member(tmp_path: Path) -> tuple[NodeConfig, Identity]:
+    """A member that was killed with five entries in its log, three of them puts; none is in its backend."""
+    data = tmp_path / "data"
+    data.mkdir()
+    config = configured(data, "--found-anew", FLAG)
+    shown = load_or_format(data, 2, "demo-2")
+    issued = admin_pb2.Identity(cluster_id=CLUSTER_ID, member_id=0xA2, number=2, disk_uuid=shown.disk_uuid)
+    founding = bootstrap_configuration(issued, settings(3, opened=True)).encode()
+    identity = replace(shown, cluster_id=CLUSTER_ID, member_id=0xA2, operated=True, founding=founding, begun=False)
+    log, _ = Log.open(log_options(config, identity))
+    puts = [
+        commands.encode_batch(1, n, bytes([commands.PUT]), [rpc_pb2.PutRequest(key=b"k%d" % n).SerializeToString()])
+        for n in range(1, 4)
+    ]
+    entries = [entry(3, 1, EntryType.CONFIG, founding), entry(3, 2, EntryType.NORMAL, b"")]
+    entries += [entry(3, n, EntryType.NORMAL, put) for n, put in enumerate(puts, 3)]
+    log.append([hard_state(3, 0, 2), *entries])
+    log.close()
+    identity = replace(identity, begun=True)
+    save(data, identity)
+    return config, identity
+
+
+def check_new_life(config: NodeConfig, new: Identity) -> None:
+    """What must hold of the new cluster, however often its making was cut off."""
+    assert (new.cluster_id, new.member_id, new.disk_uuid) == (NEW_CLUSTER, NEW_MEMBER, NEW_DISK)
+    assert new == load_or_format(config.data_dir, 0, "")
+    store = Store.open(config.data_dir / install.BACKEND)
+    log, recovered = Log.open(log_options(config, new))
+    core = Raft(raft_config(new.member_id, 10, True, lambda low, _: low), initial_state(recovered, log, store, _NONE))
+    assert core.configuration.voters == {NEW_MEMBER}
+    assert {0xA2} <= core.configuration.removed
+    assert core.commit_index == core.last_index == store.applied_index == 6
+    assert (store.revision, store.compact_revision) == (4 + REVISION_STEP, 4 + REVISION_STEP), "raised once"
+    assert store.keys_total == 3, "also what was not known to be committed"
+    assert recovered.first_index == 7, "who joins gets a snapshot: the entries would leave it at another revision"
+    log.close()
+    store.close()
+
+
+_NONE = Configuration()
+
+
+@pytest.mark.parametrize("is_copy", [False, True])
+def test_m6_killed_at_any_step_it_is_finished_by_the_next_start(
+    member: tuple[NodeConfig, Identity], tmp_path: Path, monkeypatch: pytest.MonkeyPatch, is_copy: bool
+) -> None:
+    """Of a copy the original may run on the same host: its log buffer is not touched, however often this is cut off."""
+    config, identity = member
+    ring = tmp_path / "rings" / f"{CLUSTER_ID:016x}" / "2" / f"{'ab' * 16}.ring"
+    if is_copy:
+        ring.parent.mkdir(parents=True)
+        config = replace(config, cluster_name="other", adr_path=tmp_path / "rings")
+    whole = tmp_path / "before"
+    shutil.copytree(config.data_dir, whole)
+    monkeypatch.setattr("raftkv_node.server.process.identity.Files", Mortal)
+    monkeypatch.setattr("raftkv_node.server.member.LogOptions", mortal_options)
+    cut_off = ended = 0
+    for step in range(STEPS):
+        shutil.rmtree(config.data_dir)
+        shutil.copytree(whole, config.data_dir)
+        shutil.rmtree(tmp_path / "rings" / f"{NEW_CLUSTER:016x}", ignore_errors=True)
+        Mortal.left = step
+        if is_copy:
+            ring.write_bytes(b"the original's")
+        try:
+            found_anew(config, identity, lambda text: None)
+            ended += 1
+        except Killed:
+            cut_off += 1
+        Mortal.left = 1 << 30
+        new = found_anew(config, load_or_format(config.data_dir, 0, ""), lambda text: None)
+        assert ring.exists() == is_copy
+        check_new_life(config, new)
+        assert found_anew(config, new, lambda text: None) is new, "once"
+    assert cut_off > 4 and ended, (cut_off, ended)
+
+
+def test_m6_only_the_disk_that_was_meant(member: tuple[NodeConfig, Identity], tmp_path: Path) -> None:
+    config, identity = member
+    other = configured(config.data_dir, "--found-anew", FLAG.replace(f"from={CLUSTER_ID:x}", "from=1"))
+    with pytest.raises(AnewError, match="not of 0000000000000001"):
+        found_anew(other, identity, print)
+    with pytest.raises(AnewError, match="number 2, not 3"):
+        found_anew(replace(config, number=3), identity, print)
+    with pytest.raises(AnewError, match="this disk is empty"):
+        found_anew(config, Identity(bytes(16)), print)
+    assert AnewError.exit_code == EXIT_MISMATCH
+    assert load_or_format(config.data_dir, 0, "") == identity
+    assert found_anew(replace(config, found_anew=None), identity, print) is identity

@@ -1,0 +1,76 @@
+"""What an archive reads of a running member: the log with the time in it, and snapshots in pieces."""
+
+from __future__ import annotations
+
+import time
+from pathlib import Path
+
+import grpc
+import pytest
+from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2, rpc_pb2_grpc
+from raftkv_node.store import Store, commands
+from raftkv_node.store.snapshot import SnapshotSink
+
+from tests.support.server.processes import cluster
+
+ReadLog, ReadSnapshot = admin_pb2.ReadLogRequest, admin_pb2.ReadSnapshotRequest
+
+
+def test_the_log_and_a_snapshot_tell_the_same(tmp_path: Path) -> None:
+    with cluster(tmp_path, 1, "disk") as members, grpc.insecure_channel(members.members[0].endpoint) as channel:
+        keys, admin = rpc_pb2_grpc.KVStub(channel), admin_pb2_grpc.AdminStub(channel)
+        began = int(time.time() * 1000)
+        value = bytes(700_000)
+        for number in range(12):
+            keys.Put(rpc_pb2.PutRequest(key=b"k%d" % number, value=value))
+        _reads_the_log(admin, began)
+        _reads_a_snapshot(admin, tmp_path / "copy")
+
+
+def _reads_the_log(admin: admin_pb2_grpc.AdminStub, began: int) -> None:
+    index, term, puts, moments = 0, 0, 0, []
+    deadline = time.monotonic() + 30
+    while not moments or puts < 12:  # the time follows a second behind the last one
+        assert time.monotonic() < deadline
+        answer = admin.ReadLog(ReadLog(after_index=index, after_term=term))
+        assert not answer.gone
+        assert answer.ByteSize() < 6 << 20
+        for entry in answer.entries:
+            index, term = index + 1, entry.term
+            if entry.type == 0 and entry.data:
+                batch = commands.decode_batch(entry.data)
+                puts += batch.kinds.count(commands.PUT)
+                moments += [
+                    int.from_bytes(payload, "big")
+                    for kind, payload in zip(batch.kinds, batch.payloads, strict=True)
+                    if kind == commands.TIME
+                ]
+        assert index <= answer.applied_index
+    assert answer.revision == 13
+    assert moments == sorted(set(moments))
+    assert began - 60_000 < moments[-1] <= int(time.time() * 1000)
+    assert admin.ReadLog(ReadLog(after_index=index, after_term=term + 1)).gone
+    assert admin.ReadLog(ReadLog(after_index=index + 1000, after_term=term)).gone
+
+
+def _reads_a_snapshot(admin: admin_pb2_grpc.AdminStub, folder: Path) -> None:
+    deadline = time.monotonic() + 30
+    while (piece := admin.ReadSnapshot(ReadSnapshot())).revision < 13:  # it is of what is committed to disk
+        assert time.monotonic() < deadline
+        time.sleep(1)
+    sink = SnapshotSink(folder, piece.cluster_id, 1 << 30)
+    offset = 0
+    while True:
+        sink.feed(piece.data)
+        offset += len(piece.data)
+        if piece.last:
+            break
+        request = ReadSnapshot(number=piece.number, offset=offset)
+        piece = admin.ReadSnapshot(request)
+        assert admin.ReadSnapshot(request) == piece  # as after an answer that was lost
+    assert sink.finish().index == piece.index
+    store = Store.open(folder, start_thread=False)
+    assert (store.revision, store.keys_total, store.applied_index) == (13, 12, piece.index)
+    store.close(commit=False)
+    with pytest.raises(grpc.RpcError, match="begin a new one"):
+        admin.ReadSnapshot(ReadSnapshot(number=piece.number, offset=7))

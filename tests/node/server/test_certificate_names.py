@@ -1,0 +1,153 @@
+"""The common name of a client's certificate as the user, as with etcd, and the ways past it that were found there."""
+
+from __future__ import annotations
+
+import http.client
+import json
+import ssl
+from base64 import b64encode
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+import grpc
+import pytest
+from raftkv_node.pb import auth_pb2, rpc_pb2, rpc_pb2_grpc
+
+from tests.support.engine.certificates import Authority, Pair
+from tests.support.server.processes import NodeProcess, free_ports, wait_until
+from tests.support.server.users import SECONDS, refusal
+
+DENIED = (grpc.StatusCode.PERMISSION_DENIED, "etcdserver: permission denied")
+NOBODY = (grpc.StatusCode.INVALID_ARGUMENT, "etcdserver: user name is empty")
+VOID = (grpc.StatusCode.UNAUTHENTICATED, "etcdserver: invalid auth token")
+
+
+class _Member(NodeProcess):
+    def command(self) -> list[str]:
+        plain, secure = f"http://127.0.0.1:{self.client_port}", f"https://localhost:{self.client_port}"
+        return [part.replace(plain, secure) for part in super().command()]
+
+
+class Secured:
+    """A member that asks for certificates, and clients that show one."""
+
+    def __init__(self, folder: Path) -> None:
+        self.authority = Authority(folder)
+        server = self.authority.pair("server", subject="root")  # who runs the server is no user by that
+        self.member = _Member("n1", folder / "n1", *free_ports(2))
+        self.member.arguments = [
+            *(
+                "--initial-cluster",
+                f"n1={self.member.peer_url}",
+                "--minimum-durability",
+                "process",
+                "--client-cert-auth",
+            ),
+            *("--cert-file", server.cert, "--key-file", server.key, "--trusted-ca-file", self.authority.file),
+            *("--bcrypt-cost", "4"),
+        ]
+
+    @contextmanager
+    def channel(self, pair: Pair) -> Iterator[grpc.Channel]:
+        credentials = grpc.ssl_channel_credentials(Path(self.authority.file).read_bytes(), *pair.pem())
+        with grpc.secure_channel(f"localhost:{self.member.client_port}", credentials) as made:
+            yield made
+
+    def call(self, pair: Pair, service: str, rpc: str, request: Any, *metadata: tuple[str, str]) -> Any:
+        """A call by who has this certificate."""
+        with self.channel(pair) as connection:
+            stub = getattr(rpc_pb2_grpc, f"{service}Stub")(connection)
+            return getattr(stub, rpc)(request, timeout=SECONDS, metadata=metadata, wait_for_ready=True)
+
+    def put(self, pair: Pair, key: bytes, *metadata: tuple[str, str]) -> Any:
+        return self.call(pair, "KV", "Put", rpc_pb2.PutRequest(key=key), *metadata)
+
+
+@pytest.fixture(scope="module")
+def secured(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Secured]:
+    """root has a certificate and a password, ann a certificate only."""
+    made = Secured(tmp_path_factory.mktemp("names"))
+    made.member.start()
+    try:
+        anybody = made.authority.pair("anybody")
+        wait_until("member", lambda: _answers(made, anybody))
+        for name, options in ("root", {}), ("ann", {"no_password": True}):
+            user = rpc_pb2.AuthUserAddRequest(name=name, password="pw", options=auth_pb2.UserAddOptions(**options))
+            made.call(anybody, "Auth", "UserAdd", user)
+            made.call(anybody, "Auth", "RoleAdd", rpc_pb2.AuthRoleAddRequest(name=name))
+            made.call(anybody, "Auth", "UserGrantRole", rpc_pb2.AuthUserGrantRoleRequest(user=name, role=name))
+        permission = auth_pb2.Permission(permType=auth_pb2.Permission.READWRITE, key=b"a", range_end=b"b")
+        grant = rpc_pb2.AuthRoleGrantPermissionRequest(name="ann", perm=permission)
+        made.call(anybody, "Auth", "RoleGrantPermission", grant)
+        made.call(anybody, "Auth", "AuthEnable", rpc_pb2.AuthEnableRequest())
+        yield made
+    finally:
+        made.member.kill()
+
+
+def _answers(secured: Secured, pair: Pair) -> bool:
+    try:
+        secured.put(pair, b"k")
+    except grpc.RpcError:
+        return False
+    return True
+
+
+def test_a_certificate_says_whose_calls_are(secured: Secured) -> None:
+    ann, root, stranger = (secured.authority.pair(name) for name in ("ann", "root", "stranger"))
+    assert secured.put(ann, b"a").header.revision
+    assert refusal(secured.put, ann, b"b") == DENIED
+    assert secured.put(root, b"b").header.revision
+    assert refusal(secured.put, stranger, b"a") == DENIED
+    lists = rpc_pb2.AuthUserListRequest()
+    assert list(secured.call(root, "Auth", "UserList", lists).users) == ["ann", "root"]
+    assert refusal(secured.call, ann, "Auth", "UserList", lists) == DENIED
+    assert refusal(secured.call, stranger, "Cluster", "MemberList", rpc_pb2.MemberListRequest()) == DENIED
+
+
+def test_streams_know_whose_certificate_it_is(secured: Secured) -> None:
+    ann = secured.authority.pair("ann")
+    with secured.channel(ann) as connection:
+        watch, stub = rpc_pb2_grpc.WatchStub(connection).Watch, rpc_pb2_grpc.KVStub(connection)
+        for key, may in (b"a", True), (b"b", False):
+            create = rpc_pb2.WatchRequest(create_request=rpc_pb2.WatchCreateRequest(key=key))
+            assert next(watch(iter([create]), timeout=SECONDS)).canceled is not may
+        assert list(stub.RangeStream(rpc_pb2.RangeRequest(key=b"a"), timeout=SECONDS))
+        assert refusal(list, stub.RangeStream(rpc_pb2.RangeRequest(key=b"b"), timeout=SECONDS)) == DENIED
+
+
+def test_a_token_counts_before_a_certificate(secured: Secured) -> None:
+    ann, root = secured.authority.pair("ann"), secured.authority.pair("root")
+    login = rpc_pb2.AuthenticateRequest(name="root", password="pw")
+    token = secured.call(ann, "Auth", "Authenticate", login).token
+    assert secured.put(ann, b"b", ("token", token)).header.revision
+    assert refusal(secured.put, root, b"b", ("token", "void")) == VOID
+
+
+def test_cve_2018_16886_a_gateways_certificate_is_nobodys_who_calls_through_it(secured: Secured) -> None:
+    """Neither that of another gateway, which says that it is one, nor one that was shown to ours."""
+    root = secured.authority.pair("root")
+    assert refusal(secured.put, root, b"b", ("grpcgateway-accept", "*/*")) == NOBODY
+    context = ssl.create_default_context(cafile=secured.authority.file)
+    context.load_cert_chain(root.cert, root.key)
+    connection = http.client.HTTPSConnection("localhost", secured.member.client_port, timeout=SECONDS, context=context)
+    body = json.dumps({"key": b64encode(b"b").decode()})
+    for headers in {}, {"Grpc-Metadata-Common-Name": "root"}:
+        connection.request("POST", "/v3/kv/put", body, headers)
+        answer = connection.getresponse()
+        assert (answer.status, json.loads(answer.read())["message"]) == (400, NOBODY[1])
+
+
+def test_a_header_is_no_certificate(secured: Secured) -> None:
+    stranger = secured.authority.pair("stranger")
+    for name in ("common-name", "x-common-name"):
+        assert refusal(secured.put, stranger, b"b", (name, "root")) == DENIED
+
+
+def test_a_name_counts_as_a_whole(secured: Secured) -> None:
+    """No part of it, and no other writing."""
+    for number, name in enumerate(("root\0.example", "root ", "Root", "root,ann", "root/ann")):
+        pair = secured.authority.pair(name.replace("\0", "0").replace("/", "-") + str(number), subject=name)
+        assert refusal(secured.put, pair, b"b") == DENIED, name

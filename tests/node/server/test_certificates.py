@@ -1,0 +1,187 @@
+"""Files of certificates that are replaced in the ways that people and programs replace them."""
+
+from __future__ import annotations
+
+import io
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+from raftkv_node.server.process.certificates import PATIENCE_SECONDS, PortCertificates
+from raftkv_node.server.process.handshakes import MAX_LINES_A_MINUTE, MINUTE_SECONDS, HandshakeLog
+from raftkv_node.server.process.log import Logger
+from raftkv_node.server.process.tls_settings import TlsSettings
+
+from tests.support.engine.certificates import Authority, Pair
+
+
+class Port:
+    """A port's certificates, looked at as the node's thread does it."""
+
+    def __init__(self, folder: Path, authority: str) -> None:
+        self.log = io.StringIO()
+        self.now = 0.0
+        self.kept = PortCertificates(
+            "client", TlsSettings(folder / "tls.crt", folder / "tls.key", Path(authority), True)
+        )
+
+    def look(self, seconds: float = 2.0) -> None:
+        self.now += seconds
+        self.kept.look(self.now, Logger(stream=self.log))
+
+    @property
+    def until(self) -> int:
+        assert self.kept.tls is not None and self.kept.tls.validity is not None
+        return self.kept.tls.validity[1]
+
+
+@pytest.fixture
+def authority(tmp_path: Path) -> Authority:
+    return Authority(tmp_path)
+
+
+@pytest.fixture
+def folder(tmp_path: Path, authority: Authority) -> Path:
+    """Where the certificate is, as Kubernetes lays out a Secret's volume."""
+    volume = tmp_path / "volume"
+    volume.mkdir()
+    for name in ("tls.crt", "tls.key"):
+        (volume / name).symlink_to(f"..data/{name}")
+    swap(volume, authority.pair("one"))
+    return volume
+
+
+@pytest.fixture
+def port(folder: Path, authority: Authority) -> Port:
+    return Port(folder, authority.file)
+
+
+def swap(volume: Path, pair: Pair) -> None:
+    """Both files at once: they lie in a new folder, and a link is put into the old one's place."""
+    fresh = volume / f"..{len(list(volume.iterdir()))}"
+    fresh.mkdir()
+    (fresh / "tls.crt").write_bytes(Path(pair.cert).read_bytes())
+    (fresh / "tls.key").write_bytes(Path(pair.key).read_bytes())
+    (volume / "..data_tmp").symlink_to(fresh.name)
+    (volume / "..data_tmp").rename(volume / "..data")
+
+
+def test_a_secret_that_kubernetes_swaps(port: Port, folder: Path, authority: Authority) -> None:
+    before = port.until
+    port.look()
+    assert port.log.getvalue() == ""
+    swap(folder, authority.pair("two", (-1, 30)))
+    port.look()
+    assert port.until > before
+    assert "renewed certificates are in use port=client certificate_until=" in port.log.getvalue()
+    port.look()
+    port.look()
+    assert port.log.getvalue().count("\n") == 1
+
+
+def test_the_old_pair_stays_until_both_files_fit(port: Port, folder: Path, authority: Authority) -> None:
+    before, pair = port.until, authority.pair("two", (-1, 30))
+    (folder / "tls.crt").write_bytes(Path(pair.cert).read_bytes())
+    port.look()
+    port.look()
+    assert port.until == before
+    assert port.log.getvalue() == "", "it is being replaced"
+    (folder / "tls.key").write_bytes(Path(pair.key).read_bytes())
+    port.look()
+    assert port.until > before
+
+
+@pytest.mark.parametrize(
+    ("spoil", "reason"),
+    [
+        (lambda folder, other: (folder / "tls.key").write_bytes(Path(other.key).read_bytes()), "cannot be used"),
+        (lambda folder, _: (folder / "tls.crt").write_bytes(b""), "holds no PEM certificate"),
+        (lambda folder, _: (folder / "tls.crt").write_bytes((folder / "tls.crt").read_bytes()[:300]), "cannot read"),
+        (lambda folder, _: (folder / "..data").unlink(), "cannot read"),
+    ],
+    ids=["key of another", "empty", "half", "gone"],
+)
+def test_files_that_stay_unfit_are_told_once_and_taken_when_they_fit(
+    port: Port, folder: Path, authority: Authority, spoil: Callable[[Path, Pair], object], reason: str
+) -> None:
+    before = port.until
+    spoil(folder, authority.pair("other"))
+    for _ in range(20):
+        port.look(PATIENCE_SECONDS / 5)
+    assert port.until == before
+    (line,) = port.log.getvalue().splitlines()
+    assert "renewed certificates cannot be used: the old ones stay" in line and reason in line
+    swap(folder, authority.pair("two", (-1, 30)))
+    port.look()
+    assert port.until > before
+
+
+@pytest.mark.parametrize("days", [(-9, -1), (1, 9)], ids=["expired", "not valid yet"])
+def test_what_holds_is_not_replaced_by_what_does_not(
+    port: Port, folder: Path, authority: Authority, days: tuple[int, int]
+) -> None:
+    before = port.until
+    swap(folder, authority.pair("two", days))
+    for _ in range(3):
+        port.look(PATIENCE_SECONDS)
+    assert port.until == before
+    assert f"what {folder / 'tls.crt'} holds is valid from" in port.log.getvalue()
+
+
+def test_an_expired_certificate_is_told_and_replaced(folder: Path, authority: Authority) -> None:
+    swap(folder, authority.pair("one", (-9, -2)))
+    port = Port(folder, authority.file)
+    port.look()
+    port.look()
+    assert port.log.getvalue().count("the certificate has expired: renew its file") == 1
+    swap(folder, authority.pair("two"))
+    port.look()
+    assert "renewed certificates are in use" in port.log.getvalue()
+
+
+def test_a_bundle_of_authorities_is_taken_up(port: Port, authority: Authority, tmp_path: Path) -> None:
+    (tmp_path / "new").mkdir()
+    successor = Authority(tmp_path / "new")
+    with Path(authority.file).open("ab") as bundle:
+        bundle.write(Path(successor.file).read_bytes())
+    port.look()
+    assert "renewed certificates are in use" in port.log.getvalue()
+
+
+def test_authorities_alone_may_be_unfit_until_they_are_needed(tmp_path: Path, authority: Authority) -> None:
+    """A member without a certificate of its own checks others by them, if any speaks TLS."""
+    file = tmp_path / "authorities"
+    file.write_text("to be written")
+    kept = PortCertificates("peer", TlsSettings(ca_file=file))
+    assert kept.tls is None and not list(kept.expirations())
+    file.write_bytes(Path(authority.file).read_bytes())
+    kept.look(0.0, Logger(stream=io.StringIO()))
+    assert kept.tls is not None
+    assert [kind for kind, _ in kept.expirations()] == ["authority"]
+
+
+class Failing:
+    """An engine whose clients all fail."""
+
+    def __init__(self) -> None:
+        self.failures: list[tuple[str, str, str, int]] = []
+        self.others = 0
+
+    def failed_handshakes(self) -> tuple[list[tuple[str, str, str, int]], int]:
+        return self.failures, self.others
+
+
+def test_refused_handshakes_are_a_few_lines_a_minute() -> None:
+    engine, log = Failing(), io.StringIO()
+    lines = HandshakeLog(engine, Logger(stream=log))
+    engine.failures = [("peer", "10.0.0.1:99", "EOF", 3)]
+    lines.look(1.0)
+    assert "rejected connection on peer endpoint remote-addr=10.0.0.1:99 error=EOF times=3" in log.getvalue()
+    engine.failures = [("client", f"10.0.{n}.1:{n}", "remote error: tls: bad certificate", 7) for n in range(64)]
+    engine.others = 1000
+    for second in range(2, int(MINUTE_SECONDS), 2):
+        lines.look(float(second))
+    assert log.getvalue().count("\n") == MAX_LINES_A_MINUTE
+    engine.failures, engine.others = [], 0
+    lines.look(MINUTE_SECONDS + 1)
+    assert "more connections failed at TLS in the last minute times=" in log.getvalue().splitlines()[-1]

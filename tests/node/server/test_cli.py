@@ -1,0 +1,145 @@
+"""The command itself, whatever it is asked."""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+import subprocess
+from collections.abc import Sequence
+from importlib.metadata import EntryPoint
+from pathlib import Path
+
+import pytest
+from raftkv_node import cli
+from raftkv_node.config import EXIT_USAGE, flags_help
+
+from tests.support.server.processes import RAFTKV
+
+
+@pytest.mark.parametrize("unbuffered", ["", "1"])
+@pytest.mark.parametrize("words", [("node", "--help"), ("--help",), ("adr", "probe", "/"), ("operator", "--help")])
+def test_a_reader_that_has_seen_enough_is_no_error(words: tuple[str, ...], unbuffered: str) -> None:
+    """`raftkv node --help | head -1`: it ends as every program does whose pipe is closed, and says nothing."""
+    reader, writer = os.pipe()
+    os.close(reader)
+    try:
+        done = subprocess.run(
+            [RAFTKV, *words],
+            stdout=writer,
+            stderr=subprocess.PIPE,
+            text=True,
+            timeout=60,
+            check=False,
+            env={**os.environ, "PYTHONUNBUFFERED": unbuffered},
+        )
+    finally:
+        os.close(writer)
+    assert (done.stderr, done.returncode) == ("", 128 + signal.SIGPIPE)
+
+
+@pytest.mark.parametrize("words", ["node --no-such-flag", "snapshot save", "bench", "no-such-command"])
+def test_a_refusal_keeps_its_code_when_nobody_reads_it(words: str) -> None:
+    reader, writer = os.pipe()
+    os.close(reader)
+    try:
+        done = subprocess.run([RAFTKV, *words.split()], stderr=writer, timeout=60, check=False)
+    finally:
+        os.close(writer)
+    assert done.returncode == EXIT_USAGE
+
+
+@pytest.mark.parametrize(
+    ("words", "sentence"),
+    [
+        ("nod", "raftkv: 'nod' is not a command; did you mean node?"),
+        ("xyz", "raftkv: 'xyz' is not a command; see raftkv --help"),
+        ("--hepl", "raftkv: '--hepl' is not a flag; did you mean --help?"),
+        ("node --hepl", "raftkv node: --hepl is not a flag of raftkv node; did you mean --help?"),
+        ("snapshot sav", "raftkv snapshot: 'sav' is not a command of raftkv snapshot; did you mean save?"),
+        ("snapshot save", "raftkv snapshot save: PLACE is missing; see raftkv snapshot save --help"),
+        ("follow", "raftkv follow: --endpoints is missing; see raftkv follow --help"),
+        ("follow --sorce a:1", "raftkv follow: --sorce is not a flag of raftkv follow; did you mean --source?"),
+        ("bench ptu", "raftkv bench: 'ptu' is not a command of raftkv bench; did you mean put?"),
+        ("bench put --totl=3", "raftkv bench put: --totl is not a flag of raftkv bench put; did you mean --total?"),
+        ("bench put --total 0x", "raftkv bench put: --total: '0x' is not a whole number"),
+    ],
+)
+def test_what_is_wrong_with_a_command_line_is_one_sentence(
+    words: str, sentence: str, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert cli.main(words.split()) == EXIT_USAGE
+    assert capsys.readouterr() == ("", f"{sentence}\n")
+
+
+def test_as_a_plugin_it_lists_what_is_for_clusters_on_kubernetes(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr("sys.argv", ["/usr/bin/kubectl-raftkv"])
+    assert cli.main(["--help"]) == 0
+    shown = capsys.readouterr().out
+    assert shown.startswith("usage: kubectl raftkv COMMAND") and "  status " in shown
+    assert "playground" not in shown and "  node " not in shown
+    assert cli.main(["xyz"]) == EXIT_USAGE
+    assert capsys.readouterr().err == "kubectl raftkv: 'xyz' is not a command; see kubectl raftkv --help\n"
+
+
+def test_commands_of_other_packages_tell_it_the_same_way_with_their_own_code(
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    with pytest.raises(SystemExit) as end:
+        cli.main(["playground", "up", "--nods", "3"])
+    assert end.value.code == 2
+    said = "raftkv playground up: --nods is not a flag of raftkv playground up; did you mean --nodes?\n"
+    assert capsys.readouterr().err == said
+
+
+def test_a_command_without_its_subcommand_shows_them(capsys: pytest.CaptureFixture[str]) -> None:
+    assert cli.main(["adr"]) == EXIT_USAGE
+    assert "which durability a folder gives" in capsys.readouterr().err
+
+
+def test_a_command_of_another_package_needs_no_summary_and_gets_all_its_words(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr(cli, "_installed", lambda: {"count": EntryPoint("count", "builtins:len", cli.GROUP)})
+    assert cli.main(["--help"]) == 0
+    text = capsys.readouterr().out
+    assert "Of other packages:\n  count\n" in text
+    assert "playground" not in text, "it is not installed there"
+    assert cli.main(["count", "--version"]) == 1
+
+
+def test_the_overview_says_what_each_command_is_for(capsys: pytest.CaptureFixture[str]) -> None:
+    assert cli.main(["help"]) == 0
+    assert "Of other packages" not in capsys.readouterr().out
+
+
+@pytest.mark.parametrize("words", ["--version", "node --version", "snapshot save --version", "operator --version"])
+def test_every_command_says_its_version(words: str, capsys: pytest.CaptureFixture[str]) -> None:
+    assert cli.main(words.split()) == 0
+    assert capsys.readouterr().out.startswith("raftkv ")
+
+
+def test_an_interrupted_command_says_nothing(
+    monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def interrupted(_: Sequence[str]) -> int:
+        raise KeyboardInterrupt
+
+    monkeypatch.setitem(cli.OWN_COMMANDS, "snapshot", interrupted)
+    assert cli.main(["snapshot"]) == 128 + signal.SIGINT
+    assert capsys.readouterr() == ("", "")
+
+
+def test_json_may_be_asked_for_as_kubectl_has_it(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+    answers = []
+    for words in (["--json"], ["-o", "json"], ["-ojson"]):
+        assert cli.main(["adr", "probe", str(tmp_path), *words]) == 0
+        answers.append(json.loads(capsys.readouterr().out))
+    assert answers[0] == answers[1] == answers[2]
+
+
+def test_the_nodes_flags_are_as_wide_as_the_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("COLUMNS", "60")
+    assert all(len(line) < 60 for line in flags_help().splitlines() if line.startswith(" " * 8))

@@ -1,0 +1,212 @@
+"""Flags and environment of a node."""
+
+from __future__ import annotations
+
+from dataclasses import fields
+from pathlib import Path
+
+import pytest
+from raftkv_node.config import FLAGS, ConfigError, NodeConfig, check_founding, flags_markdown, parse_arguments, unheeded
+
+DOCS = Path(__file__).parents[3] / "docs" / "reference" / "flags.md"
+
+
+def parse(*arguments: str, **environment: str) -> NodeConfig:
+    return parse_arguments(arguments, environment)
+
+
+def test_every_flag_has_a_field_and_every_field_a_flag() -> None:
+    assert [field.name for field in fields(NodeConfig)] == [*(flag.field for flag in FLAGS), "bootstrap_refusal"]
+
+
+def test_without_flags_it_is_one_member_alone_as_with_etcd() -> None:
+    config = parse()
+    assert config.initial_cluster == (("default", ("http://localhost:2380",)),)
+    assert config.data_dir == Path("default.raftkv")
+    assert config.election_ticks == 10
+    assert config.request_timeout_seconds == 7.0
+
+
+def test_flags_are_read_as_go_reads_them() -> None:
+    config = parse("-name=n1", "--data-dir", "d", "--pre-vote=false", "--strict-reconfig-check", "--adr-size", "8Mi")
+    assert (config.name, config.data_dir, config.pre_vote, config.adr_size) == ("n1", Path("d"), False, 8 << 20)
+    assert config.strict_reconfig_check
+
+
+def test_the_command_line_counts_before_the_environment_and_ours_before_etcds() -> None:
+    environment = {"ETCD_NAME": "etcd", "RAFTKV_NAME": "ours", "ETCD_MAX_TXN_OPS": "7", "RAFTKV_MAX_TXN_OPS": ""}
+    config = parse(**environment)
+    assert (config.name, config.max_txn_ops) == ("ours", 7)
+    assert parse("--name", "line", **environment).name == "line"
+
+
+def test_a_size_a_duration_and_a_cluster_are_taken_apart() -> None:
+    config = parse(
+        "--name", "b", "--initial-advertise-peer-urls", "http://b:2", "--initial-cluster", "a=http://a:1,b=http://b:2",
+        "--adr-drain-interval", "1s500ms",
+    )  # fmt: skip
+    assert config.initial_cluster == (("a", ("http://a:1",)), ("b", ("http://b:2",)))
+    assert config.adr_drain_interval == 1.5
+
+
+@pytest.mark.parametrize("written", ["http://[fd00::1]:2379", "http://fd00::1:2379"])
+def test_an_ipv6_address_needs_no_brackets_before_its_port(written: str) -> None:
+    (address,) = parse("--listen-client-urls", written).listen_client_urls
+    assert (address.host, address.port, address.url) == ("fd00::1", 2379, "http://[fd00::1]:2379")
+
+
+@pytest.mark.parametrize(
+    ("arguments", "sentence"),
+    [
+        (["--no-such"], "--no-such is not a flag"),
+        (["--quota-backend-byte=1"], "not a flag of raftkv node; did you mean --quota-backend-bytes"),
+        (["--experimental-initial-corupt-check"], "did you mean --experimental-initial-corrupt-check"),
+        (["stray"], "'stray' is not a flag"),
+        (["--name"], "--name lacks its value"),
+        (["--adr-size", "200Mi"], "--adr-size is not between 4Mi and 100Mi"),
+        (["--adr-size", "lots"], "--adr-size: 'lots' is not a size"),
+        (["--listen-client-urls", "localhost"], "is not a URL"),
+        (["--listen-client-urls", "http://fd00::1"], "is not a URL"),
+        (["--listen-client-urls", "http://localhost:99999"], "is not a URL"),
+        (["--election-timeout", "200"], "less than five times"),
+        (["--heartbeat-interval", "-5"], "not a positive number"),
+        (["--metrics-prefixes", r"/a/,/b\c"], r"neither \\ nor part of \xNN"),
+        (["--metrics-prefixes", "/a/," + "b" * 257], "bbb... is longer than 256 bytes"),
+        (["--metrics-prefixes", ",".join(map(str, range(51)))], "--metrics-prefixes: 51 prefixes are more than 50"),
+        (["--minimum-durability", "best"], "none of power, kernel, process"),
+        (["--operated", "--initial-cluster", "default=http://localhost:2380"], "exclude each other"),
+        (["--listen-client-urls", "https://localhost:1"], "needs --cert-file"),
+        (["--listen-metrics-urls", "https://localhost:1"], "needs --cert-file"),
+        (["--client-tls", "both"], "--client-tls=both needs --cert-file and --key-file"),
+        (["--metrics-tls", "required"], "--metrics-tls=required needs --cert-file and --key-file"),
+        (["--peer-tls", "both"], "--peer-tls=both needs --peer-cert-file and --peer-key-file"),
+        (
+            ["--initial-cluster", "default=http://localhost:2380,b=https://b:2380"],
+            "an https URL in --initial-cluster needs --peer-trusted-ca-file",
+        ),
+        (["--cert-file", "x"], "need each other"),
+        (["--pre-vote=perhaps"], "neither true nor false"),
+        (["--adr-path=p", "--adr-size=4Mi", "--max-request-bytes=1572865"], "more than three eighths of --adr-size"),
+        ([f"--max-request-bytes={(48 << 20) + 1}"], "more than the maximum of 50331648"),
+    ],
+)
+def test_what_cannot_be_used_is_said_in_one_sentence(arguments: list[str], sentence: str) -> None:
+    with pytest.raises(ConfigError) as raised:
+        parse(*arguments)
+    assert sentence in str(raised.value)
+    assert "\n" not in str(raised.value)
+
+
+@pytest.mark.parametrize(
+    ("listed", "sentence"),
+    [
+        ("other=http://o:1", "does not name this member (default)"),
+        ("default=http://o:1", "--initial-advertise-peer-urls has http://localhost:2380"),
+        ("default=http://localhost:2380,b=http://localhost:2380", "names a URL twice"),
+    ],
+)
+def test_a_list_of_founders_must_make_sense_for_who_follows_it(listed: str, sentence: str) -> None:
+    config = parse("--initial-cluster", listed)
+    with pytest.raises(ConfigError) as raised:
+        check_founding(config)
+    assert sentence in str(raised.value)
+
+
+def test_a_bad_variable_is_named() -> None:
+    with pytest.raises(ConfigError, match="ETCD_MAX_TXN_OPS: 'many' is not a whole number"):
+        parse(ETCD_MAX_TXN_OPS="many")
+
+
+KUBEADM = """
+    --advertise-client-urls=https://192.168.0.2:2379 --cert-file={pem} --client-cert-auth=true --data-dir=/var/lib/etcd
+    --experimental-initial-corrupt-check=true --experimental-watch-progress-notify-interval=5s
+    --feature-gates=InitialCorruptCheck=true --initial-advertise-peer-urls=https://192.168.0.2:2380
+    --initial-cluster=n1=https://192.168.0.2:2380 --initial-cluster-state=new --key-file={pem}
+    --listen-client-urls=https://127.0.0.1:2379,https://192.168.0.2:2379 --listen-metrics-urls=http://127.0.0.1:2381
+    --listen-peer-urls=https://192.168.0.2:2380 --name=n1 --peer-cert-file={pem} --peer-client-cert-auth=true
+    --peer-key-file={pem} --peer-trusted-ca-file={pem} --snapshot-count=10000 --trusted-ca-file={pem}
+    --watch-progress-notify-interval=5s
+"""
+
+
+def test_a_node_takes_all_that_kubeadm_gives_etcd_and_says_what_has_no_effect(tmp_path: Path) -> None:
+    pem = tmp_path / "pem"
+    pem.touch()
+    arguments = KUBEADM.format(pem=pem).split()
+    assert parse(*arguments).watch_progress_notify_interval == 5
+    said = unheeded(arguments, {})
+    assert [one.names for one in said] == [("--snapshot-count",)]
+    assert "--log-retention-entries" in said[0].reason
+    assert parse(*arguments).checks_at_start
+
+
+def test_features_are_switched_by_their_gates() -> None:
+    assert not parse().checks_at_start and not parse().checks_compactions
+    assert parse("--feature-gates=CompactHashCheck=true,InitialCorruptCheck=false").checks_compactions
+    assert parse("--experimental-compact-hash-check-enabled").checks_compactions
+    assert parse("--experimental-corrupt-check-time", "4h").corrupt_check_time == 14400
+    (said,) = unheeded(["--feature-gates=StopGRPCServiceOnDefrag=true,CompactHashCheck=true"], {})
+    assert said == (("--feature-gates",), "StopGRPCServiceOnDefrag is no feature here.")
+    with pytest.raises(ConfigError, match="'CompactHashCheck' is not of the form name=true"):
+        parse("--feature-gates=CompactHashCheck")
+
+
+def test_a_flag_is_known_by_the_name_that_etcd_had_for_it_before() -> None:
+    assert parse("--experimental-watch-progress-notify-interval", "7s").watch_progress_notify_interval == 7
+    assert parse(ETCD_EXPERIMENTAL_WATCH_PROGRESS_NOTIFY_INTERVAL="8s").watch_progress_notify_interval == 8
+    assert unheeded([], {"ETCD_EXPERIMENTAL_WATCH_PROGRESS_NOTIFY_INTERVAL": "8s"}) == []
+
+
+def test_progress_is_told_as_seldom_and_as_often_as_with_etcd() -> None:
+    assert parse().watch_progress_notify_interval == 600
+    assert parse("--watch-progress-notify-interval=0").watch_progress_notify_interval == 600
+    assert parse("--watch-progress-notify-interval=0s").watch_progress_notify_interval == 600
+    assert parse("--watch-progress-notify-interval=1ms").watch_progress_notify_interval == 0.1
+
+
+def test_a_variable_without_effect_is_said_and_ends_nothing() -> None:
+    environment = {
+        "ETCD_NAME": "n1",
+        "ETCD_SNAPSHOT_COUNT": "10000",
+        "ETCD_QUOTA_BACKEND_BYTE": "8589934592",
+        "ETCD_ROOT_PASSWORD": "secret",
+        "ETCD_UNSET": "",
+        "ETCDCTL_API": "3",
+        "RAFTKV_NAME": "n1",
+        "RAFTKV_NODE_NAME": "host-1",
+        "RAFTKV_QUOTA_BACKEND": "8589934592",
+    }
+    assert parse(**environment).name == "n1"
+    said = {one.names: one.reason for one in unheeded([], environment)}
+    assert list(said) == [
+        ("ETCD_QUOTA_BACKEND_BYTE",),
+        ("ETCD_ROOT_PASSWORD",),
+        ("ETCD_SNAPSHOT_COUNT",),
+        ("RAFTKV_QUOTA_BACKEND",),
+    ]
+    assert "did you mean RAFTKV_QUOTA_BACKEND_BYTES?" in said["RAFTKV_QUOTA_BACKEND",]
+    assert "did you mean ETCD_QUOTA_BACKEND_BYTES" in said["ETCD_QUOTA_BACKEND_BYTE",]
+    assert "--log-retention-entries" in said["ETCD_SNAPSHOT_COUNT",]
+    assert "secret" not in str(said)
+
+
+def test_what_kubernetes_sets_beside_a_service_named_etcd_is_said_in_one_line() -> None:
+    links = {
+        "ETCD_PORT": "tcp://10.0.0.1:2379",
+        "ETCD_PORT_2379_TCP": "tcp://10.0.0.1:2379",
+        "ETCD_PORT_2379_TCP_ADDR": "10.0.0.1",
+        "ETCD_PORT_2379_TCP_PORT": "2379",
+        "ETCD_PORT_2379_TCP_PROTO": "tcp",
+        "ETCD_SERVICE_HOST": "10.0.0.1",
+        "ETCD_SERVICE_PORT": "2379",
+        "ETCD_SERVICE_PORT_CLIENT": "2379",
+        "ETCD_CLIENT_SERVICE_HOST": "10.0.0.2",
+    }
+    parse(**links)
+    (said,) = unheeded([], links)
+    assert said.names == tuple(sorted(links))
+    assert "Service" in said.reason
+
+
+def test_the_reference_in_the_docs_is_this_table() -> None:
+    assert flags_markdown() in DOCS.read_text()

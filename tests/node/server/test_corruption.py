@@ -1,0 +1,123 @@
+"""Members that do not hold the same are found: by the leader, after compactions, and before a member serves clients."""
+
+from __future__ import annotations
+
+import time
+from pathlib import Path
+
+import lmdb
+import pytest
+from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
+from raftkv_node.releases import FEATURE_LEVEL
+from raftkv_node.server.services.corruption import Finding, Hash, compare
+
+from tests.support.server.processes import Cluster, NodeProcess, channel, cluster, wait_until
+
+CORRUPT = rpc_pb2.CORRUPT
+
+
+@pytest.mark.parametrize(
+    ("hashes", "members", "compared", "wrong"),
+    [
+        ({}, 3, 0, set()),
+        ({1: (7, 5)}, 3, 1, set()),
+        ({1: (7, 5), 2: (7, 5), 3: (7, 5)}, 3, 3, set()),
+        ({1: (7, 5), 2: (8, 5), 3: (7, 5)}, 3, 3, {2}),
+        ({1: (9, 5), 2: (8, 5), 3: (8, 5)}, 3, 3, {1}),
+        ({1: (7, 5), 2: (8, 5)}, 3, 2, {0}),
+        ({1: (7, 5), 2: (8, 5), 3: (9, 5)}, 3, 3, {0}),
+        ({1: (7, 5), 2: (7, 5), 3: (8, 4)}, 3, 2, set()),
+        ({1: (7, 5), 2: (8, 5), 3: (7, 5), 4: (7, 5), 5: (9, 5)}, 5, 5, {2, 5}),
+        ({1: (7, 5), 2: (8, 5), 3: (7, 5)}, 5, 3, {0}),
+    ],
+)
+def test_only_a_majority_tells_whose_data_are_wrong(
+    hashes: dict[int, tuple[int, int]], members: int, compared: int, wrong: set[int]
+) -> None:
+    found = compare({one: Hash(*hashed) for one, hashed in hashes.items()}, members)
+    assert found == Finding(compared, frozenset(wrong))
+
+
+def put(at: NodeProcess, key: bytes, value: bytes) -> None:
+    with channel(at.endpoint) as connection:
+        rpc_pb2_grpc.KVStub(connection).Put(rpc_pb2.PutRequest(key=key, value=value), timeout=30, wait_for_ready=True)
+
+
+def member_id(at: NodeProcess) -> int:
+    with channel(at.endpoint) as connection:
+        return int(
+            rpc_pb2_grpc.MaintenanceStub(connection).Status(rpc_pb2.StatusRequest(), timeout=30).header.member_id
+        )
+
+
+def alarms(at: NodeProcess) -> list[tuple[int, int]]:
+    with channel(at.endpoint) as connection:
+        answer = rpc_pb2_grpc.MaintenanceStub(connection).Alarm(rpc_pb2.AlarmRequest(), timeout=30)
+    return [(one.memberID, one.alarm) for one in answer.alarms]
+
+
+def rot(member: NodeProcess, old: bytes, new: bytes) -> None:
+    """What a disk may do: a value is another one."""
+    with lmdb.open(str(member.data_dir / "backend"), max_dbs=8) as env, env.begin(write=True) as txn:
+        revisions = env.open_db(b"revisions", txn=txn)
+        found = [(bytes(rid), bytes(data)) for rid, data in txn.cursor(revisions) if old in bytes(data)]
+        assert len(found) == 1
+        for rid, data in found:
+            txn.put(rid, data.replace(old, new), db=revisions)
+
+
+def with_wrong_value(under_test: Cluster) -> NodeProcess:
+    """A member that does not lead is stopped, and its backend changed."""
+    leader = under_test.leader()
+    put(leader, b"k", b"right")
+    bad = next(one for one in under_test.members if one is not leader)
+    wait_until("applied", lambda: bad.metric("etcd_debugging_mvcc_current_revision") == 2)
+    # A cluster in which a member was restarted before this has alarms a day later only.
+    wait_until("the feature level of a new cluster", lambda: bad.metric("raftkv_feature_level") == FEATURE_LEVEL)
+    bad.stop()
+    rot(bad, b"right", b"wrong")
+    return bad
+
+
+def test_the_leader_finds_the_member_whose_data_differ(tmp_path: Path) -> None:
+    with cluster(tmp_path, 3, "adr", ("--corrupt-check-time", "300ms")) as three:
+        wait_until("check", lambda: three.leader().metric("raftkv_corruption_checks_total") >= 2)
+        assert alarms(three.members[0]) == []
+        bad = with_wrong_value(three)
+        bad.start()
+        wait_until("healthy process", lambda: bad.get("/livez")[0] == 200)
+        number = member_id(bad)
+        for one in three.members:
+            wait_until("alarm", lambda one=one: alarms(one) == [(number, CORRUPT)])  # type: ignore[misc]
+            with channel(one.endpoint) as connection:
+                status = rpc_pb2_grpc.MaintenanceStub(connection).Status(rpc_pb2.StatusRequest(), timeout=30)
+            assert list(status.errors) == [f"memberID:{number} alarm:CORRUPT "]
+            assert one.get("/health") == (503, '{"health":"false","reason":"ALARM CORRUPT"}')
+            assert f'raftkv_alarm{{Alarm="CORRUPT",Member="{number:x}"}} 1.0' in one.get("/metrics")[1]
+        assert "data of members differ" in three.leader().log_text()
+
+
+def test_a_compaction_is_followed_by_a_comparison(tmp_path: Path) -> None:
+    flags = ("--experimental-compact-hash-check-enabled", "--experimental-compact-hash-check-time", "100ms")
+    with cluster(tmp_path, 3, "adr", flags) as three:
+        bad = with_wrong_value(three)
+        bad.start()
+        wait_until("healthy", bad.healthy)
+        number, leader = member_id(bad), three.leader()
+        time.sleep(0.5)
+        assert leader.metric("raftkv_corruption_checks_total") == 0
+        with channel(leader.endpoint) as connection:
+            rpc_pb2_grpc.KVStub(connection).Compact(rpc_pb2.CompactionRequest(revision=2), timeout=30)
+        wait_until("alarm", lambda: alarms(leader) == [(number, CORRUPT)])
+
+
+def test_a_member_whose_data_differ_serves_nobody_when_it_checks_first(tmp_path: Path) -> None:
+    with cluster(tmp_path, 3, "adr", ("--experimental-initial-corrupt-check=true",)) as three:
+        bad = with_wrong_value(three)
+        bad.start()
+        assert bad.wait() == 67
+        assert "the data of this member differ from the others' at revision 2" in bad.log_text()
+        rot(bad, b"wrong", b"right")
+        bad.start()
+        wait_until("healthy", bad.healthy)
+        assert alarms(bad) == []

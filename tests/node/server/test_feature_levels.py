@@ -1,0 +1,234 @@
+"""When the feature level rises (L2, L3), as a function and on the real core with hand-made answers."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+from raftkv_node.pb import admin_pb2
+from raftkv_node.raft import Configuration, ConfigurationChange, Message, MessageType
+from raftkv_node.releases import FEATURE_LEVEL, Runs
+from raftkv_node.server.membership.feature_levels import (
+    CHANGING,
+    GOING_BACK,
+    HELD,
+    RESTARTING,
+    FeatureLevels,
+    Outlook,
+    Scene,
+    outlook,
+    too_early,
+)
+from raftkv_node.server.membership.members import encode_settings, settings, wished_settings
+from raftkv_node.server.membership.tickets import HOLD_SECONDS, Tickets
+
+from tests.node.server.test_changes import ELECTION_TICKS, TICK_SECONDS, Leader
+
+DAY = 86400.0
+OLD, PRESENT, LATER = Runs(), Runs("0.2.0", 1), Runs("0.3.0", 2)
+
+
+def configuration(voters: int = 3, level: int = 0, standbys: tuple[int, ...] = (9,), removed: int = 0) -> Configuration:
+    ids = [*range(1, voters + 1), *standbys]
+    return Configuration(
+        voters=frozenset(range(1, voters + 1)),
+        standbys=frozenset(standbys),
+        members=dict.fromkeys(ids, b""),
+        removed=frozenset({removed} - {0}),
+        settings=encode_settings(admin_pb2.Settings(feature_level=level)),
+    )
+
+
+SCENE = Scene(configuration(), 1, dict.fromkeys((1, 2, 3, 9), PRESENT), {1, 2, 3, 9}, DAY)
+
+
+def test_l2_the_level_rises_when_every_member_could_do_more_for_the_time_that_is_set() -> None:
+    assert outlook(SCENE, DAY) == Outlook(1)
+    assert outlook(SCENE, DAY - 1.5) == Outlook(1, GOING_BACK, 2)
+    assert outlook(replace(SCENE, configuration=configuration(level=1)), DAY) == Outlook()
+
+
+@pytest.mark.parametrize("member", [2, 9])
+def test_l2_an_older_release_keeps_it_down_also_as_a_standby(member: int) -> None:
+    old = replace(SCENE, runs={**SCENE.runs, member: OLD})
+    assert outlook(old, DAY) == Outlook(1, f"member {member:x} runs release 0.1.0")
+
+
+def test_l2_silence_keeps_it_down() -> None:
+    gone = replace(SCENE, runs=dict.fromkeys((1, 2, 9), PRESENT))
+    assert outlook(gone, DAY) == Outlook(1, "member 3 does not answer")
+    assert outlook(replace(SCENE, answering={1, 9}), DAY) == Outlook(1, "member 2 does not answer, and 1 more")
+
+
+def test_l2_a_change_or_a_restart_that_is_under_way_goes_first() -> None:
+    assert outlook(replace(SCENE, changing=True), DAY) == Outlook(1, CHANGING)
+    assert outlook(replace(SCENE, restarting=True), DAY) == Outlook(1, RESTARTING)
+
+
+def test_l2_it_can_be_held_for_ever() -> None:
+    assert outlook(replace(SCENE, finalize_after_seconds=None), 1000 * DAY) == Outlook(1, HELD)
+
+
+def test_l2_it_goes_to_the_highest_that_all_can_do_in_one_step() -> None:
+    assert outlook(replace(SCENE, runs=dict.fromkeys((1, 2, 3, 9), LATER)), DAY) == Outlook(2)
+    mixed = replace(SCENE, runs={1: LATER, 2: PRESENT, 3: LATER, 9: LATER})
+    assert outlook(mixed, DAY) == Outlook(1)
+    there = replace(mixed, configuration=configuration(level=1))
+    assert outlook(there, DAY) == Outlook(2, "member 2 runs release 0.2.0")
+    assert outlook(replace(there, leader_id=2), DAY) == Outlook(), "a leader knows no more than it can do"
+
+
+def test_l2_who_is_no_member_counts_for_nothing() -> None:
+    assert outlook(replace(SCENE, runs={**SCENE.runs, 77: OLD}), DAY) == Outlook(1)
+    assert outlook(replace(SCENE, runs={**dict.fromkeys(SCENE.runs, LATER), 77: PRESENT}), DAY) == Outlook(2)
+
+
+def test_l3_a_new_cluster_waits_for_nothing() -> None:
+    new = replace(SCENE, runs=dict.fromkeys((1, 2, 3, 9), Runs("0.2.0", 1, new=True)), finalize_after_seconds=None)
+    assert outlook(new, 0.0) == Outlook(1)
+    assert outlook(replace(new, runs={**new.runs, 2: PRESENT}), 0.0) == Outlook(1, HELD)
+    replaced = replace(new, configuration=configuration(removed=4))
+    assert outlook(replaced, 0.0) == Outlook(1, HELD), "all members are new, but not what they hold"
+
+
+RUNS = st.builds(Runs, st.sampled_from(("0.1.0", "0.2.0", "0.3.0")), st.integers(0, 3), st.booleans())
+SCENES = st.builds(
+    Scene,
+    st.builds(
+        configuration,
+        st.integers(1, 4),
+        st.integers(0, 2),
+        st.sampled_from([(), (8,), (8, 9)]),
+        st.sampled_from([0, 77]),
+    ),
+    st.just(1),
+    st.dictionaries(st.sampled_from((2, 3, 4, 8, 9, 50)), RUNS).flatmap(
+        lambda others: RUNS.map(lambda own: {**others, 1: own})
+    ),
+    st.sets(st.sampled_from((2, 3, 4, 8, 9, 50))).map(lambda answering: answering | {1}),
+    st.none() | st.floats(0, 100),
+    st.booleans(),
+    st.booleans(),
+)
+
+
+@given(SCENES, st.floats(0, 100))
+def test_l2_l3_whenever_it_rises_all_that_the_rules_ask_for_is_so(scene: Scene, able_seconds: float) -> None:
+    found = outlook(scene, able_seconds)
+    present = settings(scene.configuration.settings).feature_level
+    if not found.level:
+        assert found == Outlook()
+        assert scene.runs[scene.leader_id].level <= present
+        return
+    assert present < found.level <= scene.runs[scene.leader_id].level
+    if found.waits_for:
+        return
+    members = scene.configuration.ids
+    assert members <= scene.runs.keys() & set(scene.answering)
+    assert min(scene.runs[one].level for one in members) == found.level
+    assert not scene.changing and not scene.restarting
+    new = not scene.configuration.removed and all(scene.runs[one].new for one in members)
+    assert new or (scene.finalize_after_seconds is not None and able_seconds >= scene.finalize_after_seconds)
+
+
+# -- on the core -------------------------------------------------------------------------------------------------------
+
+
+class Upgraded(Leader):
+    """A leader and two others on the present release, with a time of twenty ticks to go back."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.runs = dict.fromkeys((1, 2, 3), PRESENT)
+        self.finalize_after: float | None = 20 * TICK_SECONDS
+        self.tickets = Tickets(self.raft, self.changes, dict)
+        self.levels = FeatureLevels(
+            self.raft,
+            self.changes,
+            self.tickets,
+            TICK_SECONDS,
+            runs=lambda: self.runs,
+            finalize_after_seconds=lambda: self.finalize_after,
+        )
+        self.lead()
+
+    def rises(self, ticks: int) -> bool:
+        """Whether the level is higher after so many heartbeat intervals."""
+        for _ in range(ticks):
+            self.tick()
+            if self.raft.is_leader:
+                self.levels.tick(self.now)
+            self.deliver()
+        return self.level == FEATURE_LEVEL
+
+    @property
+    def level(self) -> int:
+        return settings(self.raft.committed_configuration[1].settings).feature_level
+
+
+def test_l2_the_leader_raises_it_after_the_time_by_its_ticks() -> None:
+    leader = Upgraded()
+    assert not leader.rises(20)
+    assert leader.levels.outlook(leader.now) == Outlook(1, GOING_BACK, 1)
+    leader.now += 3600.0  # it was stopped, and has seen nothing
+    assert leader.rises(1)
+    assert leader.levels.outlook(leader.now) == Outlook()
+
+
+def test_l2_silence_and_an_older_release_begin_the_time_anew() -> None:
+    leader = Upgraded()
+    assert not leader.rises(5)
+    leader.silent = {3}
+    assert not leader.rises(ELECTION_TICKS + 2)
+    leader.silent = set()
+    assert not leader.rises(19)
+    leader.runs[2] = OLD
+    assert not leader.rises(50)
+    leader.runs[2] = PRESENT
+    assert not leader.rises(20)
+    assert leader.rises(1)
+
+
+def test_l2_another_leader_counts_anew() -> None:
+    leader = Upgraded()
+    assert not leader.rises(15)
+    leader.raft.step(Message(MessageType.APPEND_RESPONSE, 2, 1, leader.raft.term + 1, index=0))
+    assert not leader.raft.is_leader
+    leader.lead()
+    assert not leader.rises(20)
+    assert leader.rises(1)
+
+
+def test_l2_a_restart_ticket_goes_first_and_does_not_begin_the_time_anew() -> None:
+    leader = Upgraded()
+    assert not leader.rises(15)
+    leader.tickets.grant(2, leader.raft.configuration_index, leader.now, leader.done)
+    leader.deliver()
+    assert not leader.rises(20)
+    assert leader.levels.outlook(leader.now) == Outlook(1, RESTARTING)
+    leader.now += HOLD_SECONDS
+    assert leader.rises(1)
+
+
+def test_l4_settings_never_change_the_level() -> None:
+    leader = Upgraded()
+    assert leader.rises(22)
+    for wanted in (admin_pb2.Settings(), admin_pb2.Settings(feature_level=7)):
+        kept = wished_settings(wanted, leader.raft.configuration.settings)
+        leader.propose(ConfigurationChange(settings=encode_settings(kept)))
+        leader.deliver()
+        assert leader.level == 1
+    assert wished_settings(admin_pb2.Settings(feature_level=7), b"").feature_level == 0
+
+
+def test_l5_a_call_that_comes_too_early_is_told_who_runs_what() -> None:
+    runs = {1: LATER, 2: PRESENT, 3: LATER, 9: LATER}
+    error = too_early("Lease/LeaseGrant", 2, 1, configuration(level=1), runs)
+    assert error.message == (
+        "raftkv: Lease/LeaseGrant needs feature level 2 (a release of feature level 2), and this cluster is at 1: "
+        "member 2 runs release 0.2.0"
+    )
+    waiting = too_early("Lease/LeaseGrant", 2, 1, configuration(level=1), dict.fromkeys(runs, LATER))
+    assert waiting.message.endswith("every member can, but it has not risen yet")

@@ -1,0 +1,105 @@
+"""Ways past etcd's permissions that were found in 2026: none of them is one here."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+import grpc
+import pytest
+from raftkv_node.api.access import ACCESS, Access
+from raftkv_node.api.methods import BIDI_STREAM, ELECTION, LOCKS, UNARY, Method
+from raftkv_node.pb import election_pb2, lock_pb2
+from raftkv_node.pb import rpc_pb2 as r
+
+from tests.support.server.processes import Cluster, channel, cluster
+from tests.support.server.users import READ, READWRITE, SECONDS, Client, add_user, enable, refusal
+
+DENIED = (grpc.StatusCode.PERMISSION_DENIED, "etcdserver: permission denied")
+NOBODY = (grpc.StatusCode.INVALID_ARGUMENT, "etcdserver: user name is empty")
+WHOLE: dict[int, Any] = {
+    Method.RANGE: r.RangeRequest(key=b"k"),
+    Method.RANGE_STREAM: r.RangeRequest(key=b"k"),
+    Method.PUT: r.PutRequest(key=b"k"),
+    Method.DELETE_RANGE: r.DeleteRangeRequest(key=b"k"),
+    Method.TXN: r.TxnRequest(success=[r.RequestOp(request_range=r.RangeRequest(key=b"k"))]),
+    Method.UNLOCK: lock_pb2.UnlockRequest(key=b"k"),
+    Method.PROCLAIM: election_pb2.ProclaimRequest(leader=election_pb2.LeaderKey(key=b"k", lease=7)),
+    Method.RESIGN: election_pb2.ResignRequest(leader=election_pb2.LeaderKey(key=b"k")),
+}
+"""Requests that make no sense when they are empty."""
+
+
+@pytest.fixture(scope="module")
+def one(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    with cluster(tmp_path_factory.mktemp("known"), 1, "adr", ("--bcrypt-cost", "4")) as made:
+        yield made
+
+
+@pytest.fixture(scope="module")
+def ann(one: Cluster) -> Client:
+    """She may do what she likes with the keys from a to b, and read the key m."""
+    root = enable(one.members[0])
+    add_user(root, "ann", (READWRITE, b"a", b"b"), (READ, b"m", b""))
+    root.lease.LeaseGrant(r.LeaseGrantRequest(ID=7, TTL=600))
+    root.kv.Put(r.PutRequest(key=b"secret", value=b"of root", lease=7))
+    root.kv.Put(r.PutRequest(key=b"m", value=b"for all"))
+    return root.log_in("ann")
+
+
+def test_cve_2026_33343_what_is_nested_in_a_transaction_needs_permissions_too(ann: Client) -> None:
+    for request in (
+        r.RequestOp(request_range=r.RangeRequest(key=b"secret")),
+        r.RequestOp(request_put=r.PutRequest(key=b"secret", prev_kv=True)),
+        r.RequestOp(request_put=r.PutRequest(key=b"a", lease=7)),
+        r.RequestOp(request_put=r.PutRequest(key=b"m", ignore_value=True, prev_kv=True)),
+        r.RequestOp(request_delete_range=r.DeleteRangeRequest(key=b"s", range_end=b"\0", prev_kv=True)),
+    ):
+        nested = request
+        for _ in range(3):
+            assert refusal(ann.kv.Txn, r.TxnRequest(success=[nested])) == DENIED
+            assert refusal(ann.kv.Txn, r.TxnRequest(failure=[nested])) == DENIED
+            nested = r.RequestOp(request_txn=r.TxnRequest(success=[nested]))
+
+
+def test_cve_2026_44283_a_put_in_a_transaction_needs_what_a_put_needs(ann: Client) -> None:
+    """To read what was there before, and to write all that has the lease."""
+    for put in (
+        r.PutRequest(key=b"secret", prev_kv=True),
+        r.PutRequest(key=b"a", lease=7),
+        r.PutRequest(key=b"a", lease=7, prev_kv=True),
+    ):
+        request = r.TxnRequest(success=[r.RequestOp(request_put=put)])
+        assert refusal(ann.kv.Txn, request) == refusal(ann.kv.Put, put) == DENIED
+
+
+@pytest.mark.parametrize(
+    "method", [one for one in Method if ACCESS.get(one) != Access.ANYBODY], ids=lambda one: one.path
+)
+def test_cve_2026_33413_no_call_is_open_to_who_has_not_logged_in(one: Cluster, ann: Client, method: Method) -> None:
+    """Whatever is added to the registry needs the role root until it has a rule."""
+    request = WHOLE.get(method, method.request())
+    told = (grpc.StatusCode.UNKNOWN, NOBODY[1]) if method.service in (LOCKS, ELECTION) else NOBODY
+    with channel(one.members[0].endpoint) as connection:
+        if method == Method.WATCH:
+            create = r.WatchRequest(create_request=r.WatchCreateRequest(key=b"k"))
+            answer = next(Client(one.members[0]).stream(iter([create])))
+            assert answer.canceled and answer.cancel_reason.endswith(NOBODY[1])
+            return
+        encode, plain = type(request).SerializeToString, bytes
+        if method.kind == UNARY:
+            call = connection.unary_unary(method.path, encode, plain)
+            assert refusal(lambda: call(request, timeout=SECONDS)) == told
+        elif method.kind == BIDI_STREAM:
+            talk = connection.stream_stream(method.path, encode, plain)
+            assert refusal(lambda: list(talk(iter([request]), timeout=SECONDS))) == told
+        else:
+            listen = connection.unary_stream(method.path, encode, plain)
+            assert refusal(lambda: list(listen(request, timeout=SECONDS))) == told
+
+
+def test_ghsa_xg4h_6gfc_h4m8_a_permission_for_one_key_is_none_for_those_behind_it(ann: Client) -> None:
+    assert ann.kv.Range(r.RangeRequest(key=b"m")).count == 1
+    assert refusal(ann.kv.Range, r.RangeRequest(key=b"m", range_end=b"\0")) == DENIED
+    refused = next(ann.watch(r.WatchCreateRequest(key=b"m", range_end=b"\0", start_revision=1)))
+    assert refused.canceled and refused.cancel_reason.endswith(DENIED[1]) and not refused.events

@@ -1,0 +1,76 @@
+"""L6: the feature level is noted durably, by a worker, until it is there."""
+
+from __future__ import annotations
+
+import io
+from pathlib import Path
+
+import pytest
+from raftkv_node.adr import Refused, read_document
+from raftkv_node.adr import feature_level as levels
+from raftkv_node.adr.feature_level import LEVEL_FILE, noted_level
+from raftkv_node.releases import FEATURE_LEVEL
+from raftkv_node.server.process.level_note import LevelNote
+from raftkv_node.server.process.log import Logger
+
+from tests.node.server.test_transfers import Workers
+
+
+@pytest.fixture
+def folder(tmp_path: Path) -> Path:
+    (tmp_path / "manifest.json").touch()
+    return tmp_path
+
+
+def note(folder: Path) -> tuple[LevelNote, Workers, io.StringIO]:
+    workers, said = Workers(), io.StringIO()
+    return LevelNote(folder, workers, Logger(stream=said)), workers, said  # type: ignore[arg-type]
+
+
+def test_l6_it_is_noted_by_a_worker_and_found_by_the_next_start(folder: Path) -> None:
+    made, workers, _ = note(folder)
+    assert made.level == 0
+    made.raised(0)
+    assert not workers.jobs, "0.1.0 has no such file, and needs none"
+    made.raised(FEATURE_LEVEL)
+    assert made.level == 0 and noted_level(folder) == 0
+    made.write()
+    assert len(workers.jobs) == 1, "one write at a time"
+    workers.work()
+    assert made.level == FEATURE_LEVEL == noted_level(folder) == note(folder)[0].level
+    made.write()
+    assert not workers.jobs
+    document = read_document(folder / LEVEL_FILE)
+    assert document is not None and document["oldest_release"] == "0.2.0"
+
+
+def test_l6_a_failure_is_told_once_and_tried_again(folder: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    made, workers, said = note(folder)
+
+    def full(*_: object) -> None:
+        raise OSError(28, "No space left on device")
+
+    with monkeypatch.context() as disk:
+        disk.setattr(levels, "write_document", full)
+        made.raised(FEATURE_LEVEL)
+        for _ in range(3):
+            workers.work()
+            made.write()
+        workers.work()
+    assert said.getvalue().count("\n") == 1 and "make room" in said.getvalue()
+    assert made.level == 0
+    made.write()
+    workers.work()
+    assert made.level == FEATURE_LEVEL
+
+
+def test_l6_a_damaged_note_refuses(folder: Path) -> None:
+    (folder / LEVEL_FILE).write_text("{}")
+    with pytest.raises(Refused, match="feature-level is damaged"):
+        noted_level(folder)
+
+
+def test_l6_it_is_never_the_only_file_beside_the_identity(tmp_path: Path) -> None:
+    """0.1.0 would take the folder for a log that was lost."""
+    with pytest.raises(AssertionError):
+        levels.note_level(levels.Files(), tmp_path, FEATURE_LEVEL)

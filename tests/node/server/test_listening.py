@@ -1,0 +1,103 @@
+"""A URL is listened on at every address of its host."""
+
+from __future__ import annotations
+
+import errno
+import os
+import socket
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+from raftkv_node import _engine
+from raftkv_node.config import NodeConfig, parse_arguments, parse_url
+from raftkv_node.server import lifecycle
+from raftkv_node.server.process.certificates import Certificates
+from raftkv_node.server.process.listening import listen_everywhere
+
+from tests.support.server.processes import free_ports
+
+HOSTS = {b"localhost": ["127.0.0.2", "127.0.0.1", "127.0.0.2"]}
+"""A name with two addresses, one of them told twice, on machines with and without IPv6."""
+
+
+@pytest.fixture(autouse=True)
+def names(monkeypatch: pytest.MonkeyPatch) -> None:
+    real = socket.getaddrinfo
+
+    def resolve(host: bytes, port: int, **options: int) -> list[object]:
+        return [one for address in HOSTS.get(host, [host.decode()]) for one in real(address, port, **options)]
+
+    monkeypatch.setattr(socket, "getaddrinfo", resolve)
+
+
+@pytest.fixture
+def engine() -> Iterator[_engine.Engine]:
+    made = _engine.Engine()
+    yield made
+    made.shutdown(0)
+
+
+def config(folder: Path, *urls: str) -> NodeConfig:
+    flags = ("--listen-client-urls", "--listen-peer-urls", "--listen-metrics-urls")
+    given = [word for flag, url in zip(flags, urls, strict=False) for word in (flag, url)]
+    return parse_arguments(["--data-dir", str(folder), "--initial-cluster-state", "existing", *given])
+
+
+def listen(wanted: NodeConfig, engine: _engine.Engine) -> None:
+    lifecycle._listen(wanted, engine, Certificates(wanted))
+
+
+def accepts(host: str, port: int) -> bool:
+    with socket.socket() as client:
+        return client.connect_ex((host, port)) == 0
+
+
+def test_clients_peers_and_metrics_are_served_on_all_addresses(tmp_path: Path, engine: _engine.Engine) -> None:
+    """A client that takes localhost for the address that was left out was refused."""
+    ports = free_ports(3)
+    listen(config(tmp_path, *(f"http://localhost:{port}" for port in ports)), engine)
+    engine.start()
+    for port in ports:
+        assert accepts("127.0.0.1", port) and accepts("127.0.0.2", port)
+
+
+@pytest.mark.parametrize("order", [1, -1])
+def test_an_address_that_two_urls_mean_is_listened_on_once(tmp_path: Path, engine: _engine.Engine, order: int) -> None:
+    (port, peer) = free_ports(2)
+    urls = [f"http://localhost:{port}", f"http://127.0.0.1:{port}"][::order]
+    listen(config(tmp_path, ",".join(urls), f"http://127.0.0.1:{peer}"), engine)
+    engine.start()
+    assert accepts("127.0.0.1", port) and accepts("127.0.0.2", port)
+
+
+@pytest.mark.parametrize("host", ["127.0.0.1", "127.0.0.2"])
+def test_a_port_that_is_taken_on_one_address_is_refused(tmp_path: Path, engine: _engine.Engine, host: str) -> None:
+    with socket.socket() as other:
+        other.bind((host, 0))
+        other.listen()
+        port = other.getsockname()[1]
+        with pytest.raises(lifecycle.StartError, match=f"cannot listen on http://localhost:{port}: .*{host}.*in use"):
+            listen(config(tmp_path, f"http://localhost:{port}"), engine)
+
+
+@pytest.mark.parametrize("code", [errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL])
+def test_a_family_that_the_machine_lacks_is_left_out(code: int) -> None:
+    heard = []
+
+    def listen(host: str, port: int, tls: _engine.TlsConfig | None = None) -> int:
+        if host == "127.0.0.2":
+            raise OSError(code, os.strerror(code))
+        heard.append((host, port))
+        return port
+
+    listen_everywhere(parse_url("http://localhost:1"), listen, None, set())
+    assert heard == [("127.0.0.1", 1)]
+    with pytest.raises(OSError, match=os.strerror(code)):
+        listen_everywhere(parse_url("http://127.0.0.2:1"), listen, None, set())
+
+
+def test_a_free_port_is_the_same_on_all_addresses(engine: _engine.Engine) -> None:
+    bound: set[tuple[str, int, bool]] = set()
+    listen_everywhere(parse_url("http://localhost:0"), engine.listen_grpc, None, bound)
+    assert len({port for _, port, _ in bound}) == 1 and len(bound) == 2

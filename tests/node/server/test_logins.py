@@ -1,0 +1,278 @@
+"""Users of a cluster of real members: who logs in at one may call all, and nobody else may."""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import grpc
+import pytest
+from raftkv_node.pb import admin_pb2, admin_pb2_grpc, election_pb2, lock_pb2, rpc_pb2
+
+from tests.support.server.processes import Cluster, NodeProcess, channel, cluster, wait_until
+from tests.support.server.users import READ, READWRITE, SECONDS, Client, add_user, enable, grant, refusal
+
+Code = grpc.StatusCode
+DENIED = (Code.PERMISSION_DENIED, "etcdserver: permission denied")
+NOBODY = (Code.INVALID_ARGUMENT, "etcdserver: user name is empty")
+VOID = (Code.UNAUTHENTICATED, "etcdserver: invalid auth token")
+PASSWORD = "correct-horse-battery-staple"
+
+
+def put(key: bytes, **more: Any) -> Any:
+    return rpc_pb2.PutRequest(key=key, value=b"v", **more)
+
+
+def range_of(key: bytes, end: bytes = b"", **more: Any) -> Any:
+    return rpc_pb2.RangeRequest(key=key, range_end=end, **more)
+
+
+def watch(key: bytes, end: bytes = b"", **more: Any) -> Any:
+    return rpc_pb2.WatchCreateRequest(key=key, range_end=end, **more)
+
+
+@pytest.fixture(scope="module")
+def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    with cluster(tmp_path_factory.mktemp("logins"), 3, "adr", ("--bcrypt-cost", "4")) as made:
+        yield made
+
+
+@pytest.fixture(scope="module")
+def root(three: Cluster) -> Client:
+    made = enable(three.members[0])
+    add_user(made, "ann", (READWRITE, b"a/", b"a0"), password=PASSWORD)
+    return made
+
+
+def test_who_has_logged_in_at_one_member_may_call_every_other_at_once(three: Cluster, root: Client) -> None:
+    for number in range(10):
+        ann = Client(three.members[number % 3]).log_in("ann", PASSWORD)
+        for member in three.members:
+            there = ann.at(member)
+            key = b"a/%d" % number
+            if number % 2:
+                assert there.kv.Range(range_of(key, serializable=True)).header.revision
+            there.kv.Put(put(key))
+            assert there.kv.Range(range_of(key)).count == 1
+            stream = there.watch(watch(key))
+            assert next(stream).created
+            assert refusal(there.kv.Put, put(b"b")) == DENIED
+
+
+def test_a_role_counts_at_every_member_as_soon_as_it_is_granted(three: Cluster, root: Client) -> None:
+    for number in range(5):
+        name = f"new{number}"
+        add_user(root, name)
+        tokens = [Client(member).log_in(name) for member in three.members]
+        root.auth.UserGrantRole(rpc_pb2.AuthUserGrantRoleRequest(user=name, role="root"))
+        for user in tokens:
+            assert user.auth.UserList(rpc_pb2.AuthUserListRequest()).users
+        root.auth.UserDelete(rpc_pb2.AuthUserDeleteRequest(name=name))
+        for user in tokens:
+            assert refusal(user.kv.Range, range_of(b"a/")) == VOID
+
+
+def test_a_snapshot_is_for_whom_it_is_when_it_is_asked_for(three: Cluster, root: Client) -> None:
+    """The stream may have been open for long."""
+    add_user(root, "saver")
+    root.auth.UserGrantRole(rpc_pb2.AuthUserGrantRoleRequest(user="saver", role="root"))
+    saver = root.log_in("saver")
+    ask = threading.Event()
+
+    def requests() -> Iterator[Any]:
+        ask.wait(SECONDS)
+        yield rpc_pb2.SnapshotRequest()
+
+    save = saver.channel.stream_stream(
+        "/etcdserverpb.Maintenance/Snapshot",
+        rpc_pb2.SnapshotRequest.SerializeToString,
+        rpc_pb2.SnapshotResponse.FromString,
+    )
+    pieces = save(requests(), timeout=SECONDS, metadata=saver.metadata)
+    time.sleep(0.5)  # it is opened by then; else the test is only weaker
+    root.auth.UserRevokeRole(rpc_pb2.AuthUserRevokeRoleRequest(name="saver", role="root"))
+    ask.set()
+    with pytest.raises(grpc.RpcError) as failure:
+        next(pieces)
+    assert (failure.value.code(), failure.value.details()) == DENIED
+
+
+def test_a_call_for_the_leader_carries_its_user(three: Cluster, root: Client) -> None:
+    """Members send such calls on."""
+    ann = root.log_in("ann", PASSWORD)
+    lease = root.lease.LeaseGrant(rpc_pb2.LeaseGrantRequest(TTL=600)).ID
+    root.kv.Put(put(b"secret", lease=lease))
+    ask = rpc_pb2.LeaseTimeToLiveRequest(ID=lease, keys=True)
+    remove = rpc_pb2.MemberRemoveRequest(ID=12345)
+    for member in three.members:
+        assert refusal(root.at(member).cluster.MemberRemove, remove)[1] == "etcdserver: member not found"
+        assert refusal(ann.at(member).cluster.MemberRemove, remove) == DENIED
+        assert refusal(Client(member).cluster.MemberRemove, remove) == NOBODY
+        assert list(root.at(member).lease.LeaseTimeToLive(ask).keys) == [b"secret"]
+        assert refusal(ann.at(member).lease.LeaseTimeToLive, ask) == DENIED
+        assert refusal(ann.at(member).lease.LeaseLeases, rpc_pb2.LeaseLeasesRequest()) == DENIED
+        assert ann.at(member).lease.LeaseTimeToLive(rpc_pb2.LeaseTimeToLiveRequest(ID=lease)).grantedTTL == 600
+        assert refusal(Client(member).lease.LeaseTimeToLive, ask) == NOBODY
+    root.lease.LeaseRevoke(rpc_pb2.LeaseRevokeRequest(ID=lease))
+
+
+def test_a_watch_ends_when_its_keys_may_not_be_read_any_more(three: Cluster, root: Client) -> None:
+    """etcd would go on."""
+    add_user(root, "bob", (READ, b"b/", b"b0"), (READ, b"c", b""))
+    for member in three.members:
+        bob = Client(member).log_in("bob")
+        stream = bob.watch(watch(b"b/", b"b0"), watch(b"c"))
+        assert [next(stream).created, next(stream).created] == [True, True]
+        root.kv.Put(put(b"b/1"))
+        assert next(stream).events[0].kv.key == b"b/1"
+        root.auth.RoleRevokePermission(rpc_pb2.AuthRoleRevokePermissionRequest(role="bob", key=b"b/", range_end=b"b0"))
+        root.kv.Put(put(b"b/2"))
+        root.kv.Put(put(b"c"))
+        ended, event = next(stream), next(stream)
+        assert (ended.canceled, ended.watch_id) == (True, 0)
+        assert ended.cancel_reason == "rpc error: code = PermissionDenied desc = etcdserver: permission denied"
+        assert (event.watch_id, event.events[0].kv.key) == (1, b"c")
+        grant(root, "bob", READ, b"b/", b"b0")
+
+
+def test_who_waits_for_a_lock_or_observes_an_election_needs_his_permission_all_the_time(
+    three: Cluster, root: Client
+) -> None:
+    add_user(root, "eve", (READWRITE, b"q/", b"q0"))
+    held = root.lock.Lock(lock_pb2.LockRequest(name=b"q/lock")).key
+    led = root.election.Campaign(election_pb2.CampaignRequest(name=b"q/led", value=b"one")).leader
+    eve = root.log_in("eve")
+    stream = eve.election.Observe(election_pb2.LeaderRequest(name=b"q/led"))
+    assert next(stream).kv.value == b"one"
+    waiting = eve.lock.stub.Lock.future(lock_pb2.LockRequest(name=b"q/lock"), timeout=SECONDS, metadata=eve.metadata)
+    wait_until("waiting", lambda: root.kv.Range(range_of(b"q/lock/", b"q/lock0")).count == 2)
+    root.auth.RoleRevokePermission(rpc_pb2.AuthRoleRevokePermissionRequest(role="eve", key=b"q/", range_end=b"q0"))
+    root.election.Proclaim(election_pb2.ProclaimRequest(leader=led, value=b"two"))
+    assert refusal(next, stream) == (Code.UNKNOWN, DENIED[1])
+    assert refusal(waiting.result) == (Code.UNKNOWN, DENIED[1])
+    root.lock.Unlock(lock_pb2.UnlockRequest(key=held))
+
+
+def test_streams_know_whose_they_are(three: Cluster, root: Client) -> None:
+    ann = root.log_in("ann", PASSWORD)
+    own, foreign = (root.lease.LeaseGrant(rpc_pb2.LeaseGrantRequest(TTL=600)).ID for _ in range(2))
+    root.kv.Put(put(b"a/leased", lease=own))
+    root.kv.Put(put(b"secret", lease=foreign))
+
+    def keep(client: Client, lease: int) -> Any:
+        return next(client.lease.LeaseKeepAlive(iter([rpc_pb2.LeaseKeepAliveRequest(ID=lease)]))).TTL
+
+    def pieces(client: Client, end: bytes) -> list[Any]:
+        return list(client.kv.RangeStream(range_of(b"a/", end)))
+
+    for member in three.members:
+        at, nobody = ann.at(member), Client(member)
+        assert keep(at, own) == 600
+        assert refusal(keep, at, foreign) == DENIED
+        assert refusal(keep, nobody, own) == NOBODY
+        assert refusal(keep, Client(member, "void"), own) == VOID
+        assert pieces(at, b"a0")[-1].range_response.count >= 1
+        for client, end, error in ((at, b"a1", DENIED), (nobody, b"a0", NOBODY), (Client(member, "void"), b"a0", VOID)):
+            assert refusal(pieces, client, end) == error
+
+
+def test_the_administration_of_members_that_are_run_by_hand_is_roots(three: Cluster, root: Client) -> None:
+    """Without users it asks for nothing."""
+    ann = root.log_in("ann", PASSWORD)
+    with channel(three.leader().endpoint) as connection:
+        stub = admin_pb2_grpc.AdminStub(connection)
+
+        def remove(client: Client | None) -> Any:
+            metadata = client.metadata if client is not None else ()
+            return stub.RemoveMember(admin_pb2.RemoveMemberRequest(member_id=1), timeout=SECONDS, metadata=metadata)
+
+        assert refusal(remove, None) == NOBODY
+        assert refusal(remove, ann) == DENIED
+        assert refusal(remove, root)[0] == Code.ABORTED, "it was decided at another index"
+        assert stub.Describe(admin_pb2.DescribeRequest(), timeout=SECONDS, metadata=root.metadata).version
+        assert refusal(stub.Describe, admin_pb2.DescribeRequest()) == NOBODY
+
+
+def test_neither_passwords_nor_tokens_are_written_down(three: Cluster, root: Client) -> None:
+    ann = root.log_in("ann", PASSWORD)
+    ann.kv.Put(put(b"a/written"))
+    refusal(Client(three.members[0], ann.token[:-1]).kv.Put, put(b"a/written"))
+    three.wait_healthy()  # After a linearizable read, each member has the write in its log.
+    for member in three.members:
+        files = [file for file in member.folder.rglob("*") if file.is_file()]
+        rings = Path(member.arguments[member.arguments.index("--adr-path") + 1])
+        files += [file for file in rings.rglob("*") if file.is_file()]
+        contents = {}
+        for file in files:
+            with suppress(FileNotFoundError):  # The running member renames its temporary files.
+                contents[file] = file.read_bytes()
+        assert any(b"a/written" in data for data in contents.values()), "this looks where the log is"
+        for file, data in contents.items():
+            assert PASSWORD.encode() not in data, file
+            assert ann.token.encode() not in data, file
+
+
+def test_a_password_that_is_compared_holds_up_nobody(tmp_path: Path) -> None:
+    """The turn goes on meanwhile."""
+    with cluster(tmp_path, 1, "adr", ("--bcrypt-cost", "13")) as one:
+        nobody = Client(one.members[0])
+        nobody.auth.UserAdd(rpc_pb2.AuthUserAddRequest(name="root", password="pw"))
+        nobody.auth.UserGrantRole(rpc_pb2.AuthUserGrantRoleRequest(user="root", role="root"))
+        nobody.auth.AuthEnable(rpc_pb2.AuthEnableRequest())
+        root = nobody.log_in("root")
+        began = time.monotonic()
+        logins = [
+            nobody.auth.stub.Authenticate.future(rpc_pb2.AuthenticateRequest(name="root", password=password))
+            for password in ("pw", "no", "pw")
+        ]
+        served = 0
+        while not all(one.done() for one in logins):
+            root.kv.Put(put(b"k%d" % served))
+            served += 1
+        assert served > 20 * (time.monotonic() - began)
+        assert [one.exception() is None for one in logins] == [True, False, True]
+
+
+def restarted(member: NodeProcess) -> None:
+    member.kill()
+    member.start()
+    wait_until("healthy member", member.healthy)
+
+
+def test_a_member_that_starts_again_still_asks_for_a_login(three: Cluster, root: Client) -> None:
+    member = next(one for one in three.members if one is not three.leader())
+    restarted(member)
+    assert refusal(Client(member).kv.Range, range_of(b"a/")) == NOBODY
+    ann = Client(member).log_in("ann", PASSWORD)
+    assert ann.kv.Range(range_of(b"a/", b"a0")).count
+
+
+def test_history_is_still_compacted_by_itself(tmp_path: Path) -> None:
+    with cluster(tmp_path, 1, "adr", ("--bcrypt-cost", "4", "--auto-compaction-retention", "1s")) as one:
+        root = enable(one.members[0])
+        first = root.kv.Put(put(b"k")).header.revision
+        root.kv.Put(put(b"k"))
+
+        def compacted() -> bool:
+            root.kv.Put(put(b"k"))
+            stream = root.watch(watch(b"k", start_revision=first))
+            return any(next(stream).compact_revision for _ in range(2))
+
+        wait_until("compaction", compacted)
+
+
+def test_watches_of_nobody_end_when_users_have_to_log_in(tmp_path: Path) -> None:
+    with cluster(tmp_path, 1, "adr", ("--bcrypt-cost", "4")) as one:
+        nobody = Client(one.members[0])
+        stream, idle = nobody.watch(watch(b"k")), nobody.watch()
+        assert next(stream).created
+        root = enable(one.members[0])
+        assert refusal(next, stream)[0] == Code.UNAVAILABLE, "clients open another one"
+        idle.cancel()
+        root.kv.Put(put(b"k"))
+        again = nobody.watch(watch(b"k", start_revision=1))
+        assert next(again).cancel_reason == "rpc error: code = InvalidArgument desc = etcdserver: user name is empty"

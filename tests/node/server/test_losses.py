@@ -1,0 +1,159 @@
+"""A loss that was proven once stays proven; and a member that is alone is told the way out, and finds it open."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+from raftkv_node.adr import EXIT_ABSENT, EXIT_CORRUPT, EXIT_PROVEN_LOST, Files, read_document, write_document
+from raftkv_node.adr.tools import drain, verify
+from raftkv_node.config import EXIT_USAGE
+
+from tests.node.server.test_force import ACCEPT, FLAG, get, members, put, run
+from tests.node.server.test_refusals import refused, ring_file
+from tests.support.server.processes import NodeProcess, free_ports, wait_until
+
+
+@pytest.fixture
+def node(tmp_path: Path) -> Iterator[NodeProcess]:
+    """A member alone, killed with one key on its disk and another in its ring only."""
+    made = NodeProcess("n1", tmp_path / "n1", *free_ports(2))
+    ring = tmp_path / "ring"
+    ring.mkdir()
+    slow = ("--adr-drain-interval", "60s", "--adr-drain-size", "100Mi")
+    made.arguments = [
+        *("--initial-cluster", f"n1={made.peer_url}", "--adr-path", str(ring), "--adr-size", "4Mi"),
+        *("--minimum-durability", "process"),
+    ]
+    made.start()
+    wait_until("healthy member", made.healthy)
+    put(made, b"drained", b"1")
+    assert made.stop() == 0
+    made.arguments += slow
+    made.start()
+    wait_until("healthy member", made.healthy)
+    put(made, b"in the ring", b"1")
+    made.kill()
+    yield made
+    if made.running:
+        made.kill()
+
+
+def manifest(node: NodeProcess, **fields: object) -> None:
+    """Rewrites fields of the manifest."""
+    path = node.data_dir / "manifest.json"
+    document = read_document(path)
+    assert document is not None
+    write_document(Files(), path, {**document, **fields})
+
+
+def boot_id(node: NodeProcess) -> str:
+    document = read_document(node.data_dir / "manifest.json")
+    assert document is not None
+    return str(document["boot_id"])
+
+
+def test_m15_a_loss_that_was_proven_is_proven_at_each_later_start(node: NodeProcess) -> None:
+    """Row 9: then the ground of it is gone, as when its disk is attached to another host."""
+    same = boot_id(node)
+    manifest(node, boot_id="another boot")
+    refused(node, EXIT_PROVEN_LOST, "was rebooted")
+    manifest(node, boot_id=same)
+    refused(node, EXIT_PROVEN_LOST, "proven lost", "stays so", "was rebooted")
+    ring_file(node).unlink()
+    refused(node, EXIT_PROVEN_LOST, "proven lost")
+    note = node.data_dir / "proven-lost.json"
+    note.write_bytes(note.read_bytes().replace(b"reboot", b"rebook"))
+    refused(node, EXIT_PROVEN_LOST, "proven lost", "damaged")
+
+
+def test_m15_the_tools_know_of_a_noted_loss(node: NodeProcess) -> None:
+    """`verify` still says what there is, for whoever has to choose a member to go on with."""
+    same = boot_id(node)
+    manifest(node, boot_id="another boot")
+    refused(node, EXIT_PROVEN_LOST)
+    manifest(node, boot_id=same)
+    said: list[str] = []
+    assert verify(node.data_dir, say=said.append) == EXIT_PROVEN_LOST
+    assert any(line.startswith("whole up to LSN") for line in said)
+    assert "proven lost" in said[-1]
+    assert verify(node.data_dir, say=said.append, as_json=True) == EXIT_PROVEN_LOST
+    assert "proven lost" in json.loads(said[-1])["refused"]
+    before = (node.data_dir / "manifest.json").read_bytes()
+    assert drain(node.data_dir, say=said.append) == EXIT_PROVEN_LOST
+    assert (node.data_dir / "manifest.json").read_bytes() == before
+
+
+def rebooted(node: NodeProcess) -> None:
+    manifest(node, boot_id="another boot")
+
+
+def cut_short(node: NodeProcess) -> None:
+    with ring_file(node).open("r+b") as file:
+        file.truncate(1 << 20)
+
+
+def overwritten(node: NodeProcess) -> None:
+    """A record that later ones say was durable."""
+    with ring_file(node).open("r+b") as file:
+        data = file.read()
+        file.seek(data.index(b"in the ring"))
+        file.write(b"garbage")
+
+
+def removed(node: NodeProcess) -> None:
+    ring_file(node).unlink()
+
+
+@pytest.mark.parametrize(
+    "harm, code, is_kept",
+    [
+        (rebooted, EXIT_PROVEN_LOST, True),
+        (cut_short, EXIT_CORRUPT, True),
+        (overwritten, EXIT_CORRUPT, True),
+        (removed, EXIT_ABSENT, False),
+    ],
+)
+def test_m6_d10_a_member_that_is_alone_goes_on_with_what_its_disk_holds(
+    node: NodeProcess, harm: Callable[[NodeProcess], None], code: int, is_kept: bool
+) -> None:
+    """It was told to replace itself, and the flag repeated the refusal."""
+    if harm is overwritten:  # by another batch behind it
+        node.start()
+        wait_until("healthy member", node.healthy)
+        put(node, b"in the ring", b"2")
+        put(node, b"behind", b"1")
+        put(node, b"behind", b"2")
+        node.kill()
+    harm(node)
+    ring = ring_file(node) if is_kept else None
+    content = ring.read_bytes() if ring is not None else b""
+    for _ in range(2):
+        refused(node, code, "up to entry" if code == EXIT_ABSENT else "only voter", FLAG)
+        assert "replace this member" not in node.log_text().splitlines()[-1]
+    told = run(node, FLAG)
+    assert told.returncode == EXIT_USAGE, told.stderr
+    assert "What may be lost" in told.stdout and "what its log buffer had" in told.stdout
+    assert "other members" not in told.stdout, "there are none"
+    found = re.search(f"{ACCEPT}=([0-9a-f]+)", told.stderr)
+    assert found is not None, told.stderr
+    assert ring is None or ring.read_bytes() == content, "nothing was changed"
+    arguments = node.arguments
+    node.arguments = [*arguments, FLAG, found[0]]
+    node.start()
+    wait_until("healthy new cluster", node.healthy)
+    assert get(node, b"drained") == b"1"
+    cluster, ids = members(node)
+    assert f"{cluster:x}" != found[1] and len(ids) == 1
+    if ring is not None:
+        assert ring.with_name(ring.name + ".damaged").read_bytes() == content
+    put(node, b"drained", b"2")
+    node.kill()
+    node.arguments = arguments
+    node.start()
+    wait_until("healthy without the flags", node.healthy)
+    assert get(node, b"drained") == b"2"
+    assert members(node) == (cluster, ids)

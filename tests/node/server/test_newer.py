@@ -1,0 +1,319 @@
+"""What is whole and of a later format is no damage: code 73, the file, what to start, and nothing is changed.
+
+Every format is here. Each file is made one of a later release by what stays the same in all versions: its magic, its
+version and its checksum, or the fields of a document.
+"""
+
+from __future__ import annotations
+
+import json
+import shutil
+import struct
+import zlib
+from collections import deque
+from collections.abc import Callable, Iterator
+from dataclasses import replace
+from pathlib import Path
+from types import SimpleNamespace
+from typing import cast
+
+import lmdb
+import pytest
+from raftkv_node._engine import crc32c
+from raftkv_node.adr import (
+    EXIT_CORRUPT,
+    EXIT_NEWER,
+    Files,
+    Log,
+    Newer,
+    Recovered,
+    configuration,
+    entry,
+    hard_state,
+    read_document,
+    write_document,
+)
+from raftkv_node.adr.feature_level import LEVEL_FILE
+from raftkv_node.adr.manifest import read_manifest
+from raftkv_node.adr.ringfile import DATA_OFFSET_BYTES, HEADER_PAGE_BYTES
+from raftkv_node.adr.segments import SEGMENT_HEADER_BYTES
+from raftkv_node.adr.tools import inspect, verify
+from raftkv_node.config import parse_arguments
+from raftkv_node.pb import admin_pb2
+from raftkv_node.raft import Configuration, EntryType
+from raftkv_node.releases import FEATURE_LEVEL
+from raftkv_node.server.member import Member, log_options
+from raftkv_node.server.node import Node
+from raftkv_node.server.process.identity import load_or_format
+from raftkv_node.store import StoreNewer, commands
+
+from tests.node.server.test_force import get, put
+from tests.node.server.test_refusals import refused, ring_file
+from tests.support.server.processes import NodeProcess, free_ports, wait_until
+
+WRITER = "9.8.7"
+RING_HEADER_BYTES = 568
+LOG_CASES = [
+    "feature-level",
+    "manifest.json",
+    "ring",
+    "ring, one copy",
+    "record in the ring",
+    "segment",
+    "record in a segment",
+]
+"""What `raftkv adr` reads, too."""
+
+
+@pytest.fixture(scope="module")
+def killed(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
+    """A member alone, killed with one key in segments and backend, and another in its ring only."""
+    folder = tmp_path_factory.mktemp("newer")
+    made = NodeProcess("n1", folder / "n1", *free_ports(2))
+    ring = folder / "ring"
+    ring.mkdir()
+    made.arguments = [
+        *("--initial-cluster", f"n1={made.peer_url}", "--adr-path", str(ring), "--adr-size", "4Mi"),
+        *("--minimum-durability", "process"),
+    ]
+    made.start()
+    wait_until("healthy member", made.healthy)
+    put(made, b"drained", b"1")
+    assert made.stop() == 0
+    made.arguments += ["--adr-drain-interval", "60s", "--adr-drain-size", "100Mi"]
+    made.start()
+    wait_until("healthy member", made.healthy)
+    put(made, b"in the ring", b"1")
+    made.kill()
+    yield made
+    if made.running:
+        made.kill()
+
+
+@pytest.fixture
+def node(killed: NodeProcess) -> Iterator[NodeProcess]:
+    """The same, whatever a test has done to its files."""
+    before = contents(killed)
+    yield killed
+    if killed.running:
+        killed.kill()
+    for path in contents(killed).keys() - before.keys():
+        path.unlink()
+    for path, data in before.items():
+        path.parent.mkdir(parents=True, exist_ok=True)
+        path.write_bytes(data)
+
+
+def contents(node: NodeProcess) -> dict[Path, bytes]:
+    """All that the member has, but the locks of its readers and what it has said."""
+    files = [path for path in node.folder.parent.rglob("*") if path.is_file()]
+    return {path: path.read_bytes() for path in files if path.name not in ("lock.mdb", "log")}
+
+
+# -- later versions ---------------------------------------------------------------------------------------------------
+
+
+def later_document(path: Path) -> Path:
+    document = read_document(path) or {}
+    write_document(Files(), path, {**document, "format": 2, "release": WRITER})
+    return path
+
+
+def later_identity(node: NodeProcess) -> Path:
+    path = node.data_dir / "identity"
+    body = json.dumps({"release": WRITER, "more": "fields"}).encode()
+    path.write_bytes(b"raftkv-identity 2 %08x\n" % zlib.crc32(body) + body)
+    return path
+
+
+def later_header(path: Path, at: int, size: int) -> Path:
+    """Magic, version u32, CRC32C: the same in ring and segment."""
+    data = bytearray(path.read_bytes())
+    struct.pack_into("<II", data, at + 8, 2, 0)
+    struct.pack_into("<I", data, at + 12, crc32c(bytes(data[at : at + size])))
+    path.write_bytes(data)
+    return path
+
+
+def later_ring(node: NodeProcess, copies: int) -> Path:
+    for copy in range(copies):
+        later_header(ring_file(node), copy * HEADER_PAGE_BYTES, RING_HEADER_BYTES)
+    return ring_file(node)
+
+
+def later_record(path: Path, at: int, seed: int) -> Path:
+    data = bytearray(path.read_bytes())
+    (length,) = struct.unpack_from("<I", data, at + 4)
+    data[at + 8] = 2
+    struct.pack_into("<I", data, at, crc32c(bytes(data[at + 4 : at + 64 + length]), seed))
+    path.write_bytes(data)
+    return path
+
+
+def later_record_in_ring(node: NodeProcess) -> Path:
+    manifest = read_manifest(node.data_dir)
+    assert manifest is not None
+    offset = manifest.drained_lsn % (manifest.ring_size_bytes - DATA_OFFSET_BYTES)
+    return later_record(ring_file(node), DATA_OFFSET_BYTES + offset, manifest.seed)
+
+
+def segment(node: NodeProcess) -> Path:
+    return min((node.data_dir / "wal").iterdir())
+
+
+def later_record_in_segment(node: NodeProcess) -> Path:
+    secret = segment(node).read_bytes()[88:104]
+    return later_record(segment(node), SEGMENT_HEADER_BYTES, crc32c(secret))
+
+
+def later_backend(node: NodeProcess, name: str) -> Path:
+    """The store's, or that of a snapshot whose installation was interrupted."""
+    folder = node.data_dir / name
+    if name != "backend":
+        shutil.copytree(node.data_dir / "backend", folder)
+    with lmdb.open(str(folder), max_dbs=8) as env, env.begin(write=True) as txn:
+        txn.put(b"version", (9).to_bytes(4, "big"), db=env.open_db(b"meta", txn=txn))
+    return folder
+
+
+def later_level(node: NodeProcess) -> Path:
+    path = node.data_dir / LEVEL_FILE
+    oldest = {"level": FEATURE_LEVEL + 1, "release": "9.9.9", "oldest_release": WRITER}
+    write_document(Files(), path, {"format": 1, **oldest})
+    return path
+
+
+def raised(configuration: bytes) -> bytes:
+    """The configuration of a cluster that has come to a later feature level."""
+    settings = admin_pb2.Settings(feature_level=FEATURE_LEVEL + 1)
+    return replace(Configuration.decode(configuration), settings=settings.SerializeToString()).encode()
+
+
+def level_in_log(node: NodeProcess) -> str:
+    log, recovered = opened_log(node)
+    known = recovered.configuration
+    encoded = known.payload if known is not None else founding(node)
+    log.append([configuration(recovered.last_term, recovered.last_index, raised(encoded))])
+    log.close()
+    return "configuration"
+
+
+def level_in_backend(node: NodeProcess) -> str:
+    with lmdb.open(str(node.data_dir / "backend"), max_dbs=8) as env, env.begin(write=True) as txn:
+        meta = env.open_db(b"meta", txn=txn)
+        known = txn.get(b"configuration", db=meta) or bytes(8) + founding(node)
+        txn.put(b"configuration", known[:8] + raised(known[8:]), db=meta)
+    return "configuration"
+
+
+def founding(node: NodeProcess) -> bytes:
+    return load_or_format(node.data_dir, 0, "").founding
+
+
+def opened_log(node: NodeProcess) -> tuple[Log, Recovered]:
+    config = parse_arguments(node.command()[2:])
+    return Log.open(log_options(config, load_or_format(node.data_dir, 0, "")))
+
+
+CASES: dict[str, Callable[[NodeProcess], Path | str]] = {
+    LEVEL_FILE: later_level,
+    "identity": later_identity,
+    **{
+        name: lambda node, name=name: later_document(node.data_dir / name)
+        for name in ("manifest.json", "openings", "proven-lost.json")
+    },
+    "ring": lambda node: later_ring(node, copies=2),
+    "ring, one copy": lambda node: later_ring(node, copies=1),
+    "record in the ring": later_record_in_ring,
+    "segment": lambda node: later_header(segment(node), 0, SEGMENT_HEADER_BYTES),
+    "record in a segment": later_record_in_segment,
+    "backend": lambda node: later_backend(node, "backend"),
+    "snapshot": lambda node: later_backend(node, "snapshot"),
+    "feature level in the log": level_in_log,
+    "feature level in the backend": level_in_backend,
+}
+SAYS_WHO = (LEVEL_FILE, "identity", "manifest.json", "openings", "proven-lost.json")
+
+
+@pytest.mark.parametrize("what", CASES)
+def test_what_a_newer_release_wrote_is_left_to_it(node: NodeProcess, what: str) -> None:
+    path = CASES[what](node)
+    before = contents(node)
+    named = "the identity file" if what == "identity" else str(path)
+    start = f"start release {WRITER} or newer" if what in SAYS_WHO else "start that one or newer"
+    refused(node, EXIT_NEWER, named, start, "nothing was changed")
+    assert contents(node) == before
+
+
+@pytest.mark.parametrize("what", LOG_CASES)
+def test_the_tools_say_the_same(node: NodeProcess, what: str) -> None:
+    path = CASES[what](node)
+    refused(node, EXIT_NEWER)
+    for tool in (inspect, verify):
+        said: list[str] = []
+        assert tool(node.data_dir, say=said.append) == EXIT_NEWER
+        assert len(said) == 1 and str(path) in said[0] and said[0] in node.log_text()
+
+
+@pytest.mark.parametrize("what", [LEVEL_FILE, "manifest.json", "identity", "segment", "ring"])
+def test_what_is_of_a_later_version_and_not_whole_is_damaged(node: NodeProcess, what: str) -> None:
+    path = CASES[what](node)
+    data = bytearray(path.read_bytes())
+    data[40] ^= 1
+    data[HEADER_PAGE_BYTES + 40 : HEADER_PAGE_BYTES + 41] = b"\xff"
+    path.write_bytes(data)
+    code = 65 if what == "ring" else EXIT_CORRUPT
+    refused(node, code)
+
+
+def test_an_unknown_field_of_the_manifest_is_ignored(node: NodeProcess) -> None:
+    path = node.data_dir / "manifest.json"
+    document = read_document(path)
+    assert document is not None
+    write_document(Files(), path, {**document, "more": "fields"})
+    node.start()
+    wait_until("healthy member", node.healthy)
+    assert (get(node, b"drained"), get(node, b"in the ring")) == (b"1", b"1")
+
+
+# -- entries ----------------------------------------------------------------------------------------------------------
+
+PUT = commands.encode_batch(1, 1, bytes((commands.PUT,)), [b""])
+ENTRIES = {
+    "a kind of command": (EntryType.NORMAL, commands.encode_batch(1, 1, b"\x1f", [b""]), "kind 31"),
+    "a version of the batch": (EntryType.NORMAL, b"\2" + PUT[1:], "version 2"),
+    "a type of entry": (2, PUT, "type 2"),
+    "a version of the configuration": (EntryType.CONFIG, b"\2" + Configuration().encode()[1:], "version 2"),
+}
+
+
+@pytest.mark.parametrize("what", ENTRIES)
+def test_an_entry_that_this_release_does_not_know_ends_the_node(node: NodeProcess, what: str) -> None:
+    """Skipping it would let members diverge."""
+    kind, data, says = ENTRIES[what]
+    log, recovered = opened_log(node)
+    term, vote, commit = recovered.hard_state
+    log.append([hard_state(term, vote, commit), entry(recovered.last_term, recovered.last_index + 1, kind, data)])
+    log.close()
+    before = len(node.log_text())
+    node.start()
+    assert node.wait() == EXIT_NEWER
+    said = node.log_text()[before:]
+    assert says in said and "newer release" in said and "Traceback" not in said
+
+
+@pytest.mark.interpreted("calls a method of the node on a stand-in")
+def test_what_a_worker_finds_ends_the_node_alike() -> None:
+    """As a snapshot that a newer leader sends."""
+    workers = SimpleNamespace(failures=deque([StoreNewer("a snapshot", "version 2")]), done=deque())
+    with pytest.raises(StoreNewer) as caught:
+        Node._workers_done(SimpleNamespace(workers=workers))  # type: ignore[arg-type]
+    assert caught.value.exit_code == EXIT_NEWER
+
+
+@pytest.mark.interpreted("a stand-in for the member")
+def test_a_member_ends_when_its_cluster_comes_to_a_level_that_it_cannot_do() -> None:
+    """As one may hear that is started with an older release while the entry is on its way."""
+    member = cast(Member, SimpleNamespace(feature_level=FEATURE_LEVEL))
+    with pytest.raises(Newer, match=f"feature level {FEATURE_LEVEL + 1}"):
+        Member._look_at_level(member, Configuration.decode(raised(Configuration().encode())))

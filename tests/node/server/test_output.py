@@ -1,0 +1,176 @@
+"""Nobody reads the node's log: that costs lines, never a turn."""
+
+from __future__ import annotations
+
+import fcntl
+import io
+import json
+import logging
+import os
+import signal
+import subprocess
+import sys
+from collections.abc import Iterator
+from dataclasses import dataclass
+from pathlib import Path
+from typing import TextIO
+
+import pytest
+from raftkv_node.config import EXIT_USAGE
+from raftkv_node.server.process.log import Logger
+from raftkv_node.server.process.output import Output, outputs
+
+from tests.support.server.processes import NodeProcess, free_ports, wait_until
+
+PIPE_BYTES = 4096
+
+
+@dataclass
+class Pipe:
+    """A full pipe; what is behind it stalls."""
+
+    reader: int
+    writer: int
+    filled: int = 0
+
+    def fill(self) -> None:
+        os.set_blocking(self.writer, False)
+        try:
+            while True:
+                self.filled += os.write(self.writer, b".")
+        except BlockingIOError:
+            os.set_blocking(self.writer, True)
+
+    def read_until(self, end: str) -> str:
+        """What comes out behind the filling, once somebody reads."""
+        text = b""
+        while end.encode() not in text:
+            text += os.read(self.reader, 1 << 16)
+        return text[self.filled :].decode()
+
+
+@pytest.fixture
+def pipe() -> Iterator[Pipe]:
+    made = Pipe(*os.pipe())
+    fcntl.fcntl(made.writer, fcntl.F_SETPIPE_SZ, PIPE_BYTES)
+    made.fill()
+    yield made
+    os.close(made.reader)
+    os.close(made.writer)
+
+
+def stream_to(pipe: Pipe, limit_bytes: int) -> tuple[TextIO, Output]:
+    output = Output(pipe.writer, limit_bytes)
+    return io.TextIOWrapper(output, encoding="utf-8", line_buffering=True), output  # type: ignore[type-var]
+
+
+@pytest.mark.parametrize("form", ["text", "json"])
+def test_the_newest_lines_are_kept_and_the_missing_ones_told_once(pipe: Pipe, form: str) -> None:
+    stream, output = stream_to(pipe, 1000)
+    logger = Logger(form=form, stream=stream)
+    logger.info("first")
+    wait_until("a writer that waits", lambda: output._writing and not output._waiting)
+    for number in range(100):
+        logger.info("event", number=number)
+    assert not output.settle(0.01), "nobody reads"
+    dropped = logger.dropped_lines
+    assert 50 < dropped < 100
+
+    lines = pipe.read_until("99}\n" if form == "json" else "number=99\n").splitlines()
+    assert "first" in lines[0]
+    assert "were dropped" in lines[1]
+    assert str(dropped) in lines[1]
+    assert len(lines) == 2 + 100 - dropped, "the rest is whole, and told of once"
+    if form == "json":
+        assert [json.loads(line).get("number") for line in lines[2:]] == list(range(dropped, 100))
+    assert output.settle()
+    assert logger.dropped_lines == dropped
+
+
+def test_a_reader_that_has_gone_costs_lines_and_no_more() -> None:
+    pipe = Pipe(*os.pipe())
+    stream, output = stream_to(pipe, 1000)
+    os.close(pipe.reader)
+    for _ in range(3):
+        print("nobody", file=stream)
+        assert output.settle()
+    assert output.dropped_lines == 3
+    os.close(pipe.writer)
+
+
+def test_a_pipe_that_others_have_made_impatient_gets_all_the_same(pipe: Pipe) -> None:
+    os.set_blocking(pipe.writer, False)
+    stream, _ = stream_to(pipe, 1000)
+    print("late", file=stream)
+    assert pipe.read_until("late\n") == "late\n"
+
+
+def test_a_signal_may_write_in_the_middle_of_a_line(pipe: Pipe) -> None:
+    stream, output = stream_to(pipe, 1000)
+    logger = Logger(stream=stream)
+    heard = 0
+
+    def hear(_number: int, _frame: object) -> None:
+        nonlocal heard
+        heard += 1
+        logger.info("signal")
+
+    before = signal.signal(signal.SIGALRM, hear)
+    signal.setitimer(signal.ITIMER_REAL, 0.0001, 0.0001)
+    try:
+        written = 0
+        while heard < 200:
+            logger.info("line")
+            written += 1
+    finally:
+        signal.setitimer(signal.ITIMER_REAL, 0)
+        signal.signal(signal.SIGALRM, before)
+    logger.info("last")
+    pipe.read_until("last\n")
+    assert output.settle()
+    assert output.dropped_lines > 0
+
+
+def test_everything_that_python_writes_goes_this_way(pipe: Pipe, monkeypatch: pytest.MonkeyPatch) -> None:
+    with os.fdopen(os.dup(pipe.writer), "w") as stalled:
+        monkeypatch.setattr(sys, "stderr", stalled)
+        with outputs():
+            assert logging.lastResort is not None
+            logging.lastResort.handle(logging.makeLogRecord({"msg": "careful"}))
+            print("the reason", file=sys.stderr)
+            assert sys.stderr is not stalled
+        assert sys.stderr is stalled
+        assert pipe.read_until("the reason\n") == "careful\nthe reason\n"
+
+
+@pytest.fixture
+def member(tmp_path: Path) -> Iterator[NodeProcess]:
+    client, peer = free_ports(2)
+    one = NodeProcess("n1", tmp_path, client, peer, ["--log-level", "debug"])
+    one.arguments += ["--initial-cluster", f"n1={one.peer_url}"]
+    yield one
+    if one.running:
+        one.kill()
+
+
+def start(member: NodeProcess, pipe: Pipe) -> None:
+    member.process = subprocess.Popen(member.command(), stdout=pipe.writer, stderr=pipe.writer)
+
+
+def test_a_member_serves_and_stops_while_nobody_reads_its_log(member: NodeProcess, pipe: Pipe) -> None:
+    start(member, pipe)
+    wait_until("health", lambda: member.get("/health")[0] == 200)
+    member.signal(signal.SIGUSR1)  # the stacks of all threads: far more than the pipe holds
+    assert member.get("/health")[0] == 200
+    assert member.metric("raftkv_log_dropped_lines_total") == 0
+    assert member.stop() == 0
+
+
+def test_the_reason_of_an_end_gets_out(member: NodeProcess, pipe: Pipe) -> None:
+    member.arguments = ["--heartbeat-interval", "never"]
+    start(member, pipe)
+    assert member.wait() == EXIT_USAGE, "it does not wait for ever to say why"
+    start(member, pipe)
+    text = pipe.read_until("\n")
+    assert member.wait() == EXIT_USAGE
+    assert "--heartbeat-interval" in text

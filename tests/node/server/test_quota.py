@@ -1,0 +1,128 @@
+"""A backend at its quota: it is told where people and probes look, and goes by itself once there is room."""
+
+from __future__ import annotations
+
+import io
+import json
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import grpc
+import pytest
+from raftkv_node.api.kv import Admitted, within_quota
+from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2, rpc_pb2_grpc
+from raftkv_node.server.consensus.quota import Quota
+from raftkv_node.server.process.log import Logger
+from raftkv_node.store import commands
+from raftkv_node.store.errors import NO_SPACE
+from raftkv_node.store.store import Store
+
+from tests.support.server.processes import NodeProcess, channel, free_ports, wait_until
+
+QUOTA_BYTES = 2 << 20
+VALUE = bytes(100_000)
+HEALTHY, FULL = {"health": "true", "reason": ""}, {"health": "false", "reason": "ALARM NOSPACE"}
+
+
+@pytest.fixture
+def member(tmp_path: Path) -> Iterator[NodeProcess]:
+    client, peer = free_ports(2)
+    one = NodeProcess("n1", tmp_path, client, peer, ["--quota-backend-bytes", str(QUOTA_BYTES)])
+    one.arguments += ["--initial-cluster", f"n1={one.peer_url}"]
+    one.start()
+    wait_until("healthy member", one.healthy)
+    yield one
+    one.kill()
+
+
+def test_a_backend_at_its_quota_is_told_where_people_look(member: NodeProcess) -> None:
+    def health(target: str = "/health") -> dict[str, str]:
+        found: dict[str, str] = json.loads(member.get(target)[1])
+        return found
+
+    with channel(member.endpoint) as connection:
+        kv = rpc_pb2_grpc.KVStub(connection)
+        status: Callable[[], Any] = lambda: rpc_pb2_grpc.MaintenanceStub(connection).Status(  # noqa: E731
+            rpc_pb2.StatusRequest(), timeout=30
+        )
+        describe = admin_pb2_grpc.AdminStub(connection).Describe
+        assert (health(), list(status().errors), member.metric("raftkv_backend_no_space")) == (HEALTHY, [], 0)
+        with pytest.raises(grpc.RpcError):
+            for number in range(40):
+                kv.Put(rpc_pb2.PutRequest(key=b"%d" % number, value=VALUE), timeout=30)
+
+        assert health() == health("/health?serializable=true") == FULL
+        assert health("/health?exclude=NOSPACE") == HEALTHY
+        assert (member.get("/livez")[0], member.get("/readyz")[0]) == (200, 200), "reads are served"
+        own = status().header.member_id
+        assert list(status().errors) == [f"memberID:{own} alarm:NOSPACE "], "to the letter as etcd"
+        assert member.metric("raftkv_backend_no_space") == 1
+        (alarm,) = describe(admin_pb2.DescribeRequest(), timeout=30).alarms
+        assert alarm.startswith("NOSPACE: ")
+        assert "--quota-backend-bytes" in alarm
+
+        revision = kv.DeleteRange(rpc_pb2.DeleteRangeRequest(key=b"0", range_end=b"\0"), timeout=30).header.revision
+        kv.Compact(rpc_pb2.CompactionRequest(revision=revision, physical=True), timeout=30)
+        wait_until("room", lambda: health() == HEALTHY)
+        kv.Put(rpc_pb2.PutRequest(key=b"again", value=VALUE), timeout=30)
+        assert (list(status().errors), member.metric("raftkv_backend_no_space")) == ([], 0)
+    log = member.log_text()
+    assert (log.count("the backend is at its quota"), log.count("the backend has room again")) == (1, 1)
+
+
+def test_the_alarm_stands_until_what_was_refused_would_be_taken() -> None:
+    lines, room = io.StringIO(), 1000
+    store: Any = SimpleNamespace(quota_bytes=100_000, db_size_in_use_bytes=0)
+    store.exceeds_quota = lambda cost: cost > room
+    quota = Quota(store, Logger(stream=lines))
+    quota.look()
+    assert (quota.exceeded, lines.getvalue()) == (False, "")
+    quota.refused(1200)
+    assert quota.exceeded
+    room = 1199
+    quota.look()
+    assert quota.exceeded, "a client that tries again is refused again"
+    room = 1200
+    quota.look()
+    assert not quota.exceeded
+    room = 1100
+    quota.look()
+    assert not quota.exceeded, "what was refused once does not count for ever"
+    room = -1
+    quota.look()
+    assert quota.exceeded, "full before anybody was refused"
+    assert len(lines.getvalue().splitlines()) == 3
+    room = 0
+    quota.look()
+    quota.refused(store.quota_bytes)
+    room = store.quota_bytes // 5
+    quota.look()
+    assert not quota.exceeded, "a request that no empty backend would take does not keep it up"
+
+
+def test_of_writes_that_come_together_those_that_fit_are_taken() -> None:
+    payloads = [bytes(size) for size in (40, 70, 50, 20)]
+    kept = within_quota(commands.PUT, Admitted([1, 2, 3, 4], payloads, []), 100)
+    assert (kept.call_ids, kept.payloads) == ([1, 3], [payloads[0], payloads[2]])
+    assert kept.errors == [(2, NO_SPACE), (4, NO_SPACE)]
+
+
+def test_what_is_being_committed_is_not_counted_twice(tmp_path: Path) -> None:
+    """Near its quota a member refused writes for a moment after each commit, although there was room."""
+    store = Store.open(tmp_path, start_thread=False, quota_backend_bytes=QUOTA_BYTES)
+    payload = rpc_pb2.PutRequest(key=b"k", value=bytes(1 << 20)).SerializeToString()
+    store.apply(1, 1, commands.Batch(1, 1, bytes((commands.PUT,)), [payload]))
+    store.set_durable_index(1)
+    backend, seen = store.backend, []
+    measure = backend._measure
+
+    def measured(*given: Any) -> None:
+        measure(*given)
+        seen.append(store.exceeds_quota())
+
+    backend._measure = measured  # type: ignore[method-assign]
+    assert backend.commit_now()
+    assert seen == [False]
+    store.close()

@@ -1,0 +1,56 @@
+"""What one call does to the others of its connection: nothing, whatever its client sends."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from pathlib import Path
+
+import grpc
+import pytest
+from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
+
+from tests.support.server.processes import NodeProcess, channel, cluster
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
+    root: Path = tmp_path_factory.mktemp("shared-connection")
+    with cluster(root, 1, "disk") as made:
+        yield made.members[0]
+
+
+@pytest.fixture
+def connection(node: NodeProcess) -> Iterator[grpc.Channel]:
+    with channel(node.endpoint) as made:
+        yield made
+
+
+def put(connection: grpc.Channel, key: bytes, value: bytes = b"v") -> None:
+    rpc_pb2_grpc.KVStub(connection).Put(rpc_pb2.PutRequest(key=key, value=value), timeout=60)
+
+
+def watch(connection: grpc.Channel, key: bytes) -> Iterator[rpc_pb2.WatchResponse]:
+    """A watch whose client says what it wants and closes its side; returned once it stands."""
+    wanted = rpc_pb2.WatchRequest(create_request=rpc_pb2.WatchCreateRequest(key=key))
+    stream: Iterator[rpc_pb2.WatchResponse] = rpc_pb2_grpc.WatchStub(connection).Watch(iter([wanted]), timeout=120)
+    assert next(stream).created
+    return stream
+
+
+def test_a_watch_outlives_its_client_s_side(connection: grpc.Channel) -> None:
+    """Clients that have no more to ask half-close the stream, and etcd goes on telling them."""
+    stream = watch(connection, b"half-closed")
+    for value in (b"1", b"2"):
+        put(connection, b"half-closed", value)
+        assert next(stream).events[0].kv.value == value
+
+
+def test_puts_that_are_too_large_leave_the_watches_of_others_alone(connection: grpc.Channel) -> None:
+    """They are refused one by one; each left frames behind that counted as misbehaviour, until all calls were ended."""
+    stream = watch(connection, b"watched")
+    for _ in range(200):
+        with pytest.raises(grpc.RpcError) as refused:
+            put(connection, b"large", bytes(3_000_000))
+        assert refused.value.code() == grpc.StatusCode.RESOURCE_EXHAUSTED, refused.value
+    put(connection, b"watched")
+    assert next(stream).events[0].kv.key == b"watched"

@@ -1,0 +1,311 @@
+"""Tokens that are signed: etcd's `--auth-token=jwt`, key by key, and in a cluster whose members share one."""
+
+from __future__ import annotations
+
+import json
+import time
+import urllib.error
+import urllib.request
+from base64 import b64encode, urlsafe_b64encode
+from collections.abc import Iterator
+from pathlib import Path
+from tempfile import TemporaryDirectory
+from typing import Any
+
+import grpc
+import jwt
+import pytest
+from cryptography.hazmat.primitives import serialization
+from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
+from hypothesis import given, settings
+from hypothesis import strategies as st
+from raftkv_node.auth_token import METHODS, AuthToken
+from raftkv_node.config import ConfigError, parse_arguments, unheeded
+from raftkv_node.pb import rpc_pb2
+from raftkv_node.server.process import signed_tokens
+from raftkv_node.server.process.signed_tokens import SignedTokens
+from raftkv_node.store.accounts import Accounts
+from raftkv_node.store.errors import EtcdError
+from raftkv_node.store.permissions import user_for_keys, user_of
+from raftkv_node.store.sessions import revision_of
+
+from tests.support.server.processes import Cluster, cluster, wait_until
+from tests.support.server.users import READWRITE, Client, add_user, enable, refusal
+
+Code = grpc.StatusCode
+VOID = (Code.UNAUTHENTICATED, "etcdserver: invalid auth token")
+OUTDATED = (Code.INVALID_ARGUMENT, "etcdserver: revision of auth store is old")
+PEM = serialization.Encoding.PEM
+CURVES = {"ES256": ec.SECP256R1, "ES384": ec.SECP384R1, "ES512": ec.SECP521R1}
+NOW = 1000.0
+
+
+def private_key(method: str) -> Any:
+    if method in CURVES:
+        return ec.generate_private_key(CURVES[method]())
+    return ed25519.Ed25519PrivateKey.generate() if method == "EdDSA" else rsa.generate_private_key(65537, 2048)
+
+
+def key_files(folder: Path, method: str, name: str = "key") -> dict[str, str]:
+    """Options with files for a method."""
+    private, public = folder / f"{name}.{method}", folder / f"{name}.{method}.pub"
+    if method.startswith("HS"):
+        private.write_bytes(b"a secret that is as long as the longest of these methods wants it to be..")
+        return {"priv-key": str(private)}
+    key = private_key(method)
+    form = serialization.PrivateFormat.PKCS8
+    private.write_bytes(key.private_bytes(PEM, form, serialization.NoEncryption()))
+    form = serialization.PublicFormat.SubjectPublicKeyInfo
+    public.write_bytes(key.public_key().public_bytes(PEM, form))
+    return {"priv-key": str(private), "pub-key": str(public)}
+
+
+def wanted(method: str, **options: str) -> AuthToken:
+    text = "".join(f",{name.replace('_', '-')}={value}" for name, value in options.items())
+    return parse_arguments([f"--auth-token=jwt,sign-method={method}{text}"], {}).auth_token
+
+
+def with_files(folder: Path, method: str, only: str = "", **more: str) -> AuthToken:
+    files = {name: file for name, file in key_files(folder, method).items() if not only or name == only}
+    return wanted(method, **files, **more)
+
+
+def whose(tokens: SignedTokens, token: str | bytes, now: float = NOW) -> str:
+    """The user that a token is of; empty: it is not good."""
+    proof = tokens.proof_of(token if isinstance(token, bytes) else token.encode(), now)
+    accounts = Accounts()
+    accounts.sessions.tick(now, 300)
+    try:
+        return user_of(accounts, proof)
+    except EtcdError:
+        return ""
+
+
+with TemporaryDirectory() as made:
+    ANY = SignedTokens(with_files(Path(made), "HS256"))
+"""For tests that need no key of their own."""
+
+
+@pytest.mark.parametrize("method", METHODS)
+def test_each_method_signs_what_others_with_the_key_can_check(tmp_path: Path, method: str) -> None:
+    files = key_files(tmp_path, method)
+    token = SignedTokens(wanted(method, **files)).sign("ann", 7)
+    other = SignedTokens(wanted(method, **files))
+    assert whose(other, token) == "ann"
+    assert revision_of(other.proof_of(token.encode(), NOW)) == 7
+    assert jwt.get_unverified_header(token) == {"alg": method, "typ": "JWT"}
+    claims = jwt.decode(token, options={"verify_signature": False})
+    assert claims.keys() == {"username", "revision", "exp"}
+    assert 290 < claims["exp"] - time.time() <= 300
+    if "pub-key" in files:
+        checks = SignedTokens(wanted(method, pub_key=files["pub-key"]))
+        assert (checks.signs, whose(checks, token)) == (False, "ann")
+    assert whose(SignedTokens(with_files(tmp_path, method, ttl="1h")), token[:-4] + "AAAA") == ""
+
+
+def test_a_token_names_the_method_that_is_configured_or_is_void(tmp_path: Path) -> None:
+    """Else who has the public key could sign with it, or nobody needed to sign."""
+    files = key_files(tmp_path, "RS256")
+    tokens = SignedTokens(wanted("RS256", **files))
+    private = Path(files["priv-key"]).read_bytes()
+    claims = {"username": "root", "revision": 1}
+    assert whose(tokens, jwt.encode(claims, private, "RS256")) == "root"
+    for method in ("RS384", "PS256"):
+        assert whose(tokens, jwt.encode(claims, private, method)) == ""
+    assert whose(tokens, jwt.encode(claims, None, "none")) == ""
+
+    def part(value: dict[str, Any]) -> bytes:
+        return urlsafe_b64encode(json.dumps(value).encode()).rstrip(b"=")
+
+    signed = part({"alg": "HS256", "typ": "JWT"}) + b"." + part(claims)
+    algorithm = jwt.get_algorithm_by_name("HS256")
+    forged = signed + b"." + urlsafe_b64encode(algorithm.sign(signed, Path(files["pub-key"]).read_bytes())).rstrip(b"=")
+    assert whose(tokens, forged) == ""
+
+
+@pytest.mark.parametrize(
+    "claims",
+    [
+        {"revision": 1},
+        {"username": "ann"},
+        {"username": "", "revision": 1},
+        {"username": 7, "revision": 1},
+        {"username": "ann", "revision": "1"},
+        {"username": "ann", "revision": True},
+        {"username": "ann", "revision": -1},
+        {"username": "ann", "revision": 1e300},
+        {"username": "ann", "revision": 1, "exp": 1},
+        {"username": "ann", "revision": 1, "exp": "soon"},
+        {"username": "ann", "revision": 1, "nbf": 1 << 40},
+    ],
+    ids=str,
+)
+def test_a_token_without_etcds_claims_is_void(tmp_path: Path, claims: dict[str, Any]) -> None:
+    tokens = SignedTokens(with_files(tmp_path, "HS256"))
+    secret = (tmp_path / "key.HS256").read_bytes()
+    assert whose(tokens, jwt.encode(claims, secret, "HS256")) == ""
+    assert whose(tokens, jwt.encode({"username": "ann", "revision": 1.0, "aud": "x"}, secret, "HS256")) == "ann"
+
+
+@settings(max_examples=100, deadline=None, derandomize=True, database=None)
+@given(st.binary(max_size=100) | st.builds(lambda head: b64encode(head) + b".e30.AA", st.binary(max_size=60)))
+def test_whatever_is_sent_for_a_token_is_void(sent: bytes) -> None:
+    assert whose(ANY, sent) == ""
+
+
+def test_cve_2025_30204_neither_depth_nor_length_of_a_token_costs_anything() -> None:
+    """One of many periods took much memory."""
+    deep = b64encode(b"[" * 5000)
+    for sent in (deep + b".e30.AA", b"." * 8000, b"." * 1_000_000, b"e30." + deep + b".AA"):
+        assert whose(ANY, sent) == ""
+
+
+def test_a_token_is_remembered_until_it_expires_and_not_too_many_are(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    tokens = SignedTokens(with_files(tmp_path, "HS256", ttl="60s"))
+    monkeypatch.setattr(signed_tokens, "MAX_REMEMBERED", 3)
+    checked = []
+    decode = jwt.decode
+    monkeypatch.setattr(jwt, "decode", lambda token, *a, **k: checked.append(token) or decode(token, *a, **k))
+    sent = [tokens.sign(f"user{number}", 1).encode() for number in range(4)]
+    for token in (*sent[:3], *sent[:3]):
+        assert whose(tokens, token).startswith("user")
+    assert checked == sent[:3]
+    for token in sent * 2:
+        assert whose(tokens, token).startswith("user")
+    assert len(tokens._known) == 3
+    proof = tokens.proof_of(sent[3], NOW)
+    accounts = Accounts()
+    accounts.sessions.tick(NOW, 300)
+    assert user_of(accounts, proof) == "user3"
+    accounts.sessions.tick(NOW + 61, 300)
+    with pytest.raises(EtcdError, match="invalid auth token"):
+        user_of(accounts, proof)
+
+
+def test_keys_want_a_token_of_the_present_revision(tmp_path: Path) -> None:
+    tokens = SignedTokens(with_files(tmp_path, "HS256"))
+    accounts = Accounts()
+    accounts.revision = 5
+    for revision in (5, 6):
+        assert user_for_keys(accounts, tokens.proof_of(tokens.sign("ann", revision).encode(), NOW)) == "ann"
+    old = tokens.proof_of(tokens.sign("ann", 4).encode(), NOW)
+    assert user_of(accounts, old) == "ann"
+    with pytest.raises(EtcdError, match="revision of auth store is old"):
+        user_for_keys(accounts, old)
+
+
+def test_keys_that_cannot_be_used_are_told_with_their_reason(tmp_path: Path) -> None:
+    rs, es, ed, hs = (key_files(tmp_path, method) for method in ("RS256", "ES256", "EdDSA", "HS256"))
+    foreign = key_files(tmp_path, "RS256", "foreign")
+    (tmp_path / "empty").touch()
+    for method, files, said in (
+        ("RS256", {"priv-key": str(tmp_path / "none")}, "none cannot be read: No such file or directory"),
+        ("RS256", {"priv-key": hs["priv-key"]}, "key.HS256 holds no private key"),
+        ("RS256", {"pub-key": hs["priv-key"]}, "key.HS256 holds neither a public key nor a certificate"),
+        ("RS256", {"priv-key": es["priv-key"]}, "key.ES256 is no RSA key, as RS256 wants it"),
+        ("PS256", {"pub-key": ed["pub-key"]}, "key.EdDSA.pub is no RSA key"),
+        ("ES384", es, "key.ES256 is of the curve secp256r1, and ES384 wants secp384r1"),
+        ("RS256", {**rs, "pub-key": foreign["pub-key"]}, "foreign.RS256.pub is not the public key of"),
+        ("HS256", {"priv-key": rs["priv-key"]}, "key.RS256 holds a key of a pair, and HS256 wants a secret"),
+        ("HS256", {"priv-key": str(tmp_path / "empty")}, "empty is empty"),
+    ):
+        with pytest.raises(ValueError, match=said):
+            SignedTokens(wanted(method, **files))
+
+
+def test_an_option_that_cannot_be_used_is_told_with_its_reason() -> None:
+    for text, said in (
+        ("jwt", "sign-method is '', which is none of HS256, "),
+        ("jwt,sign-method=none,priv-key=k", "sign-method is 'none'"),
+        ("jwt,sign-method=RS256", "jwt needs priv-key, or pub-key where tokens are made elsewhere"),
+        ("jwt,sign-method=HS256,pub-key=k", "HS256 needs priv-key, a file with a secret"),
+        ("jwt,sign-method=HS256,priv-key=k,ttl=soon", "'soon' is not a duration"),
+        ("jwt,sign-method=HS256,priv-key=k,ttl=1ms", "ttl is less than a second"),
+        ("jwt,sign-method=HS256,sign-method=HS512", "sign-method is given twice"),
+        ("jwt,sign-method", "'sign-method' is not of the form name=value"),
+        ("opaque", "'opaque' is neither simple nor jwt"),
+    ):
+        with pytest.raises(ConfigError, match="--auth-token: ") as refused:
+            parse_arguments([f"--auth-token={text}"], {})
+        assert said in str(refused.value)
+    (said,) = unheeded(["--auth-token=jwt,sign-method=HS256,priv-key=k,tll=1h"], {})
+    assert said == (("--auth-token",), "It has no option tll; did you mean ttl?")
+
+
+# -- in a cluster ------------------------------------------------------------------------------------------------------
+
+
+@pytest.fixture(scope="module")
+def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    folder = tmp_path_factory.mktemp("signed")
+    files = key_files(folder, "ES256")
+    option = f"jwt,pub-key={files['pub-key']},priv-key={files['priv-key']},sign-method=ES256,ttl=10m"
+    with cluster(folder, 3, "adr", ("--bcrypt-cost", "4", "--auth-token", option)) as made:
+        yield made
+
+
+@pytest.fixture(scope="module")
+def root(three: Cluster) -> Client:
+    made = enable(three.members[0])
+    add_user(made, "ann", (READWRITE, b"a/", b"a0"))
+    return made.log_in("root")
+
+
+def put(key: bytes) -> Any:
+    return rpc_pb2.PutRequest(key=key, value=b"v")
+
+
+def test_a_signed_token_is_good_at_every_member_and_after_a_restart(three: Cluster, root: Client) -> None:
+    for number, member in enumerate(three.members * 2):
+        ann = Client(member).log_in("ann")
+        for other in three.members:
+            there, key = ann.at(other), b"a/%d" % number
+            assert there.kv.Range(rpc_pb2.RangeRequest(key=key, serializable=True)).header.revision
+            there.kv.Put(put(key))
+            stream = there.watch(rpc_pb2.WatchCreateRequest(key=key))
+            assert next(stream).created
+            assert refusal(there.kv.Put, put(b"b"))[0] == Code.PERMISSION_DENIED
+    member = next(one for one in three.members if one is not three.leader())
+    member.kill()
+    member.start()
+    wait_until("healthy member", member.healthy)
+    Client(member, ann.token).kv.Put(put(b"a/again"))
+
+
+def test_a_token_from_before_a_change_of_users_is_outdated_for_keys_as_with_etcd(three: Cluster, root: Client) -> None:
+    ann = root.log_in("ann")
+    root = root.log_in("root")
+    lease = ann.lease.LeaseGrant(rpc_pb2.LeaseGrantRequest(TTL=600)).ID
+    add_user(root, "bob")  # several changes with one token
+    for member in three.members:
+        there = ann.at(member)
+        assert refusal(there.kv.Range, rpc_pb2.RangeRequest(key=b"a/")) == OUTDATED
+        assert refusal(there.kv.Put, put(b"a/")) == OUTDATED
+        cancelled = next(there.watch(rpc_pb2.WatchCreateRequest(key=b"a/")))
+        assert cancelled.canceled and cancelled.cancel_reason.endswith(OUTDATED[1])
+        assert next(there.lease.LeaseKeepAlive(iter([rpc_pb2.LeaseKeepAliveRequest(ID=lease)]))).TTL == 600
+        assert there.cluster.MemberList(rpc_pb2.MemberListRequest()).members
+        Client(member).log_in("ann").kv.Put(put(b"a/"))
+    root.auth.UserDelete(rpc_pb2.AuthUserDeleteRequest(name="bob"))
+
+
+def test_a_void_token_is_refused_everywhere(three: Cluster, root: Client) -> None:
+    forged = jwt.encode({"username": "root", "revision": 1 << 40}, "x" * 32, "HS256")
+    for member in three.members:
+        for token in ("void", forged, root.token[:-4] + "AAAA"):
+            assert refusal(Client(member, token).kv.Range, rpc_pb2.RangeRequest(key=b"a/")) == VOID
+
+
+def test_the_json_gateway_takes_it_as_a_bearers(three: Cluster, root: Client) -> None:
+    token = root.log_in("ann").token
+    url = f"http://{three.members[0].endpoint}/v3/kv/put"
+    for key, status in (b"a/json", 200), (b"b", 403):
+        body = json.dumps({"key": b64encode(key).decode()}).encode()
+        request = urllib.request.Request(url, body, {"Authorization": f"Bearer {token}"})
+        try:
+            with urllib.request.urlopen(request, timeout=10) as answer:
+                assert answer.status == status
+        except urllib.error.HTTPError as error:
+            assert error.code == status

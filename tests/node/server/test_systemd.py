@@ -1,0 +1,61 @@
+"""Notifications for a unit with ``Type=notify``."""
+
+import io
+import os
+import socket
+from types import SimpleNamespace
+
+import pytest
+from raftkv_node.server import lifecycle
+from raftkv_node.server.process.log import Logger
+from raftkv_node.server.process.systemd import notify
+
+from tests.support.server.processes import START_SECONDS, NodeProcess, free_ports
+
+
+@pytest.fixture
+def manager(monkeypatch):
+    name = f"raftkv-test-{os.urandom(8).hex()}"
+    monkeypatch.setenv("NOTIFY_SOCKET", f"@{name}")
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as receiver:
+        receiver.bind(f"\0{name}")
+        receiver.settimeout(START_SECONDS)
+        yield receiver
+
+
+def test_a_member_reports_that_it_is_ready_and_that_it_is_stopping(manager, tmp_path):
+    node = NodeProcess("n1", tmp_path, *free_ports(2))
+    node.start()
+    try:
+        assert manager.recv(100) == b"READY=1"
+        assert node.leads()
+        assert node.stop() == 0
+        assert manager.recv(100) == b"STOPPING=1"
+    finally:
+        node.kill()
+
+
+def test_a_member_without_a_leader_reports_readiness_after_a_bounded_wait(manager, monkeypatch):
+    turns = []
+    monkeypatch.setattr(lifecycle, "monotonic", lambda: len(turns))
+
+    def run(until):
+        while not until():
+            turns.append(None)
+
+    node = SimpleNamespace(stopping=False, member=SimpleNamespace(opened=True, leader_id=0), run=run)
+    lifecycle._notify_ready(node, Logger())
+    assert len(turns) == lifecycle.READY_WAIT_SECONDS
+    assert manager.recv(100) == b"READY=1"
+
+
+def test_a_missing_socket_is_only_logged(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("NOTIFY_SOCKET", "notify")
+    log = io.StringIO()
+    notify("READY=1", Logger(stream=log))
+    assert "cannot notify systemd" in log.getvalue()
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as receiver:
+        receiver.bind("notify")
+        notify("READY=1", Logger(stream=log))
+        assert receiver.recv(100) == b"READY=1"

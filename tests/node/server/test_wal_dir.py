@@ -1,0 +1,97 @@
+"""``--wal-dir``, and members that ran while that setting and discovery were ignored."""
+
+import shutil
+from dataclasses import replace
+
+import pytest
+from raftkv_node.adr import EXIT_ABSENT, DurabilityTooLow, Environment, Identity, Level, Log, LogOptions
+from raftkv_node.adr.segments import has_segments
+from raftkv_node.config import Settings
+from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
+from raftkv_node.server.process import wal_dir
+from raftkv_node.server.process.identity import ForeignFolder, load_or_format
+
+from tests.support.server.processes import START_SECONDS, NodeProcess, channel, free_ports, wait_until
+
+
+@pytest.fixture
+def node(tmp_path):
+    made = NodeProcess("n1", tmp_path, *free_ports(2))
+    yield made
+    if made.process is not None:
+        made.kill()
+
+
+def write_and_kill(node, *arguments):
+    """Start the member, write once, and return the revision."""
+    node.arguments = list(arguments)
+    node.start()
+    wait_until("healthy member", node.healthy)
+    with channel(node.endpoint) as connection:
+        response = rpc_pb2_grpc.KVStub(connection).Put(rpc_pb2.PutRequest(key=b"k"), timeout=START_SECONDS)
+    node.kill()
+    return response.header.revision
+
+
+def test_a_new_log_is_stored_there_and_found_by_a_release_that_ignores_the_setting(node, tmp_path):
+    wal = tmp_path / "disk" / "wal"
+    (wal / "lost+found").mkdir(parents=True)
+    assert write_and_kill(node, f"--wal-dir={wal}") == 2
+    assert has_segments(wal) and (node.data_dir / "wal").is_symlink()
+    assert write_and_kill(node) == 3
+
+    wal.rename(tmp_path / "unmounted")
+    node.arguments = [f"--wal-dir={wal}"]
+    node.start()
+    assert node.wait() == EXIT_ABSENT
+    assert "mount what belongs there" in node.log_text()
+
+
+def test_an_existing_member_ignores_it_and_discovery_until_its_log_is_moved(node, tmp_path):
+    wal = tmp_path / "wal"
+    arguments = f"--wal-dir={wal}", "--discovery-srv=example.invalid"
+    assert write_and_kill(node) == 2
+    assert write_and_kill(node, *arguments) == 3
+    assert not wal.exists() and not (node.data_dir / "wal").is_symlink()
+    assert 'setting=--wal-dir reason="The existing log stays in' in node.log_text()
+    assert "a setting has no effect setting=--discovery-srv" in node.log_text()
+
+    shutil.move(node.data_dir / "wal", wal)
+    assert write_and_kill(node, *arguments) == 4
+    assert (node.data_dir / "wal").resolve() == wal
+
+
+def test_a_mount_point_and_a_log_file_in_the_data_directory_do_not_prevent_the_first_start(node):
+    wal = node.data_dir / "fast"
+    (wal / "lost+found").mkdir(parents=True)
+    assert write_and_kill(node, f"--wal-dir={wal}", f"--log-outputs={node.data_dir}/etcd.log") == 2
+    assert has_segments(wal)
+
+
+def test_it_does_not_hide_a_data_directory_of_etcd(tmp_path):
+    (tmp_path / "wal").mkdir()
+    (tmp_path / "wal" / "0-0.wal").touch()
+    config = Settings([f"--data-dir={tmp_path}", f"--wal-dir={tmp_path}/wal"], {}).checked()
+    with pytest.raises(ForeignFolder, match="etcd's data folder"):
+        load_or_format(tmp_path, 0, "a", wal_dir.configured_entries(config))
+
+
+def test_adr_drain_dir_takes_precedence(tmp_path):
+    settings = Settings([f"--data-dir={tmp_path}", f"--adr-drain-dir={tmp_path}/a"], {"ETCD_WAL_DIR": "b"})
+    config = wal_dir.resolve(settings, settings.checked())
+    assert (config.adr_drain_dir, config.wal_dir) == (tmp_path / "a", None)
+    assert [one.names for one in settings.warnings(bootstrapping=True)] == [("ETCD_WAL_DIR",)]
+
+
+def test_a_segment_directory_below_the_minimum_durability_is_refused(tmp_path):
+    data, volatile = tmp_path / "data", tmp_path / "volatile"
+    data.mkdir()
+    volatile.mkdir()
+
+    class Host(Environment):
+        def probe_disk(self, folder):
+            return replace(super().probe_disk(folder), level=Level.PROCESS if folder == volatile else Level.POWER)
+
+    identity = Identity(cluster_id=1, member_id=1, number=1, disk_uuid=bytes(16))
+    with pytest.raises(DurabilityTooLow, match="volatile/wal"):
+        Log.open(LogOptions(data, identity, drain_dir=volatile / "wal", environment=Host()))

@@ -1,0 +1,23 @@
+"""What is freed is used again: why nothing is ever defragmented."""
+
+from __future__ import annotations
+
+from tests.support.store.driver import Driver
+
+RECORDS, VALUE = 1000, bytes(4000)
+
+
+def test_as_much_again_fits_into_what_was_deleted_and_compacted(driver: Driver) -> None:
+    sizes = []
+    for number in range(4):
+        for key in range(RECORDS):
+            driver.put(b"%d/%d" % (number, key), VALUE)
+        driver.commit()
+        sizes.append(driver.store.db_size_bytes)
+        driver.compact(driver.delete(b"\0", b"\0").header.revision)
+        driver.sweep()
+        for later in range(2):  # what a commit frees, those after the next one may use
+            driver.put(b"later", b"%d" % later)
+            driver.commit()
+        assert driver.store.db_size_in_use_bytes < sizes[0] / 10
+    assert sizes[-1] < 1.2 * sizes[0]

@@ -1,0 +1,222 @@
+"""Leases in the simulated clusters: clients grant them, put keys with them, keep them alive at any member, and go away.
+
+- E1: no lease ends before its time since the last grant or keep-alive that was answered, counted from when it was sent.
+- E2: who is told that a lease is gone finds no key of it.
+- What members hold is the model's, which ends a lease where the log does (E3).
+- Sooner or later all leases end that nobody keeps alive.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable, Mapping
+from types import MappingProxyType
+from typing import Any
+
+from raftkv_node.api.methods import Method
+from raftkv_node.pb import rpc_pb2
+from raftkv_node.raft import Entry
+from raftkv_node.releases import FEATURE_LEVEL
+from raftkv_node.server.leases import lessor as lessor_module
+from raftkv_node.server.peers.forwarded import PeerCall
+from raftkv_node.server.peers.links import ForwardedResponse
+from raftkv_node.store import EtcdError, commands
+from raftkv_node.store.leasing import DECIDED, LEASE_NUMBER, REMAINING
+
+from tests.simulation.clients import KEYS
+from tests.simulation.cluster import MemberWorld
+from tests.simulation.member import MemberNode
+from tests.simulation.member_checks import MemberChecks
+from tests.simulation.setup import Faults, Setup
+
+GIVEN_UP = 0.08
+"""How likely a client turns to another lease, each time that it comes."""
+RARELY = 0.1
+"""How often every other client does anything about its lease: so that much of it has passed when it is kept alive."""
+SOON_TOLD = {lessor_module: {"TOLD_SECONDS": 1}}
+"""What is left of a lease is told after a second, so that short ones have it, too (E6)."""
+
+
+class LeaseNode(MemberNode):
+    """A member whose clients keep leases alive."""
+
+    def keep_alive(self, call_id: int, lease: int) -> None:
+        """A client opens a stream, says this much, and half-closes it."""
+        keep_alives = self.member.keep_alives
+        keep_alives.open(call_id, False)
+        keep_alives.receive(call_id, rpc_pb2.LeaseKeepAliveRequest(ID=lease).SerializeToString())
+        keep_alives.half_closed(call_id)
+        self.turn()
+
+    def asked(self, sender: int, life: int, request_id: int, method: int, message: bytes) -> None:
+        """Another member believes that this one leads."""
+        connection: Any = (sender, life)
+        call = PeerCall(connection, request_id, method, self.member.peers)
+        self.member.keep_alives.renew_for(call, message, self.now_seconds())
+        self.turn()
+
+    def answered(self, life: int, request_id: int, status: int, message: bytes) -> None:
+        """It has answered; what an earlier life has asked came on a connection that is gone."""
+        if life == self.incarnation:
+            self.member.peers.responses.append(ForwardedResponse(request_id, status, message))
+            self.member.questions.take_answers()
+            self.turn()
+
+
+class LeaseChecks(MemberChecks):
+    """The model has leases, too, and tells when one ends because its time is over."""
+
+    def __init__(self, ended: Callable[[int], None]) -> None:
+        super().__init__()
+        self._ended = ended
+        self._term = 0
+
+    def _commit(self, entry: Entry) -> None:
+        self._term = entry.term
+        super()._commit(entry)
+
+    def _model(self, kind: int, payload: bytes) -> Any:
+        if kind not in commands.LEASE_KINDS:
+            return super()._model(kind, payload)
+        if kind == commands.LEASE_GRANT:
+            return self.model.apply(rpc_pb2.LeaseGrantRequest.FromString(payload))
+        decided_in, _ = DECIDED.unpack_from(payload)
+        rest = payload[DECIDED.size :]
+        if kind == commands.LEASE_REMAINING:
+            self.model.tell_remaining(dict(REMAINING.iter_unpack(rest)), decided_in, self._term)
+            self.count("leases told of")
+            return None
+        (lease,) = LEASE_NUMBER.unpack(rest)
+        try:
+            answer = self.model.expire(lease, decided_in, self._term)
+        except EtcdError as error:
+            return error
+        self._ended(lease)
+        return answer
+
+
+class LeaseWorld(MemberWorld):
+    """Each client has a lease, beside all that clients do."""
+
+    def __init__(self, seed: int, setup: Setup, planted: Mapping[Any, Mapping[str, Any]] = SOON_TOLD) -> None:
+        self.held: dict[int, int] = {}
+        """By client its lease."""
+        self.asked: dict[int, tuple[int, int, float]] = {}
+        """By call its client, the lease (0: it asks for one), and when it was sent."""
+        self.promised: dict[int, float] = {}
+        """By lease the moment before which it must not end."""
+        self.ended: dict[int, float] = {}
+        self.kept_alive = 0
+        super().__init__(seed, setup, node_class=LeaseNode, planted=planted)
+        self.checks = LeaseChecks(self.lease_ended)
+
+    def wished_settings(self, **changed: Any) -> bytes:
+        return super().wished_settings(**{"feature_level": FEATURE_LEVEL, **changed})
+
+    # -- clients -------------------------------------------------------------------------------------------------------
+
+    def client(self, client: int) -> None:
+        super().client(client)
+        node = self.nodes[self.rng.choice(sorted(self.nodes))]
+        if node.up and not self.member(node).member.is_learner:
+            self.tend(client, node)
+
+    def tend(self, client: int, node: Any) -> None:
+        """The client gets a lease, uses it, or keeps it alive."""
+        rng, lease = self.rng, self.held.get(client, 0)
+        if lease and client % 2 and rng.random() >= RARELY:
+            return
+        if rng.random() < GIVEN_UP:
+            lease = self.held[client] = 0
+        if lease and rng.random() < 0.3:
+            put = rpc_pb2.PutRequest(key=rng.choice(KEYS), value=self.unique(), lease=lease)
+            self.call(node, [(Method.PUT, put)], f"c{client}")
+            return
+        self.next_request += 1
+        self.asked[self.next_request] = client, lease, self.seconds()
+        if lease:
+            self.act(node, node.keep_alive, self.next_request, lease)
+        else:
+            grant = rpc_pb2.LeaseGrantRequest(TTL=rng.choice((2, 3, 6, 12))).SerializeToString()
+            self.act(node, node.call, [(Method.LEASE_GRANT, self.next_request, grant)])
+
+    def replied(self, node: MemberNode, call_id: int, message: bytes) -> None:
+        if call_id not in self.asked:
+            super().replied(node, call_id, message)
+            return
+        client, _, sent = self.asked.pop(call_id)
+        granted = rpc_pb2.LeaseGrantResponse.FromString(message)
+        self.held[client] = granted.ID
+        self.promise(granted.ID, sent + granted.TTL)
+
+    def failed(self, node: MemberNode, call_id: int, code: int, text: str) -> None:
+        if self.asked.pop(call_id, None) is None:
+            super().failed(node, call_id, code, text)
+
+    def watched(self, number: int, message: bytes) -> None:
+        if number not in self.asked:
+            super().watched(number, message)
+            return
+        client, lease, sent = self.asked.pop(number)
+        answer = rpc_pb2.LeaseKeepAliveResponse.FromString(message)
+        self.checks.demand("LEASE_ANSWERED", lease == answer.ID, f"{lease:x} is answered as {answer.ID:x}")
+        if answer.TTL:
+            self.kept_alive += 1
+            self.promise(lease, sent + answer.TTL)
+            return
+        gone = lease not in self.checks.model.leases
+        self.checks.demand("E2_ENDED_BY_THE_LOG", gone, f"lease {lease:x} is called gone, and is not")
+        if self.held.get(client) == lease:
+            self.held[client] = 0
+
+    def promise(self, lease: int, until: float) -> None:
+        """The client has reason to believe that the lease lives until then."""
+        self.promised[lease] = max(until, self.promised.get(lease, 0.0))
+        self.judge(lease)
+
+    def lease_ended(self, lease: int) -> None:
+        """The log has ended a lease, because its time was over."""
+        self.ended[lease] = self.seconds()
+        self.judge(lease)
+
+    def judge(self, lease: int) -> None:
+        ended, promised = self.ended.get(lease), self.promised.get(lease, 0.0)
+        detail = f"lease {lease:x} has ended at {ended}, promised until {promised}"
+        self.checks.demand("E1_NEVER_EARLY", ended is None or ended >= promised, detail)
+
+    # -- the end -------------------------------------------------------------------------------------------------------
+
+    def liveness(self) -> None:
+        super().liveness()
+        self.wait_for("end of the leases", lambda: not self.checks.model.leases)
+        self.wait_for("convergence", self.converged)
+        for node in self.nodes.values():
+            leases = self.member(node).member.store.leases if node.up else None
+            if leases is not None and node.id in self.leaders()[0].raft.configuration.ids:
+                left = (leases.ttls, leases.lease_of, leases.remaining)
+                self.checks.demand("STATE_MACHINE_SAFETY", not any(left), f"{node.id} has {left}")
+
+    def check_history(self) -> None:
+        """Keys go with their leases, and no client's call says so: here the model alone judges."""
+
+
+def troubles(rng: random.Random) -> Setup:
+    """What may make a leader wrong about time: it sleeps, is cut off, dies, hands over, and lags."""
+    faults = Faults(
+        lose=rng.choice((0.0, 0.05)),
+        late=rng.choice((0.0, 0.1)),
+        crash=rng.choice((0.0, 0.001, 0.003)),
+        partition=rng.choice((0.0, 0.4)),
+        sleep=rng.choice((0.1, 0.4)),
+        freeze=rng.choice((0.0, 0.3)),
+        change=rng.choice((0.0, 0.2)),
+        transfer=rng.choice((0.1, 0.5)),
+        blackout=rng.choice((0.0, 0.05)),
+        restart=150,
+    )
+    return Setup(rng.choice((1, 3, 3, 5)), rng.random() < 0.5, faults=faults, clients=8, duration=3000)
+
+
+def run_of(seed: int, planted: Mapping[Any, Mapping[str, Any]] = MappingProxyType({})) -> LeaseWorld:
+    """The run of a seed."""
+    return LeaseWorld(seed, troubles(random.Random(seed ^ 0x1EA5E)), {**SOON_TOLD, **planted})

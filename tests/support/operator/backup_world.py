@@ -1,0 +1,321 @@
+"""A namespace in memory for backups: objects, a clock, and pods that save and delete files as they are told."""
+
+from __future__ import annotations
+
+import json
+import re
+from collections.abc import Callable
+from copy import deepcopy
+from datetime import UTC, datetime, timedelta
+from fnmatch import fnmatchcase
+from typing import Any
+
+from raftkv_operator.api.types import Object
+from raftkv_operator.backups.attempt import finished
+from raftkv_operator.backups.keeper import Keeper
+from raftkv_operator.backups.objects import LABEL_TASK
+from raftkv_operator.observe.seams import BACKUPS, CLUSTERS, PODS, SCHEDULES, KubeError, Resource
+from raftkv_operator.observe.views import format_time
+from raftkv_operator.resources.common import covers, selector
+
+from tests.support.operator.backup_archivers import Archivers
+from tests.support.operator.fakes import _merge as merge_into
+
+START = datetime(2026, 12, 1, 12, 0, 30, tzinfo=UTC)
+TO = {"volume": {"claimName": "backups"}}
+RESULT = {"revision": 51847, "bytes": 81223712, "keys": 12034, "quorum": True, "hash": 7}
+
+
+class CrashError(BaseException):
+    """The operator is killed."""
+
+
+class BackupWorld:
+    """``observe.seams.Kube``, and all that lives behind it."""
+
+    def __init__(self) -> None:
+        self.now = START
+        self.objects: dict[tuple[str, str], Object] = {}
+        self.files: dict[str, Object] = {}
+        """The stored files, each with the result that verifying it gives."""
+        self.result = RESULT
+        self.executed: list[Object] = []
+        """The pods whose command ran."""
+        self.unpullable: set[str] = set()
+        self.rejected: dict[str, str] = {}
+        """Why the API server refuses to create objects, by the plural of their kind."""
+        self.sidecar = False
+        """Whether a service mesh adds a container that never exits."""
+        self.archivers = Archivers(self)
+        self.fate: Callable[[Object], str] = lambda _pod: ""
+        """Why a pod fails, in its last words; empty: it does what it is told. ``stay``: it goes on."""
+        self.writes = 0
+        self.crash_at = 0
+        """The write at which the operator is killed, before or after it was done."""
+        self.crash_after = False
+        self._count = 0
+        self.restart_operator()
+        members = [{"name": f"demo-{n}", "number": n, "ready": True, "role": "Voter"} for n in (1, 2, 3)]
+        identity = {"clusterID": "00000000deadbeef", "phase": "Opened", "nextNumber": 4}
+        status = {"clusterID": "00000000deadbeef", "members": members, "identity": identity}
+        self.put(CLUSTERS, "demo", {"spec": {"replicas": 3}, "status": status})
+
+    def restart_operator(self) -> None:
+        """Starts an operator that remembers nothing."""
+        self.keeper = Keeper(self, lambda: self.now, self.archivers.probe)
+
+    # --- people ---
+
+    def put(self, resource: Resource, name: str, body: Object) -> Object:
+        """An object that a person makes."""
+        self._count += 1
+        meta = {
+            "name": name,
+            "namespace": "default",
+            "uid": f"{self._count:08d}-uid",
+            "resourceVersion": str(self._count),
+            "generation": 1,
+            "creationTimestamp": format_time(self.now),
+            **body.get("metadata", {}),
+        }
+        self.objects[resource.plural, name] = {**deepcopy(body), "metadata": meta}
+        return self.objects[resource.plural, name]
+
+    def backup(self, name: str = "one", **spec: Any) -> Object:
+        """A backup that a person asks for."""
+        return self.put(BACKUPS, name, {"spec": {"cluster": "demo", "to": TO, **spec}})
+
+    def schedule(self, name: str = "nightly", **spec: Any) -> Object:
+        """A schedule that a person makes."""
+        return self.put(SCHEDULES, name, {"spec": {"cluster": "demo", "to": TO, "schedule": "0 2 * * *", **spec}})
+
+    def remove(self, resource: Resource, name: str) -> None:
+        """``kubectl delete``."""
+        body = self.objects[resource.plural, name]
+        body["metadata"]["deletionTimestamp"] = format_time(self.now)
+        self._touch(body)
+
+    def reapply(self, resource: Resource, name: str, *, annotations: bool = True) -> Object:
+        """Re-creates an object with a new uid and no status: as Velero does, or without ``annotations`` from Git."""
+        old = self.objects[resource.plural, name]
+        self._end(resource.plural, name)
+        kept = ("labels", "annotations", "finalizers") if annotations else ()
+        meta = {key: deepcopy(old["metadata"][key]) for key in kept if key in old["metadata"]}
+        return self.put(resource, name, {"metadata": meta, "spec": old["spec"]})
+
+    def run_members(self, *images: str) -> None:
+        """Gives the cluster a member pod for each image."""
+        for number, image in enumerate(images, 1):
+            runs = image not in self.unpullable
+            state = {"name": "node", "ready": runs, "state": {"running": {}} if runs else {"waiting": {}}}
+            body = {
+                "metadata": {"labels": selector("demo")},
+                "spec": {"containers": [{"name": "node", "image": image}]},
+                "status": {"containerStatuses": [state]},
+            }
+            self.put(PODS, f"demo-{number}-0", body)
+
+    def condition(self, resource: Resource, name: str, kind: str) -> tuple[str, str, str]:
+        """Status, reason and message of a condition."""
+        (found,) = (one for one in self.objects[resource.plural, name]["status"]["conditions"] if one["type"] == kind)
+        return found["status"], found["reason"], found["message"]
+
+    def of(self, resource: Resource) -> dict[str, Object]:
+        """All objects of a kind by name."""
+        return {name: body for (plural, name), body in self.objects.items() if plural == resource.plural}
+
+    # --- time ---
+
+    def run(self, seconds: float) -> None:
+        """So much time passes: the operator and the pods do what is due. One that was killed is started anew."""
+        end = self.now + timedelta(seconds=seconds)
+        due: dict[tuple[str, str], datetime] = {}
+        states: dict[tuple[str, str], str] = {}
+        while True:
+            moved = False
+            for key in [one for one in self.objects if one[0] in (SCHEDULES.plural, BACKUPS.plural)]:
+                state = self._state(*key)
+                if key not in self.objects or (due.get(key, self.now) > self.now and states.get(key) == state):
+                    continue
+                moved, states[key] = True, state
+                due[key] = self.now + timedelta(seconds=min(self._step(key), 1e7))
+            moved |= self._run_pods()
+            later = min((due[key] for key in self.objects if key in due), default=end)
+            following = self.now + timedelta(seconds=1)
+            following = following if moved else max(later, following)
+            if following > end:
+                break
+            self.now = following
+        self.now = end
+
+    def _state(self, plural: str, name: str) -> str:
+        """What a watch would tell of the object, its pods and its backups."""
+        return " ".join(
+            f"{key}{body['metadata']['resourceVersion']}"
+            for key, body in self.objects.items()
+            if key == (plural, name) or name in (body["metadata"].get("labels") or {}).values()
+        )
+
+    def _step(self, key: tuple[str, str]) -> float:
+        step = self.keeper.step((key[0], "default", key[1]))
+        try:
+            step.send(None)  # nothing here is ever waited for
+        except StopIteration as done:
+            return float(done.value)
+        except CrashError:
+            self.crash_at = 0
+            self.restart_operator()
+            return 0.0
+        finally:
+            for (plural, name), body in list(self.objects.items()):
+                if "deletionTimestamp" in body["metadata"] and not body["metadata"].get("finalizers"):
+                    self._end(plural, name)
+
+    def _end(self, plural: str, name: str) -> None:
+        gone = self.objects.pop((plural, name))
+        for key, body in list(self.objects.items()):
+            if any(one["uid"] == gone["metadata"]["uid"] for one in body["metadata"].get("ownerReferences") or ()):
+                self._end(*key)
+
+    def _run_pods(self) -> bool:
+        """Whether a pod has changed."""
+        moved = self.archivers.run()
+        for body in self.of(PODS).values():
+            if LABEL_TASK not in (body["metadata"].get("labels") or {}) or finished(body):
+                continue
+            (container,) = body["spec"]["containers"]
+            fate = "unpullable" if container["image"] in self.unpullable else self.fate(body)
+            if fate == "unpullable":
+                phase, state = "Pending", {"waiting": {"reason": "ImagePullBackOff"}}
+            elif fate == "stay":
+                phase, state = "Running", {"running": {}}
+            else:
+                code, message = (1, fate) if fate else self._execute(body, container["args"])
+                phase, state = "Failed" if code else "Succeeded", {"terminated": {"exitCode": code, "message": message}}
+            statuses = [{"name": container["name"], "state": state}]
+            if self.sidecar:
+                phase, statuses = "Running", [{"name": "a-proxy", "state": {"running": {}}}, *statuses]
+            if body["status"] != (status := {"phase": phase, "containerStatuses": statuses}):
+                body["status"], moved = status, True
+                self._touch(body)
+        return moved
+
+    def _execute(self, pod: Object, args: list[str]) -> tuple[int, str]:
+        """``raftkv snapshot``: the exit code and the termination message."""
+        self.executed.append(pod)
+        _, verb, place, *rest = args
+        flags = dict(one.partition("=")[::2] for one in rest)
+        old_image = pod["spec"]["containers"][0]["image"].endswith(":0.2.0")
+        if old_image and (verb in ("list", "verify") or "--unless-exists" in flags):
+            return 64, "unrecognized arguments"
+        if verb == "list":
+            return 0, json.dumps({"files": self._matching(place, flags["--match"])})
+        assert re.fullmatch(r"(/backups|s3://prod)/demo/[a-z0-9-]+\.[0-9]{8}\.db", place), place
+        if verb == "delete":
+            self.files.pop(place, None)
+            return 0, ""
+        if verb == "verify":
+            return (0, json.dumps(self.files[place])) if place in self.files else (70, json.dumps({"missing": True}))
+        if existing := self._matching(place.rpartition("/")[0], flags.get("--unless-exists", "")):
+            return 1, json.dumps({"files": existing})
+        result = self.snapshot()
+        if result is None:
+            return 1, "no member answers"
+        self.files[place] = {**result, "saved_at": format_time(self.now)}
+        return 0, json.dumps(result)
+
+    def snapshot(self) -> Object | None:
+        """The result of saving the cluster now; None if it does not answer."""
+        return self.result
+
+    def _matching(self, directory: str, glob: str) -> list[str]:
+        names = (place.removeprefix(f"{directory}/") for place in self.files)
+        return sorted(one for one in names if fnmatchcase(one, glob))
+
+    # --- the API ---
+
+    def _touch(self, body: Object) -> Object:
+        self._count += 1
+        body["metadata"]["resourceVersion"] = str(self._count)
+        return deepcopy(body)
+
+    def _write(self, run: Callable[[], Any]) -> Any:
+        self.writes += 1
+        if self.writes == self.crash_at and not self.crash_after:
+            raise CrashError
+        answer = run()
+        if self.writes == self.crash_at:
+            raise CrashError
+        return answer
+
+    def _current(self, resource: Resource, name: str, meta: Object) -> Object:
+        body = self.objects.get((resource.plural, name))
+        if body is None:
+            raise KubeError(404, "NotFound", name)
+        if any(body["metadata"][key] != meta[key] for key in ("uid", "resourceVersion") if key in meta):
+            raise KubeError(409, "Conflict", name)
+        return body
+
+    async def get(self, resource: Resource, _namespace: str, name: str) -> Object | None:
+        return deepcopy(self.objects.get((resource.plural, name)))
+
+    async def select(self, resource: Resource, _namespace: str, labels: str) -> list[Object]:
+        wanted = dict(one.split("=") for one in labels.split(",") if one)
+        return [
+            deepcopy(one) for one in self.of(resource).values() if covers(one["metadata"].get("labels", {}), wanted)
+        ]
+
+    async def create(self, resource: Resource, _namespace: str, body: Object) -> Object:
+        def run() -> Object:
+            name = body["metadata"]["name"]
+            if resource.plural in self.rejected:
+                raise KubeError(403, "Forbidden", self.rejected[resource.plural])
+            if (resource.plural, name) in self.objects:
+                raise KubeError(409, "AlreadyExists", f"{name} already exists")
+            status = {"status": {"phase": "Pending"}} if resource is PODS else {}
+            return deepcopy(self.put(resource, name, {**body, **status}))
+
+        return self._write(run)
+
+    async def replace(self, resource: Resource, _namespace: str, name: str, body: Object) -> Object:
+        def run() -> Object:
+            current = self._current(resource, name, body["metadata"])
+            current["spec"] = deepcopy(body["spec"])
+            current["metadata"]["ownerReferences"] = body["metadata"]["ownerReferences"]
+            return self._touch(current)
+
+        return self._write(run)
+
+    async def merge(
+        self, resource: Resource, _namespace: str, name: str, patch: Object, _subresource: str = ""
+    ) -> Object:
+        def run() -> Object:
+            current = self._current(resource, name, patch["metadata"])
+            meta = {key: value for key, value in patch["metadata"].items() if key in ("finalizers", "annotations")}
+            merge_into(current, {**patch, "metadata": meta})
+            return self._touch(current)
+
+        return self._write(run)
+
+    async def delete(self, resource: Resource, _namespace: str, name: str, uid: str, version: str = "") -> None:
+        def run() -> None:
+            body = self.objects.get((resource.plural, name))
+            if body is None or body["metadata"]["uid"] != uid:
+                return
+            self._current(resource, name, {"resourceVersion": version} if version else {})
+            if body["metadata"].get("finalizers"):
+                body["metadata"]["deletionTimestamp"] = format_time(self.now)
+                self._touch(body)
+            else:
+                self._end(resource.plural, name)
+
+        self._write(run)
+
+    async def json_patch(self, *_: Any) -> Object:
+        raise AssertionError("backups are not patched so")
+
+    async def warnings(self, *_: Any) -> list[Object]:
+        raise AssertionError("backups ask for no events")
+
+    async def evict(self, *_: Any) -> None:
+        raise AssertionError("backups evict nobody")

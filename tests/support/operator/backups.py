@@ -1,0 +1,130 @@
+"""Backups in the world in memory, and the init containers that make a founder's disk of one."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from google.protobuf import json_format
+from raftkv_node.backup.restore_cli import restore_parser
+from raftkv_node.pb import admin_pb2
+from raftkv_operator.api import constants
+from raftkv_operator.api.last_backup import LABEL, opens
+from raftkv_operator.api.location import BackupLocation
+from raftkv_operator.api.types import Object
+from raftkv_operator.observe.seams import BACKUPS, CLAIMS
+from raftkv_operator.observe.views import NodeIdentity, Settings, format_time
+
+from tests.support.operator.recoveries import found_anew
+from tests.support.operator.rules import NAME, ViolationError
+
+if TYPE_CHECKING:
+    from tests.support.operator.world import World
+
+
+class Backups:
+    """Which there are, and what was made of them."""
+
+    def __init__(self, world: World) -> None:
+        self._world = world
+        self.places: set[str] = set()
+        """Places from which something can be restored."""
+        self.revisions: dict[str, int] = {}
+        """What a backup at such a place has come to, where it is not the first revision."""
+        self.tries = 0
+        self.arguments: list[str] = []
+        """What the last one was given."""
+        self.made_of: dict[str, str] = {}
+        """Disk uuid to the place that its first state came from."""
+        self.trouble = ""
+        """Why no backup can be made."""
+        self.unscheduled = ""
+        """Why the pod of none begins."""
+        self.hangs = False
+        """Whether none that runs comes to its end."""
+
+    def run(self) -> None:
+        """Those that the operator has asked for get on."""
+        for made in self._world.of(BACKUPS):
+            label, status = made["metadata"].get("labels", {}).get(LABEL), made.setdefault("status", {})
+            raft = self._world.clusters.get(int(label or "0", 16))
+            if raft is None or status.get("phase") in ("Completed", "Failed"):
+                continue
+            source = opens(made)
+            if self.trouble:
+                status.update(phase="Failed", message=self.trouble)
+            elif source is not None and source.location and source.location.place() not in self.places:
+                status.update(phase="Failed", message=f"{source.location.place()} is not there")
+            elif self.unscheduled and "revision" not in status:
+                status.update(phase="Pending", message=self.unscheduled)
+            elif "revision" not in status:
+                if raft.leader:
+                    status.update(phase="Running", message="saving and opening it", revision=raft.revision)
+            elif not self.hangs:
+                file = f"{NAME}/{made['metadata']['name']}.db"
+                to = BackupLocation.parse(made["spec"]["to"])
+                self.places.add(to.place(file))
+                status.update(phase="Completed", message="opened once", place=to.shown(file))
+                status["completedAt"] = format_time(self._world.now)
+
+    def prepare(self, pod: Object) -> None:
+        """Runs the pod's init container once."""
+        world, (container,) = self._world, pod["spec"]["initContainers"]
+        if container["args"][0] == "node":
+            self._end(pod, *found_anew(world, pod, container["args"][1:]))
+            return
+        command, verb, *rest = container["args"]
+        assert (container["name"], command, verb) == (constants.PREPARE, "snapshot", "restore")
+        chosen = restore_parser().parse_args(rest)
+        self.tries += 1
+        self.arguments = rest
+        claim = world.claim_of(pod)
+        assert claim is not None
+        disk = world.disks.get(claim["metadata"]["uid"])
+        request = json_format.Parse(chosen.bootstrap, admin_pb2.BootstrapRequest())
+        issued = request.identity
+        if disk is None or disk.uuid != issued.disk_uuid.hex():
+            self._end(pod, 64, "this is not the disk for which the ids were issued")
+            return
+        if disk.identity is not None:
+            same = self.made_of.get(disk.uuid) == chosen.file
+            self._end(pod, 0 if same else 64, "" if same else "the new cluster was made of another state already")
+            return
+        if chosen.file not in self.places:
+            self._end(pod, 71, f"raftkv snapshot restore: {chosen.file} is not there")
+            return
+        notes = (world.get(CLAIMS, f"data-{NAME}-{issued.number}") or claim)["metadata"].get("annotations") or {}
+        if notes.get(constants.ANNOTATION_MEMBER_ID) != f"{issued.member_id:016x}":
+            raise ViolationError("an identity was given before it stood on the claim")
+        given_up = world.status["identity"].get("superseded", ())
+        if any(f"{one:016x}" not in given_up for one in world.clusters):
+            raise ViolationError("a second cluster was founded")
+        disk.identity = NodeIdentity(
+            issued.cluster_id,
+            issued.member_id,
+            issued.number,
+            disk.uuid,
+            issued.name,
+            issued.peer_url,
+            tuple(issued.client_urls),
+        )
+        disk.made_by, self.made_of[disk.uuid] = pod["metadata"]["uid"], chosen.file
+        wish = request.settings
+        settings = Settings(
+            wish.replicas,
+            wish.max_voters,
+            wish.promote_after_milliseconds,
+            finalize_after_seconds=wish.finalize_after_seconds,
+        )
+        world.found(disk.identity, settings)
+        served = max([raft.revision for raft in world.clusters.values()])
+        begun = world.clusters[issued.cluster_id]
+        begun.revision = max(self.revisions.get(chosen.file, 1), chosen.served_revision) + chosen.bump_revision
+        if world.status["identity"].get("givenUp") and begun.revision <= served:
+            raise ViolationError("a revision is served a second time, for other data")
+        self._end(pod, 0, "")
+
+    def _end(self, pod: Object, code: int, message: str) -> None:
+        ended = {"terminated": {"exitCode": code, "message": message}}
+        waiting = {"waiting": {"reason": "CrashLoopBackOff"}}
+        state = {"state": waiting, "lastState": ended} if code else {"state": ended}
+        pod["status"]["initContainerStatuses"] = [{"name": constants.PREPARE, **state}]

@@ -1,0 +1,97 @@
+"""A cluster that follows another one, and the pod that brings it there: as strict as node and command are."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import TYPE_CHECKING, Any
+
+from raftkv_operator.api.types import Object
+from raftkv_operator.observe.following import FollowPhase, FollowState
+from raftkv_operator.observe.seams import DEPLOYMENTS
+
+from tests.support.operator.rules import NAME, ViolationError
+
+if TYPE_CHECKING:
+    from tests.support.operator.world import World
+
+SOURCE = "http://etcd-1:2379"
+
+
+@dataclass
+class Move:
+    """The way after a source, which has 100 revisions."""
+
+    phase: FollowPhase = FollowPhase.NONE
+    revision: int = 1
+    claims: int = 0
+    silent_seconds: int = 0
+    closed: bool = False
+    """Whether the source's client ports are."""
+    fails: str = ""
+    """Why a cutover ends, having taken everything back."""
+    slow: bool = False
+    """Whether the snapshot takes its time."""
+    refusals: int = 0
+    """How often the present pod has ended so."""
+    cutovers: int = 0
+
+    def state(self) -> FollowState:
+        return FollowState(self.phase, self.revision, 100, self.silent_seconds, self.claims)
+
+    def check(self, world: World, body: Object | None) -> None:
+        """A follower is made, changed or (without a body) removed."""
+        self.refusals = 0
+        follow = world.cluster["spec"].get("bootstrap", {}).get("follow")
+        if body is None:
+            if self.phase is FollowPhase.TAKING_OVER and world.cluster["spec"]["replicas"]:
+                raise ViolationError("the follower is removed, and no lease would ever end")
+            return
+        if follow is None:
+            raise ViolationError("nobody has asked to follow anybody")
+        if self.phase is FollowPhase.OPENED or (self.phase is FollowPhase.NONE and self.revision > 1):
+            raise ViolationError("a follower for a cluster of its own")
+        if self._promotes(body) and not (follow.get("promote") and self.phase is FollowPhase.FOLLOWING):
+            raise ViolationError("a promotion that nobody requested, or of a cluster without complete data")
+        if self._cuts_over(body) and not follow.get("cutover") and self.phase is not FollowPhase.TAKING_OVER:
+            raise ViolationError("nobody has asked for a cutover")
+
+    def _cuts_over(self, body: Object) -> bool:
+        return "--cutover" in body["spec"]["template"]["spec"]["containers"][0]["args"]
+
+    def _promotes(self, body: Object) -> bool:
+        return "--promote" in body["spec"]["template"]["spec"]["containers"][0]["args"]
+
+    def tick(self, world: World) -> None:
+        """What the pod does in a second."""
+        body = world.get(DEPLOYMENTS, f"{NAME}-follow")
+        if body is None or not body["spec"] or not any(raft.leader for raft in world.clusters.values()):
+            return
+        cuts_over = self._cuts_over(body)
+        closed = self.closed or "--source-is-closed" in body["spec"]["template"]["spec"]["containers"][0]["args"]
+        if self.phase is FollowPhase.NONE:
+            self.phase = FollowPhase.LOADING
+        elif self.phase is FollowPhase.LOADING:
+            if not self.slow:
+                self.phase, self.revision = FollowPhase.FOLLOWING, 100
+        elif self.phase is FollowPhase.FOLLOWING and self._promotes(body):
+            if self.fails:
+                self.refusals += 1
+            else:
+                self.phase = FollowPhase.OPENED
+        elif self.phase is FollowPhase.FOLLOWING and cuts_over:
+            self.claims += 1
+            if self.fails:
+                self.refusals += 1
+            else:
+                self.phase, self.cutovers = FollowPhase.TAKING_OVER, self.cutovers + 1
+        elif self.phase is FollowPhase.TAKING_OVER and cuts_over and closed:
+            self.phase = FollowPhase.OPENED
+
+    def pods(self) -> list[Any]:
+        """The follower's."""
+        ended = {"terminated": {"exitCode": 1, "message": f"a line\nraftkv follow: {self.fails}"}}
+        container = {"restartCount": self.refusals, "state": {"waiting": {"reason": "CrashLoopBackOff"}}}
+        container |= {"name": "follow", "lastState": ended if self.refusals else {}}
+        sidecar = {"name": "a-proxy", "restartCount": 0, "state": {"running": {}}}
+        status = {"phase": "Running", "containerStatuses": [sidecar, container]}
+        return [{"metadata": {"name": f"{NAME}-follow-x"}, "status": status}]

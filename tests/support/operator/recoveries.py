@@ -1,0 +1,80 @@
+"""Clusters that are given up, in the world in memory: what must hold at that very moment, and what the node does."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import TYPE_CHECKING
+
+from raftkv_node.config import parse_arguments
+from raftkv_operator.api import constants
+from raftkv_operator.api.types import Object
+from raftkv_operator.observe.seams import CLAIMS, PODS
+from raftkv_operator.observe.views import NodeIdentity
+
+from tests.support.operator.rules import NAME, ViolationError, given_up_by_a_person, is_saved
+
+if TYPE_CHECKING:
+    from tests.support.operator.world import World
+
+
+def check_given_up(world: World, old: Object, new: Object) -> None:
+    """M2: the one exception. Nobody of the old cluster can acknowledge any more, and none of its ids is used again."""
+    raft = world.clusters.get(int(old["clusterID"], 16))
+    if raft is not None and not given_up_by_a_person(world.cluster["spec"], raft):
+        raise ViolationError("M2: a cluster was given up that has a leader, or that nobody wants given up")
+    wish = world.cluster["spec"]["recovery"]
+    if raft is not None and "backTo" in wish and old["phase"] == "Opened" and not is_saved(world, raft):
+        raise ViolationError("a cluster goes back, and what was acknowledged is in no backup")
+    off = wish.get("switchedOff", ())
+    for pod in world.of(PODS):
+        host = pod["spec"].get("nodeName")
+        if host not in off or host not in world.dead_hosts:
+            raise ViolationError(f"M2: {pod['metadata']['name']} may still acknowledge, and its cluster is given up")
+    known = {
+        old["clusterID"],
+        *(m.get("memberID") for m in old["members"]),
+        *(m.get("diskUUID") for m in old["members"]),
+    }
+    issued = {new["clusterID"], *(m[name] for m in new["members"] for name in ("memberID", "diskUUID"))}
+    if known & issued:
+        raise ViolationError("M6: an old id goes on in the new cluster")
+    if old["clusterID"] not in new["superseded"] or new["nextNumber"] < old["nextNumber"]:
+        raise ViolationError("M3: the old cluster is forgotten")
+
+
+def found_anew(world: World, pod: Object, arguments: list[str]) -> tuple[int, str]:
+    """``raftkv node --found-anew``: exit code and message."""
+    given = [one.replace("$(NODE_NAME)", pod["spec"]["nodeName"]) for one in arguments]
+    config = parse_arguments(given, {})
+    wish = config.found_anew
+    claim = world.claim_of(pod)
+    assert wish is not None and claim is not None
+    disk = world.disks[claim["metadata"]["uid"]]
+    code, message = world.refusals.get(claim["metadata"]["uid"], (0, ""))
+    if code not in (0, 68):
+        return code, message
+    old = disk.identity
+    if old is None:
+        return 68, "this disk is empty"
+    if (old.cluster_id, old.member_id, disk.uuid) == (wish.cluster_id, wish.member_id, wish.disk_uuid.hex()):
+        return 0, ""
+    if old.cluster_id != wish.given_up or old.number != config.number:
+        return 68, "this disk is of another cluster"
+    notes = (world.get(CLAIMS, f"data-{NAME}-{config.number}") or claim)["metadata"].get("annotations") or {}
+    if notes.get(constants.ANNOTATION_MEMBER_ID) != f"{wish.member_id:016x}":
+        raise ViolationError("an identity was given before it stood on the claim")
+    if wish.cluster_id in world.clusters:
+        raise ViolationError("a second cluster was founded")
+    if disk.ring not in ("", pod["spec"]["nodeName"]) and disk.ring not in world.dead_hosts:
+        raise ViolationError(f"a cluster is made of a disk, and what only its ring has is left on host {disk.ring}")
+    disk.ring = ""
+    world.refusals.pop(claim["metadata"]["uid"], None)  # it was of another place
+    disk.uuid = wish.disk_uuid.hex()
+    disk.identity = NodeIdentity(
+        wish.cluster_id, wish.member_id, config.number, disk.uuid, config.name, config.peer_url, config.client_urls
+    )
+    before = world.clusters[wish.given_up]
+    world.found(disk.identity, replace(before.settings, leaving=(), opened=True, zones=()))
+    world.clusters[wish.cluster_id].revision = before.revision + 1_000_000_000_000
+    world.clusters[wish.cluster_id].removed |= {*before.members, *before.removed}
+    return 0, ""

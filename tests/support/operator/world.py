@@ -1,0 +1,582 @@
+"""A whole world for the operator in memory: an API server, StatefulSets that make pods, nodes with disks, and Raft.
+
+It is as strict as the real things where the operator's safety hangs on them: compare-and-swap on the resourceVersion,
+uid preconditions, immutable fields, a node that refuses another's identity, a leader that refuses what M8 to M10
+forbid. And it watches: whatever must never happen raises ``ViolationError`` at the very call that makes it happen. A
+crash of the operator is planned as "before or after the n-th side effect" and raised as ``OperatorCrash``, which
+nothing catches.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import pickle
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from datetime import UTC, datetime, timedelta
+from functools import cache
+from typing import Any
+
+from raftkv_operator.api import constants
+from raftkv_operator.api.types import ClusterSpec, Object
+from raftkv_operator.api.versions import older
+from raftkv_operator.decide import Rest, Wait
+from raftkv_operator.loop import ClusterLoop, Pass
+from raftkv_operator.observe.following import FollowPhase
+from raftkv_operator.observe.reader import read_latch
+from raftkv_operator.observe.seams import (
+    CLAIMS,
+    CLUSTERS,
+    PODS,
+    STATEFUL_SETS,
+    Resource,
+)
+from raftkv_operator.observe.views import (
+    ClaimView,
+    NodeIdentity,
+    Role,
+    Settings,
+    format_time,
+)
+from raftkv_operator.observe.zones import LABEL_ZONE
+
+from tests.support.operator.accounts import FakeAccounts
+from tests.support.operator.backups import Backups
+from tests.support.operator.hosts import HOSTS, Disk, Machines
+from tests.support.operator.move import Move
+from tests.support.operator.rules import NAME, Rules, ViolationError
+
+NAMESPACE = "default"
+FIRST_OF_LEVEL = ("0.1.0", "0.2.0")
+"""The release that brought each feature level."""
+SIDECAR = "istio-proxy"
+_RUNNER = asyncio.Runner()
+
+
+class OperatorCrash(BaseException):
+    """The operator's process is gone at this point."""
+
+
+@dataclass
+class Raft:
+    """One Raft cluster, its consensus taken for granted: what a quorum of it holds."""
+
+    cluster_id: int
+    index: int
+    settings: Settings
+    members: dict[int, tuple[NodeIdentity, Role]]
+    removed: set[int] = field(default_factory=set)
+    leader: int = 0
+    term: int = 1
+    busy: int = 0
+    """Ticks until the latest change is committed."""
+    feature_level: int = 0
+    able_since: datetime | None = None
+    """Since when every member could do more."""
+    revision: int = 1
+    """What clients have come to: they write as long as there is a leader."""
+    writes_stopped: bool = False
+
+
+class World(Machines):
+    """Everything outside the operator."""
+
+    def __init__(self, spec: Object | None = None) -> None:
+        super().__init__()
+        self.now = datetime(2026, 1, 1, tzinfo=UTC)
+        self.objects: dict[tuple[str, str], Object] = {}
+        self.disks: dict[str, Disk] = {}
+        self.clusters: dict[int, Raft] = {}
+        self.events: list[Object] = []
+        self.warnings: dict[str, list[Object]] = {}
+        """What others than the operator say in Events, by the uid of the object that they are about."""
+        self.forbidden = ""
+        """Why no pod may be created: Pod Security, a quota."""
+        self.writes: list[str] = []
+        self.requests = 0
+        self.side_effects = 0
+        self.crash_at: tuple[int, str] | None = None
+        self.fail_next: list[Exception] = []
+        self.refused: dict[str, Exception] = {}
+        """Side effects that fail for as long as they stand here, by how their words begin."""
+        self.sidecar = False
+        """Whether a service mesh injects its proxy into new pods, before the member's container."""
+        self.out_of_memory: set[str] = set()
+        """Uids of the claims whose member is OOM-killed at every start."""
+        self._count = 0
+        self.accounts = FakeAccounts()
+        self.move = Move()
+        self.rules = Rules(self)
+        self.backups = Backups(self)
+        from tests.support.operator.fakes import FakeKube
+
+        self.kube = FakeKube(self)
+        for number, host in enumerate(HOSTS):
+            self.add_host(host, {LABEL_ZONE: f"zone-{'abc'[number % 3]}"})
+        if spec is not None:
+            self.apply(spec)
+
+    def fork(self) -> World:
+        """A copy of this world as it is now."""
+        return copy_of(self)
+
+    def next(self) -> int:
+        """A number never given before."""
+        self._count += 1
+        return self._count
+
+    # --- what a person does ---
+
+    def apply(self, spec: Object) -> None:
+        """Creates the custom resource or replaces its spec."""
+        current = self.objects.get(("raftkvclusters", NAME))
+        if current is None:
+            body = {
+                "metadata": {"name": NAME, "namespace": NAMESPACE, "finalizers": [constants.FINALIZER]},
+                "spec": spec,
+            }
+            self.store(CLUSTERS, body)
+            return
+        members = max((len(raft.members) for raft in self.clusters.values()), default=0)
+        self.rules.scaled_in |= 0 < spec["replicas"] < max(members, current["spec"]["replicas"])
+        current["spec"] = copy_of(spec)
+        current["metadata"]["generation"] += 1
+        self.touch(current)
+
+    def scale(self, replicas: int) -> None:
+        """``kubectl scale``."""
+        self.apply({**self.cluster["spec"], "replicas": replicas})
+
+    def delete_cluster(self) -> None:
+        """``kubectl delete``: the finalizer holds the object."""
+        self.cluster["metadata"].setdefault("deletionTimestamp", format_time(self.now))
+        self.touch(self.cluster)
+
+    @property
+    def cluster(self) -> Object:
+        """The custom resource."""
+        return self.objects["raftkvclusters", NAME]
+
+    @property
+    def spec(self) -> ClusterSpec:
+        """Its spec."""
+        latch = read_latch(self.status, filter(None, map(ClaimView.read, self.of(CLAIMS))))
+        return ClusterSpec.completed(self.cluster["spec"], latch.defaults if latch is not None else {})
+
+    @property
+    def status(self) -> Object:
+        """Its status."""
+        found: Object = self.cluster.get("status") or {}
+        return found
+
+    def condition(self, kind: str) -> Object:
+        """One condition of the status."""
+        found: Object = next(c for c in self.status["conditions"] if c["type"] == kind)
+        return found
+
+    # --- the store ---
+
+    def store(self, resource: Resource, body: Object) -> Object:
+        """Creates an object with the metadata that a server gives."""
+        body = copy_of(body)
+        meta = body["metadata"]
+        number = self.next()
+        meta.update(uid=f"uid-{number}", resourceVersion=str(number), generation=1)
+        meta.setdefault("namespace", NAMESPACE)
+        meta["creationTimestamp"] = format_time(self.now)
+        self.objects[resource.plural, meta["name"]] = body
+        return body
+
+    def touch(self, body: Object) -> None:
+        """A write happened."""
+        body["metadata"]["resourceVersion"] = str(self.next())
+
+    def of(self, resource: Resource) -> list[Object]:
+        """All objects of a kind."""
+        return [self.objects[key] for key in sorted(key for key in self.objects if key[0] == resource.plural)]
+
+    def get(self, resource: Resource, name: str) -> Object | None:
+        """One object."""
+        return self.objects.get((resource.plural, name))
+
+    # --- side effects, counted, crashed at and watched ---
+
+    def side_effect(self, words: str, run: Callable[[], Any]) -> Any:
+        """Runs one side effect of the operator; a planned crash or failure strikes here."""
+        self.side_effects += 1
+        self.writes.append(words)
+        planned = self.crash_at
+        if planned == (self.side_effects, "before"):
+            raise OperatorCrash(words)
+        if self.fail_next:
+            raise self.fail_next.pop(0)
+        for beginning, failure in self.refused.items():
+            if words.startswith(beginning):
+                raise failure
+        result = run()
+        if planned == (self.side_effects, "after"):
+            raise OperatorCrash(words)
+        return result
+
+    def check_deletion(self, resource: Resource, body: Object) -> None:
+        """M10, and never below a quorum: what the operator may take away."""
+        if "deletionTimestamp" in self.cluster["metadata"]:
+            return
+        number = int(body["metadata"]["labels"][constants.LABEL_NUMBER])
+        claim = self.get(CLAIMS, f"data-{NAME}-{number}")
+        disk = self.disks.get(claim["metadata"]["uid"]) if claim else None
+        identity = disk.identity if disk else None
+        if identity is None or disk is None or disk.wiped:
+            return
+        raft = self.clusters[identity.cluster_id]
+        if resource is STATEFUL_SETS and f"{raft.cluster_id:016x}" in self.status["identity"].get("superseded", ()):
+            return  # its disk stays, and nobody is to start it again
+        if resource is PODS:
+            self.rules.pod_ends(number)
+            live = self.live_voters(raft)
+            costly = identity.member_id in live and len(raft_voters(raft)) > 1 and len(live) - 1 < quorum(raft)
+            if costly and not self.rules.allows_pause(body):
+                raise ViolationError(
+                    f"J10: restarting {identity.name} would cost the quorum, and nobody has asked for it"
+                )
+        elif identity.member_id not in raft.removed:
+            raise ViolationError(f"{resource.kind} of {identity.name} deleted before its id was removed")
+
+    # --- nodes and raft ---
+
+    def found(self, identity: NodeIdentity, settings: Settings) -> None:
+        """A cluster of one voter."""
+        members = {identity.member_id: (identity, Role.VOTER)}
+        self.clusters[identity.cluster_id] = Raft(identity.cluster_id, 1, settings, members)
+
+    def disk_of(self, pod: Object) -> Disk | None:
+        """The disk on which a pod's node runs; None if it does not run."""
+        host = pod["spec"].get("nodeName")
+        if "deletionTimestamp" in pod["metadata"] or not host or host in self.dead_hosts or not self._pulled(pod):
+            return None
+        claim = self.claim_of(pod)
+        if claim is None or claim["metadata"]["uid"] in (*self.refusals, *self.out_of_memory):
+            return None
+        if not self._prepared(pod):
+            return None
+        disk = self.disks.get(claim["metadata"]["uid"])
+        if disk is None:
+            disk = self.disks[claim["metadata"]["uid"]] = Disk(f"{self.next():032x}")
+        return disk if disk.ring in ("", host) and not self.too_old(pod, disk) else None
+
+    def too_old(self, pod: Object, disk: Disk) -> bool:
+        """Whether a pod's release cannot read what its cluster has written since."""
+        raft = self.clusters.get(disk.identity.cluster_id) if disk.identity is not None else None
+        return raft is not None and highest_level(pod) < raft.feature_level
+
+    def _prepared(self, pod: Object) -> bool:
+        """Whether its init containers have come to their end."""
+        done = [one["state"].get("terminated") for one in pod["status"].get("initContainerStatuses") or ()]
+        return all(done) and len(done) == len(pod["spec"].get("initContainers") or ())
+
+    def _pulled(self, pod: Object) -> bool:
+        """Whether the pod's image is on its host."""
+        container = _member_status(pod) or {"state": {"waiting": {}}}
+        return "waiting" not in container["state"] or version_of(pod) not in self.bad_versions
+
+    def running(self) -> dict[int, Disk]:
+        """Disks of all running nodes by number."""
+        found = {}
+        for pod in self.of(PODS):
+            disk = self.disk_of(pod)
+            if disk is not None:
+                found[int(pod["metadata"]["labels"][constants.LABEL_NUMBER])] = disk
+        return found
+
+    def live_ids(self, raft: Raft) -> set[int]:
+        """Members of a cluster whose nodes run."""
+        return {
+            disk.identity.member_id
+            for disk in self.running().values()
+            if disk.identity is not None and disk.identity.cluster_id == raft.cluster_id
+        }
+
+    def live_voters(self, raft: Raft) -> set[int]:
+        """Voters whose nodes run."""
+        return self.live_ids(raft) & raft_voters(raft)
+
+    def tick(self, seconds: float = 1.0) -> None:
+        """Time passes: controllers make and remove pods, nodes start, leaders are elected, roles are adjusted."""
+        self.now += timedelta(seconds=seconds)
+        self.run_hosts()
+        for workload in self.of(STATEFUL_SETS):
+            self._run_stateful_set(workload)
+        for pod in self.of(PODS):
+            owner = self.get(STATEFUL_SETS, pod["metadata"]["name"].removesuffix("-0"))
+            if owner is None or owner["metadata"]["uid"] != pod["metadata"]["ownerReferences"][0]["uid"]:
+                self.end_pod(pod)
+        for raft in self.clusters.values():
+            self._run_raft(raft)
+        self.move.tick(self)
+        self.backups.run()
+        for pod in self.of(PODS):
+            before = dict(pod["status"])
+            self._run_pod(pod)
+            if pod["status"] != before:
+                self.touch(pod)
+        self.rules.tick()
+
+    def _run_stateful_set(self, workload: Object) -> None:
+        name = workload["metadata"]["name"]
+        workload["status"] = {"observedGeneration": workload["metadata"]["generation"]}
+        pod = self.get(PODS, f"{name}-0")
+        if workload["spec"]["replicas"] == 0:
+            if pod is not None:
+                self.end_pod(pod)
+            return
+        claim = workload["spec"]["template"]["spec"]["volumes"][0]["persistentVolumeClaim"]["claimName"]
+        if pod is not None or self.get(CLAIMS, claim) is None:
+            return
+        if self.forbidden:
+            why = f'pods "{name}-0" is forbidden: {self.forbidden}'
+            text = f"create Pod {name}-0 in StatefulSet {name} failed error: {why}"
+            event = {"metadata": {}, "lastTimestamp": format_time(self.now), "reason": "FailedCreate", "message": text}
+            self.warnings[workload["metadata"]["uid"]] = [event]
+            return
+        body = copy_of(workload["spec"]["template"])
+        body["metadata"]["name"] = f"{name}-0"
+        body["metadata"]["ownerReferences"] = [{"uid": workload["metadata"]["uid"], "controller": True}]
+        body["status"] = {}
+        if self.sidecar:
+            body["spec"]["containers"].insert(0, {"name": SIDECAR, "image": "istio/proxyv2:1.24.0"})
+        self.schedule(self.store(PODS, body))
+
+    def _run_pod(self, pod: Object) -> None:
+        host, status = pod["spec"].get("nodeName"), pod["status"]
+        if not host:
+            self.schedule(pod)
+            return
+        if not self._prepared(pod) and host not in self.dead_hosts:
+            self.backups.prepare(pod)
+        disk = self.disk_of(pod)
+        status["conditions"] = [{"type": "Ready", "status": "True" if disk and self._ready(disk) else "False"}]
+        if disk is not None:
+            running = {"startedAt": pod["metadata"]["creationTimestamp"]}
+            _report(pod, {"running": running})
+            if disk.identity is not None and any("hostPath" in volume for volume in pod["spec"]["volumes"]):
+                disk.ring = host
+            return
+        if host in self.dead_hosts:
+            return
+        if not self._pulled(pod):
+            waiting = {"reason": "ErrImagePull", "message": "manifest unknown"}
+            _report(pod, {"waiting": waiting})
+            return
+        ended = self._last_words(pod)
+        if ended is not None:
+            _report(pod, {"terminated": ended})
+
+    def _last_words(self, pod: Object) -> Object | None:
+        """With which code and message a node on a live host ends."""
+        uid = self.claim_uid(pod)
+        if uid in self.out_of_memory:
+            return {"exitCode": 137, "reason": "OOMKilled", "message": "INFO became follower at term 2"}
+        if uid in self.refusals:
+            code, message = self.refusals[uid]
+            return {"exitCode": code, "message": message}
+        disk = self.disks.get(uid)
+        if disk is not None and self.too_old(pod, disk):
+            # What release 0.1.0 says of a file that it does not know.
+            return {"exitCode": constants.EXIT_CORRUPT, "message": "raftkv: /var/lib/raftkv/manifest is damaged"}
+        if disk is not None and disk.ring not in ("", pod["spec"]["nodeName"]):
+            return {"exitCode": constants.EXIT_ABSENT, "message": f"raftkv: the log buffer is on host {disk.ring}"}
+        return None
+
+    def _ready(self, disk: Disk) -> bool:
+        raft = self.clusters.get(disk.identity.cluster_id) if disk.identity else None
+        if self.move.phase is FollowPhase.LOADING:
+            return False
+        return raft is not None and disk.identity is not None and bool(raft.leader) and raft.settings.opened
+
+    def _run_raft(self, raft: Raft) -> None:
+        live = self.live_voters(raft)
+        if len(live) < quorum(raft):
+            raft.leader = 0
+            return
+        raft.revision += raft.leader in live and raft.settings.opened and not raft.writes_stopped
+        if raft.leader not in live:
+            raft.leader, raft.term = min(live), raft.term + 1
+            return
+        if raft.busy:
+            raft.busy -= 1
+            return
+        self._adjust_roles(raft)
+        if not raft.busy:
+            self._raise_level(raft)
+
+    def _raise_level(self, raft: Raft) -> None:
+        """L2, L3: when every member could do more for so long as the settings say, or the cluster is new."""
+        pods = {disk.identity.member_id: (self.pod_of(n), disk) for n, disk in self.running().items() if disk.identity}
+        found = [pods[member] for member in raft.members if member in pods]
+        if raft.feature_level or len(found) < len(raft.members) or not all(highest_level(pod) for pod, _ in found):
+            raft.able_since = None
+            return
+        raft.able_since = raft.able_since or self.now
+        new = not raft.removed and all(disk.made_by == pod["metadata"]["uid"] for pod, disk in found)
+        patience = raft.settings.finalize_after_seconds
+        if new or (patience and (self.now - raft.able_since).total_seconds() >= patience):
+            raft.feature_level, raft.index, raft.busy = 1, raft.index + 1, 1
+
+    def pod_of(self, number: int) -> Object:
+        """A member's pod."""
+        return self.objects[PODS.plural, f"{NAME}-{number}-0"]
+
+    def _adjust_roles(self, raft: Raft) -> None:
+        """The leader's part of M7 to M9: one joint step to the wished voters, if a quorum of the new ones lives."""
+        live = self.live_ids(raft)
+        settings = raft.settings
+        staying = [m for m in raft.members if m not in settings.leaving]
+        number = odd(min(settings.replicas, settings.max_voters, len(staying)))
+        fit = [
+            m
+            for m, (_, role) in raft.members.items()
+            if role is Role.VOTER or (m in live and m not in settings.leaving)
+        ]
+        fit.sort(
+            key=lambda m: (
+                m in settings.leaving,
+                m not in live,
+                raft.members[m][1] is not Role.VOTER,
+                m != raft.leader,
+                m,
+            )
+        )
+        wished = set(fit[: odd(min(number, len(fit)))])
+        if not wished or wished == raft_voters(raft) or len(wished & live) < len(wished) // 2 + 1:
+            return
+        for m, (identity, _) in raft.members.items():
+            raft.members[m] = (identity, Role.VOTER if m in wished else Role.STANDBY)
+        raft.index += 1
+        raft.busy = 1
+        if raft.leader not in wished:
+            raft.leader = 0
+
+    # --- the operator ---
+
+    def operator(self, **options: Any) -> ClusterLoop:
+        """A freshly started operator's loop for the cluster."""
+        from tests.support.operator.fakes import FakeMembers
+
+        return ClusterLoop(
+            (NAMESPACE, NAME), self.kube, lambda *_: FakeMembers(self), clock=lambda: self.now, **options
+        )
+
+    def step(self, loop: ClusterLoop) -> Pass:
+        """One pass, then one second."""
+        result = _RUNNER.run(loop.step())
+        self.tick()
+        return result
+
+    def settle(self, loop: ClusterLoop | None = None, passes: int = 400) -> ClusterLoop:
+        """Passes until the operator rests; fails if it never does. A crash starts a new operator."""
+        loop = loop or self.operator()
+        last: Pass | None = None
+        waits = 0
+        for _ in range(passes):
+            try:
+                last = self.step(loop)
+            except OperatorCrash:
+                self.crash_at = None
+                loop = self.operator()
+                continue
+            if isinstance(last.decision, Rest) or last.gone:
+                self.rules.scaled_in = False
+                return loop
+            waits = waits + 1 if isinstance(last.decision, Wait) else 0
+            if waits > 15:
+                self.now += timedelta(seconds=20)  # it only needs patience
+        unkept = self.rules.unkept()
+        if unkept:
+            raise ViolationError(unkept)
+        raise AssertionError(f"not at rest after {passes} passes: {last}; last writes: {self.writes[-12:]}")
+
+    def check_settled(self) -> None:
+        """The wish is fulfilled and nothing is left over."""
+        spec = self.spec
+        given_up = self.status["identity"].get("superseded", ())
+        (raft,) = [r for i, r in self.clusters.items() if r.settings.opened and f"{i:016x}" not in given_up]
+        assert len(raft.members) == spec.replicas
+        assert len(raft_voters(raft)) == spec.wished_voters
+        assert len(self.of(STATEFUL_SETS)) == len(self.of(PODS)) == spec.replicas
+        assert {i.number for i, _ in raft.members.values()} == {m["number"] for m in self.status["identity"]["members"]}
+        assert self.condition("Ready")["status"] == "True"
+        assert self.status["readyReplicas"] == spec.replicas
+
+
+@cache
+def _settled(replicas: int, local_disks: bool) -> World:
+    world = World(sample(replicas))
+    world.local_disks = local_disks
+    world.settle()
+    return world
+
+
+def settled(replicas: int, local_disks: bool = False) -> World:
+    """A cluster of so many members, created and at rest."""
+    return _settled(replicas, local_disks).fork()
+
+
+def sample(replicas: int = 3, **storage: str) -> Object:
+    """A spec as the API server would default it."""
+    return {
+        "replicas": replicas,
+        "logBuffer": {
+            "medium": "PersistentMemory",
+            "minimumDurability": "process",
+            "source": {"hostPath": {"path": "/mnt/pmem0/raftkv"}},
+        },
+        "storage": {"retentionPolicy": {"whenDeleted": "Delete", "whenScaled": "Delete", **storage}},
+    }
+
+
+def version_of(pod: Object) -> str:
+    """The version that a pod runs."""
+    (member,) = (one for one in pod["spec"]["containers"] if one["name"] == "node")
+    return str(member["image"].rpartition(":")[2])
+
+
+def _member_status(pod: Object) -> Object:
+    return next((one for one in pod["status"].get("containerStatuses") or () if one["name"] == "node"), {})
+
+
+def _report(pod: Object, state: Object) -> None:
+    """Sets the container statuses as a kubelet does: sorted by name, with the last termination kept for ever."""
+    before = _member_status(pod)
+    was = before.get("state", {})
+    last = was if "terminated" in was and "terminated" not in state else before.get("lastState", {})
+    restarts = 1 if "terminated" in state else before.get("restartCount", 0)
+    member = {"state": state, "lastState": last, "started": "running" in state, "restartCount": restarts}
+    sidecar = {"state": {"running": {}}, "lastState": {}, "started": True, "restartCount": 0}
+    names = sorted(one["name"] for one in pod["spec"]["containers"])
+    pod["status"]["containerStatuses"] = [{"name": name, **(member if name == "node" else sidecar)} for name in names]
+
+
+def highest_level(pod: Object) -> int:
+    """The feature level that its release can do; a pre-release can do what the release does."""
+    release = version_of(pod).partition("-")[0]
+    return max(level for level, first in enumerate(FIRST_OF_LEVEL) if not level or not older(release, first))
+
+
+def copy_of(value: Any) -> Any:
+    """A deep copy of plain data; several times faster than ``copy.deepcopy``."""
+    return pickle.loads(pickle.dumps(value))
+
+
+def raft_voters(raft: Raft) -> set[int]:
+    """The voters' ids."""
+    return {m for m, (_, role) in raft.members.items() if role is Role.VOTER}
+
+
+def quorum(raft: Raft) -> int:
+    """How many voters make a quorum."""
+    return len(raft_voters(raft)) // 2 + 1
+
+
+def odd(number: int) -> int:
+    """The largest odd number not above it."""
+    return number if number % 2 else number - 1

@@ -1,0 +1,109 @@
+"""A real Prometheus, unpacked beside the system, that scrapes by the shipped jobs and evaluates rules."""
+
+from __future__ import annotations
+
+import base64
+import json
+import signal
+import subprocess
+import urllib.error
+import urllib.parse
+import urllib.request
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Any
+
+import yaml
+
+from tests.support.machine import free_ports
+from tools.debian import unpacked
+
+SCRAPE = Path(__file__).parents[2] / "deploy" / "prometheus" / "scrape-config.yaml"
+
+
+class Prometheus:
+    """One that runs."""
+
+    def __init__(self, address: str) -> None:
+        self.address = address
+
+    def _ask(self, path: str) -> dict[str, Any]:
+        """An answer's data; empty while it starts."""
+        try:
+            with urllib.request.urlopen(f"http://{self.address}/api/v1/{path}", timeout=10) as answer:
+                data: dict[str, Any] = json.load(answer)["data"]
+                return data
+        except urllib.error.HTTPError as error:
+            if error.code == 503:
+                return {}
+            raise AssertionError(f"{path}: {error.read().decode()}") from error
+        except OSError:
+            return {}
+
+    def series(self, expression: str) -> list[dict[str, Any]]:
+        """An instant query."""
+        found: list[dict[str, Any]] = self._ask(f"query?{urllib.parse.urlencode({'query': expression})}").get(
+            "result", []
+        )
+        return found
+
+    def over_time(self, expression: str, begin: float, end: float, step_seconds: float) -> list[dict[str, Any]]:
+        """A query over a range of Unix times."""
+        asked = {"query": expression, "start": begin, "end": end, "step": step_seconds}
+        found: list[dict[str, Any]] = self._ask(f"query_range?{urllib.parse.urlencode(asked)}").get("result", [])
+        return found
+
+    def alerts(self) -> list[dict[str, Any]]:
+        """Those that fire, with their texts."""
+        return [one for one in self._ask("alerts").get("alerts", []) if one["state"] == "firing"]
+
+
+@contextmanager
+def prometheus(
+    folder: Path, jobs: Sequence[dict[str, Any]], rules: Path | None = None, interval_seconds: int = 1
+) -> Iterator[Prometheus]:
+    """Scrapes, and looks at the rules each second. `debian.PackageUnavailable`: there is none for this machine."""
+    binary = str(unpacked(("prometheus",)) / "prometheus")
+    config: dict[str, Any] = {
+        "global": {"scrape_interval": f"{interval_seconds}s", "evaluation_interval": "1s"},
+        "scrape_configs": list(jobs),
+        "rule_files": [str(rules)] if rules else [],
+    }
+    (folder / "prometheus.yml").write_text(yaml.safe_dump(config))
+    address = f"127.0.0.1:{free_ports(1)[0]}"
+    command = [binary, f"--config.file={folder}/prometheus.yml", f"--storage.tsdb.path={folder}/data"]
+    with (folder / "log").open("wb") as log:
+        process = subprocess.Popen([*command, f"--web.listen-address={address}"], stdout=log, stderr=log)
+    try:
+        yield Prometheus(address)
+    finally:
+        process.send_signal(signal.SIGTERM)
+        process.wait(30)
+
+
+def shipped_jobs(kubectl: Callable[..., str], folder: Path) -> list[dict[str, Any]]:
+    """The jobs of `deploy/prometheus`, for a Prometheus outside of the cluster that kubectl speaks to."""
+    jobs: list[dict[str, Any]] = yaml.safe_load(SCRAPE.read_text())
+    credentials = _credentials(kubectl, folder)
+    for job in jobs:
+        assert "static_configs" not in job
+        for discovery in job["kubernetes_sd_configs"]:
+            discovery.update(credentials)
+    return jobs
+
+
+def _credentials(kubectl: Callable[..., str], folder: Path) -> dict[str, Any]:
+    """What kubernetes_sd_configs needs to reach the API server from outside, out of the kubeconfig."""
+    config = json.loads(kubectl("config", "view", "--raw", "--minify", "--flatten", "-o", "json"))
+    cluster, user = config["clusters"][0]["cluster"], config["users"][0]["user"]
+    (folder / "ca.crt").write_bytes(base64.b64decode(cluster["certificate-authority-data"]))
+    settings: dict[str, Any] = {"api_server": cluster["server"], "tls_config": {"ca_file": str(folder / "ca.crt")}}
+    if "token" in user:
+        settings["authorization"] = {"credentials": user["token"]}
+    else:
+        for name in ("cert", "key"):
+            encoded = user["client-certificate-data" if name == "cert" else "client-key-data"]
+            (folder / f"client.{name}").write_bytes(base64.b64decode(encoded))
+            settings["tls_config"][f"{name}_file"] = str(folder / f"client.{name}")
+    return settings

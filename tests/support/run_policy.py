@@ -1,0 +1,107 @@
+"""A pytest plugin that decides which tests run, which may be skipped, and which may be retried.
+
+- Tests marked `long` run only with `LONG=1`, which `make test-all` sets.
+- With `CI=true`, a skipped test fails unless `ALLOWED_SKIPS` lists the reason. A missing program therefore fails the
+  run instead of shrinking it.
+- With `CI=true`, the tests in `TIMING_TESTS` are retried once. No other test is ever retried.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Generator
+from fnmatch import fnmatchcase
+
+import pytest
+
+ALLOWED_SKIPS = (
+    # Another command runs the test.
+    "needs interpreted modules",
+    "FRESH=1 tries new seeds",
+    "make test-moves runs it",
+    # The test has no cases, as when every RPC is implemented.
+    "got empty parameter set",
+    # The test needs a property of the hardware or kernel, which no package provides.
+    "no IPv6 here",
+    "cannot be used here",
+    "this system collapses nothing",
+    "this system has no (transparent huge pages|huge page to spare)",
+    "these tests run at a high nice value themselves",
+    # The recording is not part of the repository.
+    "no recording: set RECORDING",
+)
+"""Patterns for the reasons that may skip a test in CI."""
+
+TIMING_TESTS = (
+    "tests/conformance/kubernetes/test_kubernetes_conformance.py::*",
+    "tests/e2e/test_bad_resources.py::*",
+    "tests/e2e/test_dashboard.py::*",
+    "tests/e2e/test_zones.py::*",
+    "tests/node/engine/test_deferral.py::*",
+    "tests/node/engine/test_keepalive.py::*",
+    "tests/node/engine/test_rounds.py::test_a_call*",
+    "tests/node/engine/test_rounds.py::test_many_calls_at_a_time_are_served_by_the_thread",
+    "tests/operator/test_api_connection.py::*",
+    "tests/operator/test_process.py::*",
+    "tests/benchmarks/test_bars.py::*",
+    "tests/benchmarks/test_node_stages.py::*",
+    "tests/benchmarks/test_operator_cost.py::*",
+    "tests/playground/e2e/*::*",
+    "tests/playground/kubelet/*::*",
+    "tests/node/server/test_bench_loads.py::test_a_mix_keeps_its_ratio",
+    "tests/node/server/test_bench_loads.py::test_a_rate_is_kept",
+    "tests/node/server/test_bench_loads.py::test_a_stall_is_charged_*",
+    "tests/node/server/test_bench_loads.py::test_calls_that_are_due_*",
+    "tests/node/server/test_bench_nodes.py::*",
+    "tests/node/server/test_descriptors.py::*",
+    "tests/node/server/test_huge_pages.py::*",
+    "tests/node/server/test_memory.py::*",
+    "tests/node/server/test_node_threads.py::*",
+    "tests/node/server/test_output.py::*",
+    "tests/node/server/test_systemd.py::*",
+)
+"""Tests that measure rates, scheduling or memory, or that wait for other processes under a deadline. A busy machine
+disturbs them. Never add a test whose subject is durability or consistency: a retry would hide a real violation."""
+
+NEVER_RETRIED = ("Contradiction", "Violation", "ViolationError", "LostWritesError")
+"""The exceptions of the durability and consistency checkers. They are final even in a timing test."""
+
+
+def in_ci() -> bool:
+    return os.environ.get("CI", "").lower() in ("true", "1")
+
+
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
+    if not os.environ.get("LONG"):
+        config.hook.pytest_deselected(items=[item for item in items if item.get_closest_marker("long")])
+        items[:] = [item for item in items if not item.get_closest_marker("long")]
+    if in_ci():
+        final = [rf"^{name}:" for name in NEVER_RETRIED]
+        for item in items:
+            if any(fnmatchcase(item.nodeid, pattern) for pattern in TIMING_TESTS):
+                item.add_marker(pytest.mark.flaky(reruns=1, rerun_except=final))
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport() -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    report = yield
+    _fail_unexpected_skip(report)
+    return report
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_make_collect_report() -> Generator[None, pytest.CollectReport, pytest.CollectReport]:
+    report = yield
+    _fail_unexpected_skip(report)
+    return report
+
+
+def _fail_unexpected_skip(report: pytest.TestReport | pytest.CollectReport) -> None:
+    # An expected failure is also reported as skipped, but its `longrepr` is not a (file, line, reason) tuple.
+    if not (in_ci() and report.skipped and isinstance(report.longrepr, tuple)):
+        return
+    reason = report.longrepr[2]
+    if not any(re.search(pattern, reason) for pattern in ALLOWED_SKIPS):
+        report.outcome = "failed"
+        report.longrepr = f"{reason}\nCI does not skip this test. Install the missing prerequisite (make packages)."

@@ -1,0 +1,161 @@
+"""Members started by hand that change their release, and what is done to them on the way."""
+
+from __future__ import annotations
+
+import os
+import random
+from dataclasses import dataclass
+
+import grpc
+from raftkv_node import __version__ as PRESENT
+from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
+from raftkv_node.releases import FEATURE_LEVEL, FIRST_RELEASE
+
+from tests.chaos.load import LARGE, Put, Record, Session
+from tests.chaos.members import Patience
+from tests.support.server.processes import Cluster, NodeProcess, channel, wait_until
+from tools.releases import PREVIOUS, RELEASES, program
+
+TESTED_RELEASES = [PREVIOUS] if "SHORT" in os.environ else list(RELEASES)
+
+RETENTION = ("--log-retention-bytes", "256Ki")
+"""So short that a few large values while a member is away make it need a snapshot."""
+LARGE_VALUES = 6
+LARGE_VALUE = bytes(90_000)
+WRITES_UNDER_A_LEADER = 15
+CALL_SECONDS = 10.0
+REFUSALS = (65, 67, 73)
+"""Newer files are missing or damaged ones to 0.1.0, and *newer* to all later releases."""
+TURNED_AWAY = "peer refuses this member"
+
+
+def is_outgrown(version: str) -> bool:
+    """Whether a finalized cluster has a feature level that this release does not support."""
+    return list(RELEASES).index(version) < [*RELEASES, PRESENT].index(FIRST_RELEASE[FEATURE_LEVEL])
+
+
+@dataclass
+class Member(NodeProcess):
+    """A member of some release. A *life* is one run of its process: sessions of serializable reads end with it."""
+
+    version: str = PRESENT
+    life: int = 0
+
+    def command(self) -> list[str]:
+        return [*program(self.version), *super().command()[1:]]
+
+    def start(self) -> None:
+        self.life += 1
+        super().start()
+
+    def line(self) -> grpc.Channel:
+        """A client's channel to it."""
+        return channel(self.endpoint, ("grpc.max_receive_message_length", -1))
+
+    def end(self, kill: bool) -> None:
+        """SIGKILL, or SIGTERM as whoever upgrades by hand sends it."""
+        if kill:
+            self.kill()
+        else:
+            assert self.stop() == 0, self.log_text()[-3000:]
+
+    def status(self) -> rpc_pb2.StatusResponse:
+        with self.line() as line:
+            return rpc_pb2_grpc.MaintenanceStub(line).Status(rpc_pb2.StatusRequest(), timeout=CALL_SECONDS)
+
+    def hash_at(self, revision: int) -> tuple[int, int]:
+        """Checksum of all that it has up to a revision, and what it has compacted."""
+        with self.line() as line:
+            stub = rpc_pb2_grpc.MaintenanceStub(line)
+            answer = stub.HashKV(rpc_pb2.HashKVRequest(revision=revision), timeout=CALL_SECONDS)
+        return answer.hash, answer.compact_revision
+
+
+class Journey:
+    """One cluster on its way from release to release, under the eyes of clients that a record keeps."""
+
+    def __init__(self, cluster: Cluster, record: Record, seed: str) -> None:
+        self.cluster, self._record, self._rng = cluster, record, random.Random(seed)
+        self._turns = 0
+
+    def go(self, version: str) -> None:
+        """All members change their release, in any order, each as soon as the one before serves again."""
+        for member in self._rng.sample(self.cluster.members, len(self.cluster.members)):
+            self._turns += 1
+            member.end(kill=self._turns % 2 == 0)
+            if self._turns % 3 == 1:
+                self._write_large_values(member)
+            member.version = version
+            member.start()
+            self.cluster.wait_healthy()
+            self._let_each_release_lead()
+            if self._turns % 3 == 2:
+                self._kill_one()
+
+    def make_final(self) -> None:
+        """All members run this checkout; what it brings is switched on as soon as they have agreed on that."""
+        for member in self.cluster.members:
+            member.end(kill=False)
+            member.arguments = [*member.arguments, "--finalize-upgrade-after=1s"]
+            member.start()
+            self.cluster.wait_healthy()
+        for member in self.cluster.members:
+            Patience(f"{member.name} at the highest level").until(
+                lambda one=member: one.metric("raftkv_feature_level") == one.metric("raftkv_highest_feature_level")
+            )
+
+    def is_refused(self, version: str) -> None:
+        """A release that is too old serves nobody: it cannot read what is there, or the others turn it away. Its member
+        goes on with the newer one."""
+        member = self._rng.choice(self.cluster.members)
+        member.end(kill=False)
+        arguments, member.version = member.arguments, version
+        member.arguments = [one for one in arguments if not one.startswith("--finalize-upgrade-after")]
+        log_before = len(member.log_text())
+        member.start()
+        wait_until("refusal", lambda: not member.running or TURNED_AWAY in member.log_text()[log_before:])
+        if member.running:
+            assert not member.healthy()
+            member.end(kill=True)
+        else:
+            assert member.wait() in REFUSALS, member.log_text()[-3000:]
+        member.arguments, member.version = arguments, PRESENT
+        member.start()
+        self.cluster.wait_healthy()
+
+    def _let_each_release_lead(self) -> None:
+        for version in sorted({one.version for one in self.cluster.members}):
+            self.hand_lead_to(self._rng.choice([one for one in self.cluster.members if one.version == version]))
+            before = len(self._record.acknowledged)
+            wait_until(
+                f"writes under {version}", lambda b=before: len(self._record.acknowledged) >= b + WRITES_UNDER_A_LEADER
+            )
+
+    def _kill_one(self) -> None:
+        """It comes back as the release that it was."""
+        member = self._rng.choice(self.cluster.members)
+        member.kill()
+        member.start()
+        self.cluster.wait_healthy()
+
+    def _write_large_values(self, away: Member) -> None:
+        session = Session("bulk", self._record)
+        session.go_to(self._rng.choice([one for one in self.cluster.members if one is not away]))
+        for number in range(LARGE_VALUES):
+            session.call(Put(key=LARGE + b"%d" % number, value=LARGE_VALUE), CALL_SECONDS)
+        session.close()
+
+    def hand_lead_to(self, member: Member) -> None:
+        """Moves the lead, as `etcdctl move-leader` does."""
+        target = member.status().header.member_id
+
+        def attempt() -> bool:
+            leader = self.cluster.leader()
+            if leader is member:
+                return True
+            with leader.line() as line:
+                request = rpc_pb2.MoveLeaderRequest(targetID=target)
+                rpc_pb2_grpc.MaintenanceStub(line).MoveLeader(request, timeout=CALL_SECONDS)
+            return False
+
+        Patience(f"lead of {member.name} ({member.version})").until(attempt)

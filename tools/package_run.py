@@ -1,0 +1,117 @@
+"""The package as others get it: ``make package-test``; with ``--wheel FILE`` a wheel (``make wheel``).
+
+From an archive of the sources, and from a git URL, it is installed into a fresh environment; from a folder far from the
+checkout the main job is done: a playground with a cluster of three that keeps a key. Exit code 0 says that both did.
+With SHORT=1 only the archive is installed: it is looked whether it has all that git has.
+
+``make compiled`` builds the same sources with the turn's modules compiled, which takes minutes. Here that is left out,
+unless RAFTKV_INTERPRETED=0 asks for it.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import subprocess
+import sys
+import tarfile
+import tempfile
+import time
+from pathlib import Path
+
+ROOT = Path(__file__).parents[1]
+INSTALL_SECONDS = 1800
+START_SECONDS = 180
+PACKAGED = ("pyproject.toml", "setup.py", "README.md", "LICENSE", "node", "operator", "playground")
+_KEEP_A_KEY = """
+import sys, grpc
+from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
+with grpc.insecure_channel(sys.argv[1]) as channel:
+    kv = rpc_pb2_grpc.KVStub(channel)
+    kv.Put(rpc_pb2.PutRequest(key=b"from", value=b"a package"), timeout=30)
+    assert kv.Range(rpc_pb2.RangeRequest(key=b"from"), timeout=30).kvs[0].value == b"a package"
+"""
+
+
+def run(*command: str | Path, folder: Path, **environment: str) -> str:
+    """A command's output; its errors end up on the terminal."""
+    done = subprocess.run(
+        list(map(str, command)),
+        cwd=folder,
+        env={**os.environ, **environment},
+        stdout=subprocess.PIPE,
+        text=True,
+        timeout=INSTALL_SECONDS,
+        check=True,
+    )
+    return done.stdout.strip()
+
+
+def archive(folder: Path) -> Path:
+    """The source distribution of what is committed."""
+    clone = folder / "clone"
+    run("git", "clone", "--quiet", ROOT, clone, folder=folder)
+    call = "from setuptools import build_meta; print(build_meta.build_sdist('..'))"
+    return folder / run(sys.executable, "-c", call, folder=clone).splitlines()[-1]
+
+
+def check_whole(archive: Path, clone: Path) -> None:
+    """What is installed from the archive is what would be installed from git."""
+    with tarfile.open(archive) as file:
+        packed = {name.partition("/")[2] for name in file.getnames()}
+    tracked = run("git", "ls-files", *PACKAGED, folder=clone).splitlines()
+    missing = sorted(name for name in tracked if name not in packed)
+    if missing or not tracked:
+        raise SystemExit(f"the archive of the sources has no {', '.join(missing) or 'sources'}")
+
+
+def main_job(environment: Path, folder: Path) -> float:
+    """A playground with a cluster; seconds until it had kept a key."""
+    begin, ready = time.monotonic(), folder / "ready"
+    command = [environment / "bin" / "raftkv", "playground", "up", "--sample", "three-nodes", "--ready-file", ready]
+    playground = subprocess.Popen(list(map(str, command)), cwd=folder)
+    try:
+        while not ready.exists():
+            if playground.poll() is not None or time.monotonic() - begin > START_SECONDS:
+                raise SystemExit("the playground did not come up")
+            time.sleep(0.2)
+        kubectl = ["kubectl", "--kubeconfig", ready.read_text().strip(), "get", "service", "demo", "-o"]
+        address = run(*kubectl, "jsonpath={.spec.clusterIP}", folder=folder)
+        run(environment / "bin" / "python", "-c", _KEEP_A_KEY, f"{address}:2379", folder=folder)
+        return time.monotonic() - begin
+    finally:
+        playground.terminate()
+        playground.wait(60)
+
+
+def main(wheel: str = "") -> int:
+    """Installs the wheel, or builds from an archive and from git."""
+    with tempfile.TemporaryDirectory(prefix="raftkv-package-") as scratch:
+        folder = Path(scratch)
+        interpreted = os.environ.get("RAFTKV_INTERPRETED", "1")
+        # What cargo has built for the checkout serves here, too.
+        target = str(ROOT / "node" / "native" / "target")
+        sources = {"wheel": str(Path(wheel).resolve())} if wheel else {"sdist": str(archive(folder))}
+        if not wheel and "SHORT" in os.environ:
+            check_whole(Path(sources["sdist"]), folder / "clone")
+        elif not wheel:
+            sources["git"] = f"git+file://{folder / 'clone'}"
+        for name, source in sources.items():
+            environment, elsewhere = folder / f"env-{name}", folder / name
+            elsewhere.mkdir()
+            run(sys.executable, "-m", "venv", environment, folder=folder)
+            begin = time.monotonic()
+            install = [environment / "bin" / "pip", "install", "--quiet", "--constraint", ROOT / "requirements.lock"]
+            build = {"RAFTKV_INTERPRETED": interpreted, "CARGO_TARGET_DIR": target, "PYO3_PYTHON": sys.executable}
+            run(*install, source, folder=elsewhere, **build)
+            took = time.monotonic() - begin
+            version = run(environment / "bin" / "raftkv", "--version", folder=elsewhere)
+            kept = main_job(environment, elsewhere)
+            print(f"{name}: {version}, installed in {took:.0f} s, a key kept {kept:.0f} s after the start")
+    return 0
+
+
+if __name__ == "__main__":
+    arguments = argparse.ArgumentParser(description=__doc__)
+    arguments.add_argument("--wheel", metavar="FILE", default="")
+    sys.exit(main(arguments.parse_args().wheel))

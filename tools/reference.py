@@ -1,0 +1,129 @@
+"""The tables of docs/reference that follow from code and manifests; tests/test_documentation.py compares them.
+
+python tools/reference.py          writes them into the pages, between `<!-- table NAME -->` and `<!-- end -->`
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterator
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import yaml
+from raftkv_node.api.methods import Method
+from raftkv_node.config import flags_markdown
+from raftkv_node.pb import election_pb2, lock_pb2, rpc_pb2
+
+from tools import suites
+
+ROOT = Path(__file__).parents[1]
+CHART = ROOT / "charts" / "raftkv-operator"
+PAGES = [*sorted((ROOT / "docs" / "reference").glob("*.md")), CHART / "README.md", ROOT / "docs/internals/testing.md"]
+_TABLE = re.compile(r"(<!-- table ([\w-]+) -->\n).*?(<!-- end -->)", re.DOTALL)
+
+
+def _schema(part: str, kind: str = "RaftKVCluster") -> dict[str, Any]:
+    texts = [(ROOT / "deploy" / name).read_text() for name in ("crd.yaml", "crd-backups.yaml")]
+    definitions = [one for text in texts for one in yaml.safe_load_all(text)]
+    crd = next(one for one in definitions if one["spec"]["names"]["kind"] == kind)
+    found: dict[str, Any] = crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"][part]
+    return found
+
+
+def _fields(schema: dict[str, Any], path: str = "") -> Iterator[tuple[str, dict[str, Any]]]:
+    """Each field that is set by itself, with its path."""
+    for name, field in schema.get("properties", {}).items():
+        if "properties" in field:
+            yield from _fields(field, f"{path}{name}.")
+        else:
+            yield f"{path}{name}", field
+
+
+def _default(field: dict[str, Any]) -> str:
+    value = field.get("default")
+    if value is None:
+        return ""
+    return f"`{str(value).lower() if isinstance(value, bool) else value}`"
+
+
+def spec(kind: str = "RaftKVCluster") -> str:
+    """The wish: path, default, description."""
+    rows = ["| field | default | meaning |", "| --- | --- | --- |"]
+    for path, field in _fields(_schema("spec", kind)):
+        rows.append(f"| `{path}` | {_default(field)} | {field['description']} |")
+    return "\n".join(rows)
+
+
+def status() -> str:
+    """What is; of its groups only the members' fields are told."""
+    rows = ["| field | meaning |", "| --- | --- |"]
+    for name, field in _schema("status")["properties"].items():
+        rows.append(f"| `{name}` | {field['description']} |")
+        if name == "members":
+            parts = field["items"]["properties"].items()
+            rows += [f"| `{name}[].{part}` | {inner['description']} |" for part, inner in parts]
+    return "\n".join(rows)
+
+
+def calls() -> str:
+    """Each service of etcd's protocol, with what is served of it and what is not."""
+    rows = ["| service | reads | changes | answers UNIMPLEMENTED |", "| --- | --- | --- | --- |"]
+    served = {method.path: method for method in Method}
+    files = rpc_pb2.DESCRIPTOR, lock_pb2.DESCRIPTOR, election_pb2.DESCRIPTOR
+    for name, service in [one for file in files for one in file.services_by_name.items()]:
+        found: tuple[list[str], ...] = ([], [], [])
+        for call in service.methods:
+            method = served.get(f"/{service.full_name}/{call.name}")
+            found[2 if method is None else int(method.writes)].append(call.name)
+        rows.append(f"| {name} | {' | '.join(', '.join(names) for names in found)} |")
+    return "\n".join(rows)
+
+
+def values() -> str:
+    """The chart's values, each with the comment above it."""
+    rows = ["| value | default | meaning |", "| --- | --- | --- |"]
+    group, comment = "", ""
+    for line in (CHART / "values.yaml").read_text().splitlines():
+        text = line.strip()
+        if text.startswith("#"):
+            comment += f" {text.removeprefix('#').strip()}"
+            continue
+        name, _, value = text.partition(":")
+        if text and value:
+            path = f"{group}.{name}" if line.startswith(" ") else name
+            rows.append(f"| `{path}` | `{value.strip()}` |{comment} |")
+        else:
+            group = name
+        comment = ""
+    return "\n".join(rows)
+
+
+TABLES: dict[str, Callable[[], str]] = {
+    "backup": partial(spec, "RaftKVBackup"),
+    "calls": calls,
+    "flags": flags_markdown,
+    "schedule": partial(spec, "RaftKVBackupSchedule"),
+    "spec": spec,
+    "status": status,
+    "suites": suites.markdown,
+    "values": values,
+}
+
+
+def written(text: str) -> str:
+    """A page with its tables as they should be."""
+    return _TABLE.sub(lambda found: f"{found[1]}\n{TABLES[found[2]]()}\n\n{found[3]}", text)
+
+
+def main() -> None:
+    for page in PAGES:
+        text = page.read_text()
+        if written(text) != text:
+            page.write_text(written(text))
+            print(f"written: {page.relative_to(ROOT)}")
+
+
+if __name__ == "__main__":
+    main()

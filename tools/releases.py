@@ -1,0 +1,117 @@
+"""Released versions, built from the repository's own history into ``build/releases/COMMIT``.
+
+    releases.py [--previous | VERSION ...]
+
+Each has an environment of its own with the requirements that were locked then. What is there is used again. Each has
+a cargo folder of its own, too: in the checkout's, its engine would replace today's and go into the next build.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import shutil
+import subprocess
+import sys
+import time
+from dataclasses import dataclass
+from pathlib import Path
+
+ROOT = Path(__file__).parents[1]
+BUILD_SECONDS = 1800
+_QUICK_PROFILE = {"OPT_LEVEL": "0", "LTO": "off", "DEBUG": "false"}
+RELEASES = {"0.1.0": "0aa3c5b", "0.2.0": "9df22c3"}
+"""Version to commit, oldest first. A release is added here when it is out."""
+PREVIOUS = list(RELEASES)[-1]
+
+
+@dataclass(frozen=True)
+class Release:
+    """One version that others run."""
+
+    version: str
+    commit: str
+
+    @property
+    def folder(self) -> Path:
+        return ROOT / "build" / "releases" / self.commit
+
+    @property
+    def sources(self) -> Path:
+        return self.folder / "sources"
+
+    @property
+    def raftkv(self) -> Path:
+        """Its program."""
+        return self.folder / "environment" / "bin" / "raftkv"
+
+    def build(self) -> None:
+        """Builds it if it is not there. Several may ask at once."""
+        self.folder.parent.mkdir(parents=True, exist_ok=True)
+        with (self.folder.parent / f"{self.commit}.lock").open("w") as lock:
+            fcntl.flock(lock, fcntl.LOCK_EX)
+            done = self.folder / ".built"
+            if not done.exists():
+                shutil.rmtree(self.folder, ignore_errors=True)
+                self._unpack()
+                self._install()
+                done.touch()
+
+    def _unpack(self) -> None:
+        self.sources.mkdir(parents=True)
+        archive = self.folder / "sources.tar"
+        try:
+            _run("git", "archive", "--output", archive, self.commit)
+        except subprocess.CalledProcessError:
+            sys.exit(f"release {self.version} is not in this clone's history: git fetch --unshallow brings it")
+        _run("tar", "--extract", "--file", archive, "--directory", self.sources)
+        archive.unlink()
+
+    def _install(self) -> None:
+        environment = self.raftkv.parents[1]
+        _run(sys.executable, "-m", "venv", environment)
+        pip = (environment / "bin" / "python", "-m", "pip", "install", "--quiet", "--disable-pip-version-check")
+        runtime, all_of_them = (self.sources / f"requirements{which}.lock" for which in ("-runtime", ""))
+        _run(*pip, "--requirement", runtime, "--constraint", all_of_them, "setuptools", "setuptools-rust")
+        _run(*pip, "--no-deps", "--no-build-isolation", self.sources)
+
+
+def _run(*command: str | Path) -> None:
+    """Interpreted: compiling the turn's modules takes minutes, and changes neither files nor frames."""
+    environment = {**os.environ, "RAFTKV_INTERPRETED": "1"}
+    environment.pop("CARGO_TARGET_DIR", None)
+    if os.environ.get("CI"):  # Elsewhere the benchmarks reuse these builds, so the engine must be optimized.
+        environment |= {f"CARGO_PROFILE_RELEASE_{name}": value for name, value in _QUICK_PROFILE.items()}
+    subprocess.run(list(map(str, command)), cwd=ROOT, env=environment, timeout=BUILD_SECONDS, check=True)
+
+
+def release(version: str) -> Release:
+    """A released version, built."""
+    found = Release(version, RELEASES[version])
+    found.build()
+    return found
+
+
+def is_known(version: str) -> bool:
+    """Whether this clone's history goes back to it."""
+    found = subprocess.run(["git", "cat-file", "-e", f"{RELEASES[version]}^{{commit}}"], cwd=ROOT, check=False)
+    return found.returncode == 0
+
+
+def program(version: str) -> list[str]:
+    """What runs a release. Any other version is this checkout, which alone takes modules from where the tests were told
+    to."""
+    if version not in RELEASES:
+        return [str(Path(sys.executable).with_name("raftkv"))]
+    return ["env", "--unset=PYTHONPATH", str(release(version).raftkv)]
+
+
+def main() -> int:
+    for version in [PREVIOUS] if sys.argv[1:] == ["--previous"] else sys.argv[1:] or RELEASES:
+        begin = time.monotonic()
+        print(f"{version}: {release(version).raftkv}, after {time.monotonic() - begin:.0f} s")
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
