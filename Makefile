@@ -95,6 +95,8 @@ $(VENV)/.deps: requirements.lock
 
 $(VENV)/.built: $(VENV)/.deps pyproject.toml $(NATIVE)
 	$(BIN)/python -m pip install --quiet --no-deps --no-build-isolation --editable .
+	@# Tests start other interpreters that import tests.support, tools and benchmarks, whatever their directory.
+	echo "$(CURDIR)" > "$$($(BIN)/python -c 'import site; print(site.getsitepackages()[0])')/raftkv-checkout.pth"
 	touch $@
 
 # In place there are only sources, so that what is edited is what runs. Operator and playground are never compiled.
@@ -110,7 +112,7 @@ $(COMPILED)/.built: $(VENV)/.built setup.py $(shell find node operator playgroun
 	touch $@
 
 # tools/suites.py lists the suites of each level, runs them, and prints a summary table.
-RUN_LEVEL = MAKE="$(MAKE)" $(BIN)/python tools/suites.py $@ $(if $(SUITES),--only $(SUITES))
+RUN_LEVEL = MAKE="$(MAKE)" $(BIN)/python -m tools.suites $@ $(if $(SUITES),--only $(SUITES))
 check: venv
 	@$(RUN_LEVEL)
 
@@ -127,13 +129,13 @@ OR_SKIP := $(if $(filter true 1,$(CI)),,|| { code=$$?; [ $$code -eq 77 ] || exit
 # Without the operator's crash sweeps, random scenarios and processes, which take minutes.
 OPERATOR_SWEEPS := api_connection backup_properties backups_served disks given_up life moving_in planted_losses process \
   properties recovery restore_placement restored_clusters rewinding set_aside tls_steps
-UNIT := tests/raft tests/store tests/operator tests/histories tests/test_documentation.py \
+UNIT := tests/node/raft tests/node/store tests/operator tests/histories tests/test_documentation.py \
   $(OPERATOR_SWEEPS:%=--ignore=tests/operator/test_%.py)
 test-unit: venv
 	$(PYTEST) -n 2 --dist worksteal -m 'not slow' $(UNIT)
 
 # These tests run on the compiled modules, as wheels and images ship them. With ONCE=1, test-sources leaves them out.
-ON_COMPILED := tests/raft/ tests/store/ tests/server/ tests/histories/ tests/chaos/ tests/benchmarks/test_instructions.py
+ON_COMPILED := tests/node/raft/ tests/node/store/ tests/node/server/ tests/histories/ tests/chaos/ tests/benchmarks/test_instructions.py
 test-sources: venv
 	$(if $(ONCE),TESTED_COMPILED="$(ON_COMPILED) tests/simulation/") $(PYTEST) -n 2 --dist loadfile --no-loadscope-reorder
 
@@ -151,7 +153,7 @@ test-compiled-core: compiled
 	TEST_COMPILED=core PYTHONPATH=$(COMPILED_CORE) $(PYTEST) -n 2 --dist worksteal tests/simulation
 
 package-test: venv
-	$(BIN)/python tools/package_run.py
+	$(BIN)/python -m tools.package_run
 
 # auditwheel names the oldest system that it runs on.
 wheel: venv
@@ -160,7 +162,7 @@ wheel: venv
 	$(BIN)/python -m pip wheel --no-deps --no-build-isolation --wheel-dir build/wheel .
 	$(PYTHON) -m venv build/wheel/tools && build/wheel/tools/bin/pip install --quiet auditwheel patchelf
 	PATH="$(CURDIR)/build/wheel/tools/bin:$$PATH" auditwheel repair --wheel-dir dist build/wheel/*.whl
-	$(BIN)/python tools/package_run.py --wheel "$$(ls -t dist/*.whl | head -1)"
+	$(BIN)/python -m tools.package_run --wheel "$$(ls -t dist/*.whl | head -1)"
 
 image:
 	PUSH="$(PUSH)" PLATFORMS="$(PLATFORMS)" BASE="$(BASE)" packaging/build.sh
@@ -179,7 +181,7 @@ charts: venv
 	$(BIN)/python -m pytest -q tests/chart tests/e2e/test_chart.py
 
 docs: venv
-	$(BIN)/python tools/reference.py
+	$(BIN)/python -m tools.reference
 	$(BIN)/python -m pytest -q tests/test_documentation.py tests/node/adr/test_log_library.py
 
 format: venv
@@ -195,17 +197,17 @@ up: venv
 # other commits or of the same seeds only with MIX=1); GOAL=1000: fail below; REPLAY='...' shows a failure. CORE=compiled: with
 # the compiled consensus core.
 soak: $(if $(CORE),compiled,venv)
-	PYTHONPATH=$(if $(CORE),$(COMPILED_CORE):)tests/adr:tests/store:tests/histories $(BIN)/python tests/simulation/soak.py $(if $(SEEDS),--seeds $(SEEDS)) $(if $(SOAK_SECONDS),--seconds $(SOAK_SECONDS)) \
+	$(if $(CORE),PYTHONPATH=$(COMPILED_CORE)) $(BIN)/python -m tests.simulation.soak $(if $(SEEDS),--seeds $(SEEDS)) $(if $(SOAK_SECONDS),--seconds $(SOAK_SECONDS)) \
 	  $(if $(INTO),--into $(INTO)) $(if $(MIX),--mix) $(if $(GOAL),--goal $(GOAL)) $(if $(REPLAY),--replay '$(REPLAY)')
 
 demo: compiled
-	$(WITH_COMPILED) $(BIN)/python tests/e2e/demo.py
+	$(WITH_COMPILED) $(BIN)/python -m tests.e2e.demo
 
 # The short scenarios are in `make test`, too. ONLY= chooses by names, as pytest's -k does.
 e2e: venv
-	LONG=1 AWAY_SECONDS=$(or $(AWAY_SECONDS),600) $(if $(REAL),$(BIN)/python tests/kubernetes/whole_cluster.py --operator) $(BIN)/python -m pytest -q tests/e2e $(if $(ONLY),-k '$(ONLY)') $(if $(JOBS),-n $(JOBS) --dist loadfile)
+	LONG=1 AWAY_SECONDS=$(or $(AWAY_SECONDS),600) $(if $(REAL),$(BIN)/python -m tests.kubernetes.whole_cluster --operator) $(BIN)/python -m pytest -q tests/e2e $(if $(ONLY),-k '$(ONLY)') $(if $(JOBS),-n $(JOBS) --dist loadfile)
 
-CLUSTER := $(BIN)/python tests/cluster/real_cluster.py
+CLUSTER := $(BIN)/python -m tests.cluster.real_cluster
 cluster-images: venv
 	$(CLUSTER) images $(OR_SKIP)
 
@@ -219,7 +221,7 @@ e2e-cluster: venv
 	$(CLUSTER) e2e $(if $(SHORT),--short) $(if $(ONLY),--only '$(ONLY)') $(OR_SKIP)
 
 etcd-e2e: compiled
-	$(WITH_COMPILED) $(BIN)/python tests/conformance/etcd_e2e/run.py $(if $(ONLY),--only '$(ONLY)') \
+	$(WITH_COMPILED) $(BIN)/python -m tests.conformance.etcd_e2e.run $(if $(ONLY),--only '$(ONLY)') \
 	  $(if $(JOBS),--jobs $(JOBS)) $(if $(STORE),--etcd) $(OR_SKIP)
 
 # The short form is in `make test`.
@@ -228,45 +230,45 @@ test-moves: venv
 
 # Against Debian's newest etcd, which is unpacked into .cache. ONLY=N,N,... repeats what was found; exit code 77: there is no etcd.
 conformance: venv
-	$(BIN)/python tests/conformance/etcd/compared_run.py $(if $(OPERATIONS),--operations $(OPERATIONS)) \
+	$(BIN)/python -m tests.conformance.etcd.compared_run $(if $(OPERATIONS),--operations $(OPERATIONS)) \
 	  $(if $(SEED),--seed $(SEED)) $(if $(ONLY),--only $(ONLY)) $(OR_SKIP)
 
 # Their sources come by name from PyPI and crates.io into .cache/clients. Exit code 77: this machine cannot run them.
 clients: venv
-	$(BIN)/python tests/clients/suites_run.py $(if $(ONLY),--only $(ONLY)) $(OR_SKIP)
+	$(BIN)/python -m tests.clients.suites_run $(if $(ONLY),--only $(ONLY)) $(OR_SKIP)
 
 # The playground's API server against a recording of a real one: make conformance-k8s RECORDING=DIR
 conformance-k8s: venv
 	@if [ -z "$(RECORDING)" ]; then echo "conformance-k8s: skipped, no RECORDING=DIR given"; \
-	else $(BIN)/python tests/conformance/kubernetes/recorded_replay.py "$(RECORDING)"; fi
+	else $(BIN)/python -m tests.conformance.kubernetes.recorded_replay "$(RECORDING)"; fi
 
-ON_KUBERNETES := $(BIN)/python tests/kubernetes/whole_cluster.py
+ON_KUBERNETES := $(BIN)/python -m tests.kubernetes.whole_cluster
 
 # Kubernetes' programs come from conda-forge into .cache. STORE=etcd: the first part on an etcd, to compare.
 kubernetes: venv
 	$(if $(STORE),STORE=$(STORE)) $(BIN)/python -m pytest tests/kubernetes
-	$(if $(STORE),,$(BIN)/python tests/kubernetes/isolated.py $(BIN)/python -m pytest tests/kubernetes/by_kubeadm.py)
+	$(if $(STORE),,$(BIN)/python -m tests.kubernetes.isolated $(BIN)/python -m pytest tests/kubernetes/by_kubeadm.py)
 	$(if $(STORE),,$(ON_KUBERNETES) $(BIN)/python -m pytest tests/e2e/test_chart.py)
 	$(if $(STORE),,$(ON_KUBERNETES) --operator $(BIN)/python -m pytest tests/e2e)
 
 # Its bounds and seeds: tests/support/adr/crash_table.py.
 crash-states: venv
-	CRASH_SECONDS=$(CRASH_SECONDS) CRASH_SEED=$(CRASH_SEED) CRASH_STATES=$(CRASH_STATES) CRASH_ONLY="$(CRASH_ONLY)" $(BIN)/python tests/support/adr/crash_table.py
+	CRASH_SECONDS=$(CRASH_SECONDS) CRASH_SEED=$(CRASH_SEED) CRASH_STATES=$(CRASH_STATES) CRASH_ONLY="$(CRASH_ONLY)" $(BIN)/python -m tests.support.adr.crash_table
 
 fuzz: venv
-	SECONDS_EACH=$(SECONDS_EACH) FUZZ_ONLY="$(FUZZ_ONLY)" $(BIN)/python tests/fuzz/table.py
+	SECONDS_EACH=$(SECONDS_EACH) FUZZ_ONLY="$(FUZZ_ONLY)" $(BIN)/python -m tests.fuzz.table
 
 # Real members under overlapping faults, their clients' histories checked. With PLANT=NAME, 0 means that it was found.
 chaos: compiled
-	$(WITH_COMPILED) $(BIN)/python tests/chaos/run.py --seconds $(CHAOS_SECONDS) $(if $(CHAOS_SEED),--seed $(CHAOS_SEED)) $(if $(PLANT),--plant $(PLANT))
+	$(WITH_COMPILED) $(BIN)/python -m tests.chaos.run --seconds $(CHAOS_SECONDS) $(if $(CHAOS_SEED),--seed $(CHAOS_SEED)) $(if $(PLANT),--plant $(PLANT))
 
 # Exit code 77: there is no Prometheus for this machine.
 alerts: venv
-	$(BIN)/python tests/alerts/run.py $(if $(ONLY),--only $(ONLY)) $(OR_SKIP)
+	$(BIN)/python -m tests.alerts.run $(if $(ONLY),--only $(ONLY)) $(OR_SKIP)
 
 # Released versions beside this one, standalone and under the operator. SHORT=1: only the previous release. SEED= repeats a run.
 releases: venv
-	$(BIN)/python tools/releases.py $(if $(SHORT),--previous)
+	$(BIN)/python -m tools.releases $(if $(SHORT),--previous)
 
 test-upgrade: compiled releases
 	$(if $(SHORT),SHORT=1) $(if $(SEED),SEED=$(SEED)) TEST_COMPILED=all $(WITH_COMPILED) \
@@ -275,26 +277,26 @@ test-upgrade: compiled releases
 # Power cuts on a real DAX file system. Exit code 77 says that this machine cannot run it, and why.
 test-dax: venv
 	$(BIN)/python -m compileall -q node/raftkv_node
-	$(BIN)/python tests/dax/cuts.py --cuts $(CUTS) $(if $(PLANT),--plant $(PLANT)) $(if $(SEED),--seed $(SEED)) $(OR_SKIP)
+	$(BIN)/python -m tests.dax.cuts --cuts $(CUTS) $(if $(PLANT),--plant $(PLANT)) $(if $(SEED),--seed $(SEED)) $(OR_SKIP)
 
 freeze-release: venv
-	PYTHONPATH=client $(BIN)/python tests/compat/freeze.py
+	PYTHONPATH=client $(BIN)/python -m tests.compat.freeze
 
 bench: compiled
-	$(WITH_COMPILED) $(BIN)/python benchmarks/bars.py $(if $(ROWS),--rows $(ROWS)) $(if $(ROUNDS),--rounds $(ROUNDS)) $(if $(SCALE),--scale $(SCALE))
+	$(WITH_COMPILED) $(BIN)/python -m benchmarks.bars $(if $(ROWS),--rows $(ROWS)) $(if $(ROUNDS),--rounds $(ROUNDS)) $(if $(SCALE),--scale $(SCALE))
 
 bench-plots: compiled
-	$(WITH_COMPILED) $(BIN)/python benchmarks/plots.py $(if $(ROUNDS),--rounds $(ROUNDS))
+	$(WITH_COMPILED) $(BIN)/python -m benchmarks.plots $(if $(ROUNDS),--rounds $(ROUNDS))
 
 dashboard-pictures: compiled
-	$(WITH_COMPILED) $(BIN)/python benchmarks/dashboard_pictures.py
+	$(WITH_COMPILED) $(BIN)/python -m benchmarks.dashboard_pictures
 
 bench-operator: compiled
-	$(WITH_COMPILED) $(BIN)/python benchmarks/operator_cost.py $(if $(CLUSTERS),--clusters $(CLUSTERS)) $(if $(MEMBERS),--members $(MEMBERS)) \
+	$(WITH_COMPILED) $(BIN)/python -m benchmarks.operator_cost $(if $(CLUSTERS),--clusters $(CLUSTERS)) $(if $(MEMBERS),--members $(MEMBERS)) \
 	  $(if $(REST),--rest $(REST)) $(if $(STARTS),--starts $(STARTS))
 
 bench-engine: venv
-	$(BIN)/python benchmarks/engine_bench.py
+	$(BIN)/python -m benchmarks.engine_bench
 
 # Debian's packages that the tests drive: etcdctl, h2load, QEMU and what a virtual
 # machine with persistent memory needs, valgrind to count instructions, a browser, zsh, kubectl where there is none.
@@ -314,4 +316,4 @@ clean:
 protocol: venv
 	cd node && ../$(BIN)/python -m grpc_tools.protoc -I . --python_out=. --pyi_out=. --grpc_python_out=. raftkv_node/pb/*.proto
 	rm -f node/raftkv_node/pb/{kv,auth}_pb2_grpc.py
-	$(BIN)/python tools/client_protocol.py
+	$(BIN)/python -m tools.client_protocol

@@ -1,6 +1,6 @@
 """A disk for each member that can be slow, stalled, full or failing: a mount of `slowfs` over a folder.
 
-`tests/tools/slowfs` is the program; here is how it is built, mounted, told and ended. Several troubles on one disk
+`tests/support/slowfs` is the program; here is how it is built, mounted, told and ended. Several troubles on one disk
 stand together: the worst of each counts.
 """
 

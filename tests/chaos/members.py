@@ -49,7 +49,7 @@ def host_name(number: int) -> str:
 
 
 def build_clock(folder: Path) -> Path:
-    """The library through which a member sees another wall clock (tests/tools/wallclock.c)."""
+    """The library through which a member sees another wall clock (tests/support/wallclock.c)."""
     made = folder / "wallclock.so"
     subprocess.run(["cc", "-O2", "-shared", "-fPIC", "-o", str(made), str(CLOCK_SOURCE), "-ldl"], check=True)
     return made

@@ -11,7 +11,7 @@ row 8).
 
 What this shows: the whole path from the file system's promise to the recovered store, on the kernel's real DAX code,
 with a machine whose caches, timers and disk are cut off at once. What it cannot show: emulation has no CPU cache, so a
-missing cache line flush or fence goes unnoticed here; the crash-state tests in `tests/adr/` are for that. Nor can an
+missing cache line flush or fence goes unnoticed here; the crash-state tests in `tests/node/adr/` are for that. Nor can an
 NVDIMM of QEMU's raise the count of unsafe shutdowns or report damaged blocks.
 
 A test that cannot fail shows nothing. Each `--plant` breaks the machine, not the program, and the run has to notice:

@@ -1,7 +1,7 @@
 """Stories about a Raft group: a small text format, and the world that acts them out.
 
 A script is blocks of commands, a line `----`, and the expected output up to the next blank line; `#` starts a comment.
-`RAFT_REWRITE=1 pytest tests/raft` writes the output that was seen into the scripts (then read the diff).
+`RAFT_REWRITE=1 pytest tests/node/raft` writes the output that was seen into the scripts (then read the diff).
 
 The world is one thread, one queue of messages in order, and a disk per node. Nothing happens by itself: `run` works off
 all Readys and delivers all messages until nothing is left, `process` and `deliver` do single steps. Randomness is
