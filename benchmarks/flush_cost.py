@@ -20,8 +20,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from raftkv_node.adr import Files
+from raftkv_node.adr.decision_table import Owner
 from raftkv_node.adr.segments import Generation, Segments
-from raftkv_node.adr.table import Owner
 
 PROCESSES = 5
 CALLS = 1_500

@@ -61,8 +61,8 @@ def adr_parser() -> argparse.ArgumentParser:
 
 
 def _adr(arguments: Sequence[str]) -> int:
-    from .adr import tools
-    from .adr.probing import probe
+    from raftkv_node.adr import commands as tools
+    from raftkv_node.adr.probe_command import probe
 
     try:
         chosen = adr_parser().parse_args(arguments)

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from raftkv_node import cli
 from raftkv_node.adr import Environment, Probe
-from raftkv_node.adr.levels import Whereabouts
+from raftkv_node.adr.environment import Whereabouts
 from raftkv_node.adr.manifest import Manifest, read_manifest
 from raftkv_node.server import member
 

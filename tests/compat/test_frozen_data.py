@@ -10,13 +10,13 @@ from typing import Any
 
 import pytest
 from raftkv_node.adr import Files, Log, Recovered
-from raftkv_node.adr import tools as adr
+from raftkv_node.adr import commands as adr
 from raftkv_node.config import parse_arguments
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.raft import Configuration, Entry, EntryType
 from raftkv_node.server.consensus.replica import initial_state
 from raftkv_node.server.member import log_options, settle_snapshot
-from raftkv_node.server.peers.disk_openings import DiskOpenings
+from raftkv_node.server.peers.generations import DiskOpenings
 from raftkv_node.server.process import losses, newer
 from raftkv_node.server.process.identity import load_or_format
 from raftkv_node.store import Store, decode_batch, install

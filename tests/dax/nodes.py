@@ -13,7 +13,7 @@ import traceback
 from pathlib import Path
 
 # Not for use here: they are what the commands would import each for itself.
-import raftkv_node.adr.tools
+import raftkv_node.adr.commands
 import raftkv_node.server.lifecycle  # noqa: F401
 from raftkv_node.cli import main as run_command
 

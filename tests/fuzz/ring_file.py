@@ -19,10 +19,10 @@ from typing import Any
 from unittest import mock
 
 from raftkv_node._engine import RingImage, crc32c
-from raftkv_node.adr import Files, Log, LogError, Record, Recovered, configuration, entry, hard_state, mark, tools
-from raftkv_node.adr import ringfile as ringfile_module
+from raftkv_node.adr import Files, Log, LogError, Record, Recovered, commands, configuration, entry, hard_state, mark
+from raftkv_node.adr import ring_file as ringfile_module
 from raftkv_node.adr.manifest import Manifest, State, write_manifest
-from raftkv_node.adr.ringfile import DATA_OFFSET_BYTES, HEADER_PAGE_BYTES
+from raftkv_node.adr.ring_file import DATA_OFFSET_BYTES, HEADER_PAGE_BYTES
 from raftkv_node.adr.segments import SEGMENT_HEADER_BYTES, decode_header
 
 from tests.support.adr.crash import laboratory
@@ -279,10 +279,10 @@ def ring_file(data: bytes) -> None:
         with mock.patch.object(ringfile_module, "RingImage", SimpleNamespace(load=_load)):
             member = _lay_out(folder, case)
             said: list[str] = []
-            tools.inspect(member.data, member.pmem, said.append)
-            tools.verify(member.data, member.pmem, said.append, environment=member.machine)
+            commands.inspect(member.data, member.pmem, said.append)
+            commands.verify(member.data, member.pmem, said.append, environment=member.machine)
             if case.flags & DRAIN_FIRST:
-                tools.drain(member.data, member.pmem, said.append, environment=member.machine)
+                commands.drain(member.data, member.pmem, said.append, environment=member.machine)
             assert said
             with suppress(LogError):
                 log, recovered = member.open()

@@ -18,11 +18,12 @@ from dataclasses import dataclass
 import lmdb
 from google.protobuf.message import DecodeError
 from raftkv_node._engine import LogCorrupt, LogIndex, crc32c, log_encode
-from raftkv_node.adr import Files, LogError, configuration, entry, hard_state, tools
+from raftkv_node.adr import Files, LogError, configuration, entry, hard_state
+from raftkv_node.adr import commands as tools
 from raftkv_node.adr.files import decode_document, encode_document, write_document
 from raftkv_node.adr.manifest import MANIFEST_FILE, ManifestInvalid, read_manifest
 from raftkv_node.adr.options import Identity
-from raftkv_node.adr.ringfile import decode_header as decode_ring_header
+from raftkv_node.adr.ring_file import decode_header as decode_ring_header
 from raftkv_node.adr.segments import SEGMENT_HEADER_BYTES, Generation, Segments, encode_header, segment_name
 from raftkv_node.adr.segments import decode_header as decode_segment_header
 from raftkv_node.api import http

@@ -29,7 +29,7 @@ from errno import EDQUOT, ENOSPC
 from pathlib import Path
 
 from raftkv_node.adr.files import FolderSyncFailed, SyncFailed
-from raftkv_node.server.peers import disk_openings as openings
+from raftkv_node.server.peers import generations as openings
 
 from tests.simulation.checks import Violation
 from tests.simulation.disk import Place, SimFiles

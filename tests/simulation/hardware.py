@@ -18,7 +18,7 @@ from typing import Any
 
 from raftkv_node.adr.log import ALARM_FAILING, ALARM_NO_SPACE
 from raftkv_node.adr.manifest import MANIFEST_FILE, Manifest, ManifestInvalid, State, read_manifest
-from raftkv_node.adr.ringfile import DATA_OFFSET_BYTES
+from raftkv_node.adr.ring_file import DATA_OFFSET_BYTES
 from raftkv_node.adr.segments import SEGMENT_SUFFIX
 
 from tests.simulation.checks import Violation

@@ -12,7 +12,7 @@ from unittest.mock import patch
 
 from raftkv_node import adr, compiled
 from raftkv_node.adr import log as log_module
-from raftkv_node.adr import opening as opening_module
+from raftkv_node.adr import startup as opening_module
 from raftkv_node.raft import Config, Raft, Ready
 from raftkv_node.server import member as member_module
 from raftkv_node.server.consensus import applier as applier_module
@@ -21,7 +21,7 @@ from raftkv_node.server.consensus import sweeping as sweeping_module
 from raftkv_node.server.consensus import time_marks as time_marks_module
 from raftkv_node.server.consensus.ahead import Ahead
 from raftkv_node.server.consensus.writes import WriteLimits
-from raftkv_node.server.peers import disk_openings as openings_module
+from raftkv_node.server.peers import generations as openings_module
 from raftkv_node.server.process import identity as identities
 from raftkv_node.server.services import kv as kv_module
 from raftkv_node.server.snapshots import receiving as receiving_module

@@ -17,9 +17,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Protocol
 
 from raftkv_node import adr
-from raftkv_node.adr.disklog import DiskLog
+from raftkv_node.adr.disk_log import DiskLog
 from raftkv_node.adr.records import MARK_SNAPSHOT
-from raftkv_node.adr.ringlog import RingLog
+from raftkv_node.adr.ring_log import RingLog
 from raftkv_node.config import parse_arguments
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.raft import Configuration, Message, Raft, Ready

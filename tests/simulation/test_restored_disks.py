@@ -17,9 +17,9 @@ from typing import Any
 import pytest
 from raftkv_node import adr
 from raftkv_node.adr import Refusal, Refused
+from raftkv_node.server.peers import admission as introductions_module
 from raftkv_node.server.peers import hello as hello_module
-from raftkv_node.server.peers import introductions as introductions_module
-from raftkv_node.server.peers.gate import Gate
+from raftkv_node.server.peers.vote_gate import Gate
 
 from tests.simulation.checks import Violation
 from tests.simulation.cluster import MemberWorld

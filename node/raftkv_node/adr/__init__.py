@@ -14,7 +14,8 @@ codes. docs/formats/ specifies the file formats.
 
 from raftkv_node._engine import RingFull
 from raftkv_node.adr.adopt import adopt_log, adoption_begun
-from raftkv_node.adr.durable import DurableLog, Released
+from raftkv_node.adr.durable_log import DurableLog, Released
+from raftkv_node.adr.environment import Environment, Medium, Probe
 from raftkv_node.adr.errors import (
     EXIT_ABSENT,
     EXIT_CORRUPT,
@@ -35,7 +36,6 @@ from raftkv_node.adr.errors import (
 )
 from raftkv_node.adr.files import Files, read_document, write_document
 from raftkv_node.adr.level import Level
-from raftkv_node.adr.levels import Environment, Medium, Probe
 from raftkv_node.adr.log import (
     ALARM_FAILING,
     ALARM_FULL,
@@ -46,10 +46,8 @@ from raftkv_node.adr.log import (
     Log,
 )
 from raftkv_node.adr.loss import note_loss, noted_loss
-from raftkv_node.adr.opened import Recovered
-from raftkv_node.adr.opening import open_log
+from raftkv_node.adr.open_state import Recovered
 from raftkv_node.adr.options import Identity, LogOptions
-from raftkv_node.adr.places import leave_rings, wipe
 from raftkv_node.adr.records import (
     CONFIGURATION,
     ENTRY,
@@ -68,6 +66,8 @@ from raftkv_node.adr.records import (
     record_bytes,
     snapshot,
 )
+from raftkv_node.adr.ring_directories import leave_rings, wipe
+from raftkv_node.adr.startup import open_log
 
 Log.opener = staticmethod(open_log)
 

@@ -19,15 +19,15 @@ from typing import ClassVar, Final
 
 from raftkv_node._engine import LogCorrupt, LogIndex
 from raftkv_node.adr import records
+from raftkv_node.adr.environment import Medium
 from raftkv_node.adr.errors import LogFailed
 from raftkv_node.adr.files import SyncFailed, may_retry
 from raftkv_node.adr.level import Level
-from raftkv_node.adr.levels import Medium
 from raftkv_node.adr.manifest import Manifest, write_manifest
-from raftkv_node.adr.opened import Opened, Recovered
+from raftkv_node.adr.open_state import Opened, Recovered
 from raftkv_node.adr.options import LogOptions
-from raftkv_node.adr.places import Place, wipe
 from raftkv_node.adr.records import Record, StoredEntry
+from raftkv_node.adr.ring_directories import Place, wipe
 from raftkv_node.adr.segments import DURATIONS_KEPT, Generation, Segments
 from raftkv_node.threads import daemon
 

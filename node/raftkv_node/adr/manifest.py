@@ -10,7 +10,7 @@ from typing import Any
 
 from raftkv_node._engine import crc32c
 from raftkv_node.adr.files import Files, check_format, read_document, write_document
-from raftkv_node.adr.ringfile import DATA_OFFSET_BYTES, GENERATION_LIMIT, LSN_LIMIT, SIZE_LIMIT_BYTES
+from raftkv_node.adr.ring_file import DATA_OFFSET_BYTES, GENERATION_LIMIT, LSN_LIMIT, SIZE_LIMIT_BYTES
 
 MANIFEST_FILE = "manifest.json"
 MANIFEST_FORMAT = 1

@@ -7,12 +7,12 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
+from raftkv_node.adr.decision_table import Owner
+from raftkv_node.adr.environment import Environment
 from raftkv_node.adr.errors import Unusable
 from raftkv_node.adr.files import Files
 from raftkv_node.adr.level import Level
-from raftkv_node.adr.levels import Environment
 from raftkv_node.adr.segments import ZERO_AHEAD_BYTES
-from raftkv_node.adr.table import Owner
 
 MIB: Final = 1 << 20
 RING_SIZE_MINIMUM_BYTES: Final = 4 * MIB

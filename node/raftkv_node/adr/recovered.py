@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import time
 
-from raftkv_node.adr.disks import VOLATILE_FILE_SYSTEMS
+from raftkv_node.adr.disk_durability import VOLATILE_FILE_SYSTEMS
+from raftkv_node.adr.environment import Medium
 from raftkv_node.adr.errors import Refusal, Refused
-from raftkv_node.adr.levels import Medium
 from raftkv_node.adr.log import Log
-from raftkv_node.adr.opened import Findings, Opened, Recovered
+from raftkv_node.adr.open_state import Findings, Opened, Recovered
 from raftkv_node.adr.options import LogOptions
 from raftkv_node.adr.records import MARK_SNAPSHOT, MARK_USER, HardState, Mark, StoredEntry
 

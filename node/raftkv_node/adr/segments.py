@@ -29,13 +29,13 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from raftkv_node._engine import LogCorrupt, LogIndex, crc32c, log_extract, log_scan
+from raftkv_node.adr.decision_table import Owner
 from raftkv_node.adr.errors import REPLACE, LogFailed, Newer, Refusal, Refused, check_known
 from raftkv_node.adr.files import Files, is_folder, may_retry
 from raftkv_node.adr.manifest import seed_of
+from raftkv_node.adr.os_errors import at, is_repairable
 from raftkv_node.adr.records import StoredEntry
-from raftkv_node.adr.repairs import at, is_repairable
-from raftkv_node.adr.ringfile import LSN_LIMIT
-from raftkv_node.adr.table import Owner
+from raftkv_node.adr.ring_file import LSN_LIMIT
 
 SEGMENT_VERSION = 1
 SEGMENT_SUFFIX = ".seg"

@@ -37,7 +37,7 @@ from raftkv_node.adr import Identity as LogIdentity
 from raftkv_node.adr.feature_level import LEVEL_FILE, note_level
 from raftkv_node.adr.manifest import MANIFEST_FILE
 from raftkv_node.adr.options import SEGMENT_FOLDER
-from raftkv_node.adr.places import lock
+from raftkv_node.adr.ring_directories import lock
 from raftkv_node.backup.builder import BackendBuilder
 from raftkv_node.config import EXIT_USAGE, Address, check_founders
 from raftkv_node.pb import admin_pb2

@@ -14,7 +14,7 @@ from typing import Any
 import lmdb
 from google.protobuf import json_format
 
-from raftkv_node.adr import EXIT_UNUSABLE, LogError, repairs
+from raftkv_node.adr import EXIT_UNUSABLE, LogError, os_errors
 from raftkv_node.backup.archive import catalogue
 from raftkv_node.backup.archive.archiver import is_archive
 from raftkv_node.backup.archive.replay import Point, parse_time, restored
@@ -159,7 +159,7 @@ def _answer(parser: argparse.ArgumentParser, arguments: Sequence[str], run: Call
     except BrokenPipeError:
         raise  # the reader of standard output has exited
     except OSError as error:
-        text, code = repairs.sentence(error), EXIT_UNUSABLE
+        text, code = os_errors.sentence(error), EXIT_UNUSABLE
     except (lmdb.Error, StoreError) as error:
         text, code = f"the database cannot be written: {error}", EXIT_UNUSABLE
     print(f"{parser.prog}: {text}", file=sys.stderr)

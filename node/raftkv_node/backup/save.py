@@ -19,7 +19,7 @@ from typing import Any, NoReturn
 import grpc
 import lmdb
 
-from raftkv_node.adr import EXIT_UNUSABLE, repairs
+from raftkv_node.adr import EXIT_UNUSABLE, os_errors
 from raftkv_node.config import EXIT_USAGE
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.secret_files import read_password
@@ -122,7 +122,7 @@ def answer(parser: argparse.ArgumentParser, arguments: Sequence[str], run: Any) 
     except BrokenPipeError:
         raise  # the reader of standard output has exited
     except OSError as error:
-        text, code = repairs.sentence(error), EXIT_UNUSABLE
+        text, code = os_errors.sentence(error), EXIT_UNUSABLE
     print(f"{parser.prog}: {text}", file=sys.stderr)
     return code
 

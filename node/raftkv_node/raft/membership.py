@@ -4,12 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
+from raftkv_node.raft.read_index import Reading
+
 from .configuration import Configuration, ConfigurationChange
 from .errors import ChangeRefusedError, ConfigurationError, NotLeaderError, ProposalPausedError, ProposalReason
 from .invariants import Invariant, invariant
 from .messages import Message, MessageType
 from .quorum import has_majority
-from .reading import Reading
 from .types import LEADER, NO_MEMBER, EntryType, ProposalRef
 
 

@@ -38,14 +38,14 @@ from typing import Final
 from raftkv_node.adr import EXIT_MISMATCH, Files, Level, Log, LogError, LogOptions, adopt_log, adoption_begun, records
 from raftkv_node.adr.adopt import forget_ring, recorded_owner
 from raftkv_node.adr.loss import LOSS_FILE
-from raftkv_node.adr.places import leave_rings
+from raftkv_node.adr.ring_directories import leave_rings
 from raftkv_node.config import NodeConfig
 from raftkv_node.raft import Configuration
 from raftkv_node.server.consensus.applier import apply_offline
 from raftkv_node.server.consensus.replica import initial_state
 from raftkv_node.server.force import alone_configuration, configurations
 from raftkv_node.server.member import log_options, settle_snapshot
-from raftkv_node.server.peers import disk_openings as openings
+from raftkv_node.server.peers import generations as openings
 from raftkv_node.server.process import identity as identities
 from raftkv_node.server.process.identity import Identity
 from raftkv_node.store import install

@@ -39,13 +39,13 @@ from raftkv_node.adr import (
     Newer,
     Refusal,
     Refused,
-    repairs,
+    os_errors,
 )
 from raftkv_node.adr import wipe as wipe_log
-from raftkv_node.adr.disks import is_network
+from raftkv_node.adr.disk_durability import is_network
 from raftkv_node.adr.feature_level import noted_level
-from raftkv_node.adr.leftovers import clear_left_rings
 from raftkv_node.adr.options import SEGMENT_FOLDER
+from raftkv_node.adr.ring_cleanup import clear_left_rings
 from raftkv_node.api import gateway
 from raftkv_node.api.methods import registrations
 from raftkv_node.config import (
@@ -137,7 +137,7 @@ def _main(arguments: Sequence[str]) -> int:
     except ConfigError as error:
         return _refuse(str(error), EXIT_USAGE)
     except OSError as error:
-        return _refuse(repairs.sentence(error), EXIT_UNUSABLE)
+        return _refuse(os_errors.sentence(error), EXIT_UNUSABLE)
     logger = open_logger(config)
     for one in warnings:
         logger.warn("a setting has no effect", setting=",".join(one.names), reason=one.reason)
@@ -156,7 +156,7 @@ def _main(arguments: Sequence[str]) -> int:
     except BrokenPipeError:
         raise  # the reader of the output has exited
     except OSError as error:
-        return _refuse(repairs.sentence(error), EXIT_UNUSABLE)
+        return _refuse(os_errors.sentence(error), EXIT_UNUSABLE)
     except MemoryError:
         return _refuse("there is not enough memory to read what is on disk: give the node more", EXIT_UNUSABLE)
     except ConfigurationTooNew as error:
@@ -275,17 +275,17 @@ def _note_loss(config: NodeConfig, identity: Identity, reason: str, logger: Logg
     try:
         losses.note(config, identity, reason)
     except OSError as error:
-        logger.error("the loss cannot be noted", reason=repairs.sentence(error))
+        logger.error("the loss cannot be noted", reason=os_errors.sentence(error))
 
 
 def _make_folder(folder: Path) -> None:
     try:
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     except OSError as error:
-        raise StartError(f"the data folder cannot be made: {repairs.sentence(error)}") from None
+        raise StartError(f"the data folder cannot be made: {os_errors.sentence(error)}") from None
     if os.statvfs(folder).f_flag & os.ST_RDONLY:
         raise OSError(errno.EROFS, os.strerror(errno.EROFS), str(folder))
-    if not repairs.may_use(folder):
+    if not os_errors.may_use(folder):
         raise PermissionError(errno.EACCES, os.strerror(errno.EACCES), str(folder))
 
 

@@ -58,11 +58,11 @@ from raftkv_node.server.membership.leader_moves import LeaderMoves
 from raftkv_node.server.membership.members import peer_url, peer_urls, role_settings, settings
 from raftkv_node.server.membership.roles import wished_number
 from raftkv_node.server.membership.tickets import Tickets
-from raftkv_node.server.peers import disk_openings as openings
-from raftkv_node.server.peers.disk_openings import DiskOpenings
-from raftkv_node.server.peers.introductions import Introductions
+from raftkv_node.server.peers import generations as openings
+from raftkv_node.server.peers.admission import Introductions
+from raftkv_node.server.peers.generations import DiskOpenings
 from raftkv_node.server.peers.links import Peers, PeerTls, Transport
-from raftkv_node.server.peers.questions import Done, Questions
+from raftkv_node.server.peers.pending_requests import Done, Questions
 from raftkv_node.server.peers.resolver import make_resolver
 from raftkv_node.server.process import identity as identities
 from raftkv_node.server.process import newer

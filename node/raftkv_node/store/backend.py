@@ -43,7 +43,7 @@ from pathlib import Path
 
 import lmdb
 
-from raftkv_node.adr import repairs
+from raftkv_node.adr import os_errors
 from raftkv_node.threads import be_nice, daemon
 
 from .chunk import Chunk
@@ -109,17 +109,17 @@ def opening_failed(folder: Path, error: Exception) -> StoreError:
     The result is `StoreUnusable` if an administrator can fix the cause, and `StoreError` otherwise.
     """
     number = error.errno if isinstance(error, OSError) else getattr(error, "code", 0)
-    if number not in repairs.REPAIRABLE:
+    if number not in os_errors.REPAIRABLE:
         return StoreError(f"the backend in {folder} cannot be opened: {error}")
     # LMDB's error names only the directory, so find the file that is inaccessible.
     files = (folder, folder / "data.mdb", folder / "lock.mdb")
-    path = next((path for path in files if path.exists() and not repairs.may_use(path)), folder)
-    return StoreUnusable(repairs.sentence(OSError(number, os.strerror(number), str(path))))
+    path = next((path for path in files if path.exists() and not os_errors.may_use(path)), folder)
+    return StoreUnusable(os_errors.sentence(OSError(number, os.strerror(number), str(path))))
 
 
 def reading_failed(folder: Path, error: lmdb.Error) -> StoreError:
     """Returns the error to raise for a failed read: `StoreCorrupt`, unless the cause is a fixable host problem."""
-    if getattr(error, "code", 0) in repairs.REPAIRABLE:
+    if getattr(error, "code", 0) in os_errors.REPAIRABLE:
         return opening_failed(folder, error)
     return StoreCorrupt(f"the backend in {folder} cannot be read: {error}")
 

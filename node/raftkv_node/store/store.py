@@ -20,7 +20,7 @@ from typing import Any, Final, final
 from google.protobuf.message import DecodeError, Message
 from mypy_extensions import mypyc_attr
 
-from raftkv_node.adr import repairs
+from raftkv_node.adr import os_errors
 from raftkv_node.pb import rpc_pb2
 
 from . import ahead, commands
@@ -208,7 +208,7 @@ class Store:
         try:
             folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         except OSError as error:
-            raise StoreUnusable(f"the backend's folder cannot be made: {repairs.sentence(error)}") from error
+            raise StoreUnusable(f"the backend's folder cannot be made: {os_errors.sentence(error)}") from error
         backend = Backend(
             folder,
             quota_bytes=quota_backend_bytes,

@@ -10,9 +10,9 @@ from raftkv_node.adr import entry, hard_state, snapshot
 
 from tests.support.adr.crash import Disk, Inode
 from tests.support.adr.crash_generations import explore as explore_generations
-from tests.support.adr.crash_plants import PLANTS, Plant, explore
 from tests.support.adr.crash_scenarios import SCENARIOS, Scenario, run
 from tests.support.adr.crash_states import EMPTY, Allowed, Bounds, State, Tree, Violation
+from tests.support.adr.injected_bugs import PLANTS, Plant, explore
 from tests.support.fixed_seeds import choose_seed
 
 QUICK = Bounds(exhaustive=16, samples=2, second_every=40, second_moments=4)

@@ -26,7 +26,7 @@ from raftkv_node.adr import (
     entry,
 )
 from raftkv_node.adr.files import SyncFailed
-from raftkv_node.adr.ringlog import DRAIN_TRIES, RingLog
+from raftkv_node.adr.ring_log import DRAIN_TRIES, RingLog
 from raftkv_node.adr.segments import REBUILT_SUFFIX, SEGMENT_HEADER_BYTES, Segments
 
 from tests.support.adr.faults import FaultyDisk

@@ -30,7 +30,7 @@ from raftkv_node.adr import (
     snapshot,
 )
 from raftkv_node.adr.records import MARK_USER
-from raftkv_node.adr.ringlog import RingLog
+from raftkv_node.adr.ring_log import RingLog
 
 from tests.support.adr.harness import KIB, SMALL_RING_BYTES, Machine, Member, durably, entries, until
 

@@ -29,11 +29,11 @@ from raftkv_node.adr import (
     Refused,
     Released,
     Unusable,
-    durable,
+    durable_log,
     read_document,
     write_document,
 )
-from raftkv_node.adr.ringlog import RingLog
+from raftkv_node.adr.ring_log import RingLog
 from raftkv_node.adr.segments import Segments
 
 from tests.support.adr.crash import laboratory
@@ -331,7 +331,7 @@ def test_of_two_that_find_a_folder_empty_the_second_leaves_the_firsts_ids(
     options: dict[str, Any], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """It saw no log before the first one made it: the folder would be of one log, and its document of another."""
-    read = durable.read_document
+    read = durable_log.read_document
     first: list[Any] = []
 
     def overtaken(path: Path) -> dict[str, Any] | None:
@@ -341,7 +341,7 @@ def test_of_two_that_find_a_folder_empty_the_second_leaves_the_firsts_ids(
             first[0] = DurableLog.open(**options)
         return seen
 
-    monkeypatch.setattr(durable, "read_document", overtaken)
+    monkeypatch.setattr(durable_log, "read_document", overtaken)
     with pytest.raises(Owned):
         DurableLog.open(**options)
     first[0].append(b"one")

@@ -10,10 +10,10 @@ import tempfile
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from raftkv_node._engine import LogCorrupt, LogIndex, RingImage, log_encode, log_extract, log_scan
-from raftkv_node.adr import LogError, configuration, entry, hard_state, mark, tools
+from raftkv_node.adr import LogError, commands, configuration, entry, hard_state, mark
 from raftkv_node.adr.files import decode_document, encode_document
 from raftkv_node.adr.manifest import ManifestInvalid, read_manifest
-from raftkv_node.adr.ringfile import decode_header as decode_ring_header
+from raftkv_node.adr.ring_file import decode_header as decode_ring_header
 from raftkv_node.adr.segments import decode_header as decode_segment_header
 
 from tests.support.adr.crash import laboratory
@@ -126,8 +126,8 @@ def test_a_member_with_any_damaged_file_opens_or_refuses(data: st.DataObject) ->
             content += data.draw(st.binary(max_size=200))
         path.write_bytes(content)
         said: list[str] = []
-        tools.inspect(member.data, member.pmem, said.append)
-        tools.verify(member.data, member.pmem, said.append, environment=member.machine)
+        commands.inspect(member.data, member.pmem, said.append)
+        commands.verify(member.data, member.pmem, said.append, environment=member.machine)
         assert said
         try:
             log, recovered = member.open()

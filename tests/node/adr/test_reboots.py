@@ -12,11 +12,12 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from raftkv_node.adr import Environment, Level, Refused, levels
-from raftkv_node.adr.disks import Disks
-from raftkv_node.adr.levels import file_system_identity
-from raftkv_node.adr.places import wipe
-from raftkv_node.adr.ringlog import RingLog
+from raftkv_node.adr import Environment, Level, Refused
+from raftkv_node.adr import environment as levels
+from raftkv_node.adr.disk_durability import Disks
+from raftkv_node.adr.environment import file_system_identity
+from raftkv_node.adr.ring_directories import wipe
+from raftkv_node.adr.ring_log import RingLog
 
 from tests.support.adr.harness import Machine, Member, contents, durably, entries
 

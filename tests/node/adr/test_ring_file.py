@@ -11,10 +11,21 @@ from typing import Any
 
 import pytest
 from raftkv_node._engine import RingImage, crc32c
-from raftkv_node.adr import EXIT_CORRUPT, LogError, Refusal, Refused, Unusable, entry, hard_state, mark, ringfile, tools
+from raftkv_node.adr import (
+    EXIT_CORRUPT,
+    LogError,
+    Refusal,
+    Refused,
+    Unusable,
+    commands,
+    entry,
+    hard_state,
+    mark,
+    ring_file,
+)
 from raftkv_node.adr.manifest import ManifestInvalid, State, read_manifest
 from raftkv_node.adr.records import MARK_USER
-from raftkv_node.adr.ringfile import DATA_OFFSET_BYTES, HEADER_PAGE_BYTES, decode_header
+from raftkv_node.adr.ring_file import DATA_OFFSET_BYTES, HEADER_PAGE_BYTES, decode_header
 
 from tests.support.adr.harness import KIB, SMALL_RING_BYTES, Member, contents, entries
 
@@ -48,7 +59,7 @@ def bounded(monkeypatch: pytest.MonkeyPatch) -> None:
             assert data_bytes <= path.stat().st_size
             return RingImage.load(path, data_bytes)
 
-    monkeypatch.setattr(ringfile, "RingImage", Bounded)
+    monkeypatch.setattr(ring_file, "RingImage", Bounded)
 
 
 @pytest.mark.usefixtures("bounded")
@@ -66,7 +77,7 @@ def test_d7_a_header_of_another_size_than_the_manifests_is_corrupt(
     with pytest.raises(Refused, match="the manifest 24576") as found:
         member.open()
     assert found.value.kind == Refusal.CORRUPT
-    assert tools.inspect(member.data, member.pmem, said.append) == 0
+    assert commands.inspect(member.data, member.pmem, said.append) == 0
     assert "the manifest 24576" in "\n".join(said)
     assert contents(member.folder) == before
 
@@ -76,7 +87,7 @@ def test_d7_a_ring_file_that_is_too_long_is_corrupt_to_the_drain_tool_too(member
     with member.rings()[0].path.open("ab") as file:
         file.write(bytes(64))
     said: list[str] = []
-    assert tools.drain(member.data, member.pmem, said.append, environment=member.machine) == EXIT_CORRUPT
+    assert commands.drain(member.data, member.pmem, said.append, environment=member.machine) == EXIT_CORRUPT
     assert "the file has 24640 of 24576 bytes" in said[0]
 
 

@@ -21,8 +21,8 @@ import pytest
 from raftkv_node._engine import Ring, RingFull
 from raftkv_node.adr import Files, Log, Record, configuration, entry, hard_state
 from raftkv_node.adr.files import SyncFailed
-from raftkv_node.adr.ringfile import DATA_OFFSET_BYTES
-from raftkv_node.adr.ringlog import RingLog
+from raftkv_node.adr.ring_file import DATA_OFFSET_BYTES
+from raftkv_node.adr.ring_log import RingLog
 
 from tests.support.adr.harness import KIB, Member
 from tests.support.fixed_seeds import choose_seed

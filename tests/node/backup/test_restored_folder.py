@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 from raftkv_node.adr import Identity as LogIdentity
 from raftkv_node.adr import Level, Log, LogOptions, Owned, Refused
-from raftkv_node.adr.places import lock
+from raftkv_node.adr.ring_directories import lock
 from raftkv_node.backup.restore import NewMember, NotEmpty, restore
 from raftkv_node.backup.verify import verify
 from raftkv_node.config import ConfigError, parse_url

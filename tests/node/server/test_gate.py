@@ -12,7 +12,7 @@ from itertools import chain, combinations
 
 import pytest
 from raftkv_node.raft.quorum import majority
-from raftkv_node.server.peers.gate import Electorate, Gate, Reason, others_borne, others_needed
+from raftkv_node.server.peers.vote_gate import Electorate, Gate, Reason, others_borne, others_needed
 
 PATIENCE_SECONDS = 10.0
 OWN = 1
@@ -219,7 +219,7 @@ def planted_itself_counted(own: int, ids: frozenset[int]) -> int:
 @pytest.mark.interpreted("plants a bug")
 def test_m5_planted_the_own_word_counted_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     """With the member itself in the quorum that has stored it, an old copy finds a quorum that knows nothing."""
-    monkeypatch.setattr("raftkv_node.server.peers.gate.others_needed", planted_itself_counted)
+    monkeypatch.setattr("raftkv_node.server.peers.vote_gate.others_needed", planted_itself_counted)
     for number in (3, 5):
         assert two_lives(number, strict=True, dead_at_most=number - majority(number))
 
@@ -227,5 +227,5 @@ def test_m5_planted_the_own_word_counted_is_found(monkeypatch: pytest.MonkeyPatc
 @pytest.mark.interpreted("plants a bug")
 def test_m5_planted_no_gate_at_all_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     """A clean old disk votes again."""
-    monkeypatch.setattr("raftkv_node.server.peers.gate.others_needed", lambda own, ids: 0)
+    monkeypatch.setattr("raftkv_node.server.peers.vote_gate.others_needed", lambda own, ids: 0)
     assert two_lives(3, strict=True, dead_at_most=2)

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 from raftkv_node.adr import EXIT_ABSENT, EXIT_CORRUPT, EXIT_PROVEN_LOST, Files, read_document, write_document
-from raftkv_node.adr.tools import drain, verify
+from raftkv_node.adr.commands import drain, verify
 from raftkv_node.config import EXIT_USAGE
 
 from tests.node.server.test_force import ACCEPT, FLAG, get, members, put, run

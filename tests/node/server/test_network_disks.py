@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 from raftkv_node.adr import EXIT_DURABILITY
-from raftkv_node.adr.disks import Disks
+from raftkv_node.adr.disk_durability import Disks
 from raftkv_node.pb import admin_pb2, rpc_pb2, rpc_pb2_grpc
 
 from tests.node.server.test_force import get, put

@@ -33,11 +33,11 @@ from raftkv_node.adr import (
     read_document,
     write_document,
 )
+from raftkv_node.adr.commands import inspect, verify
 from raftkv_node.adr.feature_level import LEVEL_FILE
 from raftkv_node.adr.manifest import read_manifest
-from raftkv_node.adr.ringfile import DATA_OFFSET_BYTES, HEADER_PAGE_BYTES
+from raftkv_node.adr.ring_file import DATA_OFFSET_BYTES, HEADER_PAGE_BYTES
 from raftkv_node.adr.segments import SEGMENT_HEADER_BYTES
-from raftkv_node.adr.tools import inspect, verify
 from raftkv_node.config import parse_arguments
 from raftkv_node.pb import admin_pb2
 from raftkv_node.raft import Configuration, EntryType

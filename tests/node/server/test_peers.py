@@ -13,7 +13,7 @@ from raftkv_node import _engine
 from raftkv_node.raft import Message, MessageType, encode_message
 from raftkv_node.server.membership.members import founders
 from raftkv_node.server.peers.discovery import Discovery
-from raftkv_node.server.peers.disk_openings import Told
+from raftkv_node.server.peers.generations import Told
 from raftkv_node.server.peers.hello import Hello, HelloKind
 from raftkv_node.server.peers.links import FrameKind, Peers, PeerTls, members_frame
 from raftkv_node.server.peers.resolver import Resolver

@@ -19,7 +19,7 @@ from raftkv_node.adr import (
     EXIT_UNUSABLE,
     Files,
 )
-from raftkv_node.adr.leftovers import clear_left_rings
+from raftkv_node.adr.ring_cleanup import clear_left_rings
 from raftkv_node.config import EXIT_USAGE
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from raftkv_node.server.membership.members import founders

@@ -21,7 +21,7 @@ from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2, rpc_pb2_grpc
 from raftkv_node.raft import FetchRequest, Raft
 from raftkv_node.server.consensus.replica import Replica
 from raftkv_node.server.lifecycle import EXIT_FAILED
-from raftkv_node.server.peers.disk_openings import DiskOpenings
+from raftkv_node.server.peers.generations import DiskOpenings
 from raftkv_node.server.process.answers import Answers
 from raftkv_node.server.process.faults import INTERNAL_FAULT, RequestFault
 from raftkv_node.server.process.identity import IdentityError, load_or_format

@@ -8,7 +8,7 @@ from typing import Any
 
 import pytest
 from raftkv_node import adr
-from raftkv_node.adr.ringlog import RingLog
+from raftkv_node.adr.ring_log import RingLog
 from raftkv_node.raft import (
     Config,
     Entry,

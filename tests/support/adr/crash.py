@@ -22,8 +22,8 @@ from typing import Any
 import pytest
 from raftkv_node._engine import Ring
 from raftkv_node.adr import CONFIGURATION, ENTRY, HARD_STATE, Files, Log, Record, Recovered
-from raftkv_node.adr import opening as opening_module
-from raftkv_node.adr.disklog import DiskLog
+from raftkv_node.adr import startup as opening_module
+from raftkv_node.adr.disk_log import DiskLog
 from raftkv_node.adr.files import decode_document, encode_document
 from raftkv_node.adr.manifest import MANIFEST_FILE
 

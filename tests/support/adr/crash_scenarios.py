@@ -18,7 +18,7 @@ from typing import Any, cast
 import pytest
 from raftkv_node.adr import MARK_USER, DurableLog, Log, Record, configuration, entry, hard_state, mark, snapshot
 from raftkv_node.adr.files import SyncFailed
-from raftkv_node.adr.ringlog import RingLog
+from raftkv_node.adr.ring_log import RingLog
 
 from tests.support.adr.crash import Lab, Trace, Traced, append, at_random, laboratory, oldest
 from tests.support.adr.crash_states import (

@@ -17,9 +17,9 @@ import sys
 import time
 
 from tests.support.adr.crash_generations import explore as explore_generations
-from tests.support.adr.crash_plants import PLANTS, explore
 from tests.support.adr.crash_scenarios import SCENARIOS, run
 from tests.support.adr.crash_states import INVARIANTS, Bounds, Tally
+from tests.support.adr.injected_bugs import PLANTS, explore
 
 PROCESSES = 2
 SAMPLES = 8

@@ -10,12 +10,12 @@ from pathlib import Path
 from typing import Any
 
 from raftkv_node.adr import Environment, Identity, Level, Log, LogOptions, Medium, Probe, Record, Recovered, entry
-from raftkv_node.adr.levels import Whereabouts
+from raftkv_node.adr.environment import Whereabouts
 from raftkv_node.adr.manifest import Manifest, read_manifest, write_manifest
-from raftkv_node.adr.media import BadBlocks
+from raftkv_node.adr.pmem_devices import BadBlocks
 from raftkv_node.adr.records import RECORD_ALIGN_BYTES
-from raftkv_node.adr.ringfile import RingSeen, find_rings, ring_folder
-from raftkv_node.adr.ringlog import RingLog
+from raftkv_node.adr.ring_file import RingSeen, find_rings, ring_folder
+from raftkv_node.adr.ring_log import RingLog
 from raftkv_node.adr.segments import SEGMENT_HEADER_BYTES
 
 KIB = 1 << 10

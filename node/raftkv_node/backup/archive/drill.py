@@ -16,7 +16,7 @@ import lmdb
 
 from raftkv_node.adr import LogError
 from raftkv_node.adr.files import decode_document, encode_document
-from raftkv_node.adr.places import lock
+from raftkv_node.adr.ring_directories import lock
 from raftkv_node.backup.storage import NotStored, Storage, StorageError
 from raftkv_node.backup.verify import verify
 from raftkv_node.store import StoreCorrupt, StoreError

@@ -13,7 +13,7 @@ from time import time
 from typing import BinaryIO
 
 from raftkv_node.adr.files import Files
-from raftkv_node.adr.repairs import sentence
+from raftkv_node.adr.os_errors import sentence
 
 from .storage import NotStored, Storage, StorageError, Stored
 

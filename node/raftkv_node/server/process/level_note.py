@@ -8,7 +8,7 @@ from queue import Full
 
 from raftkv_node.adr import Files
 from raftkv_node.adr.feature_level import note_level, noted_level
-from raftkv_node.adr.repairs import sentence
+from raftkv_node.adr.os_errors import sentence
 from raftkv_node.server.process.log import Logger
 from raftkv_node.server.process.workers import Workers
 

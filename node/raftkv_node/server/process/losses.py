@@ -11,8 +11,8 @@ import contextlib
 
 from raftkv_node.adr import Files, LogError, Refusal, Refused, note_loss, noted_loss
 from raftkv_node.adr.errors import REPLACE
-from raftkv_node.adr.leftovers import keep_rings
 from raftkv_node.adr.manifest import MANIFEST_FILE, ManifestInvalid, read_manifest
+from raftkv_node.adr.ring_cleanup import keep_rings
 from raftkv_node.config import NodeConfig
 from raftkv_node.raft import Configuration
 from raftkv_node.server.process.identity import FILE_NAME, Identity, IdentityError

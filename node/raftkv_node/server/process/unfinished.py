@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from raftkv_node.adr.files import Files
-from raftkv_node.adr.places import lock
+from raftkv_node.adr.ring_directories import lock
 from raftkv_node.server.process.identity import FILE_NAME, RESTORING
 
 HARMLESS: Final = "lost+found"

@@ -12,10 +12,10 @@ from dataclasses import asdict, dataclass
 from pathlib import Path
 
 from raftkv_node._engine import probe_flush
-from raftkv_node.adr.disks import VOLATILE_FILE_SYSTEMS
+from raftkv_node.adr.disk_durability import VOLATILE_FILE_SYSTEMS
+from raftkv_node.adr.environment import Environment, Probe
 from raftkv_node.adr.errors import EXIT_UNUSABLE
 from raftkv_node.adr.level import Level
-from raftkv_node.adr.levels import Environment, Probe
 
 Print = Callable[[str], object]
 

@@ -19,10 +19,10 @@ from pathlib import Path
 
 import pytest
 from raftkv_node.adr import Files, Level, Log, Refused, entry
-from raftkv_node.adr import opening as opening_module
+from raftkv_node.adr import startup as opening_module
+from raftkv_node.adr.decision_table import Action, Seen, Verdict, decide
 from raftkv_node.adr.manifest import Manifest, State
-from raftkv_node.adr.ringlog import RingLog
-from raftkv_node.adr.table import Action, Seen, Verdict, decide
+from raftkv_node.adr.ring_log import RingLog
 
 from tests.support.adr.crash import laboratory
 from tests.support.adr.harness import Machine, Member

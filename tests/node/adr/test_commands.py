@@ -21,18 +21,18 @@ from raftkv_node.adr import (
     Level,
     Medium,
     Probe,
+    commands,
     hard_state,
-    tools,
 )
 from raftkv_node.adr.manifest import State
-from raftkv_node.adr.probing import probe, ring_reason
-from raftkv_node.adr.ringfile import DATA_OFFSET_BYTES, read_headers
-from raftkv_node.adr.ringlog import RingLog
+from raftkv_node.adr.probe_command import probe, ring_reason
+from raftkv_node.adr.ring_file import DATA_OFFSET_BYTES, read_headers
+from raftkv_node.adr.ring_log import RingLog
 from raftkv_node.adr.segments import SEGMENT_HEADER_BYTES
 from raftkv_node.cli import main
 from raftkv_node.config import EXIT_USAGE
 
-from tests.node.adr.test_places import Sysfs
+from tests.node.adr.test_ring_directories import Sysfs
 from tests.support.adr.harness import CLUSTER, NUMBER, Machine, Member, contents, durably, entries
 
 Cli = Callable[..., tuple[int, list[str]]]
@@ -199,7 +199,7 @@ def test_drain_refuses_what_the_table_refuses_and_changes_nothing(member: Member
         before = contents(member.folder)
         said: list[str] = []
         machine = Machine(**change)  # type: ignore[arg-type]
-        assert tools.drain(member.data, member.pmem, said.append, environment=machine) == expected
+        assert commands.drain(member.data, member.pmem, said.append, environment=machine) == expected
         assert contents(member.folder) == before
 
 
@@ -242,13 +242,13 @@ def test_a_drain_that_is_killed_anywhere_loses_nothing(folder: Path, monkeypatch
     def mortal(**values: Any) -> LogOptions:
         return original(**values, files=Mortal())
 
-    monkeypatch.setattr(tools, "LogOptions", mortal)
+    monkeypatch.setattr(commands, "LogOptions", mortal)
     for changes in range(40):
         member = Member(folder / str(changes), Machine()).make()
         used(member, clean=False, drained=True)
         Mortal.left = changes
         try:
-            tools.drain(member.data, say=lambda _: None, environment=member.machine)
+            commands.drain(member.data, say=lambda _: None, environment=member.machine)
             killed = False
         except Killed:
             killed = True

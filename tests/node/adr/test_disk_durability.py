@@ -11,7 +11,7 @@ from pathlib import Path
 
 import pytest
 from raftkv_node.adr import DurabilityTooLow, Environment, Level, Probe
-from raftkv_node.adr.disks import Disks
+from raftkv_node.adr.disk_durability import Disks
 from raftkv_node.cli import main
 
 from tests.support.adr.harness import Machine, Member

@@ -20,8 +20,8 @@ from pathlib import Path
 
 from raftkv_node.adr.errors import Newer, Owned
 from raftkv_node.adr.files import Files
-from raftkv_node.adr.places import lock
-from raftkv_node.adr.ringfile import KEEP_FILE, REMOVED_FILE, find_rings, ring_folder
+from raftkv_node.adr.ring_directories import lock
+from raftkv_node.adr.ring_file import KEEP_FILE, REMOVED_FILE, find_rings, ring_folder
 
 RETENTION_SECONDS = 30 * 24 * 3600
 

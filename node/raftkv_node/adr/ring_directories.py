@@ -19,14 +19,14 @@ import fcntl
 import os
 from pathlib import Path
 
+from raftkv_node.adr.decision_table import Elsewhere
+from raftkv_node.adr.environment import Environment, same_file_system
 from raftkv_node.adr.errors import Newer, Owned, Refusal, Refused
 from raftkv_node.adr.files import Files, is_folder
-from raftkv_node.adr.levels import Environment, same_file_system
 from raftkv_node.adr.manifest import MANIFEST_FILE, Manifest, ManifestInvalid, State, read_manifest
-from raftkv_node.adr.repairs import is_repairable
-from raftkv_node.adr.ringfile import KEEP_FILE, REMOVED_FILE, RingSeen, find_rings, is_blank, ring_files, ring_folder
+from raftkv_node.adr.os_errors import is_repairable
+from raftkv_node.adr.ring_file import KEEP_FILE, REMOVED_FILE, RingSeen, find_rings, is_blank, ring_files, ring_folder
 from raftkv_node.adr.segments import wipe_segments
-from raftkv_node.adr.table import Elsewhere
 
 #: Maximum number of former directories in the manifest. The oldest is dropped first, and its files are never cleaned
 #: up.

@@ -11,11 +11,11 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from enum import StrEnum
 
+from raftkv_node.adr.environment import same_file_system
 from raftkv_node.adr.errors import REPLACE, Refusal
 from raftkv_node.adr.level import Level
-from raftkv_node.adr.levels import same_file_system
 from raftkv_node.adr.manifest import Manifest, Mode, State
-from raftkv_node.adr.ringfile import RingSeen
+from raftkv_node.adr.ring_file import RingSeen
 
 
 class Action(StrEnum):

@@ -23,9 +23,11 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from raftkv_node._engine import LogCorrupt, LogIndex, Ring, RingImage
-from raftkv_node.adr import repairs
-from raftkv_node.adr.disklog import DiskLog
-from raftkv_node.adr.disks import NO_PLACE_TO_BEGIN, is_network
+from raftkv_node.adr import os_errors
+from raftkv_node.adr.decision_table import Action, Seen, Verdict, decide
+from raftkv_node.adr.disk_durability import NO_PLACE_TO_BEGIN, is_network
+from raftkv_node.adr.disk_log import DiskLog
+from raftkv_node.adr.environment import Medium, Probe
 from raftkv_node.adr.errors import (
     LOST_RING_ROWS,
     REPLACE,
@@ -40,7 +42,6 @@ from raftkv_node.adr.errors import (
 from raftkv_node.adr.feature_level import LEVEL_FILE
 from raftkv_node.adr.files import create_zeroed, is_folder, make_folder, may_retry, sync_file
 from raftkv_node.adr.level import Level
-from raftkv_node.adr.levels import Medium, Probe
 from raftkv_node.adr.log import Log
 from raftkv_node.adr.loss import LOSS_FILE
 from raftkv_node.adr.manifest import (
@@ -52,12 +53,12 @@ from raftkv_node.adr.manifest import (
     read_manifest,
     write_manifest,
 )
-from raftkv_node.adr.media import readable
-from raftkv_node.adr.opened import Findings, Opened, Recovered
+from raftkv_node.adr.open_state import Findings, Opened, Recovered
 from raftkv_node.adr.options import LogOptions
-from raftkv_node.adr.places import lock, places_left, recorded_place, remove_older
+from raftkv_node.adr.pmem_devices import readable
 from raftkv_node.adr.recovered import recovered_of
-from raftkv_node.adr.ringfile import (
+from raftkv_node.adr.ring_directories import lock, places_left, recorded_place, remove_older
+from raftkv_node.adr.ring_file import (
     DAMAGED_SUFFIX,
     HEADER_COPIES,
     RING_SUFFIX,
@@ -67,9 +68,8 @@ from raftkv_node.adr.ringfile import (
     ring_files,
     ring_folder,
 )
-from raftkv_node.adr.ringlog import RingLog, check_room
+from raftkv_node.adr.ring_log import RingLog, check_room
 from raftkv_node.adr.segments import Generation, Segments, has_segments
-from raftkv_node.adr.table import Action, Seen, Verdict, decide
 
 SECRET_BYTES = 16
 UUID_BYTES = 16
@@ -99,7 +99,7 @@ def open_log(options: LogOptions) -> tuple[Log, Recovered]:
     except BaseException as error:
         _give_back(opened)
         if isinstance(error, OSError):
-            raise Unusable(repairs.sentence(repairs.at(options.segment_folder, error))) from error
+            raise Unusable(os_errors.sentence(os_errors.at(options.segment_folder, error))) from error
         raise
 
 
@@ -144,7 +144,7 @@ def examine(options: LogOptions, *, bring_to_disk: bool = False) -> Examined:
             _settle(opened, found)
             _mark_clean(opened, found, found.previous)
     except OSError as error:
-        raise Unusable(repairs.sentence(repairs.at(options.segment_folder, error))) from error
+        raise Unusable(os_errors.sentence(os_errors.at(options.segment_folder, error))) from error
     finally:
         _give_back(opened)
     return Examined(

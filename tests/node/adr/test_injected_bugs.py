@@ -11,8 +11,8 @@ from typing import Any
 import pytest
 from raftkv_node._engine import LogCorrupt
 from raftkv_node.adr import Refused, entry
-from raftkv_node.adr import opening as opening_module
-from raftkv_node.adr.ringlog import RingLog
+from raftkv_node.adr import startup as opening_module
+from raftkv_node.adr.ring_log import RingLog
 
 from tests.support.adr.harness import Member, durably, entries
 

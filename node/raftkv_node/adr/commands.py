@@ -13,7 +13,8 @@ from pathlib import Path
 from typing import Any
 
 from raftkv_node._engine import LogCorrupt, log_scan
-from raftkv_node.adr import repairs
+from raftkv_node.adr import os_errors
+from raftkv_node.adr.environment import Environment
 from raftkv_node.adr.errors import (
     EXIT_CORRUPT,
     EXIT_PROVEN_LOST,
@@ -25,20 +26,12 @@ from raftkv_node.adr.errors import (
 )
 from raftkv_node.adr.feature_level import noted_level
 from raftkv_node.adr.level import Level
-from raftkv_node.adr.levels import Environment
 from raftkv_node.adr.loss import noted_loss
 from raftkv_node.adr.manifest import Manifest, ManifestInvalid, Mode, State, read_manifest
-from raftkv_node.adr.opening import Examined, examine
 from raftkv_node.adr.options import SEGMENT_FOLDER, Identity, LogOptions
-from raftkv_node.adr.ringfile import (
-    DATA_OFFSET_BYTES,
-    RingHeader,
-    RingSeen,
-    read_headers,
-    ring_files,
-    ring_folder,
-)
+from raftkv_node.adr.ring_file import DATA_OFFSET_BYTES, RingHeader, RingSeen, read_headers, ring_files, ring_folder
 from raftkv_node.adr.segments import SEGMENT_HEADER_BYTES, decode_header, has_segments
+from raftkv_node.adr.startup import Examined, examine
 
 Print = Callable[[str], object]
 _SECRET = "secret"
@@ -68,7 +61,7 @@ def inspect(
         say(f"manifest: damaged: {error}")
         return EXIT_CORRUPT
     except OSError as error:
-        say(repairs.sentence(repairs.at(data_dir, error)))
+        say(os_errors.sentence(os_errors.at(data_dir, error)))
         return EXIT_UNUSABLE
     if as_json:
         say(json.dumps(found, indent=2))
@@ -291,7 +284,7 @@ def _examined(
         say(f"damaged: {error}")
         return EXIT_CORRUPT
     except OSError as error:
-        say(repairs.sentence(repairs.at(data_dir, error)))
+        say(os_errors.sentence(os_errors.at(data_dir, error)))
         return EXIT_UNUSABLE
 
 

@@ -23,10 +23,10 @@ from enum import StrEnum
 from pathlib import Path
 
 from raftkv_node._engine import probe_dax, probe_flush, probe_map_sync
-from raftkv_node.adr.disks import MOUNTINFO, VOLATILE_FILE_SYSTEMS, Disks
+from raftkv_node.adr.disk_durability import MOUNTINFO, VOLATILE_FILE_SYSTEMS, Disks
 from raftkv_node.adr.level import Level
-from raftkv_node.adr.media import POWER_DOMAINS, BadBlocks, Extent, Media, file_extents
-from raftkv_node.adr.repairs import at
+from raftkv_node.adr.os_errors import at
+from raftkv_node.adr.pmem_devices import POWER_DOMAINS, BadBlocks, Extent, Media, file_extents
 
 PROBE_BYTES = 4096
 

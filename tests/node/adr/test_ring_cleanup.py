@@ -6,8 +6,8 @@ import os
 
 import pytest
 from raftkv_node.adr import Files
-from raftkv_node.adr.leftovers import RETENTION_SECONDS, clear_left_rings, keep_rings
-from raftkv_node.adr.places import leave_rings, lock, wipe
+from raftkv_node.adr.ring_cleanup import RETENTION_SECONDS, clear_left_rings, keep_rings
+from raftkv_node.adr.ring_directories import leave_rings, lock, wipe
 
 from tests.support.adr.harness import CLUSTER, MEMBER, NUMBER, Member, durably, entries
 

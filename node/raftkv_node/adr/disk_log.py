@@ -19,7 +19,7 @@ from raftkv_node._engine import RingFull, log_encode
 from raftkv_node.adr.files import may_retry
 from raftkv_node.adr.log import Log, now
 from raftkv_node.adr.manifest import State
-from raftkv_node.adr.opened import Opened
+from raftkv_node.adr.open_state import Opened
 from raftkv_node.adr.records import Record, StoredEntry
 
 

@@ -14,11 +14,11 @@ from typing import Any
 import pytest
 from raftkv_node.adr import Files, hard_state
 from raftkv_node.adr import log as log_module
-from raftkv_node.adr import opening as opening_module
+from raftkv_node.adr import startup as opening_module
 from raftkv_node.adr.manifest import State
 from raftkv_node.adr.records import RECORD_ALIGN_BYTES
-from raftkv_node.adr.ringfile import RingSeen, ring_files
-from raftkv_node.adr.ringlog import RingLog
+from raftkv_node.adr.ring_file import RingSeen, ring_files
+from raftkv_node.adr.ring_log import RingLog
 from raftkv_node.adr.segments import SEGMENT_HEADER_BYTES, Segments
 
 from tests.support.adr.crash import Traced

@@ -12,7 +12,7 @@ from pathlib import Path
 from raftkv_node._engine import RingImage, crc32c
 from raftkv_node.adr.errors import Newer
 from raftkv_node.adr.files import is_folder
-from raftkv_node.adr.repairs import at
+from raftkv_node.adr.os_errors import at
 
 HEADER_PAGE_BYTES = 4096
 DATA_OFFSET_BYTES = 2 * HEADER_PAGE_BYTES

@@ -15,7 +15,7 @@ import struct
 from dataclasses import dataclass
 from pathlib import Path
 
-from raftkv_node.adr.repairs import at, is_repairable
+from raftkv_node.adr.os_errors import at, is_repairable
 
 SECTOR_BYTES = 512
 POWER_DOMAINS = frozenset({"memory_controller", "cpu_cache"})

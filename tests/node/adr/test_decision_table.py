@@ -26,7 +26,7 @@ from raftkv_node.adr import (
 from raftkv_node.adr.files import FOLDER_MODE
 from raftkv_node.adr.manifest import MANIFEST_FILE, State, read_manifest
 from raftkv_node.adr.options import LogOptions
-from raftkv_node.adr.ringlog import RingLog
+from raftkv_node.adr.ring_log import RingLog
 
 from tests.support.adr.harness import MEMBER, Member, contents, durably, entries
 

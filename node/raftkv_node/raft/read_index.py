@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from .messages import Message, MessageType
-from .quorum import joint_agreed_value
-from .reads import ReadBatch, ReadFailureReason, ReadRequest, ReadState
-from .snapshots import Snapshots
-from .types import LEADER, NO_MEMBER
+from raftkv_node.raft.messages import Message, MessageType
+from raftkv_node.raft.quorum import joint_agreed_value
+from raftkv_node.raft.reads import ReadBatch, ReadFailureReason, ReadRequest, ReadState
+from raftkv_node.raft.snapshots import Snapshots
+from raftkv_node.raft.types import LEADER, NO_MEMBER
 
 
 class Reading(Snapshots):

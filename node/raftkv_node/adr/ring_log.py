@@ -23,9 +23,9 @@ from raftkv_node.adr.errors import LogFailed, Unusable
 from raftkv_node.adr.files import FolderSyncFailed, may_retry
 from raftkv_node.adr.log import Log, now, preamble
 from raftkv_node.adr.manifest import State
-from raftkv_node.adr.opened import Opened
+from raftkv_node.adr.open_state import Opened
 from raftkv_node.adr.records import RECORD_ALIGN_BYTES, Record, StoredEntry, record_bytes
-from raftkv_node.adr.ringfile import DATA_OFFSET_BYTES, HEADER_COPIES, RingHeader
+from raftkv_node.adr.ring_file import DATA_OFFSET_BYTES, HEADER_COPIES, RingHeader
 from raftkv_node.threads import be_nice
 
 #: Kept small, because the drain holds the GIL while it copies a chunk, which blocks the event loop's thread.

@@ -19,14 +19,14 @@ from types import TracebackType
 from typing import Any
 
 from raftkv_node._engine import RingFull
+from raftkv_node.adr.environment import Environment, Medium
 from raftkv_node.adr.errors import LogFailed, Unusable
 from raftkv_node.adr.files import Files, check_format, make_folder, read_document, write_document
 from raftkv_node.adr.level import Level
-from raftkv_node.adr.levels import Environment, Medium
 from raftkv_node.adr.log import Log
 from raftkv_node.adr.options import MIB, Identity, LogOptions
-from raftkv_node.adr.places import lock
 from raftkv_node.adr.records import MARK_USER, Record, entry, mark, record_bytes
+from raftkv_node.adr.ring_directories import lock
 
 #: File that holds the log's identity, as a checksummed document next to the manifest.
 LOG_FILE = "log.json"

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 from raftkv_node.adr import Files, Unusable, hard_state
-from raftkv_node.adr.ringlog import RingLog
+from raftkv_node.adr.ring_log import RingLog
 
 from tests.support.adr.harness import Member, durably, entries
 

@@ -10,13 +10,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from raftkv_node.adr import Environment, Files, Identity, Level, Log, Owned, Refusal, Refused, Unusable, opening, wipe
+from raftkv_node.adr import Environment, Files, Identity, Level, Log, Owned, Refusal, Refused, Unusable, startup, wipe
 from raftkv_node.adr.files import FOLDER_MODE
 from raftkv_node.adr.manifest import State, write_manifest
-from raftkv_node.adr.media import BadBlocks, Media, file_extents
-from raftkv_node.adr.places import OLD_PLACES_KEPT
-from raftkv_node.adr.ringfile import DATA_OFFSET_BYTES, find_rings, ring_folder
-from raftkv_node.adr.ringlog import RingLog
+from raftkv_node.adr.pmem_devices import BadBlocks, Media, file_extents
+from raftkv_node.adr.ring_directories import OLD_PLACES_KEPT
+from raftkv_node.adr.ring_file import DATA_OFFSET_BYTES, find_rings, ring_folder
+from raftkv_node.adr.ring_log import RingLog
 
 from tests.support.adr.harness import CLUSTER, DISK, KIB, MEMBER, NUMBER, Machine, Member, durably, entries
 
@@ -533,7 +533,7 @@ def test_a_memory_that_is_bad_everywhere_is_refused_and_nothing_is_lost(member: 
 
 
 def test_where_a_file_lies_is_not_told_reading_it_decides(member: Member, monkeypatch: pytest.MonkeyPatch) -> None:
-    from raftkv_node.adr import opening as opening_module
+    from raftkv_node.adr import startup as opening_module
 
     class Mapped(Machine):
         def extents(self, path: Path) -> list[tuple[int, int]] | None:
@@ -648,7 +648,7 @@ def test_d11_members_that_begin_at_once_never_share_a_log_buffer(
     member: Member, monkeypatch: pytest.MonkeyPatch, rival_ends: bool
 ) -> None:
     """Started by hand all members have number 0. Two of one host had one folder, and neither could be started again."""
-    rival, begin = neighbour(member, CLUSTER, NUMBER, "rival"), opening._begin
+    rival, begin = neighbour(member, CLUSTER, NUMBER, "rival"), startup._begin
 
     def begin_second(*found: Any) -> Any:
         monkeypatch.undo()
@@ -658,7 +658,7 @@ def test_d11_members_that_begin_at_once_never_share_a_log_buffer(
             log.close(clean=False)
         return begin(*found)
 
-    monkeypatch.setattr(opening, "_begin", begin_second)
+    monkeypatch.setattr(startup, "_begin", begin_second)
     with pytest.raises(Owned, match="give each member of a host an --adr-path of its own"):
         member.open()
     assert len(rings_in(member.pmem)) == 1

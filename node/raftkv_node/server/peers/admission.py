@@ -23,8 +23,7 @@ from raftkv_node.adr import Log, Recovered, Refusal, Refused
 from raftkv_node.raft import Configuration, Raft
 from raftkv_node.releases import FEATURE_LEVEL, Runs
 from raftkv_node.server.membership.members import bindings, settings
-from raftkv_node.server.peers.disk_openings import DiskOpenings, Told
-from raftkv_node.server.peers.gate import Electorate, Gate, Reason
+from raftkv_node.server.peers.generations import DiskOpenings, Told
 from raftkv_node.server.peers.hello import (
     BOOTSTRAPPED,
     OLDER_DISK,
@@ -36,6 +35,7 @@ from raftkv_node.server.peers.hello import (
     with_fragment,
 )
 from raftkv_node.server.peers.links import members_frame
+from raftkv_node.server.peers.vote_gate import Electorate, Gate, Reason
 from raftkv_node.server.process import identity as identities
 from raftkv_node.server.process.identity import Identity
 from raftkv_node.server.process.log import Logger

@@ -11,8 +11,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from raftkv_node.adr import EXIT_CORRUPT, Refused, Unusable, repairs, segments
-from raftkv_node.adr.tools import verify
+from raftkv_node.adr import EXIT_CORRUPT, Refused, Unusable, os_errors, segments
+from raftkv_node.adr.commands import verify
 
 from tests.support.adr.harness import Machine, Member, contents, durably, entries
 
@@ -109,15 +109,15 @@ def test_the_sentence_names_what_blocks_the_way(tmp_path: Path, monkeypatch: pyt
     """The file, or the folder around it that may not be searched, and whose it is."""
     closed = tmp_path / "closed"
     closed.mkdir(mode=0o500)
-    monkeypatch.setattr(repairs, "may_use", lambda path: path != closed)
+    monkeypatch.setattr(os_errors, "may_use", lambda path: path != closed)
     error = PermissionError(errno.EACCES, "Permission denied", str(closed / "new.tmp"))
-    said = repairs.sentence(error)
+    said = os_errors.sentence(error)
     assert said.startswith(
         f"cannot use {closed}: Permission denied; it belongs to {os.getuid()}:{os.getgid()} with mode 0500"
     )
     assert f"runs as {os.geteuid()}:{os.getegid()}" in said
-    monkeypatch.setattr(repairs, "may_use", lambda path: True)
-    assert "lsattr" in repairs.sentence(error), "owner and mode are not it"
+    monkeypatch.setattr(os_errors, "may_use", lambda path: True)
+    assert "lsattr" in os_errors.sentence(error), "owner and mode are not it"
 
 
 def test_verify_says_the_same(member: Member) -> None:

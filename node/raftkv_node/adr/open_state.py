@@ -6,13 +6,13 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from raftkv_node._engine import LogIndex
+from raftkv_node.adr.decision_table import Verdict
+from raftkv_node.adr.environment import Medium, Probe
 from raftkv_node.adr.level import Level
-from raftkv_node.adr.levels import Medium, Probe
 from raftkv_node.adr.manifest import Manifest
 from raftkv_node.adr.options import LogOptions
 from raftkv_node.adr.records import HardState, Mark, StoredEntry
 from raftkv_node.adr.segments import Generation, Segments
-from raftkv_node.adr.table import Verdict
 
 
 @dataclass(slots=True)

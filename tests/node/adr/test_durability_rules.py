@@ -17,8 +17,8 @@ import pytest
 from raftkv_node._engine import LogCorrupt, LogIndex, Ring, RingFull, RingImage, log_encode, log_scan
 from raftkv_node.adr import Files, Log, Refusal, Refused, entry, hard_state, record_bytes
 from raftkv_node.adr.manifest import State
-from raftkv_node.adr.ringfile import DATA_OFFSET_BYTES, HEADER_PAGE_BYTES, decode_header, read_headers
-from raftkv_node.adr.ringlog import RingLog
+from raftkv_node.adr.ring_file import DATA_OFFSET_BYTES, HEADER_PAGE_BYTES, decode_header, read_headers
+from raftkv_node.adr.ring_log import RingLog
 from raftkv_node.adr.segments import SEGMENT_HEADER_BYTES
 
 from tests.support.adr.crash import laboratory, newest, ring_image
@@ -377,7 +377,7 @@ def test_d7_a_header_of_a_size_that_no_ring_has_is_none(member: Member, size_byt
 
 def test_d7_a_header_flip_torn_anywhere_leaves_a_valid_header(path: Path) -> None:
     """Every subset of the words of a flip, where few; else many."""
-    from raftkv_node.adr.ringfile import RingHeader
+    from raftkv_node.adr.ring_file import RingHeader
 
     header = RingHeader(0, 1, 2, 3, b"u" * 16, b"d" * 16, 16384, 5, 0, 0, None, False, "power", "b", "h", "f")
     ring = ring_at(path)
