@@ -12,7 +12,7 @@ from tests.support import fixed_seeds, run_policy
 from tools import suites
 
 ROOT = Path(__file__).parents[1]
-TIMING_FILE = "tests/node/server/test_memory.py"
+TIMING_FILE = "tests/node/server/runtime/test_heap.py"
 FAILS_ONCE = """
 import pathlib
 

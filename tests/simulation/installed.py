@@ -24,8 +24,8 @@ from raftkv_node.server.consensus.writes import WriteLimits
 from raftkv_node.server.peers import generations as openings_module
 from raftkv_node.server.process import identity as identities
 from raftkv_node.server.services import kv as kv_module
-from raftkv_node.server.snapshots import receiving as receiving_module
-from raftkv_node.server.snapshots import sending as sending_module
+from raftkv_node.server.snapshots import receiver as receiving_module
+from raftkv_node.server.snapshots import sender as sending_module
 from raftkv_node.store import Store
 from raftkv_node.store import snapshot as snapshot_module
 

@@ -15,8 +15,8 @@ from raftkv_node.adr.segments import Segments
 from raftkv_node.raft import Message, Raft, Ready, Snapshot
 from raftkv_node.server.consensus.replica import Replica
 from raftkv_node.server.member import Member
-from raftkv_node.server.snapshots import receiving as receiving_module
-from raftkv_node.server.snapshots import sending as sending_module
+from raftkv_node.server.snapshots import receiver as receiving_module
+from raftkv_node.server.snapshots import sender as sending_module
 from raftkv_node.store import install
 from raftkv_node.store.snapshot import SnapshotSink
 

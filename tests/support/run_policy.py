@@ -54,12 +54,12 @@ TIMING_TESTS = (
     "tests/node/server/test_bench_loads.py::test_a_stall_is_charged_*",
     "tests/node/server/test_bench_loads.py::test_calls_that_are_due_*",
     "tests/node/server/test_bench_nodes.py::*",
-    "tests/node/server/test_descriptors.py::*",
-    "tests/node/server/test_huge_pages.py::*",
-    "tests/node/server/test_memory.py::*",
-    "tests/node/server/test_node_threads.py::*",
-    "tests/node/server/test_output.py::*",
-    "tests/node/server/test_systemd.py::*",
+    "tests/node/server/runtime/test_descriptors.py::*",
+    "tests/node/server/runtime/test_huge_pages.py::*",
+    "tests/node/server/runtime/test_heap.py::*",
+    "tests/node/server/runtime/test_threads.py::*",
+    "tests/node/server/runtime/test_output.py::*",
+    "tests/node/server/runtime/test_systemd.py::*",
 )
 """Tests that measure rates, scheduling or memory, or that wait for other processes under a deadline. A busy machine
 disturbs them. Never add a test whose subject is durability or consistency: a retry would hide a real violation."""

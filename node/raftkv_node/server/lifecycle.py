@@ -84,7 +84,7 @@ from raftkv_node.server.process.listening import ListenError, connection_limits,
 from raftkv_node.server.process.log import Logger
 from raftkv_node.server.process.log_outputs import open_logger
 from raftkv_node.server.process.output import descriptor_that_fails, outputs, settle
-from raftkv_node.server.services.door import CAPTURED_METADATA
+from raftkv_node.server.services.auth_gate import CAPTURED_METADATA
 from raftkv_node.server.streams.watches import STREAM_QUEUE_HIGH_BYTES
 from raftkv_node.store.errors import StoreError, StoreUnusable
 from raftkv_node.threads import daemon

@@ -76,13 +76,13 @@ from raftkv_node.server.process.metrics import Metrics
 from raftkv_node.server.process.tls_settings import AUTO_TLS_DIRECTORY
 from raftkv_node.server.process.wal_dir import configured_entries
 from raftkv_node.server.process.workers import Workers
-from raftkv_node.server.snapshots.archives import ArchiveReads
-from raftkv_node.server.snapshots.receiving import Prepared, SnapshotReceiver
-from raftkv_node.server.snapshots.sending import SnapshotSender
-from raftkv_node.server.snapshots.settled import committed_index
-from raftkv_node.server.streams.range_answers import AnswerTransport, RangeAnswers
+from raftkv_node.server.snapshots.admin_reads import ArchiveReads
+from raftkv_node.server.snapshots.receiver import Prepared, SnapshotReceiver
+from raftkv_node.server.snapshots.reclaim import committed_index
+from raftkv_node.server.snapshots.sender import SnapshotSender
+from raftkv_node.server.streams.chunked_ranges import AnswerTransport, RangeAnswers
+from raftkv_node.server.streams.multi_step_calls import SteppedCalls
 from raftkv_node.server.streams.range_streams import RangeStreams
-from raftkv_node.server.streams.stepped import SteppedCalls
 from raftkv_node.server.streams.watches import Watches
 from raftkv_node.store import commands, install
 from raftkv_node.store.accounts import ROOT

@@ -42,10 +42,7 @@ from raftkv_node.server.process.metrics import Collector, Metrics
 from raftkv_node.server.process.workers import Workers
 from raftkv_node.server.services.admin import AdminService
 from raftkv_node.server.services.auth import AuthService
-from raftkv_node.server.services.cluster import ClusterService
-from raftkv_node.server.services.concurrency import Keys
-from raftkv_node.server.services.corruption import CorruptionChecks
-from raftkv_node.server.services.door import (
+from raftkv_node.server.services.auth_gate import (
     API_VERSION,
     API_VERSION_HEADER,
     AUTHORIZATION,
@@ -54,16 +51,19 @@ from raftkv_node.server.services.door import (
     Door,
     Opened,
 )
+from raftkv_node.server.services.cluster import ClusterService
+from raftkv_node.server.services.concurrency import Keys
+from raftkv_node.server.services.corruption import CorruptionChecks
 from raftkv_node.server.services.elections import ElectionService
-from raftkv_node.server.services.gauges import gauges
 from raftkv_node.server.services.kv import KeySpace
 from raftkv_node.server.services.leases import LeaseService
 from raftkv_node.server.services.locks import LockService
 from raftkv_node.server.services.maintenance import MaintenanceService
+from raftkv_node.server.services.metric_values import gauges
 from raftkv_node.server.services.probes import Probes
-from raftkv_node.server.services.saving import SnapshotService
+from raftkv_node.server.services.snapshot_save import SnapshotService
 from raftkv_node.server.services.unary import UnaryService
-from raftkv_node.server.streams.stepped import ServerStream
+from raftkv_node.server.streams.multi_step_calls import ServerStream
 from raftkv_node.store.errors import (
     IS_LOADING,
     MALFORMED_REQUEST,

@@ -24,7 +24,7 @@ from raftkv_operator.decide.picture import Picture
 from raftkv_operator.observe.views import ClaimView, NodePhase, NodeView, Observed
 
 from tests.node.backup.test_restored_folder import killed_at
-from tests.node.server.test_operated import CLUSTER_ID, Cluster, Operated, settings
+from tests.node.server.services.test_admin import CLUSTER_ID, Cluster, Operated, settings
 from tests.support.backup.records import example
 from tests.support.server.processes import RAFTKV, cluster, wait_until
 from tests.support.server.users import Client

@@ -14,9 +14,9 @@ import grpc
 import pytest
 from raftkv_node.backup.etcd_file import SnapshotFile
 from raftkv_node.pb import rpc_pb2
-from raftkv_node.server.services import saving
-from raftkv_node.server.services.saving import FOLDER, MAX_SNAPSHOTS
-from raftkv_node.server.streams.stepped import ServerStream
+from raftkv_node.server.services import snapshot_save
+from raftkv_node.server.services.snapshot_save import FOLDER, MAX_SNAPSHOTS
+from raftkv_node.server.streams.multi_step_calls import ServerStream
 from raftkv_node.store.errors import TOO_MANY_REQUESTS
 
 from tests.support.server.processes import Cluster, NodeProcess, cluster, free_ports, wait_until
@@ -110,8 +110,8 @@ def test_a_learner_and_a_member_without_a_quorum_save_what_they_have(tmp_path: P
 
 def test_one_that_stands_still_goes_once_its_place_is_wanted(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     now = [0.0]
-    monkeypatch.setattr(saving, "monotonic", lambda: now[0])
-    service: Any = saving.SnapshotService(tmp_path, *[cast(Any, None)] * 3)
+    monkeypatch.setattr(snapshot_save, "monotonic", lambda: now[0])
+    service: Any = snapshot_save.SnapshotService(tmp_path, *[cast(Any, None)] * 3)
     answers: list[object] = []
     stream = ServerStream(1, 36, cast(Any, None), cast(Any, None))
     service._room(stream, answers.append)

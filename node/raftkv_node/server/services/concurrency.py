@@ -21,7 +21,7 @@ from raftkv_node.server.member import Member
 from raftkv_node.server.process.answers import Answers
 from raftkv_node.server.process.metrics import Metrics
 from raftkv_node.server.services.kv import KeySpace
-from raftkv_node.server.streams.stepped import BreakOff, Resume, Steps
+from raftkv_node.server.streams.multi_step_calls import BreakOff, Resume, Steps
 from raftkv_node.store.errors import (
     CANCELLED,
     INTERNAL,

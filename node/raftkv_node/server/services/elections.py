@@ -27,7 +27,7 @@ from raftkv_node.server.services.concurrency import (
     withdraw,
 )
 from raftkv_node.server.services.unary import UnaryService
-from raftkv_node.server.streams.stepped import ServerStream, SteppedCalls, Steps
+from raftkv_node.server.streams.multi_step_calls import ServerStream, SteppedCalls, Steps
 from raftkv_node.store.errors import MALFORMED_REQUEST, EtcdError
 
 NO_LEADER_KEY: Final = concurrency_error('"leader" field must be provided')

@@ -13,7 +13,7 @@ from pathlib import Path
 import pytest
 from raftkv_node.adr import EXIT_UNUSABLE
 
-from tests.node.server.test_refusals import refused, ring_file, used
+from tests.node.server.test_startup_errors import refused, ring_file, used
 from tests.support.server.processes import NodeProcess, free_ports, wait_until
 
 STRANGER = 12345

@@ -21,7 +21,7 @@ from raftkv_node.server.membership.members import bootstrap_configuration
 from raftkv_node.server.process.identity import Identity, load_or_format, save
 from raftkv_node.store import Store, commands, install
 
-from tests.node.server.test_operated import CLUSTER_ID, Cluster, Operated, form, settings
+from tests.node.server.services.test_admin import CLUSTER_ID, Cluster, Operated, form, settings
 from tests.support.server.processes import free_ports, wait_until
 from tests.support.server.users import Client
 

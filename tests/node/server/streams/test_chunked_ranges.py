@@ -13,8 +13,8 @@ from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.process.answers import Answers
 from raftkv_node.server.process.workers import Workers
 from raftkv_node.server.services.cold_reads import cold_job
-from raftkv_node.server.streams import range_answers, range_streams
-from raftkv_node.server.streams.range_answers import MAX_IN_PARTS, TOO_LARGE, WHOLE_ANSWERS_BYTES, RangeAnswers
+from raftkv_node.server.streams import chunked_ranges, range_streams
+from raftkv_node.server.streams.chunked_ranges import MAX_IN_PARTS, TOO_LARGE, WHOLE_ANSWERS_BYTES, RangeAnswers
 from raftkv_node.server.streams.watches import STREAM_QUEUE_HIGH_BYTES
 from raftkv_node.store import ColdRead, Store, commands
 from raftkv_node.store.errors import COMPACTED, TOO_MANY_REQUESTS
@@ -176,8 +176,8 @@ def test_answers_that_come_to_nothing(server: Server, monkeypatch: pytest.Monkey
     server.ask(3)
     server.work()
     assert server.engine.ended[3] == (TOO_LARGE.grpc_code, TOO_LARGE.message)
-    monkeypatch.setattr(range_answers, "MAX_WAITING", 1)
-    monkeypatch.setattr(range_answers, "MAX_IN_PARTS", 0)
+    monkeypatch.setattr(chunked_ranges, "MAX_WAITING", 1)
+    monkeypatch.setattr(chunked_ranges, "MAX_IN_PARTS", 0)
     server.ask(4)
     server.ask(5)
     server.work()

@@ -17,8 +17,8 @@ from raftkv_node.adr import Log
 from raftkv_node.pb import admin_pb2
 from raftkv_node.server.process.calls import Call
 from raftkv_node.server.process.workers import Workers
-from raftkv_node.server.snapshots.contents import Watched, fill
-from raftkv_node.server.snapshots.sending import life_seconds
+from raftkv_node.server.snapshots.sender import life_seconds
+from raftkv_node.server.snapshots.usage import Watched, fill
 from raftkv_node.store.errors import FAILED_PRECONDITION, TOO_MANY_REQUESTS, UNAVAILABLE, EtcdError
 from raftkv_node.store.snapshot import SnapshotSource
 from raftkv_node.store.store import Store

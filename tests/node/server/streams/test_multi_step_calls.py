@@ -7,8 +7,8 @@ from collections.abc import Callable
 import pytest
 from raftkv_node.server.process.faults import INTERNAL_FAULT
 from raftkv_node.server.process.workers import Workers
-from raftkv_node.server.streams import stepped
-from raftkv_node.server.streams.stepped import BreakOff, Resume, SteppedCalls, Steps
+from raftkv_node.server.streams import multi_step_calls
+from raftkv_node.server.streams.multi_step_calls import BreakOff, Resume, SteppedCalls, Steps
 from raftkv_node.store.errors import REQUEST_CANCELED, TOO_MANY_REQUESTS, EtcdError
 
 
@@ -122,11 +122,11 @@ def test_the_end_of_a_member_ends_what_waits_and_takes_nothing_back(world: World
 def test_when_too_many_wait_those_that_end_waits_are_still_taken(
     world: World, calls: SteppedCalls, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(stepped, "MAX_WAITING_CALLS", 2)
+    monkeypatch.setattr(multi_step_calls, "MAX_WAITING_CALLS", 2)
     clients = [Client(number) for number in range(4)]
     for client in clients[:3]:
         calls.begin(client, world.work(), may_wait=True)
-    assert [client.answers for client in clients] == [[], [], [stepped.TOO_MANY_WAIT], []]
+    assert [client.answers for client in clients] == [[], [], [multi_step_calls.TOO_MANY_WAIT], []]
     calls.begin(clients[3], world.work(), may_wait=False)
     assert (calls.count, clients[3].answers) == (3, [])
     calls.closed(0)

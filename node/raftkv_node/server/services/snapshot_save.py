@@ -28,7 +28,7 @@ from raftkv_node.server.member import Member
 from raftkv_node.server.process.faults import faults_told
 from raftkv_node.server.process.log import Logger
 from raftkv_node.server.process.workers import Workers
-from raftkv_node.server.streams.stepped import BreakOff, Resume, ServerStream, Steps
+from raftkv_node.server.streams.multi_step_calls import BreakOff, Resume, ServerStream, Steps
 from raftkv_node.server.streams.watches import STREAM_QUEUE_HIGH_BYTES
 from raftkv_node.store.errors import RESOURCE_EXHAUSTED, TOO_MANY_REQUESTS, UNAVAILABLE, EtcdError
 from raftkv_node.store.install import BACKEND

@@ -19,10 +19,10 @@ from raftkv_node.raft import Configuration, Flag, Message, MessageType, Snapshot
 from raftkv_node.server.member import Member
 from raftkv_node.server.process.log import Logger
 from raftkv_node.server.process.metrics import Metrics
-from raftkv_node.server.snapshots import receiving as receiving_module
-from raftkv_node.server.snapshots import sending as sending_module
-from raftkv_node.server.snapshots.receiving import Prepared, SnapshotReceiver
-from raftkv_node.server.snapshots.sending import SnapshotSender
+from raftkv_node.server.snapshots import receiver as receiving_module
+from raftkv_node.server.snapshots import sender as sending_module
+from raftkv_node.server.snapshots.receiver import Prepared, SnapshotReceiver
+from raftkv_node.server.snapshots.sender import SnapshotSender
 from raftkv_node.store import Batch, Store, StoreNewer, commands, install
 from raftkv_node.store import snapshot as snapshot_module
 from raftkv_node.store.snapshot import SnapshotSink, SnapshotSource

@@ -25,7 +25,7 @@ from raftkv_node.raft import Message, Raft, Snapshot
 from raftkv_node.server.process.log import Logger, member
 from raftkv_node.server.process.metrics import Metrics
 from raftkv_node.server.process.workers import Workers
-from raftkv_node.server.snapshots.sending import CHUNK_BYTES, PIECE, TAKEN, WINDOW_BYTES
+from raftkv_node.server.snapshots.sender import CHUNK_BYTES, PIECE, TAKEN, WINDOW_BYTES
 from raftkv_node.store.errors import StoreError
 from raftkv_node.store.snapshot import SnapshotSink
 from raftkv_node.store.store import Store

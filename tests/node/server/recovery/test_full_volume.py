@@ -13,7 +13,7 @@ import pytest
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from raftkv_node.server.lifecycle import EXIT_FAILED
 
-from tests.node.server.test_refusals import _read_only_mounts
+from tests.node.server.test_startup_errors import _read_only_mounts
 from tests.support.server.processes import NodeProcess, channel, free_ports, wait_until
 
 VOLUME_BYTES = 96 << 20

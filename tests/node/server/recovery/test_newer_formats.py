@@ -47,8 +47,8 @@ from raftkv_node.server.node import Node
 from raftkv_node.server.process.identity import load_or_format
 from raftkv_node.store import StoreNewer, commands
 
-from tests.node.server.test_force import get, put
-from tests.node.server.test_refusals import refused, ring_file
+from tests.node.server.recovery.test_force_new_cluster import get, put
+from tests.node.server.test_startup_errors import refused, ring_file
 from tests.support.server.processes import NodeProcess, free_ports, wait_until
 
 WRITER = "9.8.7"

@@ -12,8 +12,8 @@ from raftkv_node.adr import EXIT_ABSENT, EXIT_CORRUPT, EXIT_PROVEN_LOST, Files, 
 from raftkv_node.adr.commands import drain, verify
 from raftkv_node.config import EXIT_USAGE
 
-from tests.node.server.test_force import ACCEPT, FLAG, get, members, put, run
-from tests.node.server.test_refusals import refused, ring_file
+from tests.node.server.recovery.test_force_new_cluster import ACCEPT, FLAG, get, members, put, run
+from tests.node.server.test_startup_errors import refused, ring_file
 from tests.support.server.processes import NodeProcess, free_ports, wait_until
 
 

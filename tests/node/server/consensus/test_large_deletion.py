@@ -11,7 +11,7 @@ from raftkv_node.pb import rpc_pb2
 from raftkv_node.server import member as member_module
 from raftkv_node.store import deletion
 
-from tests.node.server.test_log_pressure import Lone
+from tests.node.server.consensus.test_log_pressure import Lone
 from tests.support.adr.faults import FaultyDisk
 
 KEYS = 2 * deletion.PREPARED_KEYS

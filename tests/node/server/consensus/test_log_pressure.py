@@ -29,7 +29,7 @@ from raftkv_node.server.process.identity import load_or_format
 from raftkv_node.server.process.log import Logger
 from raftkv_node.server.process.metrics import Metrics
 from raftkv_node.server.process.workers import Workers
-from raftkv_node.server.services import gauges as gauges_module
+from raftkv_node.server.services import metric_values as gauges_module
 from raftkv_node.server.services.admin import AdminService
 from raftkv_node.server.services.kv import KeySpace
 from raftkv_node.server.services.probes import Probes

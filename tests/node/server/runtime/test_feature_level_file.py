@@ -13,7 +13,7 @@ from raftkv_node.releases import FEATURE_LEVEL
 from raftkv_node.server.process.level_note import LevelNote
 from raftkv_node.server.process.log import Logger
 
-from tests.node.server.test_transfers import Workers
+from tests.node.server.snapshots.test_transfers import Workers
 
 
 @pytest.fixture
