@@ -36,7 +36,7 @@ from raftkv_operator.act.network_policy import PolicyKeeper
 from raftkv_operator.act.setbacks import PASSING_TRIES, Setbacks, lost_race
 from raftkv_operator.act.teller import Teller
 from raftkv_operator.act.tokens import Tokens
-from raftkv_operator.api.beginning import IMAGE, given
+from raftkv_operator.api.cluster_defaults import IMAGE, given
 from raftkv_operator.api.pods import ServiceWishes
 from raftkv_operator.api.types import ClusterSpec, Names, Object
 from raftkv_operator.decide import Action, Decision, Rest, Stall, Wait, decide
@@ -73,13 +73,13 @@ from raftkv_operator.observe.seams import (
 from raftkv_operator.observe.secret_reader import SecretReader
 from raftkv_operator.observe.views import ClaimView, Observed, controller_uid
 from raftkv_operator.observe.zones import Zones
-from raftkv_operator.resources.access import takes_tls
+from raftkv_operator.resources.client_settings import takes_tls
 from raftkv_operator.resources.common import Owner, selector_text
 from raftkv_operator.resources.member import template
 from raftkv_operator.resources.shared import evictions, in_place, read_token, shared_objects
-from raftkv_operator.status.conditions import build_status, changes
+from raftkv_operator.status.builder import build_status, changes
 from raftkv_operator.status.events import Event
-from raftkv_operator.status.outlook import Outlook
+from raftkv_operator.status.summary import Outlook
 
 log = logging.getLogger(__name__)
 

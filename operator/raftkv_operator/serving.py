@@ -23,7 +23,7 @@ import kopf
 from raftkv_operator import wiring
 from raftkv_operator.act.kube import KubeClient
 from raftkv_operator.api import constants
-from raftkv_operator.backups.wiring import Backups
+from raftkv_operator.backups.watches import Backups
 from raftkv_operator.loop import MembersFactory
 from raftkv_operator.observe.cache import CHILDREN, Key
 from raftkv_operator.observe.seams import CLUSTERS, KubeError

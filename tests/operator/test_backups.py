@@ -13,7 +13,7 @@ from raftkv_operator.api.location import BackupLocation
 from raftkv_operator.api.restore import Restore
 from raftkv_operator.api.types import Object
 from raftkv_operator.backups.backup import MAX_FAILURES
-from raftkv_operator.backups.keeper import Keeper
+from raftkv_operator.backups.reconciler import Keeper
 from raftkv_operator.observe.seams import BACKUPS, CLUSTERS, DEPLOYMENTS, PODS, SCHEDULES
 from raftkv_operator.observe.views import parse_time
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 from raftkv_operator.api import constants
-from raftkv_operator.kubectl.picture import picture
+from raftkv_operator.kubectl.status_document import picture
 from raftkv_operator.observe.containers import current_termination, exit_message
 from raftkv_operator.observe.seams import PODS
 

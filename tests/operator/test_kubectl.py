@@ -15,8 +15,8 @@ from typing import Any
 import pytest
 from raftkv_operator.api import constants
 from raftkv_operator.api.types import Names, Object
-from raftkv_operator.kubectl import bundle, edits, figures, text
-from raftkv_operator.kubectl.picture import picture, pod_of
+from raftkv_operator.kubectl import edits, member_metrics, redaction, status_text
+from raftkv_operator.kubectl.status_document import picture, pod_of
 from raftkv_operator.kubectl.table import Screen
 from raftkv_operator.observe.seams import CLAIMS, PODS
 from raftkv_operator.observe.views import parse_time
@@ -42,7 +42,7 @@ def recorded() -> dict[str, Any]:
 
 
 def pictured(record: dict[str, Any]) -> Object:
-    answers = {name: figures.read(said) for name, said in record["figures"].items()}
+    answers = {name: member_metrics.read(said) for name, said in record["figures"].items()}
     return picture(record["cluster"], record["pods"], record["claims"], record["events"], answers)
 
 
@@ -52,7 +52,7 @@ def seen(world: World) -> Object:
 
 
 def shown(found: Object, width: int = 100, colours: bool = False) -> str:
-    return text.show(found, Screen(width, colours), NOW or pytest.fail())
+    return status_text.show(found, Screen(width, colours), NOW or pytest.fail())
 
 
 def cells(found: str) -> list[list[str]]:
@@ -145,10 +145,10 @@ def test_a_cluster_that_nobody_looks_after_says_so() -> None:
 
 def test_several_clusters_have_a_line_each() -> None:
     clusters = [picture(recorded()["cluster"]), picture(settled(3).cluster)]
-    lines = text.overview(clusters, Screen(90)).splitlines()
+    lines = status_text.overview(clusters, Screen(90)).splitlines()
     assert lines[0].split() == ["NAMESPACE", "NAME", "READY", "QUORUM", "PHASE", "LEADER", "VERSION", "MESSAGE"]
     assert lines[1].split()[:5] == ["default", "demo", "2/3", "Critical", "Recovering"] and lines[1].endswith("…")
-    assert text.overview(clusters, Screen(20)).splitlines()[1] == "default     demo"
+    assert status_text.overview(clusters, Screen(20)).splitlines()[1] == "default     demo"
 
 
 def test_a_custom_resource_of_the_first_release_is_shown() -> None:
@@ -311,6 +311,6 @@ def test_a_report_has_no_value_of_a_variable_and_nothing_of_other_peoples_contai
     cluster["metadata"]["annotations"] = {"kubectl.kubernetes.io/last-applied-configuration": "SECRET"}
     cluster["spec"]["extraEnv"] = [{"name": "PASSWORD", "value": "SECRET"}]
     for thing in (pod, cluster, {"metadata": {}, "spec": {"template": {"metadata": {}, "spec": pod["spec"]}}}):
-        found = json.dumps(bundle.clean(thing))
+        found = json.dumps(redaction.clean(thing))
         assert "SECRET" not in found and "PASSWORD" in found
-    assert "proxy:1" in json.dumps(bundle.clean(pod)) and "kept" in json.dumps(bundle.clean(pod))
+    assert "proxy:1" in json.dumps(redaction.clean(pod)) and "kept" in json.dumps(redaction.clean(pod))

@@ -11,7 +11,7 @@ from raftkv_node.backup.storage import check_file
 from raftkv_operator.api.location import MESSAGE_ONE_PLACE, SCHEMA, BackupLocation
 from raftkv_operator.api.tls import Tls
 from raftkv_operator.api.types import ClusterSpec, Names
-from raftkv_operator.resources.access import access, client_certificate
+from raftkv_operator.resources.client_settings import access, client_certificate
 
 S3 = {"bucket": "prod", "path": "raftkv/demo", "endpoint": "https://s3.example.com:9000", "region": "eu-1"}
 

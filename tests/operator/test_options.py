@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from raftkv_node.config import FLAGS, MAX_REQUEST_BYTES, SETTINGS, ConfigError, Treatment, parse_arguments
 from raftkv_operator.api import options
-from raftkv_operator.api.beginning import complete, given
+from raftkv_operator.api.cluster_defaults import complete, given
 from raftkv_operator.api.options import NodeOptions
 from raftkv_operator.api.types import ClusterSpec, Names, Object
 from raftkv_operator.observe.seams import CLAIMS, PODS

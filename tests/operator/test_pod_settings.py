@@ -6,7 +6,7 @@ from raftkv_operator.api.preparation import Preparation
 from raftkv_operator.api.types import ClusterSpec
 from raftkv_operator.observe.seams import BACKUPS, CLUSTERS, DEPLOYMENTS, PODS
 from raftkv_operator.observe.views import StatefulSetView
-from raftkv_operator.resources import helpers, member
+from raftkv_operator.resources import helper_pods, member
 
 from tests.operator.test_manifests import OWNER, SCHEMA, _broken_rules, _validate
 from tests.support.operator.backup_world import BackupWorld
@@ -140,7 +140,7 @@ def test_helper_pods_inherit_the_members_tolerations_and_keep_their_own_resource
     own = {"limits": {"memory": "8Gi"}}
     pod = {"metadata": {}, "spec": {"initContainers": [{"resources": {}}], "containers": [{"resources": own}]}}
     spec = parsed(scheduling={"tolerations": TOLERATIONS}, helperPods={"resources": HELPER_PODS["resources"]})
-    assert helpers.customize(pod, helpers.runs_as(spec))["spec"] == {
+    assert helper_pods.customize(pod, helper_pods.runs_as(spec))["spec"] == {
         "tolerations": TOLERATIONS,
         "initContainers": [{"resources": HELPER_PODS["resources"]}],
         "containers": [{"resources": own}],
@@ -154,4 +154,4 @@ def test_helper_pods_inherit_the_members_tolerations_and_keep_their_own_resource
 def test_a_helper_pod_has_finished_when_its_own_container_has(state, phase):
     sidecar = {"name": "istio-proxy", "state": {"running": {}}}
     pod = {"status": {"phase": "Running", "containerStatuses": [sidecar, {"name": "backup", "state": state}]}}
-    assert helpers.phase(pod, "backup") == phase
+    assert helper_pods.phase(pod, "backup") == phase

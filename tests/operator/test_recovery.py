@@ -9,8 +9,8 @@ import pytest
 from raftkv_operator.api import constants
 from raftkv_operator.api.types import hex_id
 from raftkv_operator.decide import Stall, recovery
-from raftkv_operator.kubectl import text
-from raftkv_operator.kubectl.picture import picture
+from raftkv_operator.kubectl import status_text as text
+from raftkv_operator.kubectl.status_document import picture
 from raftkv_operator.kubectl.table import Screen
 from raftkv_operator.loop import ClusterLoop
 from raftkv_operator.observe.seams import CLAIMS, PODS, STATEFUL_SETS

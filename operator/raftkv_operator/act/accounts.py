@@ -20,7 +20,7 @@ from raftkv_operator.decide.accounts import Accounts, steps
 from raftkv_operator.observe.seams import SECRETS, Kube, MemberError, Members
 from raftkv_operator.observe.views import controller_uid
 from raftkv_operator.resources.common import Owner, covers
-from raftkv_operator.resources.connection import connection, password_in
+from raftkv_operator.resources.connection_secret import connection, password_in
 
 NOT_ENABLED: Final = "authentication is not enabled"
 WRONG: Final = "authentication failed"

@@ -28,7 +28,7 @@ from raftkv_operator.observe.following import (
 )
 from raftkv_operator.observe.seams import DEPLOYMENTS, PODS, Kube, KubeError, MemberError, Members
 from raftkv_operator.observe.views import controller_uid, held_up, one_line
-from raftkv_operator.resources.access import takes_tls
+from raftkv_operator.resources.client_settings import takes_tls
 from raftkv_operator.resources.common import Owner, selector_text
 from raftkv_operator.resources.follower import CONTAINER, follower, selector
 

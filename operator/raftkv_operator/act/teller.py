@@ -16,10 +16,10 @@ from raftkv_operator.observe.cache import Key
 from raftkv_operator.observe.reader import Extras, Objects, observe, read_latch
 from raftkv_operator.observe.seams import CLUSTERS, EVENTS, Kube, KubeError
 from raftkv_operator.observe.views import Observed
-from raftkv_operator.status.conditions import build_status, changes, unseen_status
+from raftkv_operator.status.builder import build_status, changes, unseen_status
 from raftkv_operator.status.events import Event, event_object, transitions
-from raftkv_operator.status.kept import Unkept
-from raftkv_operator.status.outlook import Outlook
+from raftkv_operator.status.pruned_fields import Unkept
+from raftkv_operator.status.summary import Outlook
 
 log = logging.getLogger(__name__)
 

@@ -19,7 +19,7 @@ from typing import Any, Final, Literal, Self
 
 from raftkv_operator.api import objects
 from raftkv_operator.api.auth import Auth
-from raftkv_operator.api.beginning import Defaults, complete, left_open
+from raftkv_operator.api.cluster_defaults import Defaults, complete, left_open
 from raftkv_operator.api.follow import Follow
 from raftkv_operator.api.options import NodeOptions
 from raftkv_operator.api.pods import NetworkPolicySpec, PodWishes, ServiceWishes

@@ -13,9 +13,9 @@ from typing import Any, Final
 from raftkv_operator.api import constants
 from raftkv_operator.api.types import Object
 from raftkv_operator.backups import objects
+from raftkv_operator.backups.decision import Create, Delete, Replace
 from raftkv_operator.backups.objects import ARCHIVE_CONTAINER, LABEL_SCHEDULE, Cluster
 from raftkv_operator.backups.spec import ArchiveSpec, ScheduleSpec, duration
-from raftkv_operator.backups.state import Create, Delete, Replace
 from raftkv_operator.observe.containers import container_spec, container_status, current_termination, exit_message
 from raftkv_operator.observe.credentials import ANNOTATION_CREDENTIALS
 from raftkv_operator.observe.seams import DEPLOYMENTS

@@ -9,15 +9,15 @@ from datetime import datetime, timedelta
 from typing import Any, Final
 
 from raftkv_operator.api import constants
-from raftkv_operator.api.beginning import IMAGE
+from raftkv_operator.api.cluster_defaults import IMAGE
 from raftkv_operator.api.types import ClusterSpec, Object
+from raftkv_operator.backups.decision import AWAITED_SECONDS, SOON_SECONDS, Delete, Edit, Verdict, timed
 from raftkv_operator.backups.objects import CONTAINER, FINALIZER, LABEL_BACKUP, LABEL_TASK, OPEN_CONTAINER, Cluster
 from raftkv_operator.backups.record import Record
-from raftkv_operator.backups.state import AWAITED_SECONDS, SOON_SECONDS, Delete, Edit, Verdict, timed
 from raftkv_operator.observe.containers import container_spec, container_status, exit_message
 from raftkv_operator.observe.seams import PODS
 from raftkv_operator.observe.views import controller_uid, held_up, parse_time
-from raftkv_operator.resources import helpers
+from raftkv_operator.resources import helper_pods
 from raftkv_operator.status.condition import Condition
 
 ENDED: Final = ("Completed", "Failed")
@@ -80,7 +80,7 @@ class Seen:
     def runs_as(self) -> Object:
         """Settings for a pod that needs only the storage, and therefore must also run when the cluster is gone."""
         cluster = self.cluster or next(iter(self.waiting), None)
-        default = helpers.runs_as(ClusterSpec(image_repository=self.default_repository))
+        default = helper_pods.runs_as(ClusterSpec(image_repository=self.default_repository))
         stored = self.status.get("runsAs") or {}
         if cluster is None:
             return {**default, **stored}
@@ -141,18 +141,20 @@ def remove_pod(seen: Seen, pause_seconds: float = SOON_SECONDS) -> Verdict:
 
 def succeeded(pod: Object) -> bool:
     """Returns whether the backup container exited with 0. A sidecar may keep the pod itself running."""
-    return helpers.phase(pod, CONTAINER) == "Succeeded"
+    return helper_pods.phase(pod, CONTAINER) == "Succeeded"
 
 
 def finished(pod: Object) -> bool:
     """Returns whether the backup container has exited or will never start."""
-    return helpers.phase(pod, CONTAINER) in ("Succeeded", "Failed")
+    return helper_pods.phase(pod, CONTAINER) in ("Succeeded", "Failed")
 
 
 def running(pod: Object) -> bool:
     """Returns whether the backup container or its init container is running."""
     states = [container_status(pod, name).get("state") or {} for name in (OPEN_CONTAINER, CONTAINER)]
-    return any("running" in one for one in states) or (not any(states) and helpers.phase(pod, CONTAINER) == "Running")
+    return any("running" in one for one in states) or (
+        not any(states) and helper_pods.phase(pod, CONTAINER) == "Running"
+    )
 
 
 def pulls_other_image(pod: Object, user: Object) -> bool:

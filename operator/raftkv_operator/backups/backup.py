@@ -22,9 +22,9 @@ from raftkv_operator.api.last_backup import OPENS, opens
 from raftkv_operator.api.types import Object
 from raftkv_operator.backups import attempt, objects, record, removal
 from raftkv_operator.backups.attempt import ENDED, FILE_MISSING, Seen, annotate, remove_pod, report, set_finalizer
+from raftkv_operator.backups.decision import AWAITED_SECONDS, REST_SECONDS, SOON_SECONDS, Create, Verdict, size
 from raftkv_operator.backups.objects import ANNOTATION_CHECK, FINALIZER, Task, pod_name
 from raftkv_operator.backups.spec import BackupSpec
-from raftkv_operator.backups.state import AWAITED_SECONDS, REST_SECONDS, SOON_SECONDS, Create, Verdict, size
 from raftkv_operator.observe.seams import PODS
 from raftkv_operator.observe.views import format_time, held_up, parse_time
 

@@ -12,15 +12,15 @@ from datetime import datetime
 from typing import Any, Final, Literal
 
 from raftkv_operator.api import constants
-from raftkv_operator.api.beginning import complete
+from raftkv_operator.api.cluster_defaults import complete
 from raftkv_operator.api.location import BackupLocation
 from raftkv_operator.api.restore import Restore
 from raftkv_operator.api.types import ClusterSpec, Latch, Names, Object
 from raftkv_operator.backups.spec import ArchiveSpec
 from raftkv_operator.observe.seams import BACKUPS, SCHEDULES, Resource
 from raftkv_operator.observe.views import format_time
-from raftkv_operator.resources import helpers, images
-from raftkv_operator.resources.access import Access, access
+from raftkv_operator.resources import helper_pods, images
+from raftkv_operator.resources.client_settings import Access, access
 
 LABEL_BACKUP: Final = f"{constants.GROUP}/backup"
 LABEL_SCHEDULE: Final = f"{constants.GROUP}/schedule"
@@ -118,39 +118,48 @@ def save_pod(
     """
     user = cluster.runs_as
     reach = access(cluster.spec, cluster.names, cluster.members, admin=True, any_member=any_member)
-    words = ["snapshot", "save", to.place(file), "--verify", f"--result-file={helpers.RESULT_FILE}", *reach.arguments]
+    words = [
+        "snapshot",
+        "save",
+        to.place(file),
+        "--verify",
+        f"--result-file={helper_pods.RESULT_FILE}",
+        *reach.arguments,
+    ]
     if unless_exists and images.supports(user, FILE_CHECKS_VERSION):
         words.append(f"--unless-exists={unless_exists}")
     pod = _pod(backup, "save", words, to, user, reach, resources)
     pod["metadata"]["annotations"] = {ANNOTATION_CLUSTER_ID: cluster.cluster_id}
-    pod["spec"] |= {"activeDeadlineSeconds": deadline_seconds, **helpers.where(cluster.spec)}
+    pod["spec"] |= {"activeDeadlineSeconds": deadline_seconds, **helper_pods.where(cluster.spec)}
     if opens is not None and (source := opens.location) is not None:
         words = ["snapshot", "verify", *opens.arguments(source.place())]
-        first = helpers.container(OPEN_CONTAINER, words, user, source.env(), source.mounts(read_only=True), resources)
+        first = helper_pods.container(
+            OPEN_CONTAINER, words, user, source.env(), source.mounts(read_only=True), resources
+        )
         pod["spec"]["initContainers"] = [first]
-    return helpers.customize(pod, user)
+    return helper_pods.customize(pod, user)
 
 
 def verify_pod(backup: Object, to: BackupLocation, file: str, runs_as: Object, resources: Object) -> Object:
     """Returns a pod that verifies the existing ``file`` within ``to``."""
-    words = ["snapshot", "verify", to.place(file), f"--result-file={helpers.RESULT_FILE}"]
-    return helpers.customize(_pod(backup, "verify", words, to, runs_as, Access(()), resources), runs_as)
+    words = ["snapshot", "verify", to.place(file), f"--result-file={helper_pods.RESULT_FILE}"]
+    return helper_pods.customize(_pod(backup, "verify", words, to, runs_as, Access(()), resources), runs_as)
 
 
 def search_pod(backup: Object, to: BackupLocation, glob: str, runs_as: Object) -> Object:
     """Returns a pod that lists the cluster's files that match ``glob``."""
     directory = to.place(backup["spec"]["cluster"])
-    words = ["snapshot", "list", directory, f"--match={glob}", f"--result-file={helpers.RESULT_FILE}"]
+    words = ["snapshot", "list", directory, f"--match={glob}", f"--result-file={helper_pods.RESULT_FILE}"]
     pod = _pod(backup, "search", words, to, runs_as, Access(()), {})
     if request := (backup["metadata"].get("annotations") or {}).get(ANNOTATION_CHECK):
         pod["metadata"]["annotations"] = {ANNOTATION_CHECK: request}
-    return helpers.customize(pod, runs_as)
+    return helper_pods.customize(pod, runs_as)
 
 
 def delete_pod(backup: Object, to: BackupLocation, file: str, runs_as: Object) -> Object:
     """Returns a pod that deletes ``file`` within ``to``."""
     words = ["snapshot", "delete", to.place(file)]
-    return helpers.customize(_pod(backup, "delete", words, to, runs_as, Access(()), {}), runs_as)
+    return helper_pods.customize(_pod(backup, "delete", words, to, runs_as, Access(()), {}), runs_as)
 
 
 def scheduled_backup(schedule: Object, spec: Object, due: datetime, now: datetime) -> Object:
@@ -212,7 +221,7 @@ def archive(schedule: Object, to: BackupLocation, spec: ArchiveSpec, cluster: Cl
     The archiver connects to the cluster's Service, so that scaling the cluster does not restart it.
     """
     meta = schedule["metadata"]
-    selector = {**helpers.found_by("raftkv-archive", cluster.names.cluster), LABEL_SCHEDULE: meta["name"]}
+    selector = {**helper_pods.found_by("raftkv-archive", cluster.names.cluster), LABEL_SCHEDULE: meta["name"]}
     labels = {**selector, constants.LABEL_MANAGED_BY: constants.MANAGED_BY}
     template = {"metadata": {"labels": labels}, "spec": archive_pod_spec(to, spec, cluster)}
     return {
@@ -229,7 +238,7 @@ def archive(schedule: Object, to: BackupLocation, spec: ArchiveSpec, cluster: Cl
             # The claim may be mountable on only one host at a time.
             "strategy": {"type": "Recreate"},
             "selector": {"matchLabels": selector},
-            "template": helpers.customize(template, cluster.runs_as),
+            "template": helper_pods.customize(template, cluster.runs_as),
         },
     }
 
@@ -254,11 +263,11 @@ def archive_pod_spec(to: BackupLocation, spec: ArchiveSpec, cluster: Cluster) ->
         if to.secret_name:
             # The kubelet updates mounted Secrets but never variables, and a restart would abort a running snapshot.
             env.append({"name": "RAFTKV_S3_CREDENTIALS_DIR", "value": _CREDENTIALS_DIR})
-            volumes.append(helpers.secret_volume("storage-keys", to.secret_name))
-            mounts.append(helpers.secret_mount("storage-keys", _CREDENTIALS_DIR))
-    container = helpers.container(ARCHIVE_CONTAINER, words, user, env, mounts, spec.resources)
-    container["ports"] = [helpers.metrics_port(METRICS_PORT)]
-    return {**helpers.pod(user, volumes), **helpers.where(cluster.spec), "containers": [container]}
+            volumes.append(helper_pods.secret_volume("storage-keys", to.secret_name))
+            mounts.append(helper_pods.secret_mount("storage-keys", _CREDENTIALS_DIR))
+    container = helper_pods.container(ARCHIVE_CONTAINER, words, user, env, mounts, spec.resources)
+    container["ports"] = [helper_pods.metrics_port(METRICS_PORT)]
+    return {**helper_pods.pod(user, volumes), **helper_pods.where(cluster.spec), "containers": [container]}
 
 
 def _pod(
@@ -284,9 +293,9 @@ def _pod(
             "ownerReferences": [_owner(backup, BACKUPS)],
         },
         "spec": {
-            **helpers.pod(user, [*to.volumes(), *reach.volumes]),
+            **helper_pods.pod(user, [*to.volumes(), *reach.volumes]),
             "restartPolicy": "Never",
-            "containers": [helpers.container(CONTAINER, words, user, [*to.env(), *reach.env], mounts, resources)],
+            "containers": [helper_pods.container(CONTAINER, words, user, [*to.env(), *reach.env], mounts, resources)],
         },
     }
 

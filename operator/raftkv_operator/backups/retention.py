@@ -9,10 +9,10 @@ from typing import Any, Final
 
 from raftkv_operator.api.types import Object
 from raftkv_operator.backups.attempt import FILE_MISSING
+from raftkv_operator.backups.decision import Delete, Edit, condition
 from raftkv_operator.backups.objects import ANNOTATION_DUE, FINALIZER, Cluster
 from raftkv_operator.backups.record import Record, restored_without_record
 from raftkv_operator.backups.spec import ScheduleSpec
-from raftkv_operator.backups.state import Delete, Edit, condition
 from raftkv_operator.observe.seams import BACKUPS
 from raftkv_operator.observe.views import parse_time
 

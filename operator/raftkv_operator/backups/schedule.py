@@ -16,11 +16,11 @@ from raftkv_operator.backups import archiving, objects, retention
 from raftkv_operator.backups.archiving import ARCHIVING, RESTORE_VERIFIED, Archive
 from raftkv_operator.backups.attempt import ENDED
 from raftkv_operator.backups.backup import check_pending
+from raftkv_operator.backups.cron import Timetable
+from raftkv_operator.backups.decision import AWAITED_SECONDS, SOON_SECONDS, Create, Edit, Verdict, condition, timed
 from raftkv_operator.backups.objects import ANNOTATION_CHECK, Cluster
 from raftkv_operator.backups.retention import Made
 from raftkv_operator.backups.spec import ScheduleSpec, duration
-from raftkv_operator.backups.state import AWAITED_SECONDS, SOON_SECONDS, Create, Edit, Verdict, condition, timed
-from raftkv_operator.backups.times import Timetable
 from raftkv_operator.observe.seams import BACKUPS
 from raftkv_operator.observe.views import format_time, parse_time
 from raftkv_operator.status.condition import Condition

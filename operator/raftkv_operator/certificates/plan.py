@@ -11,7 +11,7 @@ from raftkv_operator.api import constants
 from raftkv_operator.api.tls import Tls
 from raftkv_operator.api.types import Names, Object
 from raftkv_operator.certificates import pem
-from raftkv_operator.certificates.stored import Stored
+from raftkv_operator.certificates.secret_format import Stored
 
 Role = Literal["authority", "members", "clients"]
 LEAVES: Final[tuple[Role, ...]] = ("members", "clients")

@@ -16,9 +16,18 @@ from typing import Final, TypeVar
 from raftkv_operator.act.api_connection import NoAccessError
 from raftkv_operator.api import constants
 from raftkv_operator.api.types import Names, Object
-from raftkv_operator.kubectl import backups, certificates, edits, figures, rates, reporting, staleness, text
-from raftkv_operator.kubectl.access import Access, connect
-from raftkv_operator.kubectl.picture import picture, pod_of
+from raftkv_operator.kubectl import (
+    backups,
+    bug_report,
+    certificates,
+    edits,
+    member_metrics,
+    rates,
+    staleness,
+    status_text,
+)
+from raftkv_operator.kubectl.api_client import Access, connect
+from raftkv_operator.kubectl.status_document import picture, pod_of
 from raftkv_operator.kubectl.table import Screen
 from raftkv_operator.observe.seams import BACKUPS, CLAIMS, CLUSTERS, NODES, PODS, SCHEDULES, KubeError
 
@@ -36,7 +45,7 @@ class BackupFailedError(Exception):
 
 
 FAILURES: Final = (
-    *(NoAccessError, KubeError, NotThereError, edits.NoEditError, reporting.FileError),
+    *(NoAccessError, KubeError, NotThereError, edits.NoEditError, bug_report.FileError),
     *(backups.NoPlaceError, BackupFailedError),
 )
 _BACKUP_LOOK_SECONDS: Final = 1.0
@@ -69,7 +78,11 @@ async def _status(access: Access, options: argparse.Namespace) -> None:
         where = "in any namespace" if options.all_namespaces else f"in namespace {options.namespace}"
         print(f"There is no RaftKVCluster {where}")
     else:
-        print(text.show(pictures[0], screen(), datetime.now(UTC)) if full else text.overview(pictures, screen()))
+        print(
+            status_text.show(pictures[0], screen(), datetime.now(UTC))
+            if full
+            else status_text.overview(pictures, screen())
+        )
         for problem in () if full else unknown:
             print(f"Not known: {problem}", file=sys.stderr)
 
@@ -109,9 +122,9 @@ async def look(
     meta, unknown = cluster["metadata"], list(unread)
     namespace, selector = meta["namespace"], selects(cluster)
 
-    async def figures_of(pod: Object) -> figures.Figures:
+    async def figures_of(pod: Object) -> member_metrics.Figures:
         async with asked:
-            return figures.read(await access.figures(namespace, pod["metadata"]["name"]))
+            return member_metrics.read(await access.figures(namespace, pod["metadata"]["name"]))
 
     listed = await _or_say(access.select(PODS, namespace, selector), PODS.plural, unknown)
     pods = listed or []
@@ -144,7 +157,10 @@ async def _top(access: Access, options: argparse.Namespace) -> None:
             print(json.dumps({"name": options.name, "members": members}), flush=True)
         else:
             clear = "\x1b[H\x1b[J" if endless else ""
-            print(f"{clear}{text.headline(picture(cluster), screen())}\n\n{rates.show(members, screen())}", flush=True)
+            print(
+                f"{clear}{status_text.headline(picture(cluster), screen())}\n\n{rates.show(members, screen())}",
+                flush=True,
+            )
         before, left = after, None if left is None else left - 1
 
 
@@ -291,7 +307,7 @@ async def _report(access: Access, options: argparse.Namespace) -> None:
     cluster = await _cluster(access, options)
     unknown: list[str] = []
     looked = await look(access, cluster, asyncio.Semaphore(ASKED_AT_ONCE), await _operators(access, unknown), unknown)
-    path, missing = await reporting.write(access, cluster, looked, selects(cluster), options.file, datetime.now(UTC))
+    path, missing = await bug_report.write(access, cluster, looked, selects(cluster), options.file, datetime.now(UTC))
     if options.output == "json":
         _print_json(options, {"file": str(path), "missing": missing})
         return

@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from raftkv_operator.api import constants
 from raftkv_operator.api.types import REPLACE_AFTER_LEAST, ClusterSpec, Latch, Names, Object, milliseconds
-from raftkv_operator.kubectl.picture import pod_of
+from raftkv_operator.kubectl.status_document import pod_of
 
 WRITERS: Final = "Writers"
 _ASKED: Final = re.compile(re.escape(constants.ANNOTATION_RESTART) + r"=(\S+)")

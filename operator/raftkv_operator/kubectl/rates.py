@@ -10,8 +10,8 @@ from typing import Final
 from prometheus_client.parser import text_string_to_metric_families
 
 from raftkv_operator.api.types import Object
+from raftkv_operator.kubectl.status_text import size
 from raftkv_operator.kubectl.table import Cell, Column, Screen, table
-from raftkv_operator.kubectl.text import size
 
 WRITES: Final = frozenset({"Put", "DeleteRange", "Txn"})
 READS: Final = frozenset({"Range", "RangeStream"})

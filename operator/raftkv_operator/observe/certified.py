@@ -12,7 +12,7 @@ from raftkv_operator.api.tls import Stage, Tls
 from raftkv_operator.api.types import ClusterSpec, Names, Object
 from raftkv_operator.certificates import pem
 from raftkv_operator.certificates.plan import LEAVES, Certificates, Held, Role, Wish, look
-from raftkv_operator.certificates.stored import Stored
+from raftkv_operator.certificates.secret_format import Stored
 from raftkv_operator.observe.seams import CERTIFICATES, SECRETS, Credentials, Kube
 
 

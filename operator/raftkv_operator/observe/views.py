@@ -16,9 +16,9 @@ from typing import Any, Self, TypeVar
 from raftkv_operator.api import constants
 from raftkv_operator.api.addresses import host_port
 from raftkv_operator.api.auth import Step
-from raftkv_operator.api.beginning import Defaults, read_defaults
 from raftkv_operator.api.bootstrap_requests import decode_requests
 from raftkv_operator.api.claims import missing_protection
+from raftkv_operator.api.cluster_defaults import Defaults, read_defaults
 from raftkv_operator.api.last_backup import LastBackup
 from raftkv_operator.api.quantities import quantity
 from raftkv_operator.api.template import Template

@@ -11,8 +11,8 @@ from raftkv_operator.api import constants
 from raftkv_operator.api.follow import Follow, FollowerPlan
 from raftkv_operator.api.types import ClusterSpec, Object
 from raftkv_operator.observe.credentials import ANNOTATION_CREDENTIALS
-from raftkv_operator.resources import common, helpers, images
-from raftkv_operator.resources.connection import PASSWORD
+from raftkv_operator.resources import common, helper_pods, images
+from raftkv_operator.resources.connection_secret import PASSWORD
 
 NAME: Final = "raftkv-follow"
 CONTAINER: Final = "follow"
@@ -24,7 +24,7 @@ _SOURCE_DIR: Final = "/etc/raftkv/source"
 
 def selector(cluster: str) -> dict[str, str]:
     """Returns the labels of the ``raftkv follow`` pod. They omit the cluster label, because the pod is not a member."""
-    return {**helpers.found_by(NAME, cluster), constants.LABEL_MANAGED_BY: constants.MANAGED_BY}
+    return {**helper_pods.found_by(NAME, cluster), constants.LABEL_MANAGED_BY: constants.MANAGED_BY}
 
 
 def follower(
@@ -46,7 +46,7 @@ def follower(
     words, env, secrets = _reach(follow, owner, plan, by_tls)
     arguments = [
         "follow",
-        f"--buffer={helpers.SCRATCH_DIR}/follow",
+        f"--buffer={helper_pods.SCRATCH_DIR}/follow",
         f"--listen=$(POD_IP):{METRICS_PORT}",
         *([f"--rate={follow.rate_mebibytes}"] if follow.rate_mebibytes else []),
         *(["--cutover"] if plan.cutover else []),
@@ -54,13 +54,13 @@ def follower(
         *(["--promote"] if plan.promote else []),
         *words,
     ]
-    mounts = [helpers.secret_mount(name, path) for name, (_, path) in secrets.items()]
-    container = helpers.container(CONTAINER, arguments, user, env, mounts)
-    container["ports"] = [helpers.metrics_port(METRICS_PORT)]
+    mounts = [helper_pods.secret_mount(name, path) for name, (_, path) in secrets.items()]
+    container = helper_pods.container(CONTAINER, arguments, user, env, mounts)
+    container["ports"] = [helper_pods.metrics_port(METRICS_PORT)]
     pod = {
-        **helpers.pod(user, [helpers.secret_volume(name, secret) for name, (secret, _) in secrets.items()]),
+        **helper_pods.pod(user, [helper_pods.secret_volume(name, secret) for name, (secret, _) in secrets.items()]),
         "terminationGracePeriodSeconds": GRACE_SECONDS,
-        **helpers.where(spec),
+        **helper_pods.where(spec),
         "containers": [container],
     }
     notes = {constants.ANNOTATION_FOLLOWER: plan.encode(), ANNOTATION_CREDENTIALS: credentials}
@@ -69,7 +69,7 @@ def follower(
         # Two pods at once would be safe, but would add load on the source.
         "strategy": {"type": "Recreate"},
         "selector": {"matchLabels": labels},
-        "template": helpers.customize({"metadata": {"labels": labels, "annotations": notes}, "spec": pod}, user),
+        "template": helper_pods.customize({"metadata": {"labels": labels, "annotations": notes}, "spec": pod}, user),
     }
     return {
         "apiVersion": "apps/v1",

@@ -11,7 +11,7 @@ from typing import Final
 from raftkv_operator.api.types import ClusterSpec, Object
 from raftkv_operator.api.versions import older
 from raftkv_operator.observe.containers import MEMBER_CONTAINER, container_spec, container_status
-from raftkv_operator.resources import helpers
+from raftkv_operator.resources import helper_pods
 
 OLDEST_HELPER_VERSION: Final = "0.2.0"
 """The first release with the commands that helper pods run."""
@@ -22,7 +22,7 @@ def runs_as(spec: ClusterSpec, member_pods: Iterable[Object]) -> Object:
 
     Ready members take precedence over members that have only started. If no member runs, the spec decides.
     """
-    requested = helpers.runs_as(spec)
+    requested = helper_pods.runs_as(spec)
     running = [pod for pod in member_pods if "running" in (container_status(pod, MEMBER_CONTAINER).get("state") or {})]
     candidates = [pod for pod in running if container_status(pod, MEMBER_CONTAINER).get("ready")] or running
     if not candidates:

@@ -11,8 +11,8 @@ from typing import Any, Final
 
 from raftkv_operator.api.types import ClusterSpec, LatchedMember
 from raftkv_operator.observe.views import Observed
-from raftkv_operator.status import following
-from raftkv_operator.status.outlook import Outlook
+from raftkv_operator.status import replication
+from raftkv_operator.status.summary import Outlook
 
 _UNFINISHED: Final = ("Bootstrapping", "Scaling", "Updating", "Waking", "Recovering")
 """Phases that last until the cluster matches its spec, even if only starting members are still awaited."""
@@ -31,7 +31,7 @@ def phase(spec: ClusterSpec | None, seen: Observed, outlook: Outlook, old: Mappi
         return "Hibernated" if outlook.rest else "Hibernating"
     if seen.latch is None or seen.latch.phase != "Opened":
         return "Bootstrapping"
-    move = following.phase(spec, seen)
+    move = replication.phase(spec, seen)
     if move and (outlook.rest or outlook.kind == "Following"):
         return move
     if outlook.rest:

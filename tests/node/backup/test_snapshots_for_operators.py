@@ -12,7 +12,7 @@ from raftkv_operator.api.location import BackupLocation
 from raftkv_operator.api.types import Names
 from raftkv_operator.backups import objects, record
 from raftkv_operator.backups.objects import Cluster
-from raftkv_operator.resources import helpers
+from raftkv_operator.resources import helper_pods
 
 from tests.support.backup.s3_server import KEY, SECRET, S3Server
 from tests.support.server.processes import RAFTKV, cluster
@@ -25,7 +25,7 @@ def _run(pod: dict[str, Any], endpoint: str, result: Path, code: int = 0) -> Non
     env = {one["name"]: one.get("value") or keys.get(one["name"], "") for one in container["env"]}
     assert "AWS_SESSION_TOKEN" in env
     own = {name: value for name, value in env.items() if value and name != "TMPDIR"}
-    words = [one.replace(helpers.RESULT_FILE, str(result)) for one in container["args"]]
+    words = [one.replace(helper_pods.RESULT_FILE, str(result)) for one in container["args"]]
     token = result.with_name("token")
     token.write_text("of a member that asks for none")
     words = [one.replace("/etc/raftkv/admin/token", str(token)) for one in words]

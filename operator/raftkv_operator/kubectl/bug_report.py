@@ -14,9 +14,9 @@ from typing import Final
 import yaml
 
 from raftkv_operator.api.types import Object
-from raftkv_operator.kubectl import text
-from raftkv_operator.kubectl.access import Access
-from raftkv_operator.kubectl.bundle import clean
+from raftkv_operator.kubectl import status_text
+from raftkv_operator.kubectl.api_client import Access
+from raftkv_operator.kubectl.redaction import clean
 from raftkv_operator.kubectl.staleness import OPERATORS
 from raftkv_operator.kubectl.table import Screen
 from raftkv_operator.observe.containers import MEMBER_CONTAINER, container_status
@@ -64,7 +64,7 @@ async def write(
     try:
         bundle = Bundle(path, moment)
         try:
-            bundle.add("status.txt", text.show(picture, Screen(), moment) + "\n")
+            bundle.add("status.txt", status_text.show(picture, Screen(), moment) + "\n")
             bundle.add("status.json", json.dumps(picture, indent=2))
             bundle.add("cluster.yaml", yaml.safe_dump(clean(cluster)))
             await _objects(bundle, access, cluster, selector, missing)

@@ -9,7 +9,7 @@ from typing import Any, Final
 from raftkv_operator.api import constants
 from raftkv_operator.api.auth import ROOT
 from raftkv_operator.api.types import ClusterSpec, Names, Object
-from raftkv_operator.resources.connection import PASSWORD
+from raftkv_operator.resources.connection_secret import PASSWORD
 
 _ORDER: Final = {"Standby": 0, "Voter": 1, "Learner": 2, "Leader": 3}
 """Order in which members are tried, by role, for requests that put load on a member. Lower values come first."""

@@ -20,11 +20,12 @@ from datetime import UTC, datetime
 from typing import Final
 
 from raftkv_operator import metrics
-from raftkv_operator.api.beginning import IMAGE
+from raftkv_operator.api.cluster_defaults import IMAGE
 from raftkv_operator.api.types import Object
 from raftkv_operator.backups import archiving, backup, removal, retention, schedule
 from raftkv_operator.backups.archiving import Archive, Progress
 from raftkv_operator.backups.attempt import ENDED, Seen
+from raftkv_operator.backups.decision import Create, Delete, Edit, Replace, Verdict
 from raftkv_operator.backups.objects import (
     FILE_CHECKS_VERSION,
     LABEL_BACKUP,
@@ -39,7 +40,6 @@ from raftkv_operator.backups.objects import (
 )
 from raftkv_operator.backups.probe import ProbeError, probe
 from raftkv_operator.backups.spec import BackupSpec, ScheduleSpec
-from raftkv_operator.backups.state import Create, Delete, Edit, Replace, Verdict
 from raftkv_operator.observe import credentials
 from raftkv_operator.observe.seams import (
     BACKUPS,
@@ -55,7 +55,7 @@ from raftkv_operator.observe.seams import (
 from raftkv_operator.observe.views import one_line, parse_time
 from raftkv_operator.resources import images
 from raftkv_operator.resources.common import selector_text
-from raftkv_operator.status.conditions import changes
+from raftkv_operator.status.builder import changes
 
 log = logging.getLogger(__name__)
 

@@ -18,18 +18,18 @@ from raftkv_operator.api import constants
 from raftkv_operator.api.types import REPLACE_AFTER_LEAST, ClusterSpec, Object, hex_id
 from raftkv_operator.observe.spread import critical_host
 from raftkv_operator.observe.views import ClaimView, Configuration, NodePhase, Observed, Role, format_time
-from raftkv_operator.status import encryption, following, upgrade
+from raftkv_operator.status import replication, tls, upgrade
 from raftkv_operator.status.alarms import active_alarm
 from raftkv_operator.status.condition import Condition
 from raftkv_operator.status.credentials import secret_list
 from raftkv_operator.status.events import BOOTSTRAP_IGNORED, RECONCILE_ERROR
+from raftkv_operator.status.member_problems import REFUSALS, Trouble, trouble
 from raftkv_operator.status.notices import notices, with_notices
-from raftkv_operator.status.outlook import Outlook
 from raftkv_operator.status.phase import phase
 from raftkv_operator.status.planned import REASON_PLANNED, is_planned
+from raftkv_operator.status.quorum_loss import advice, survey
 from raftkv_operator.status.spread import voters_spread
-from raftkv_operator.status.survey import advice, survey
-from raftkv_operator.status.trouble import REFUSALS, Trouble, trouble
+from raftkv_operator.status.summary import Outlook
 
 DURABILITY_ORDER: Final = ("process", "kernel", "power")
 """Durability levels from the weakest to the strongest (D12)."""
@@ -61,7 +61,7 @@ def build_status(spec: ClusterSpec | None, seen: Observed, outlook: Outlook, old
         voters_spread(seen, old),
         updated,
         upgrade.final(spec, seen, old),
-        *encryption.condition(seen),
+        *tls.condition(seen),
         *noticed,
     ]
     status: Object = {
@@ -93,8 +93,8 @@ def build_status(spec: ClusterSpec | None, seen: Observed, outlook: Outlook, old
     versions = sorted({n.version for n in seen.nodes.values() if n.version})
     if versions:
         status["version"] = ", ".join(versions)
-    status["follow"] = following.report(spec, seen, old)
-    status["tls"] = encryption.report(spec, seen)
+    status["follow"] = replication.report(spec, seen, old)
+    status["tls"] = tls.report(spec, seen)
     status["recovery"] = recovery
     status["currentOperation"] = _operation(seen, outlook, old)
     return status
@@ -163,7 +163,7 @@ def member_list(seen: Observed, old: Mapping[str, Any], asleep: bool) -> list[Ob
             state["role"] = role
         if pod is not None and pod.host:
             state["host"] = pod.host
-        if encryption.takes_tls(pod):
+        if tls.takes_tls(pod):
             state["tls"] = True
         if node is not None and node.version:
             state["version"] = node.version
@@ -244,7 +244,7 @@ def _remarks(spec: ClusterSpec | None, seen: Observed) -> Iterable[str]:
     unknown = [claim.name for number, claim in sorted(seen.claims.items()) if _is_unknown(seen, number, claim)]
     if unknown:
         yield f"kept, since they carry no identity and may hold data: {', '.join(unknown)}. Delete what is not needed"
-    followed = following.remark(spec, seen)
+    followed = replication.remark(spec, seen)
     if followed:
         yield followed
     latch = seen.latch
@@ -323,7 +323,7 @@ def _conditions(
 
 def _available(seen: Observed, quorum: str) -> Condition:
     conf = seen.configuration
-    if conf is not None and following.loading(seen):
+    if conf is not None and replication.loading(seen):
         return Condition("Available", "False", "Loading", "No member serves until a snapshot is taken in")
     if conf is not None and conf.settings.opened:
         return Condition("Available", "True", "LinearizableRead", "A linearizable read succeeds")
@@ -342,7 +342,7 @@ def _available(seen: Observed, quorum: str) -> Condition:
 def _degraded(seen: Observed, members: list[Object], current_phase: str) -> Condition:
     if seen.latch is None or seen.latch.phase != "Opened":
         return Condition("Degraded", "False", "NotOpened", "")
-    if following.loading(seen):
+    if replication.loading(seen):
         return Condition("Degraded", "False", "Loading", "")
     bad = [f"{m['name']} ({m['message']})" if "message" in m else m["name"] for m in members if not m["ready"]]
     alarm = active_alarm(seen)

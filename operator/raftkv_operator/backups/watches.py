@@ -16,7 +16,7 @@ import kopf
 
 from raftkv_operator import metrics
 from raftkv_operator.act.kube import KubeClient
-from raftkv_operator.backups.keeper import Keeper
+from raftkv_operator.backups.reconciler import Keeper
 from raftkv_operator.observe.seams import BACKUPS, PODS, SCHEDULES, KubeError, Resource
 
 log = logging.getLogger(__name__)

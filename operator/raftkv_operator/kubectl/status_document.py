@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from raftkv_operator.api.types import Names, Object
-from raftkv_operator.kubectl.figures import Figures
+from raftkv_operator.kubectl.member_metrics import Figures
 from raftkv_operator.observe.containers import MEMBER_CONTAINER, container_status
 
 EVENTS_KEPT: Final = 20
