@@ -16,7 +16,7 @@ from pathlib import Path
 
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.store import Batch, ColdRead, Store, commands
-from raftkv_node.store.watch import WatchHub
+from raftkv_node.store.watch.hub import WatchHub
 
 from tests.support.machine import memory_bytes
 

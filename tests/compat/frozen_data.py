@@ -33,8 +33,9 @@ from raftkv_node.adr import (
 )
 from raftkv_node.adr.manifest import read_manifest
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
-from raftkv_node.store import Store, commands, install
-from raftkv_node.store.snapshot import SnapshotSink, SnapshotSource
+from raftkv_node.store import Store, commands
+from raftkv_node.store.backend import install
+from raftkv_node.store.backend.snapshot import SnapshotSink, SnapshotSource
 
 from tests.support.server.processes import Cluster, NodeProcess, channel, free_ports, wait_until
 

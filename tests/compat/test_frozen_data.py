@@ -19,7 +19,8 @@ from raftkv_node.server.member import log_options, settle_snapshot
 from raftkv_node.server.peers.generations import DiskOpenings
 from raftkv_node.server.process import losses, newer
 from raftkv_node.server.process.identity import load_or_format
-from raftkv_node.store import Store, decode_batch, install
+from raftkv_node.store import Store, decode_batch
+from raftkv_node.store.backend import install
 
 from tests.compat.frozen_data import contents, fill
 from tests.compat.recorded import DATA, Recorded, manifest_of, unpack

@@ -34,9 +34,10 @@ from raftkv_node.server.peers.hello import Hello, HelloError, HelloKind
 from raftkv_node.server.peers.links import _take_messages, parse_members_frame
 from raftkv_node.server.process.identity import Identity as NodeIdentity
 from raftkv_node.server.process.identity import IdentityError
-from raftkv_node.store import commands, snapshot, validate
+from raftkv_node.store import commands, validate
+from raftkv_node.store.backend import snapshot
+from raftkv_node.store.backend.snapshot import SnapshotInvalid, SnapshotSink, SnapshotSource
 from raftkv_node.store.errors import StoreError
-from raftkv_node.store.snapshot import SnapshotInvalid, SnapshotSink, SnapshotSource
 from raftkv_node.store.store import Store
 
 from tests.fuzz.ring_file import bases, repaired_header, ring_file

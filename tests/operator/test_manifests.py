@@ -15,7 +15,7 @@ import pytest
 import yaml
 from raftkv_node import adr
 from raftkv_node.config import parse_arguments
-from raftkv_node.store import alarms
+from raftkv_node.store.apply import alarms
 from raftkv_operator.act import executor, kube
 from raftkv_operator.api import constants, follow, location, restore
 from raftkv_operator.api.pods import ServiceWishes

@@ -26,7 +26,7 @@ from raftkv_node._engine import Ring
 from raftkv_node.adr.files import decode_document
 from raftkv_node.adr.manifest import MANIFEST_FILE
 from raftkv_node.adr.segments import REBUILT_SUFFIX, SEGMENT_HEADER_BYTES, SEGMENT_SUFFIX
-from raftkv_node.store import install
+from raftkv_node.store.backend import install
 
 from tests.simulation.checks import Violation
 from tests.simulation.node import CrashError

@@ -27,7 +27,7 @@ from raftkv_node.server.services import kv as kv_module
 from raftkv_node.server.snapshots import receiver as receiving_module
 from raftkv_node.server.snapshots import sender as sending_module
 from raftkv_node.store import Store
-from raftkv_node.store import snapshot as snapshot_module
+from raftkv_node.store.backend import snapshot as snapshot_module
 
 from tests.simulation.disk import SimRing
 from tests.simulation.member import RING_BYTES

@@ -21,7 +21,7 @@ from raftkv_node.server.leases import lessor as lessor_module
 from raftkv_node.server.peers.forwarded import PeerCall
 from raftkv_node.server.peers.links import ForwardedResponse
 from raftkv_node.store import EtcdError, commands
-from raftkv_node.store.leasing import DECIDED, LEASE_NUMBER, REMAINING
+from raftkv_node.store.lease.apply import DECIDED, LEASE_NUMBER, REMAINING
 
 from tests.simulation.clients import KEYS
 from tests.simulation.cluster import MemberWorld

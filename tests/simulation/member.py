@@ -34,7 +34,7 @@ from raftkv_node.server.process.log import Logger
 from raftkv_node.server.process.metrics import Metrics
 from raftkv_node.server.services.kv import KeySpace
 from raftkv_node.store import Store
-from raftkv_node.store.snapshot import SnapshotSink
+from raftkv_node.store.backend.snapshot import SnapshotSink
 
 from tests.simulation.disk import Place, SimFiles
 from tests.simulation.node import CrashError

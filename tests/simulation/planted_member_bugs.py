@@ -17,8 +17,8 @@ from raftkv_node.server.consensus.replica import Replica
 from raftkv_node.server.member import Member
 from raftkv_node.server.snapshots import receiver as receiving_module
 from raftkv_node.server.snapshots import sender as sending_module
-from raftkv_node.store import install
-from raftkv_node.store.snapshot import SnapshotSink
+from raftkv_node.store.backend import install
+from raftkv_node.store.backend.snapshot import SnapshotSink
 
 from tests.simulation.cluster import MemberWorld, absences, everything, storms
 from tests.simulation.disk import SimFiles

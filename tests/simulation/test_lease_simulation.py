@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 from raftkv_node.server.leases.lessor import Lessor
-from raftkv_node.store import leasing
+from raftkv_node.store.lease import apply
 
 from tests.simulation.checks import Violation
 from tests.simulation.leases import LeaseWorld, run_of
@@ -70,12 +70,12 @@ def forgets_what_was_told(self: Lessor, leases: Sequence[int]) -> bool:
 
 def counts_in_any_term(kind: int, payload: bytes, term: int, *rest: Any) -> Any:
     """E3 is forgotten: what a leader has decided counts whenever it comes."""
-    if kind == leasing.commands.LEASE_EXPIRE:
-        payload = leasing.DECIDED.pack(term, 1 << 62) + payload[leasing.DECIDED.size :]
+    if kind == apply.commands.LEASE_EXPIRE:
+        payload = apply.DECIDED.pack(term, 1 << 62) + payload[apply.DECIDED.size :]
     return _apply_lease(kind, payload, term, *rest)
 
 
-_renew, _apply_lease = Lessor.renew, leasing.apply_lease
+_renew, _apply_lease = Lessor.renew, apply.apply_lease
 
 
 @pytest.mark.parametrize(

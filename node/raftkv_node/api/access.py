@@ -11,8 +11,8 @@ from typing import Final
 
 from raftkv_node.api.methods import Method
 from raftkv_node.pb import rpc_pb2
-from raftkv_node.store.accounts import Accounts
-from raftkv_node.store.permissions import permit_root, permits_of
+from raftkv_node.store.auth.checks import permit_root, permits_of
+from raftkv_node.store.auth.state import Accounts
 
 
 class Access(Enum):

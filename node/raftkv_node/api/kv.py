@@ -14,9 +14,9 @@ from mypy_extensions import mypyc_attr
 
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.store import commands
+from raftkv_node.store.apply.compare_and_put import read_swap
 from raftkv_node.store.encoding import simple_put
 from raftkv_node.store.errors import MALFORMED_REQUEST, NO_SPACE, REQUEST_TOO_LARGE, EtcdError
-from raftkv_node.store.swaps import read_swap
 from raftkv_node.store.validate import (
     check_delete,
     check_put,

@@ -9,7 +9,7 @@ from google.protobuf.message import DecodeError
 from raftkv_node.api.kv import Admitted
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.store.errors import LEASE_TTL_TOO_LARGE, MALFORMED_REQUEST
-from raftkv_node.store.leasing import MAX_TTL_SECONDS
+from raftkv_node.store.lease.apply import MAX_TTL_SECONDS
 
 
 def admit_grants(

@@ -19,7 +19,7 @@ from pathlib import Path
 import lmdb
 
 from raftkv_node.adr import Files
-from raftkv_node.store.backend import (
+from raftkv_node.store.backend.database import (
     APPLIED,
     APPLIED_KEY,
     FORMAT_VERSION,

@@ -20,8 +20,8 @@ from google.protobuf.message import DecodeError
 from raftkv_node._engine import BoltError, BoltReader, BoltWriter
 from raftkv_node.pb import auth_pb2, kv_pb2
 from raftkv_node.raft import Configuration, ConfigurationError
-from raftkv_node.store.accounts import ENABLED_KEY, ROLE_TAG, STATE, STATE_KEY, USER_TAG
-from raftkv_node.store.backend import (
+from raftkv_node.store.auth.state import ENABLED_KEY, ROLE_TAG, STATE, STATE_KEY, USER_TAG
+from raftkv_node.store.backend.database import (
     APPLIED,
     APPLIED_KEY,
     CONFIGURATION_KEY,

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Final
 
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
-from raftkv_node.store.alarms import FENCE
+from raftkv_node.store.apply.alarms import FENCE
 
 from .follow.remote import Remote
 

@@ -46,7 +46,7 @@ from raftkv_node.server.membership.members import bootstrap_configuration, found
 from raftkv_node.server.process import identity as identities
 from raftkv_node.server.process import unfinished
 from raftkv_node.server.process.identity import RESTORING, ForeignFolder, Identity, IdentityError
-from raftkv_node.store import install
+from raftkv_node.store.backend import install
 
 INDEX, TERM = 1, 1
 """The log entry that the backup's state is assigned to, in every restored cluster."""

@@ -13,7 +13,7 @@ from tempfile import TemporaryDirectory
 from raftkv_node.backup.restore import Source, build
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.store import Store
-from raftkv_node.store.hashing import hash_records
+from raftkv_node.store.reads.hash_kv import hash_records
 
 
 @dataclass(frozen=True, slots=True)

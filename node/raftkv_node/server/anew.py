@@ -48,7 +48,7 @@ from raftkv_node.server.member import log_options, settle_snapshot
 from raftkv_node.server.peers import generations as openings
 from raftkv_node.server.process import identity as identities
 from raftkv_node.server.process.identity import Identity
-from raftkv_node.store import install
+from raftkv_node.store.backend import install
 from raftkv_node.store.store import Store
 
 REVISION_STEP: Final = 1_000_000_000_000

@@ -52,7 +52,7 @@ from raftkv_node.server.membership.members import encode_attributes, encode_sett
 from raftkv_node.server.peers import generations as openings
 from raftkv_node.server.process import identity as identities
 from raftkv_node.server.process.identity import Identity
-from raftkv_node.store import install
+from raftkv_node.store.backend import install
 from raftkv_node.store.store import Store
 
 

@@ -84,12 +84,13 @@ from raftkv_node.server.streams.chunked_ranges import AnswerTransport, RangeAnsw
 from raftkv_node.server.streams.multi_step_calls import SteppedCalls
 from raftkv_node.server.streams.range_streams import RangeStreams
 from raftkv_node.server.streams.watches import Watches
-from raftkv_node.store import commands, install
-from raftkv_node.store.accounts import ROOT
+from raftkv_node.store import commands
+from raftkv_node.store.auth.checks import encode_caller
+from raftkv_node.store.auth.state import ROOT
+from raftkv_node.store.backend import install
+from raftkv_node.store.backend.prefix_metrics import Listed
+from raftkv_node.store.backend.snapshot import SnapshotSink, SnapshotSource
 from raftkv_node.store.errors import IS_LOADING, UNAVAILABLE, EtcdError
-from raftkv_node.store.listed import Listed
-from raftkv_node.store.permissions import encode_caller
-from raftkv_node.store.snapshot import SnapshotSink, SnapshotSource
 from raftkv_node.store.store import Store
 
 MAX_APPLY_GAP: Final = 5000

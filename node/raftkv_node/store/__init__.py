@@ -12,9 +12,10 @@
 - `encoding` has the hand-written protobuf encoders.
 """
 
+from raftkv_node.store.reads.views import ColdRead
+
 from .commands import Batch, decode_batch, encode_batch
 from .errors import CommandError, EtcdError, StoreCorrupt, StoreError, StoreNewer, StoreUnusable, UnknownCommand
-from .reads import ColdRead
 from .store import ApplyResult, PendingCompaction, Store
 
 __all__ = [

@@ -15,10 +15,9 @@ from pathlib import Path
 import lmdb
 from google.protobuf.message import DecodeError
 
-from raftkv_node.threads import nicely
-
-from .alarms import Alarms
-from .backend import (
+from raftkv_node.store.apply.alarms import Alarms
+from raftkv_node.store.apply.replica_cluster import FOLLOWING, Following
+from raftkv_node.store.backend.database import (
     ALARMS_KEY,
     APPLIED,
     APPLIED_KEY,
@@ -33,10 +32,11 @@ from .backend import (
     check_version,
     reading_failed,
 )
+from raftkv_node.store.mvcc.state import Mvcc
+from raftkv_node.threads import nicely
+
 from .encoding import LEASE, LEASE_ID, main_of, record_id, record_lease, signed
 from .errors import StoreCorrupt
-from .following import FOLLOWING, Following
-from .mvcc import Mvcc
 
 LARGE_BYTES = 64 << 20
 """A backend of at least this size is loaded at low priority at startup. The scan uses a CPU for a long time, and

@@ -22,18 +22,50 @@ from mypy_extensions import mypyc_attr
 
 from raftkv_node.adr import os_errors
 from raftkv_node.pb import rpc_pb2
+from raftkv_node.store import commands
+from raftkv_node.store.apply import prefetch
+from raftkv_node.store.apply.alarms import Alarms
+from raftkv_node.store.apply.compare_and_put import apply_swap, read_swap
+from raftkv_node.store.apply.delete_range import Deletion, foreseen
+from raftkv_node.store.apply.replica_cluster import Following
+from raftkv_node.store.apply.txn import (
+    Path,
+    apply_path,
+    check_puts,
+    check_ranges,
+    delete_in_revision,
+    delete_response,
+    put_in_revision,
+    range_body,
+    txn_response,
+)
+from raftkv_node.store.auth.apply import apply_account
+from raftkv_node.store.auth.checks import Caller, decode_caller, may_put, permit_command
+from raftkv_node.store.auth.state import Accounts
+from raftkv_node.store.backend.chunk import Chunk
+from raftkv_node.store.backend.database import Backend
+from raftkv_node.store.backend.prefix_metrics import Listed
+from raftkv_node.store.lease.apply import apply_lease
+from raftkv_node.store.lease.state import Leases
+from raftkv_node.store.mvcc.entry import Entry
+from raftkv_node.store.mvcc.purge import Purge
+from raftkv_node.store.mvcc.state import Mvcc, RevisionEvents
+from raftkv_node.store.reads.cold_keys import ColdKeys
+from raftkv_node.store.reads.hash_kv import hash_records, no_rest
+from raftkv_node.store.reads.range_stream import RangeCursor
+from raftkv_node.store.reads.views import (
+    INLINE_BYTES,
+    INLINE_KEYS,
+    ApplyView,
+    ColdRead,
+    PinnedView,
+    Pins,
+    read_only_txn,
+    rows_at,
+)
 
-from . import ahead, commands
-from .account_changes import apply_account
-from .accounts import Accounts
-from .alarms import Alarms
-from .backend import Backend
-from .chunk import Chunk
-from .coldkeys import ColdKeys
-from .deletion import Deletion, foreseen
 from .encoding import HeaderEncoder, one_record_response, simple_put
 from .encoding import field as encode_field
-from .entry import Entry
 from .errors import (
     COMPACTED,
     FUTURE_REVISION,
@@ -45,30 +77,8 @@ from .errors import (
     StoreError,
     StoreUnusable,
 )
-from .following import Following
-from .hashing import hash_records, no_rest
-from .leases import Leases
-from .leasing import apply_lease
-from .listed import Listed
-from .mvcc import Mvcc, RevisionEvents
-from .permissions import Caller, decode_caller, may_put, permit_command
-from .purge import Purge
 from .ranges import count_response, has_filters, interval_end, range_response, resolve_revision, scan_limit
-from .rangestream import RangeCursor
-from .reads import INLINE_BYTES, INLINE_KEYS, ApplyView, ColdRead, PinnedView, Pins, read_only_txn, rows_at
 from .recovery import recover
-from .swaps import apply_swap, read_swap
-from .txn import (
-    Path,
-    apply_path,
-    check_puts,
-    check_ranges,
-    delete_in_revision,
-    delete_response,
-    put_in_revision,
-    range_body,
-    txn_response,
-)
 from .validate import is_read_only
 from .yielding import YIELD_EVERY, give_way
 
@@ -724,21 +734,21 @@ class Store:
         """
         return self.mvcc.cache.evicted
 
-    def needs_of(self, batch: commands.Batch, want_results: bool) -> ahead.Needs | None:
+    def needs_of(self, batch: commands.Batch, want_results: bool) -> prefetch.Needs | None:
         """Returns the keys and ranges that applying the batch may read, or None if there are none."""
-        return ahead.needs_of(batch, want_results, self.mvcc)
+        return prefetch.needs_of(batch, want_results, self.mvcc)
 
-    def cold_records(self, needs: ahead.Needs, have: dict[bytes, bytes]) -> list[bytes]:
+    def cold_records(self, needs: prefetch.Needs, have: dict[bytes, bytes]) -> list[bytes]:
         """Returns the ids of the records to prefetch for `needs`, except those in `have`.
 
         Records in the commit queue are added to `have` instead. Together they are limited to
         `ahead.AHEAD_ENTRY_RECORDS`.
         """
-        return ahead.cold_records(needs, self.mvcc, self._view, have)
+        return prefetch.cold_records(needs, self.mvcc, self._view, have)
 
     def read_records(self, ids: Sequence[bytes]) -> dict[bytes, bytes]:
         """Prefetches records on a worker, stopping after the one that reaches `ahead.AHEAD_ENTRY_BYTES`."""
-        return ahead.read_records(self.mvcc, ids)
+        return prefetch.read_records(self.mvcc, ids)
 
     # Background compaction.
 

@@ -10,6 +10,7 @@ from collections.abc import Collection, Iterable
 from typing import Final
 
 from raftkv_node.pb import rpc_pb2
+from raftkv_node.store.interval_set import Interval, KeyRanges
 
 from .errors import (
     DUPLICATE_KEY,
@@ -23,7 +24,6 @@ from .errors import (
     VALUE_PROVIDED,
     EtcdError,
 )
-from .keyranges import Interval, KeyRanges
 from .ranges import has_filters, interval_end
 
 DEFAULT_MAX_TXN_OPS: Final = 128

@@ -14,7 +14,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
-from raftkv_node.store.contents import prefix_of
+from raftkv_node.store.reads.usage import prefix_of
 
 from tests.support.server.processes import RAFTKV, NodeProcess, cluster, wait_until
 

@@ -14,9 +14,9 @@ from raftkv_node.backup.storage import Storage, StorageError, open_storage
 from raftkv_node.pb import admin_pb2, kv_pb2, rpc_pb2
 from raftkv_node.raft import Configuration
 from raftkv_node.store import Store, commands
+from raftkv_node.store.apply.replica_cluster import FOLLOWING, LOADING
+from raftkv_node.store.backend.snapshot import SnapshotSource
 from raftkv_node.store.encoding import record, record_id
-from raftkv_node.store.following import FOLLOWING, LOADING
-from raftkv_node.store.snapshot import SnapshotSource
 from raftkv_node.store.store import MAX_QUEUED_DELETES
 
 _CLUSTER = 7

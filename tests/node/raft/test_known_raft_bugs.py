@@ -1,6 +1,6 @@
 """Bugs that other Rafts have had, each under its number there, as stories that must end well here.
 
-The list is docs/internals/testing.md; those of the key space are in `tests/node/store/test_known_store_bugs.py`. The text of
+The list is docs/internals/testing.md; those of the key space are in `tests/node/store/test_known_bugs.py`. The text of
 each story is in the format of `raft_script`; what it must say is written below it.
 """
 

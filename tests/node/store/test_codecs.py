@@ -12,10 +12,11 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.pb.kv_pb2 import KeyValue
-from raftkv_node.store import CommandError, UnknownCommand, commands, keyorder, validate
+from raftkv_node.store import CommandError, UnknownCommand, commands, validate
 from raftkv_node.store import encoding as enc
 from raftkv_node.store import errors as e
-from raftkv_node.store.keyorder import KeyOrder
+from raftkv_node.store.mvcc import sorted_keys
+from raftkv_node.store.mvcc.sorted_keys import KeyOrder
 from raftkv_node.store.ranges import without_value
 
 from tests.support.store.strategies import any_txns, deletes, puts, ranges
@@ -146,13 +147,13 @@ key_steps = st.lists(
 @settings(deadline=None)
 @given(key_steps, st.lists(st.tuples(st.integers(0, 300), st.integers(0, 300), st.integers(0, 5)), max_size=10))
 def test_key_order(steps: list[tuple[str, int]], reads: list[tuple[int, int, int]]) -> None:
-    _check_order(steps, reads, keyorder.MERGE_THRESHOLD_KEYS)
+    _check_order(steps, reads, sorted_keys.MERGE_THRESHOLD_KEYS)
 
 
 def test_key_order_with_small_chunks(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(keyorder, "CHUNK_KEYS", 4)
-    monkeypatch.setattr(keyorder, "UNSORTED_KEYS", 3)
-    monkeypatch.setattr(keyorder, "_BISECTED_SHARE", 3)
+    monkeypatch.setattr(sorted_keys, "CHUNK_KEYS", 4)
+    monkeypatch.setattr(sorted_keys, "UNSORTED_KEYS", 3)
+    monkeypatch.setattr(sorted_keys, "_BISECTED_SHARE", 3)
 
     @settings(deadline=None, max_examples=200)
     @given(key_steps, st.lists(st.tuples(st.integers(0, 300), st.integers(0, 300), st.integers(0, 5)), max_size=10))
@@ -180,7 +181,7 @@ def test_key_order_with_many_keys_at_random() -> None:
             case 2 if behind:
                 order.remove_run(run := behind[: chance.choice((1, 2500))])
                 model.difference_update(run)
-    assert len(model) > 4 * keyorder.CHUNK_KEYS and order.slice(b"", None) == sorted(model)
+    assert len(model) > 4 * sorted_keys.CHUNK_KEYS and order.slice(b"", None) == sorted(model)
 
 
 @pytest.mark.parametrize(
@@ -199,7 +200,7 @@ def test_who_reads_while_another_sorts_misses_no_key(count, monkeypatch: pytest.
             beside.join(0.05)
         bisect.insort(chunk, key)
 
-    monkeypatch.setattr(keyorder, "insort", insort)
+    monkeypatch.setattr(sorted_keys, "insort", insort)
     order.slice(b"", None, 1)
     beside.join()
     assert seen == [3002] and order.count(b"", None) == 3002
@@ -345,14 +346,14 @@ def test_read_only_transactions() -> None:
 def test_many_keys_are_put_in_order_in_small_parts(shape: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """One sort of millions of keys lets no other thread run for as long as it takes: a member that prepared a snapshot
     stood still."""
-    monkeypatch.setattr(keyorder, "SORTED_AT_ONCE_KEYS", 2000)
+    monkeypatch.setattr(sorted_keys, "SORTED_AT_ONCE_KEYS", 2000)
     chosen = random.Random(1)
     keys = [b"%08d" % number for number in chosen.sample(range(10**8), 400 if shape == "few" else 20_000)]
     if shape == "one prefix":
         keys = [b"/registry/pods/" + key for key in keys] + [b"a", b"z"]
     if shape in ("ascending", "descending"):
         keys.sort(reverse=shape == "descending")
-    parts = keyorder.parts_in_order(keys)
+    parts = sorted_keys.parts_in_order(keys)
     assert [key for part in parts for key in sorted(part)] == sorted(keys)
     assert max(map(len, parts)) <= 2000
     order = KeyOrder()

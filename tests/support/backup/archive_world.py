@@ -17,8 +17,8 @@ from raftkv_node.backup.storage import NotStored, Storage, Stored
 from raftkv_node.pb import admin_pb2, kv_pb2, rpc_pb2
 from raftkv_node.server.consensus.applier import apply_offline
 from raftkv_node.store import Store, commands
+from raftkv_node.store.backend.snapshot import SnapshotSource
 from raftkv_node.store.errors import EtcdError
-from raftkv_node.store.snapshot import SnapshotSource
 
 CLUSTER_ID = 7
 _FOUNDING = raft.Configuration(voters=frozenset({1}), members={1: b""}).encode()

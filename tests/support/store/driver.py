@@ -10,9 +10,9 @@ from typing import Any, NamedTuple, TypeVar
 from google.protobuf.message import Message
 from raftkv_node.pb import admin_pb2, auth_pb2, rpc_pb2
 from raftkv_node.store import Batch, ColdRead, EtcdError, PendingCompaction, Store, commands
-from raftkv_node.store.account_changes import encode_login
-from raftkv_node.store.leasing import DECIDED, LEASE_NUMBER, REMAINING
-from raftkv_node.store.sessions import hash_token
+from raftkv_node.store.auth.apply import encode_login
+from raftkv_node.store.auth.sessions import hash_token
+from raftkv_node.store.lease.apply import DECIDED, LEASE_NUMBER, REMAINING
 
 CLUSTER, MEMBER, TERM = 0xC1C2C3C4C5C6C7C8, 0xA1, 3
 

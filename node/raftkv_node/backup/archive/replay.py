@@ -32,9 +32,9 @@ from raftkv_node.backup.storage import NotStored, Storage, StorageError
 from raftkv_node.raft.types import CONFIG
 from raftkv_node.server.consensus.applier import apply_offline
 from raftkv_node.store import Store, StoreError, StoreUnusable, commands
-from raftkv_node.store.backend import UNLIMITED_QUOTA_BYTES
+from raftkv_node.store.backend.database import UNLIMITED_QUOTA_BYTES
+from raftkv_node.store.backend.snapshot import SnapshotSink
 from raftkv_node.store.encoding import LEASE, LEASE_ID, main_of, signed
-from raftkv_node.store.snapshot import SnapshotSink
 
 from . import catalogue
 from .anchors import Position, base_position, decode_segment

@@ -2,7 +2,7 @@
 
 The command is a client of both clusters. It opens a watch on all keys of the source, and then reads a snapshot
 (`source`, `spool`). It sends the data to the replica cluster in requests called steps (`steps`), which
-`store/following.py` applies.
+`store/apply/replica_cluster.py` applies.
 
 The command does not depend on any local state. It can be killed at any time, and resumes from the position that the
 replica cluster reports (`follower`). `cutover` ends the replication without losing a write. It compares both clusters

@@ -21,7 +21,7 @@ from raftkv_node.raft import Entry, EntryType
 from raftkv_node.server.consensus.writes import Writes
 from raftkv_node.server.process.workers import Workers
 from raftkv_node.store import commands
-from raftkv_node.store.ahead import Needs, is_plain
+from raftkv_node.store.apply.prefetch import Needs, is_plain
 from raftkv_node.store.errors import CommandError
 from raftkv_node.store.store import Store
 

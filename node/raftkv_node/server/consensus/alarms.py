@@ -17,7 +17,7 @@ from raftkv_node.server.consensus.writes import NOBODY, Writes
 from raftkv_node.server.process.log import Logger
 from raftkv_node.server.process.log import member as shown
 from raftkv_node.store import commands
-from raftkv_node.store.alarms import FENCE, OPERATOR_FENCE
+from raftkv_node.store.apply.alarms import FENCE, OPERATOR_FENCE
 from raftkv_node.store.store import Store
 
 SILENT_SECONDS: Final = 10.0

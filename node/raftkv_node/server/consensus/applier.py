@@ -17,7 +17,7 @@ from raftkv_node.server.process.answers import Answers
 from raftkv_node.server.process.metrics import Metrics
 from raftkv_node.store import commands
 from raftkv_node.store.errors import EtcdError, UnknownCommand
-from raftkv_node.store.mvcc import RevisionEvents
+from raftkv_node.store.mvcc.state import RevisionEvents
 from raftkv_node.store.store import PendingCompaction, Result, Store
 
 METHOD_OF_KIND: Final = {

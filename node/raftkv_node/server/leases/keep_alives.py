@@ -22,9 +22,9 @@ from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.leases.lessor import Lessor
 from raftkv_node.server.process.calls import Call
 from raftkv_node.server.process.metrics import Metrics
+from raftkv_node.store.auth.checks import permit_lease, permits_of, user_of
 from raftkv_node.store.encoding import varint
 from raftkv_node.store.errors import FOLLOWS, MALFORMED_REQUEST, TOO_MANY_REQUESTS, EtcdError
-from raftkv_node.store.permissions import permit_lease, permits_of, user_of
 from raftkv_node.store.store import Store
 
 ASKED_AGAIN_SECONDS: Final = 0.5

@@ -29,7 +29,7 @@ from raftkv_node.server.leases.rules import Rule, RuleBroken
 from raftkv_node.server.process.answers import Answer, Answers
 from raftkv_node.store import commands
 from raftkv_node.store.errors import LEASE_NOT_FOUND, EtcdError
-from raftkv_node.store.leasing import DECIDED, LEASE_NUMBER, REMAINING
+from raftkv_node.store.lease.apply import DECIDED, LEASE_NUMBER, REMAINING
 from raftkv_node.store.store import Store
 
 SLOT_SECONDS: Final = 0.5
@@ -93,7 +93,7 @@ class Lessor:
         self._asked_at = 0.0
         self._asking = False
         self._held = False
-        """Whether lease expiry is suspended (see `store/following.py`)."""
+        """Whether lease expiry is suspended (see `store/apply/replica_cluster.py`)."""
         self._now = 0.0
         """The latest time that a caller has passed in."""
         self._past = 0

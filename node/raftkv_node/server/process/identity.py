@@ -27,7 +27,7 @@ from raftkv_node.adr.files import Files, replace_file
 from raftkv_node.adr.manifest import MANIFEST_FILE
 from raftkv_node.adr.options import SEGMENT_FOLDER
 from raftkv_node.config import EXIT_USAGE
-from raftkv_node.store import install
+from raftkv_node.store.backend import install
 
 FILE_NAME = "identity"
 FILE_VERSION = 1

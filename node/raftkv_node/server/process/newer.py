@@ -16,7 +16,7 @@ from raftkv_node.adr.errors import REPLACE
 from raftkv_node.pb import admin_pb2
 from raftkv_node.raft import Configuration, ConfigurationError, ConfigurationTooNew
 from raftkv_node.releases import FEATURE_LEVEL
-from raftkv_node.store import install
+from raftkv_node.store.backend import install
 from raftkv_node.store.recovery import committed
 
 _WHAT = "the cluster's configuration"

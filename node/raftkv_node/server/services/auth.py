@@ -30,8 +30,10 @@ from raftkv_node.server.process.passwords import (
 from raftkv_node.server.process.workers import Workers
 from raftkv_node.server.services.member_service import MemberService
 from raftkv_node.store import commands
-from raftkv_node.store.account_changes import encode_login
-from raftkv_node.store.accounts import ROOT
+from raftkv_node.store.auth.apply import encode_login
+from raftkv_node.store.auth.checks import encode_caller, permits_of
+from raftkv_node.store.auth.sessions import hash_token
+from raftkv_node.store.auth.state import ROOT
 from raftkv_node.store.encoding import field
 from raftkv_node.store.errors import (
     AUTH_FAILED,
@@ -45,8 +47,6 @@ from raftkv_node.store.errors import (
     USER_NOT_FOUND,
     EtcdError,
 )
-from raftkv_node.store.permissions import encode_caller, permits_of
-from raftkv_node.store.sessions import hash_token
 
 if TYPE_CHECKING:
     from raftkv_node.server.process.signed_tokens import SignedTokens

@@ -18,10 +18,10 @@ from raftkv_node.api.access import ACCESS, FOR_KEYS, Access, permit_call
 from raftkv_node.api.methods import ADMIN_METHODS, Method
 from raftkv_node.server.member import Member
 from raftkv_node.server.services.admin import TokenFile
-from raftkv_node.store.accounts import ROOT
+from raftkv_node.store.auth.checks import user_for_keys, user_of
+from raftkv_node.store.auth.sessions import encode_proof, hash_token, revision_of
+from raftkv_node.store.auth.state import ROOT
 from raftkv_node.store.errors import AUTH_OLD_REVISION, INVALID_AUTH_TOKEN, MALFORMED_REQUEST, EtcdError
-from raftkv_node.store.permissions import user_for_keys, user_of
-from raftkv_node.store.sessions import encode_proof, hash_token, revision_of
 
 if TYPE_CHECKING:
     from raftkv_node.server.process.signed_tokens import SignedTokens

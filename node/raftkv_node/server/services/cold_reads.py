@@ -11,9 +11,9 @@ from raftkv_node.api.methods import Method
 from raftkv_node.server.process.answers import Answers
 from raftkv_node.server.process.faults import faults_told
 from raftkv_node.server.process.workers import MAX_QUEUED_JOBS, Workers
-from raftkv_node.store.coldkeys import ColdKeys
 from raftkv_node.store.errors import EtcdError
-from raftkv_node.store.reads import ColdRead
+from raftkv_node.store.reads.cold_keys import ColdKeys
+from raftkv_node.store.reads.views import ColdRead
 
 
 def cold_job(cold: ColdRead, method: int, call_id: int, answers: Answers) -> Callable[[], None]:

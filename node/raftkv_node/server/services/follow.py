@@ -1,6 +1,6 @@
 """The admin calls with which `raftkv follow` replicates another cluster into this one, and lists this one's keys.
 
-Each replication step is a log command, and may be sent to any member. `store/following.py` describes its effect.
+Each replication step is a log command, and may be sent to any member. `store/apply/replica_cluster.py` describes its effect.
 """
 
 from __future__ import annotations

@@ -30,10 +30,10 @@ from raftkv_node.server.process.metrics import Metrics
 from raftkv_node.server.process.workers import Workers
 from raftkv_node.server.services.cold_reads import ColdKeyReads, cold_job
 from raftkv_node.store import commands
-from raftkv_node.store.entry import Entry
+from raftkv_node.store.auth.checks import encode_caller, permit_read
 from raftkv_node.store.errors import TOO_MANY_REQUESTS, EtcdError
-from raftkv_node.store.permissions import encode_caller, permit_read
-from raftkv_node.store.reads import ColdRead
+from raftkv_node.store.mvcc.entry import Entry
+from raftkv_node.store.reads.views import ColdRead
 
 READS_PER_SLICE: Final = 64
 """Number of reads that are answered between two checks of the time budget."""

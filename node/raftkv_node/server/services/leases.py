@@ -21,10 +21,10 @@ from raftkv_node.server.member import Member
 from raftkv_node.server.process.calls import Call
 from raftkv_node.server.process.workers import Workers
 from raftkv_node.server.services.unary import UnaryService
+from raftkv_node.store.auth.checks import permit_reading_lease, permits_of
+from raftkv_node.store.auth.permissions import Permits
 from raftkv_node.store.encoding import field, varint
 from raftkv_node.store.errors import PERMISSION, TOO_MANY_REQUESTS, EtcdError
-from raftkv_node.store.permissions import permit_reading_lease, permits_of
-from raftkv_node.store.permits import Permits
 
 AT_ONCE = 1000
 """Maximum number of leases and keys that the event loop lists itself. A worker thread builds larger responses."""

@@ -34,9 +34,9 @@ from raftkv_node.server.process.log import Logger
 from raftkv_node.server.process.workers import Workers
 from raftkv_node.server.services.member_service import MemberService
 from raftkv_node.store import commands
-from raftkv_node.store.alarms import alarm_response
+from raftkv_node.store.apply.alarms import alarm_response
+from raftkv_node.store.auth.checks import encode_caller
 from raftkv_node.store.errors import TOO_MANY_REQUESTS, EtcdError
-from raftkv_node.store.permissions import encode_caller
 
 MAX_EARLY: Final = 100
 """Maximum number of Alarm calls that wait for the cluster's feature level to rise. Further ones are rejected."""

@@ -17,7 +17,7 @@ from raftkv_node.server.process import versions
 from raftkv_node.server.process.metrics import ETCD_BUCKETS, Gauges, Histogram
 from raftkv_node.server.services.admin import own_role, ring_bytes
 from raftkv_node.server.services.host import Host
-from raftkv_node.store.listed import Holding
+from raftkv_node.store.backend.prefix_metrics import Holding
 
 _ROLES = {"voter": admin_pb2.ROLE_VOTER, "learner": admin_pb2.ROLE_LEARNER, "standby": admin_pb2.ROLE_STANDBY}
 _LEVELS = ("power", "kernel", "process")

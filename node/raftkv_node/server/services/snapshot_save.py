@@ -30,8 +30,8 @@ from raftkv_node.server.process.log import Logger
 from raftkv_node.server.process.workers import Workers
 from raftkv_node.server.streams.multi_step_calls import BreakOff, Resume, ServerStream, Steps
 from raftkv_node.server.streams.watches import STREAM_QUEUE_HIGH_BYTES
+from raftkv_node.store.backend.install import BACKEND
 from raftkv_node.store.errors import RESOURCE_EXHAUSTED, TOO_MANY_REQUESTS, UNAVAILABLE, EtcdError
-from raftkv_node.store.install import BACKEND
 
 FOLDER: Final = "saving"
 """Subdirectory of the data directory in which snapshot files are built."""

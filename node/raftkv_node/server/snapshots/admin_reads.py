@@ -19,8 +19,8 @@ from raftkv_node.server.process.calls import Call
 from raftkv_node.server.process.workers import Workers
 from raftkv_node.server.snapshots.sender import life_seconds
 from raftkv_node.server.snapshots.usage import Watched, fill
+from raftkv_node.store.backend.snapshot import SnapshotSource
 from raftkv_node.store.errors import FAILED_PRECONDITION, TOO_MANY_REQUESTS, UNAVAILABLE, EtcdError
-from raftkv_node.store.snapshot import SnapshotSource
 from raftkv_node.store.store import Store
 
 ENTRIES_BYTES: Final = 4 << 20

@@ -26,8 +26,8 @@ from raftkv_node.server.process.log import Logger, member
 from raftkv_node.server.process.metrics import Metrics
 from raftkv_node.server.process.workers import Workers
 from raftkv_node.server.snapshots.sender import CHUNK_BYTES, PIECE, TAKEN, WINDOW_BYTES
+from raftkv_node.store.backend.snapshot import SnapshotSink
 from raftkv_node.store.errors import StoreError
-from raftkv_node.store.snapshot import SnapshotSink
 from raftkv_node.store.store import Store
 
 QUEUE_BYTES = 2 * WINDOW_BYTES

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from raftkv_node.adr import Files
 from raftkv_node.adr.files import sync_file
-from raftkv_node.store import install
+from raftkv_node.store.backend import install
 from raftkv_node.store.recovery import committed
 
 

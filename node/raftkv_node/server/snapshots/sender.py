@@ -24,7 +24,7 @@ from raftkv_node.raft import Message, Raft
 from raftkv_node.server.process.log import Logger, member
 from raftkv_node.server.process.metrics import Metrics
 from raftkv_node.server.process.workers import Workers
-from raftkv_node.store.snapshot import SnapshotSource
+from raftkv_node.store.backend.snapshot import SnapshotSource
 
 CHUNK_BYTES = 256 << 10
 """Maximum size of the snapshot chunk in one message."""

@@ -11,8 +11,8 @@ from raftkv_node.adr import Log
 from raftkv_node.pb import admin_pb2
 from raftkv_node.raft.types import CONFIG
 from raftkv_node.store import commands
-from raftkv_node.store.contents import prefix_of, shares
-from raftkv_node.store.permissions import decode_caller
+from raftkv_node.store.auth.checks import decode_caller
+from raftkv_node.store.reads.usage import prefix_of, shares
 from raftkv_node.store.store import Store
 
 LOG_BYTES: Final = 64 << 20

@@ -22,10 +22,10 @@ from raftkv_node.server.process.metrics import Metrics
 from raftkv_node.server.process.workers import Workers
 from raftkv_node.server.streams.range_streams import PIECES_BYTES, RangeStreams, Stream
 from raftkv_node.server.streams.watches import MAX_MESSAGE_BYTES, StreamTransport
+from raftkv_node.store.auth.checks import permit_read
 from raftkv_node.store.errors import RESOURCE_EXHAUSTED, TOO_MANY_REQUESTS, EtcdError
-from raftkv_node.store.permissions import permit_read
-from raftkv_node.store.rangestream import RangeCursor
-from raftkv_node.store.reads import ColdRead
+from raftkv_node.store.reads.range_stream import RangeCursor
+from raftkv_node.store.reads.views import ColdRead
 from raftkv_node.store.store import Store
 from raftkv_node.store.validate import check_range_stream
 

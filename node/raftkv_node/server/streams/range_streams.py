@@ -24,9 +24,9 @@ from raftkv_node.server.process.faults import faults_told
 from raftkv_node.server.process.metrics import Metrics
 from raftkv_node.server.process.workers import Workers
 from raftkv_node.server.streams.watches import STREAM_QUEUE_HIGH_BYTES, StreamTransport
+from raftkv_node.store.auth.checks import permit_read, user_for_keys
 from raftkv_node.store.errors import MALFORMED_REQUEST, TOO_MANY_REQUESTS, EtcdError
-from raftkv_node.store.permissions import permit_read, user_for_keys
-from raftkv_node.store.rangestream import RangeCursor
+from raftkv_node.store.reads.range_stream import RangeCursor
 from raftkv_node.store.store import Store
 
 MAX_RANGE_STREAMS = 128

@@ -19,6 +19,7 @@ from raftkv_node.api.methods import Method
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.process.metrics import GRPC_CODES, Metrics
 from raftkv_node.server.process.workers import Workers
+from raftkv_node.store.auth.checks import permit_reading, permits_of, user_for_keys
 from raftkv_node.store.errors import (
     HISTORY_COMPACTED,
     MALFORMED_REQUEST,
@@ -27,12 +28,11 @@ from raftkv_node.store.errors import (
     UNAVAILABLE,
     EtcdError,
 )
-from raftkv_node.store.longrevision import HistoryGone, PieceJob
-from raftkv_node.store.mvcc import RevisionEvents
-from raftkv_node.store.permissions import permit_reading, permits_of, user_for_keys
+from raftkv_node.store.mvcc.state import RevisionEvents
 from raftkv_node.store.store import Store
-from raftkv_node.store.watch import DEFAULT_PROGRESS_SECONDS, WatchHub, WatchStream
-from raftkv_node.store.watchcodec import FRAGMENT_OVERHEAD_BYTES
+from raftkv_node.store.watch.codec import FRAGMENT_OVERHEAD_BYTES
+from raftkv_node.store.watch.hub import DEFAULT_PROGRESS_SECONDS, WatchHub, WatchStream
+from raftkv_node.store.watch.large_revision import HistoryGone, PieceJob
 
 STREAM_QUEUE_HIGH_BYTES = 1 << 20
 """High-water mark of a stream's queue. The engine reports when a queue that exceeded it has drained to half of it."""

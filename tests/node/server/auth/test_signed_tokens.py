@@ -24,10 +24,10 @@ from raftkv_node.config import ConfigError, parse_arguments, unheeded
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.process import signed_tokens
 from raftkv_node.server.process.signed_tokens import SignedTokens
-from raftkv_node.store.accounts import Accounts
+from raftkv_node.store.auth.checks import user_for_keys, user_of
+from raftkv_node.store.auth.sessions import revision_of
+from raftkv_node.store.auth.state import Accounts
 from raftkv_node.store.errors import EtcdError
-from raftkv_node.store.permissions import user_for_keys, user_of
-from raftkv_node.store.sessions import revision_of
 
 from tests.support.server.processes import Cluster, cluster, wait_until
 from tests.support.server.users import READWRITE, Client, add_user, enable, refusal

@@ -21,7 +21,7 @@ from raftkv_node.server.consensus.quota import Quota
 from raftkv_node.server.process.log import Logger
 from raftkv_node.server.process.metrics import Metrics
 from raftkv_node.store import commands
-from raftkv_node.store.alarms import Alarms
+from raftkv_node.store.apply.alarms import Alarms
 from raftkv_node.store.store import Store
 
 from tests.support.server.processes import Cluster, NodeProcess, channel, cluster, wait_until

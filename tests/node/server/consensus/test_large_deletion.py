@@ -9,12 +9,12 @@ import pytest
 from raftkv_node.api.methods import Method
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server import member as member_module
-from raftkv_node.store import deletion
+from raftkv_node.store.apply import delete_range
 
 from tests.node.server.consensus.test_log_pressure import Lone
 from tests.support.adr.faults import FaultyDisk
 
-KEYS = 2 * deletion.PREPARED_KEYS
+KEYS = 2 * delete_range.PREPARED_KEYS
 
 
 @pytest.mark.interpreted("sets a limit of its own")
@@ -48,7 +48,7 @@ def test_turns_go_on_while_very_many_keys_are_deleted(tmp_path: Path, monkeypatc
         lone.answers.flush()
         assert rpc_pb2.RangeResponse.FromString(answers[count]).count == KEYS
         read += 1
-    assert read >= KEYS // deletion.SLICE_KEYS - 2
+    assert read >= KEYS // delete_range.SLICE_KEYS - 2
     while behind not in answers:
         turn()
     assert rpc_pb2.DeleteRangeResponse.FromString(answers[deleted]).deleted == KEYS

@@ -21,8 +21,8 @@ from raftkv_node.server.consensus.applier import Applier
 from raftkv_node.server.consensus.writes import WriteLimits, Writes
 from raftkv_node.server.process.metrics import Metrics
 from raftkv_node.store import Store, commands
-from raftkv_node.store import ahead as store_ahead
-from raftkv_node.store.mvcc import RevisionEvents
+from raftkv_node.store.apply import prefetch as store_ahead
+from raftkv_node.store.mvcc.state import RevisionEvents
 
 pytestmark = pytest.mark.interpreted("a stand-in for the replica")
 

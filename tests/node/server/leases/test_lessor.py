@@ -18,7 +18,7 @@ from raftkv_node.server.leases import lessor as lessor_module
 from raftkv_node.server.leases.lessor import ENDS_PER_SECOND, TOLD_SECONDS, Lessor
 from raftkv_node.server.process.answers import Answers
 from raftkv_node.store import Batch, Store, commands
-from raftkv_node.store.leasing import DECIDED, REMAINING
+from raftkv_node.store.lease.apply import DECIDED, REMAINING
 
 pytestmark = pytest.mark.interpreted("stands in for the consensus core")
 

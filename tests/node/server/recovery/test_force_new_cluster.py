@@ -31,8 +31,9 @@ from raftkv_node.server.member import log_options
 from raftkv_node.server.membership.members import encode_attributes, founders, peer_url
 from raftkv_node.server.peers.hello import Hello, HelloKind, Judge
 from raftkv_node.server.process.identity import Identity, load_or_format, save
-from raftkv_node.store import Batch, commands, install
-from raftkv_node.store.snapshot import SnapshotSink, SnapshotSource
+from raftkv_node.store import Batch, commands
+from raftkv_node.store.backend import install
+from raftkv_node.store.backend.snapshot import SnapshotSink, SnapshotSource
 from raftkv_node.store.store import Store
 
 from tests.support.server.processes import NodeProcess, channel, cluster, wait_until

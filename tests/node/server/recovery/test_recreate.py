@@ -19,7 +19,8 @@ from raftkv_node.server.consensus.replica import initial_state, raft_config
 from raftkv_node.server.member import log_options
 from raftkv_node.server.membership.members import bootstrap_configuration
 from raftkv_node.server.process.identity import Identity, load_or_format, save
-from raftkv_node.store import Store, commands, install
+from raftkv_node.store import Store, commands
+from raftkv_node.store.backend import install
 
 from tests.node.server.services.test_admin import CLUSTER_ID, Cluster, Operated, form, settings
 from tests.support.server.processes import free_ports, wait_until

@@ -11,8 +11,8 @@ from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.node import Node
 from raftkv_node.server.process.metrics import Metrics
 from raftkv_node.server.services.auth_gate import CAPTURED_METADATA, HAS_LEADER, Calls, Door
+from raftkv_node.store.auth.sessions import hash_token
 from raftkv_node.store.errors import EtcdError
-from raftkv_node.store.sessions import hash_token
 
 TOKEN = CAPTURED_METADATA.index("token")
 

@@ -9,7 +9,7 @@ import grpc
 import pytest
 from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2, rpc_pb2_grpc
 from raftkv_node.store import Store, commands
-from raftkv_node.store.snapshot import SnapshotSink
+from raftkv_node.store.backend.snapshot import SnapshotSink
 
 from tests.support.server.processes import cluster
 

@@ -23,9 +23,10 @@ from raftkv_node.server.snapshots import receiver as receiving_module
 from raftkv_node.server.snapshots import sender as sending_module
 from raftkv_node.server.snapshots.receiver import Prepared, SnapshotReceiver
 from raftkv_node.server.snapshots.sender import SnapshotSender
-from raftkv_node.store import Batch, Store, StoreNewer, commands, install
-from raftkv_node.store import snapshot as snapshot_module
-from raftkv_node.store.snapshot import SnapshotSink, SnapshotSource
+from raftkv_node.store import Batch, Store, StoreNewer, commands
+from raftkv_node.store.backend import install
+from raftkv_node.store.backend import snapshot as snapshot_module
+from raftkv_node.store.backend.snapshot import SnapshotSink, SnapshotSource
 
 SENDER, RECEIVER, TERM = 1, 2, 5
 CHUNK = 500

@@ -18,7 +18,7 @@ from raftkv_node.server.streams.chunked_ranges import MAX_IN_PARTS, TOO_LARGE, W
 from raftkv_node.server.streams.watches import STREAM_QUEUE_HIGH_BYTES
 from raftkv_node.store import ColdRead, Store, commands
 from raftkv_node.store.errors import COMPACTED, TOO_MANY_REQUESTS
-from raftkv_node.store.rangestream import RangeCursor
+from raftkv_node.store.reads.range_stream import RangeCursor
 
 KEYS = 1000
 ALL = rpc_pb2.RangeRequest(key=b"k", range_end=b"l")

@@ -20,7 +20,7 @@ from raftkv_node.server.streams.range_streams import RangeStreams
 from raftkv_node.server.streams.watches import STREAM_QUEUE_HIGH_BYTES
 from raftkv_node.store import Store, commands
 from raftkv_node.store.errors import COMPACTED, MALFORMED_REQUEST, TOO_MANY_REQUESTS, EtcdError
-from raftkv_node.store.rangestream import RangeCursor
+from raftkv_node.store.reads.range_stream import RangeCursor
 
 from tests.support.machine import memory_bytes
 from tests.support.server.processes import NodeProcess, channel, free_ports, wait_until

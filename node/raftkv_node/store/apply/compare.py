@@ -1,0 +1,60 @@
+"""Evaluates the comparisons of transactions.
+
+Never compiled (`docs/internals/map.md`): one comparison on a worker may scan every key, and the event loop can only
+acquire the GIL between interpreted instructions.
+"""
+
+from __future__ import annotations
+
+from raftkv_node.pb import rpc_pb2
+from raftkv_node.pb.kv_pb2 import KeyValue
+from raftkv_node.store.mvcc.view import View
+from raftkv_node.store.ranges import interval_end
+
+Compare = rpc_pb2.Compare
+
+
+def compare_holds(compare: Compare, view: View) -> bool:
+    """Returns whether a comparison is true for every key in its range.
+
+    A missing key has no value, so a VALUE comparison on it is false. Its revisions, version and lease are 0.
+    """
+    target = compare.target
+    if not compare.range_end and target in (Compare.VERSION, Compare.CREATE, Compare.MOD):
+        create, mod, version = view.numbers(compare.key) or (0, 0, 0)
+        if target == Compare.VERSION:
+            return _holds(compare.result, version, compare.version)
+        if target == Compare.CREATE:
+            return _holds(compare.result, create, compare.create_revision)
+        return _holds(compare.result, mod, compare.mod_revision)
+    end = interval_end(compare.range_end, compare.key)
+    records, _ = view.rows(compare.key, end, view.read_revision, 0)
+    if not records:
+        return target != Compare.VALUE and _compare_kv(compare, KeyValue())
+    return all(_compare_kv(compare, KeyValue.FromString(record)) for record in records)
+
+
+def _compare_kv(compare: Compare, kv: KeyValue) -> bool:
+    target = compare.target
+    if target == Compare.VALUE:
+        return _holds(compare.result, kv.value, compare.value)
+    if target == Compare.VERSION:
+        return _holds(compare.result, kv.version, compare.version)
+    if target == Compare.CREATE:
+        return _holds(compare.result, kv.create_revision, compare.create_revision)
+    if target == Compare.MOD:
+        return _holds(compare.result, kv.mod_revision, compare.mod_revision)
+    if target == Compare.LEASE:
+        return _holds(compare.result, kv.lease, compare.lease)
+    return _holds(compare.result, 0, 0)
+
+
+def _holds(result: int, found: bytes | int, given: bytes | int) -> bool:
+    if result == Compare.EQUAL:
+        return found == given
+    if result == Compare.NOT_EQUAL:
+        return found != given
+    if isinstance(found, bytes) and isinstance(given, bytes):
+        return found > given if result == Compare.GREATER else found < given if result == Compare.LESS else True
+    assert isinstance(found, int) and isinstance(given, int)
+    return found > given if result == Compare.GREATER else found < given if result == Compare.LESS else True

@@ -1,0 +1,279 @@
+"""Prefetching: determines which records an entry will read, before the entry is applied (D17).
+
+Applying an entry reads previous records (for `prev_kv` and for watchers that request them), values that a transaction
+compares, values that a put keeps (`ignore_value`), and the results of a transaction's ranges if a client is waiting.
+Most of these are in memory. This module lists the others by record id, so that a worker can read them in advance.
+
+**Records are immutable**, and an id always refers to the same record. The worker's results are passed to apply as a
+table from id to record, separate from the cache. Apply looks up the id that the index holds *at that time*. A key that
+has changed in the meantime has a different id, so a stale value is never found. A record that is missing from the table
+is read synchronously, as it would be without prefetching.
+
+Prefetching therefore cannot change a result. It only decides which thread waits for the disk, so it is allowed to
+guess. A transaction's branch is predicted if its comparisons need no values. Otherwise both branches are prefetched.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Sequence
+
+from google.protobuf.message import DecodeError, Message
+from mypy_extensions import i64
+
+from raftkv_node.pb import rpc_pb2
+from raftkv_node.store import commands
+from raftkv_node.store.apply.compare import compare_holds
+from raftkv_node.store.apply.compare_and_put import Swap, is_unchanged, read_swap, read_swap_within
+from raftkv_node.store.backend.database import find
+from raftkv_node.store.commands import Batch
+from raftkv_node.store.encoding import simple_put
+from raftkv_node.store.lease.apply import EXPIRY_BYTES, lease_that_expires
+from raftkv_node.store.mvcc.state import Mvcc
+from raftkv_node.store.mvcc.view import View
+from raftkv_node.store.ranges import interval_end, scan_limit
+
+AHEAD_ENTRY_RECORDS = 10_000
+"""Maximum records prefetched for one entry. Any others are read synchronously and counted as cache misses."""
+AHEAD_ENTRY_BYTES = 16 << 20
+"""A prefetch stops after the record that reaches this many bytes. The remaining records are read synchronously."""
+_SLICE_RECORDS = 64
+"""Records that a worker reads in one batch before it yields to other threads."""
+_PUT_FLAGS = (b"\x20\x01", b"\x28\x01", b"\x30\x01")
+"""The last bytes of a PutRequest that sets `prev_kv`, `ignore_value` or `ignore_lease`, if its fields are in the order
+that protobuf libraries use. Any other put is assumed to be plain. At worst, its value is then read synchronously."""
+
+_Compare = rpc_pb2.Compare
+_BY_NUMBERS = frozenset({_Compare.VERSION, _Compare.CREATE, _Compare.MOD})
+
+
+class Needs:
+    """The requests of one entry that may read records."""
+
+    __slots__ = ("decoded", "keys", "leases", "prev", "spans", "txns", "want")
+
+    def __init__(self, want: bool, prev: bool) -> None:
+        self.want = want
+        """Whether a client of this member is waiting for the results."""
+        self.prev = prev
+        """Whether any watcher requested the previous record of each change."""
+        self.keys: list[bytes] = []
+        self.spans: list[tuple[bytes, bytes | None]] = []
+        self.txns: list[rpc_pb2.TxnRequest] = []
+        self.leases: list[int] = []
+        """Leases that the entry revokes or expires, which deletes all their keys."""
+        self.decoded: list[Message | None] | None = None
+        """The requests that had to be parsed, by position in the batch. `Store.apply` reuses them."""
+
+
+def is_plain(data: bytes) -> bool:
+    """Returns whether an encoded entry contains only puts without flags and compare-and-puts, as nearly all do.
+
+    Such an entry reads records only for `prev_kv` watchers and for the client of a failed compare-and-put. The check
+    avoids decoding the entry, which would add a tenth to the cost of applying it.
+    """
+    kinds_at, count = commands.tables_of(data)
+    kind_at: i64 = kinds_at
+    length_at: i64 = kinds_at + count
+    start: i64 = kinds_at + 5 * count
+    kinds_end, swap = length_at, Swap(data)
+    try:
+        while kind_at < kinds_end:
+            end = start + _length_at(data, length_at)
+            if data[kind_at] == commands.PUT:
+                if _ends_in_flag(data, start, end):
+                    return False
+            elif data[kind_at] != commands.TXN or not read_swap_within(swap, start, end):
+                return False
+            kind_at, length_at, start = kind_at + 1, length_at + 4, end
+    except IndexError:
+        return False
+    return count > 0
+
+
+def _length_at(data: bytes, at: i64) -> i64:
+    return i64(data[at]) << 24 | i64(data[at + 1]) << 16 | i64(data[at + 2]) << 8 | i64(data[at + 3])
+
+
+def needs_of(batch: Batch, want: bool, mvcc: Mvcc) -> Needs | None:
+    """Returns the keys, ranges, transactions and leases that the batch may read, or None if there are none."""
+    payloads, kinds = batch.payloads, batch.kinds
+    prev = mvcc.collect_prev
+    needs = Needs(want, prev)
+    for at, payload in enumerate(payloads):
+        if not prev and kinds[at] == commands.PUT and not _ends_in_flag(payload, 0, len(payload)):
+            continue
+        try:
+            request = _look(needs, kinds[at], payload, mvcc)
+        except DecodeError:
+            continue
+        if request is not None:
+            if needs.decoded is None:
+                needs.decoded = [None] * len(payloads)
+            needs.decoded[at] = request
+    return needs if needs.keys or needs.spans or needs.txns or needs.leases else None
+
+
+def _ends_in_flag(data: bytes, start: i64, end: i64) -> bool:
+    return end - start > 1 and data[end - 1] == 1 and data[end - 2 : end] in _PUT_FLAGS
+
+
+def _look(needs: Needs, kind: int, payload: bytes, mvcc: Mvcc) -> Message | None:
+    """Adds the potential reads of one request to `needs`. Returns the request if it had to be parsed."""
+    if kind == commands.PUT:
+        end = simple_put(payload)
+        if end:
+            if needs.prev:
+                needs.keys.append(payload[2:end])
+            return None
+        put = rpc_pb2.PutRequest.FromString(payload)
+        if needs.prev or (needs.want and put.prev_kv) or put.ignore_value or put.ignore_lease:
+            needs.keys.append(put.key)
+        return put
+    if kind == commands.DELETE_RANGE:
+        delete = rpc_pb2.DeleteRangeRequest.FromString(payload)
+        if needs.prev or (needs.want and delete.prev_kv):
+            needs.spans.append((delete.key, interval_end(delete.range_end, delete.key)))
+        return delete
+    if kind == commands.TXN:
+        swap = read_swap(payload)
+        if swap is not None:
+            # If the key changes before this is applied, that write leaves its newest record in memory.
+            if needs.want and swap.read_at and not is_unchanged(swap, mvcc):
+                needs.keys.append(swap.read)
+            elif needs.prev:
+                needs.keys.append(swap.key)
+            return None
+        txn = rpc_pb2.TxnRequest.FromString(payload)
+        needs.txns.append(txn)
+        return txn
+    if needs.prev and kind == commands.LEASE_REVOKE:
+        needs.leases.append(rpc_pb2.LeaseRevokeRequest.FromString(payload).ID)
+    elif needs.prev and kind == commands.LEASE_EXPIRE and len(payload) >= EXPIRY_BYTES:
+        needs.leases.append(lease_that_expires(payload))
+    return None
+
+
+class _Cold:
+    """Collects the ids of records that are not in memory, up to `AHEAD_ENTRY_RECORDS`."""
+
+    __slots__ = ("_have", "_mvcc", "ids")
+
+    def __init__(self, mvcc: Mvcc, have: dict[bytes, bytes]) -> None:
+        self._mvcc = mvcc
+        self._have = have
+        self.ids: dict[bytes, None] = {}
+
+    @property
+    def room(self) -> int:
+        return AHEAD_ENTRY_RECORDS - len(self.ids) - len(self._have)
+
+    def add(self, rid: bytes) -> None:
+        """Adds one uncached record. If it is still in the commit queue, it is copied to `have` instead."""
+        if rid in self._have or rid in self.ids or self.room <= 0:
+            return
+        queued = find(self._mvcc.backend.chunks, rid)
+        if queued is not None:
+            self._have[rid] = queued
+        else:
+            self.ids[rid] = None
+
+    def key(self, key: bytes) -> None:
+        """Adds the newest record of `key`, if the key exists and the record is not cached."""
+        entry = self._mvcc.index.entries.get(key)
+        if entry is not None and entry.version and entry.record is None:
+            self.add(entry.rid)
+
+    def span(self, key: bytes, end: bytes | None, limit: int = 0) -> None:
+        """Adds the uncached newest records of the first `limit` keys (0 means all) in [key, end)."""
+        if end == key + b"\0":
+            self.key(key)
+            return
+        # Cached keys also count towards the bound, to limit the time spent searching for uncached ones.
+        bound = max(1, min(limit or AHEAD_ENTRY_RECORDS, self.room))
+        for one in self._mvcc.index.live.slice(key, end, bound):
+            self.key(one)
+
+    def past(self, key: bytes, end: bytes | None, revision: int, limit: int) -> None:
+        """Adds the uncached records of [key, end) at an earlier revision."""
+        mvcc = self._mvcc
+        bound = max(1, self.room)
+        keys = [key] if end == key + b"\0" else mvcc.index.candidates(key, end, bound)
+        rows = mvcc.index.select([one for one in keys if one in mvcc.index.entries], revision)
+        for one, rid in rows[: limit or None]:
+            if mvcc.hot(one, rid) is None:
+                self.add(rid)
+
+
+def cold_records(needs: Needs, mvcc: Mvcc, view: View, have: dict[bytes, bytes]) -> list[bytes]:
+    """Returns the ids of the records that the batch would read from LMDB if applied now, except those in `have`.
+
+    Records in the commit queue are added to `have`, because they may have left memory by the time the batch is applied.
+    Must be called on the apply thread.
+    """
+    cold = _Cold(mvcc, have)
+    with mvcc.lock:
+        for key in needs.keys:
+            cold.key(key)
+        for start, end in needs.spans:
+            cold.span(start, end)
+        for txn in needs.txns:
+            _txn(txn, needs, cold, mvcc, view)
+        for lease in needs.leases:
+            for key in mvcc.leases.keys(lease):
+                cold.key(key)
+    return list(cold.ids)
+
+
+def _txn(txn: rpc_pb2.TxnRequest, needs: Needs, cold: _Cold, mvcc: Mvcc, view: View) -> None:
+    by_numbers = True
+    for compare in txn.compare:
+        if compare.range_end or compare.target not in _BY_NUMBERS:
+            by_numbers = False
+            cold.span(compare.key, interval_end(compare.range_end, compare.key))
+    succeeds = by_numbers and all(compare_holds(compare, view) for compare in txn.compare)
+    if succeeds or not by_numbers:
+        for op in txn.success:
+            _op(op, needs, cold, mvcc, view)
+    if not succeeds:
+        for op in txn.failure:
+            _op(op, needs, cold, mvcc, view)
+
+
+def _op(op: rpc_pb2.RequestOp, needs: Needs, cold: _Cold, mvcc: Mvcc, view: View) -> None:
+    kind = op.WhichOneof("request")
+    if kind == "request_put":
+        put = op.request_put
+        if needs.prev or (needs.want and put.prev_kv) or put.ignore_value or put.ignore_lease:
+            cold.key(put.key)
+    elif kind == "request_delete_range":
+        delete = op.request_delete_range
+        if needs.prev or (needs.want and delete.prev_kv):
+            cold.span(delete.key, interval_end(delete.range_end, delete.key))
+    elif kind == "request_range" and needs.want:
+        asked = op.request_range
+        end = interval_end(asked.range_end, asked.key)
+        if asked.count_only:
+            return
+        if asked.revision in {0, mvcc.revision}:
+            cold.span(asked.key, end, scan_limit(asked))
+        elif mvcc.compact_revision <= asked.revision < mvcc.revision and asked.revision > 0:
+            cold.past(asked.key, end, asked.revision, scan_limit(asked))
+    elif kind == "request_txn":
+        _txn(op.request_txn, needs, cold, mvcc, view)
+
+
+def read_records(mvcc: Mvcc, ids: Sequence[bytes]) -> dict[bytes, bytes]:
+    """Reads records by id on a worker, up to `AHEAD_ENTRY_BYTES`. Records removed by compaction are skipped."""
+    found: dict[bytes, bytes] = {}
+    size = 0
+    for at in range(0, len(ids), _SLICE_RECORDS):
+        piece = list(ids[at : at + _SLICE_RECORDS])
+        for rid, record in zip(piece, mvcc.backend.read_many(piece), strict=True):
+            if record is not None:
+                found[rid] = record
+                size += len(record)
+                if size >= AHEAD_ENTRY_BYTES:
+                    return found
+        time.sleep(0)
+    return found

@@ -1,0 +1,294 @@
+"""The state machine of a replica cluster, which copies a source cluster's records and rejects client writes.
+
+`raftkv follow` reads the source and sends *steps*, which are log commands. Each step names the record that it builds
+on, so a duplicate step, or one that follows a lost step, has no effect. In the *loading* phase, a snapshot is imported
+record by record and no client is served. In the *following* phase, revisions are applied in order, each atomically. If
+a revision is too large for one step, its first parts are *staged*: stored, but neither indexed nor visible.
+
+If the source has compacted the next revision that the replica needs, another snapshot is loaded on top of the existing
+data. Record ids are identical in both clusters, so newer records are appended as usual. `gone` lists the keys that no
+longer exist in the source.
+
+Never compiled (`docs/internals/map.md`): only replica clusters run this code.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from struct import Struct
+from struct import error as StructError
+from time import monotonic
+from typing import Final
+
+from google.protobuf.message import DecodeError
+
+from raftkv_node.pb import admin_pb2
+from raftkv_node.store import commands
+from raftkv_node.store.auth.state import Accounts
+from raftkv_node.store.encoding import RECORD_ID_BYTES, is_tombstone, main_of, record_key, record_numbers
+from raftkv_node.store.errors import FAILED_PRECONDITION, FOLLOWS, INVALID_ARGUMENT, MALFORMED_REQUEST, EtcdError
+from raftkv_node.store.mvcc.state import Mvcc
+from raftkv_node.store.yielding import YIELD_EVERY, give_way
+
+_STORED: Final = Struct(">BQ12sqQ")
+"""The stored state: the phase, the source's cluster id, the id of the last imported record, the source's newest known
+revision, and the number of claims made."""
+UNKNOWN_LEASE_SECONDS: Final = 60
+"""The TTL assumed for a lease that a key refers to before the lease's real TTL has been received."""
+NONE, LOADING, FOLLOWING, OPENED, TAKING_OVER = (
+    admin_pb2.FOLLOW_PHASE_NONE,
+    admin_pb2.FOLLOW_PHASE_LOADING,
+    admin_pb2.FOLLOW_PHASE_FOLLOWING,
+    admin_pb2.FOLLOW_PHASE_OPENED,
+    admin_pb2.FOLLOW_PHASE_TAKING_OVER,
+)
+_ALLOWED: Final = frozenset(
+    (commands.MEMBER_ATTRIBUTES, commands.CALLER, commands.LOG_IN, commands.FOLLOW, *commands.ALARM_KINDS)
+)
+"""The commands that a replica cluster accepts: steps, and commands that affect only its own state."""
+
+Record = tuple[bytes, bytes]
+
+
+def _refused(text: str) -> EtcdError:
+    return EtcdError(FAILED_PRECONDITION, f"raftkv: {text}")
+
+
+class Following:
+    """The replication state of a replica cluster, and the logic that applies steps. Only the apply thread modifies
+    it."""
+
+    def __init__(self, stored: bytes = b"") -> None:
+        """Loads the state from its stored form. Raises `struct.error` if `stored` is malformed."""
+        self.phase: int = NONE
+        self.source, self.position, self.source_revision = 0, bytes(RECORD_ID_BYTES), 0
+        self.claim = 0
+        """The number of the latest claim. Only its holder can make the cluster take over from the source."""
+        if stored:
+            self.phase, self.source, self.position, self.source_revision, self.claim = _STORED.unpack(stored)
+        self.heard_at = monotonic()
+        """The time at which this member last applied a step, or started. Used only for monitoring."""
+        self.staged: list[Record] = []
+        """The records received so far of the next, incomplete revision."""
+
+    @property
+    def active(self) -> bool:
+        """Whether this cluster is currently a replica of another cluster."""
+        return self.phase in (LOADING, FOLLOWING)
+
+    @property
+    def holds_leases(self) -> bool:
+        """Whether lease expiry is suspended, because clients may still be renewing their leases at the source.
+
+        Leases can still be granted and renewed.
+        """
+        return self.phase == TAKING_OVER
+
+    @property
+    def loading(self) -> bool:
+        """Whether a snapshot is partly loaded, so that the data does not match any state of the source."""
+        return self.phase == LOADING
+
+    def refusal(self, kind: int) -> EtcdError | None:
+        """Returns the error with which a replica cluster rejects this kind of command, or None if it is allowed."""
+        return FOLLOWS if self.active and kind not in _ALLOWED else None
+
+    def state(self, mvcc: Mvcc, taken: bool) -> bytes:
+        """Returns the encoded `FollowState` response to a step. `taken` reports whether the step was applied."""
+        return admin_pb2.FollowState(
+            phase=self.phase,  # type: ignore[arg-type]
+            source_cluster_id=self.source,
+            position=self.position,
+            revision=mvcc.revision,
+            compact_revision=mvcc.compact_revision,
+            source_revision=self.source_revision,
+            taken=taken,
+            claim=self.claim,
+            silent_seconds=int(monotonic() - self.heard_at),
+        ).SerializeToString()
+
+    def apply(self, payload: bytes, mvcc: Mvcc) -> tuple[bytes, int, list[bytes]]:
+        """Applies one step.
+
+        Returns the encoded response, the revision to compact to (0 for none), and the ids of records to delete. A
+        rejected step raises `EtcdError` or `DecodeError` before anything has changed.
+        """
+        step = admin_pb2.FollowStep.FromString(payload)
+        if not step.source_cluster_id or self._has_happened(step):
+            return self.state(mvcc, False), 0, []
+        self.heard_at = monotonic()
+        records = list(_records(step))
+        self._check(step, records, mvcc)
+        accounts = _accounts(step.accounts) if step.HasField("accounts") else None
+        if step.phase in (OPENED, TAKING_OVER):
+            ids = self._open(mvcc)
+        else:
+            ids = self._take(step, records, mvcc)
+        if accounts is not None:
+            _replace_accounts(step.accounts, accounts, mvcc)
+        self.phase, self.source = step.phase, step.source_cluster_id
+        self.source_revision = max(self.source_revision, step.source_revision, mvcc.revision)
+        self.claim += step.claims
+        mvcc.chunk.following = _STORED.pack(self.phase, self.source, self.position, self.source_revision, self.claim)
+        mvcc.chunk.revision, mvcc.chunk.compact_revision = mvcc.revision, mvcc.compact_revision
+        compact = step.compact_revision if mvcc.compact_revision < step.compact_revision <= mvcc.revision else 0
+        return self.state(mvcc, True), compact, ids
+
+    # -- what is refused ----------------------------------------------------------------------------------------------
+
+    def _has_happened(self, step: admin_pb2.FollowStep) -> bool:
+        """Returns whether a step from the current source is stale or a duplicate, and must be ignored."""
+        if step.source_cluster_id != self.source or self.phase == NONE:
+            return False
+        if self.phase == LOADING and step.phase == FOLLOWING and (step.ids or not step.revision):
+            return True  # Sent by another `raftkv follow` process that is unaware of the unfinished snapshot.
+        return step.after != self.position or (step.phase == self.phase and self.phase in (OPENED, TAKING_OVER))
+
+    def _check(self, step: admin_pb2.FollowStep, records: list[Record], mvcc: Mvcc) -> None:
+        if self.phase == OPENED or (self.phase == TAKING_OVER and step.phase != OPENED):
+            raise _refused("this cluster has been opened, and has writes of its own")
+        if self.phase == NONE:
+            is_empty = not mvcc.index.entries and mvcc.revision == 1 and not mvcc.leases.ttls
+            if not is_empty or mvcc.accounts.users or mvcc.accounts.roles:
+                raise _refused("only an empty cluster can follow another one")
+            if step.phase != LOADING or records or step.after != self.position:
+                raise MALFORMED_REQUEST.fresh()
+        elif step.source_cluster_id != self.source:
+            raise _refused(f"this cluster follows the cluster {self.source:x}")
+        opens = step.phase in (OPENED, TAKING_OVER)
+        if not (opens or step.phase in (LOADING, FOLLOWING)) or (opens and records):
+            raise MALFORMED_REQUEST.fresh()
+        if opens and self.phase == LOADING:
+            raise _refused("this cluster has only a part of a snapshot: let `raftkv follow` take in the rest")
+        if step.phase == TAKING_OVER and step.claim != self.claim:
+            raise _refused("another command has claimed this cluster since")
+        if (step.gone and step.phase != LOADING) or (step.claims and step.phase != FOLLOWING):
+            raise MALFORMED_REQUEST.fresh()
+        newest = main_of(records[-1][0]) if records else 0
+        if self.phase == FOLLOWING == step.phase:
+            self._check_follows(step.revision, records, mvcc.revision)
+        elif step.revision and step.revision < max(newest, main_of(self.position), mvcc.revision):
+            raise _refused(f"the source is at revision {step.revision}, and this cluster beyond it")
+
+    def _check_follows(self, revision: int, records: list[Record], present: int) -> None:
+        """Raises `EtcdError` unless the records continue from revision `present` without a gap and end at `revision`.
+
+        Every revision has at least one record, so a gap means missing data. If `revision` is 0, the records may belong
+        only to the next revision.
+        """
+        found = present
+        for rid, _ in (*self.staged[:1], *records):
+            if main_of(rid) not in (found, found + 1):
+                raise _refused(f"revision {main_of(rid)} does not follow revision {found}")
+            found = main_of(rid)
+        if revision and revision != found:
+            raise _refused(f"a step to revision {revision} ends with revision {found}")
+        if not revision and found > present + 1:
+            raise _refused(f"revision {present + 1} is whole, and not said to be")
+
+    # -- what happens -------------------------------------------------------------------------------------------------
+
+    def _take(self, step: admin_pb2.FollowStep, records: list[Record], mvcc: Mvcc) -> list[bytes]:
+        """Imports the records and leases of a step. Returns the ids of records to delete."""
+        chunk = mvcc.chunk
+        chunk.records.update(records)
+        chunk.record_bytes += sum(len(data) for _, data in records) + len(self.position)
+        ids: list[bytes] = []
+        for key in step.gone:
+            ids += mvcc.drop(key)
+        for lease in step.leases:
+            mvcc.leases.take(lease.id, lease.granted_seconds, chunk)
+        self.staged += records
+        if records:
+            self.position = records[-1][0]
+        if LOADING in (step.phase, self.phase):
+            self._load(mvcc, step.revision if step.phase == FOLLOWING else 0)
+        elif step.revision:
+            self._show(mvcc)
+        for one in step.ended_leases:
+            if one in mvcc.leases.ttls and not mvcc.leases.count_keys(one):
+                mvcc.leases.end(one, chunk)
+        return ids
+
+    def _load(self, mvcc: Mvcc, revision: int) -> None:
+        """Indexes the staged snapshot records without generating watch events, and sets the store's revision.
+
+        No client reads or watches during loading. Until `revision` marks the end of the snapshot, the store stays below
+        the last record's revision, because the next step may continue that revision.
+        """
+        before, collects = mvcc.revision, mvcc.collect_events
+        mvcc.collect_events = False
+        self._show(mvcc)
+        mvcc.collect_events = collects
+        mvcc.revision = revision or max(before, main_of(self.position) - 1)
+
+    def _show(self, mvcc: Mvcc) -> None:
+        """Indexes the staged records, which makes them visible, one revision at a time."""
+        staged, self.staged = self.staged, []
+        mvcc.sub = 0
+        for at, (rid, data) in enumerate(staged):
+            if not at % YIELD_EVERY:
+                give_way()
+            if main_of(rid) != mvcc.main or not mvcc.sub:
+                mvcc.end()
+                mvcc.main, mvcc.sub = main_of(rid), 0
+            lease = mvcc.take(rid, data)
+            if lease:
+                if lease not in mvcc.leases.ttls:
+                    mvcc.leases.take(lease, UNKNOWN_LEASE_SECONDS, mvcc.chunk)
+                mvcc.leases.attach(record_key(data), lease)
+        mvcc.end()
+
+    def _open(self, mvcc: Mvcc) -> list[bytes]:
+        """Ends replication and discards an incomplete revision. Returns the ids of its records, which must be deleted.
+
+        The discarded revision number is not reused, because its records may still be in the backend when the next ones
+        are written.
+        """
+        ids = [rid for rid, _ in self.staged]
+        self.staged = []
+        if ids:
+            mvcc.revision = main_of(ids[0])
+        mvcc.chunk.record_bytes += RECORD_ID_BYTES
+        return ids
+
+
+def _records(step: admin_pb2.FollowStep) -> Iterator[Record]:
+    """Yields the (id, record) pairs of a step. Raises `EtcdError` if they are malformed or out of order."""
+    before = step.after
+    if len(step.ids) != len(step.records) * RECORD_ID_BYTES or len(before) != RECORD_ID_BYTES:
+        raise MALFORMED_REQUEST.fresh()
+    for at, data in enumerate(step.records):
+        rid = step.ids[at * RECORD_ID_BYTES : (at + 1) * RECORD_ID_BYTES]
+        try:
+            key, _, main, version = (
+                (record_key(data), 0, main_of(rid), 1) if is_tombstone(rid) else record_numbers(data)
+            )
+        except (ValueError, IndexError):
+            raise MALFORMED_REQUEST.fresh() from None
+        if rid <= before or main != main_of(rid) or not key or not version:
+            raise EtcdError(INVALID_ARGUMENT, f"raftkv: {rid.hex()} is no record that may follow {before.hex()}")
+        yield rid, data
+        before = rid
+
+
+def _accounts(told: admin_pb2.FollowedAccounts) -> Accounts:
+    """Decodes the source's users and roles. Raises `EtcdError` if they are malformed."""
+    accounts = Accounts()
+    try:
+        for one in told.records:
+            accounts.restore(one.key, one.value)
+    except (ValueError, StructError, DecodeError) as error:
+        raise MALFORMED_REQUEST.fresh() from error
+    return accounts
+
+
+def _replace_accounts(told: admin_pb2.FollowedAccounts, now: Accounts, mvcc: Mvcc) -> None:
+    """Replaces all users and roles with the source's. Sessions survive if their user's password is unchanged."""
+    before, chunk = mvcc.accounts, mvcc.chunk
+    stored: dict[bytes, bytes | None] = dict.fromkeys(before.stored_keys())
+    stored.update((one.key, one.value) for one in told.records)
+    now.keep_sessions(before)
+    mvcc.accounts = now
+    chunk.accounts = {**(chunk.accounts or {}), **stored}
+    chunk.record_bytes += sum(len(key) + len(value or b"") for key, value in stored.items())

@@ -1,0 +1,266 @@
+"""Applies user, role and login commands, with etcd's errors.
+
+Passwords are never hashed here, because hashing is deliberately slow and is not deterministic. The proposing member
+hashes them beforehand.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping
+from hashlib import sha256
+from typing import Any, Final, NamedTuple
+
+from google.protobuf.message import DecodeError
+
+from raftkv_node.pb import auth_pb2, rpc_pb2
+from raftkv_node.store import commands
+from raftkv_node.store.auth.state import ROOT, Accounts
+from raftkv_node.store.backend.chunk import Chunk
+from raftkv_node.store.errors import (
+    AUTH_FAILED,
+    AUTH_NOT_ENABLED,
+    INVALID_AUTH_MANAGEMENT,
+    NAME_TOO_LONG,
+    PERMISSION_NOT_GIVEN,
+    PERMISSION_NOT_GRANTED,
+    ROLE_EMPTY,
+    ROLE_EXISTS,
+    ROLE_NOT_FOUND,
+    ROLE_NOT_GRANTED,
+    ROOT_ROLE_MISSING,
+    ROOT_USER_MISSING,
+    USER_EMPTY,
+    USER_EXISTS,
+    USER_NOT_FOUND,
+    EtcdError,
+)
+
+MAX_NAME_BYTES: Final = 255
+"""Maximum length of a user or role name. Names are stored in LMDB keys, which are limited to 511 bytes."""
+HASH_BYTES: Final = 32
+
+Change = Callable[[Any, Accounts, Chunk], EtcdError | None]
+
+
+def apply_account(kind: int, payload: bytes, accounts: Accounts, chunk: Chunk) -> EtcdError | None:
+    """Applies one user, role or login command. Returns the error for the client, or None on success.
+
+    Raises `DecodeError` if the payload is not a valid request of that kind.
+    """
+    parse, change = _CHANGES[kind]
+    return change(parse(payload), accounts, chunk)
+
+
+# Authentication.
+
+
+def _enable(_request: rpc_pb2.AuthEnableRequest, accounts: Accounts, chunk: Chunk) -> EtcdError | None:
+    if accounts.enabled:
+        return None
+    root = accounts.users.get(ROOT)
+    if root is None:
+        return ROOT_USER_MISSING
+    if ROOT not in root.roles:
+        return ROOT_ROLE_MISSING
+    accounts.enable(True, chunk)
+    return None
+
+
+def _disable(_request: rpc_pb2.AuthDisableRequest, accounts: Accounts, chunk: Chunk) -> EtcdError | None:
+    if accounts.enabled:
+        accounts.enable(False, chunk)
+        accounts.bump(chunk)
+    return None
+
+
+class Login(NamedTuple):
+    """A decoded login command, proposed after a member has verified the user's password."""
+
+    token_hash: bytes
+    proof: bytes
+    """SHA-256 of the password hash that was verified. The login fails if the password has changed since."""
+    name: str
+
+
+def encode_login(token_hash: bytes, user: auth_pb2.User) -> bytes:
+    """Encodes the payload of a LOG_IN command."""
+    return token_hash + sha256(user.password).digest() + user.name
+
+
+def _parse_login(payload: bytes) -> Login:
+    if len(payload) <= 2 * HASH_BYTES:
+        raise DecodeError("no login")
+    name = payload[2 * HASH_BYTES :].decode(errors="replace")
+    return Login(payload[:HASH_BYTES], payload[HASH_BYTES : 2 * HASH_BYTES], name)
+
+
+def _log_in(login: Login, accounts: Accounts, _chunk: Chunk) -> EtcdError | None:
+    if not accounts.enabled:
+        return AUTH_NOT_ENABLED
+    user = accounts.users.get(login.name)
+    if user is None or not user.password or sha256(user.password).digest() != login.proof:
+        return AUTH_FAILED
+    accounts.sessions.begin(login.token_hash, login.name)
+    return None
+
+
+# Users.
+
+
+def _add_user(request: rpc_pb2.AuthUserAddRequest, accounts: Accounts, chunk: Chunk) -> EtcdError | None:
+    if not request.name:
+        return USER_EMPTY
+    if len(request.name.encode()) > MAX_NAME_BYTES:
+        return NAME_TOO_LONG
+    if request.name in accounts.users:
+        return USER_EXISTS
+    user = auth_pb2.User(name=request.name.encode(), options=request.options)
+    if not request.options.no_password:
+        user.password = request.hashedPassword.encode()
+    accounts.put_user(user, chunk)
+    accounts.bump(chunk)
+    return None
+
+
+def _delete_user(request: rpc_pb2.AuthUserDeleteRequest, accounts: Accounts, chunk: Chunk) -> EtcdError | None:
+    if accounts.enabled and request.name == ROOT:
+        return INVALID_AUTH_MANAGEMENT
+    if request.name not in accounts.users:
+        return USER_NOT_FOUND
+    accounts.delete_user(request.name, chunk)
+    accounts.sessions.end(request.name)
+    accounts.bump(chunk)
+    return None
+
+
+def _change_password(
+    request: rpc_pb2.AuthUserChangePasswordRequest, accounts: Accounts, chunk: Chunk
+) -> EtcdError | None:
+    user = accounts.users.get(request.name)
+    if user is None:
+        return USER_NOT_FOUND
+    hashed = b"" if user.options.no_password else request.hashedPassword.encode()
+    accounts.put_user(_other_user(user, user.roles, hashed), chunk)
+    accounts.sessions.end(request.name)
+    accounts.bump(chunk)
+    return None
+
+
+def _grant_role(request: rpc_pb2.AuthUserGrantRoleRequest, accounts: Accounts, chunk: Chunk) -> EtcdError | None:
+    user = accounts.users.get(request.user)
+    if user is None:
+        return USER_NOT_FOUND
+    if request.role != ROOT and request.role not in accounts.roles:
+        return ROLE_NOT_FOUND
+    if request.role not in user.roles:
+        accounts.put_user(_other_user(user, sorted((*user.roles, request.role)), user.password), chunk)
+        accounts.bump(chunk)
+    return None
+
+
+def _revoke_role(request: rpc_pb2.AuthUserRevokeRoleRequest, accounts: Accounts, chunk: Chunk) -> EtcdError | None:
+    if accounts.enabled and request.name == request.role == ROOT:
+        return INVALID_AUTH_MANAGEMENT
+    user = accounts.users.get(request.name)
+    if user is None:
+        return USER_NOT_FOUND
+    if request.role not in user.roles:
+        return ROLE_NOT_GRANTED
+    _take_role(request.role, user, accounts, chunk)
+    accounts.bump(chunk)
+    return None
+
+
+def _take_role(role: str, user: auth_pb2.User, accounts: Accounts, chunk: Chunk) -> None:
+    accounts.put_user(_other_user(user, (one for one in user.roles if one != role), user.password), chunk)
+
+
+def _other_user(user: auth_pb2.User, roles: Iterable[str], hashed: bytes) -> auth_pb2.User:
+    return auth_pb2.User(name=user.name, password=hashed, roles=roles, options=user.options)
+
+
+# Roles.
+
+
+def _add_role(request: rpc_pb2.AuthRoleAddRequest, accounts: Accounts, chunk: Chunk) -> EtcdError | None:
+    if not request.name:
+        return ROLE_EMPTY
+    if len(request.name.encode()) > MAX_NAME_BYTES:
+        return NAME_TOO_LONG
+    if request.name in accounts.roles:
+        return ROLE_EXISTS
+    accounts.put_role(auth_pb2.Role(name=request.name.encode()), chunk)
+    accounts.bump(chunk)
+    return None
+
+
+def _delete_role(request: rpc_pb2.AuthRoleDeleteRequest, accounts: Accounts, chunk: Chunk) -> EtcdError | None:
+    if accounts.enabled and request.role == ROOT:
+        return INVALID_AUTH_MANAGEMENT
+    if request.role not in accounts.roles:
+        return ROLE_NOT_FOUND
+    accounts.delete_role(request.role, chunk)
+    for user in [one for one in accounts.users.values() if request.role in one.roles]:
+        _take_role(request.role, user, accounts, chunk)
+    accounts.bump(chunk)
+    return None
+
+
+def _grant_permission(
+    request: rpc_pb2.AuthRoleGrantPermissionRequest, accounts: Accounts, chunk: Chunk
+) -> EtcdError | None:
+    if not request.HasField("perm"):
+        return PERMISSION_NOT_GIVEN
+    granted = request.perm
+    if not _is_interval(granted.key, granted.range_end):
+        return INVALID_AUTH_MANAGEMENT
+    role = accounts.roles.get(request.name)
+    if role is None:
+        return ROLE_NOT_FOUND
+    permissions = list(role.keyPermission)
+    for at, one in enumerate(permissions):
+        if (one.key, one.range_end) == (granted.key, granted.range_end):
+            permissions[at] = granted
+            break
+    else:
+        permissions.append(granted)
+        permissions.sort(key=lambda one: one.key)
+    accounts.put_role(auth_pb2.Role(name=role.name, keyPermission=permissions), chunk)
+    accounts.bump(chunk)
+    return None
+
+
+def _revoke_permission(
+    request: rpc_pb2.AuthRoleRevokePermissionRequest, accounts: Accounts, chunk: Chunk
+) -> EtcdError | None:
+    role = accounts.roles.get(request.role)
+    if role is None:
+        return ROLE_NOT_FOUND
+    interval = (request.key, request.range_end)
+    permissions = [one for one in role.keyPermission if (one.key, one.range_end) != interval]
+    if len(permissions) == len(role.keyPermission):
+        return PERMISSION_NOT_GRANTED
+    accounts.put_role(auth_pb2.Role(name=role.name, keyPermission=permissions), chunk)
+    accounts.bump(chunk)
+    return None
+
+
+def _is_interval(key: bytes, range_end: bytes) -> bool:
+    """Returns whether `key` and `range_end` describe a valid, non-empty key range."""
+    return bool(key) and (not range_end or range_end == b"\0" or key < range_end)
+
+
+_CHANGES: Final[Mapping[int, tuple[Callable[[bytes], object], Change]]] = {
+    commands.AUTH_ENABLE: (rpc_pb2.AuthEnableRequest.FromString, _enable),
+    commands.AUTH_DISABLE: (rpc_pb2.AuthDisableRequest.FromString, _disable),
+    commands.LOG_IN: (_parse_login, _log_in),
+    commands.USER_ADD: (rpc_pb2.AuthUserAddRequest.FromString, _add_user),
+    commands.USER_DELETE: (rpc_pb2.AuthUserDeleteRequest.FromString, _delete_user),
+    commands.USER_CHANGE_PASSWORD: (rpc_pb2.AuthUserChangePasswordRequest.FromString, _change_password),
+    commands.USER_GRANT_ROLE: (rpc_pb2.AuthUserGrantRoleRequest.FromString, _grant_role),
+    commands.USER_REVOKE_ROLE: (rpc_pb2.AuthUserRevokeRoleRequest.FromString, _revoke_role),
+    commands.ROLE_ADD: (rpc_pb2.AuthRoleAddRequest.FromString, _add_role),
+    commands.ROLE_DELETE: (rpc_pb2.AuthRoleDeleteRequest.FromString, _delete_role),
+    commands.ROLE_GRANT_PERMISSION: (rpc_pb2.AuthRoleGrantPermissionRequest.FromString, _grant_permission),
+    commands.ROLE_REVOKE_PERMISSION: (rpc_pb2.AuthRoleRevokePermissionRequest.FromString, _revoke_permission),
+}

@@ -1,0 +1,133 @@
+"""The auth state: users, roles and their permissions.
+
+User and role objects are never modified, only replaced. The state is persisted (`docs/formats/backend.md`) and changes
+only through log commands (`account_changes`).
+"""
+
+from __future__ import annotations
+
+from struct import Struct
+from typing import Final, final
+
+from raftkv_node.pb import auth_pb2
+from raftkv_node.store.auth.permissions import Permits
+from raftkv_node.store.auth.sessions import Sessions
+from raftkv_node.store.backend.chunk import Chunk
+
+ROOT: Final = "root"
+"""The name of the role that has all permissions, and of the user that must have this role."""
+
+STATE_KEY: Final = b"s"
+ENABLED_KEY: Final = b"e"
+"""The key of a record that exists only while authentication is enabled."""
+USER_TAG: Final = b"u"
+ROLE_TAG: Final = b"r"
+"""`USER_TAG` and `ROLE_TAG` are prefixed to a name to form the key of its record."""
+STATE: Final = Struct(">Q")
+"""The encoding of the auth revision."""
+
+
+@final
+class Accounts:
+    """All users, roles and login sessions. Only the apply thread modifies them."""
+
+    __slots__ = ("enabled", "permits_known", "revision", "roles", "sessions", "users")
+
+    def __init__(self) -> None:
+        self.revision = 1
+        """The auth revision, which is incremented on each change, as in etcd."""
+        self.users: Final[dict[str, auth_pb2.User]] = {}
+        """Users by name. Passwords are bcrypt hashes. An empty hash never matches."""
+        self.roles: Final[dict[str, auth_pb2.Role]] = {}
+        self.enabled = False
+        """Whether authentication is enabled, so that users must log in and permissions are enforced."""
+        self.sessions: Final = Sessions()
+        self.permits_known: dict[str, Permits] = {}
+        """Cache of permissions by user name. Every change replaces the dict, so a holder can detect that it is
+        stale."""
+
+    def permits(self, name: str) -> Permits | None:
+        """Returns the combined permissions of a user's roles, or None if the user does not exist."""
+        known = self.permits_known.get(name)
+        if known is not None:
+            return known
+        user = self.users.get(name)
+        if user is None:
+            return None
+        roles = [self.roles[role] for role in user.roles if role in self.roles]
+        permissions = [one for role in roles for one in role.keyPermission]
+        known = self.permits_known[name] = Permits(ROOT in user.roles, permissions)
+        return known
+
+    # Mutations. Each is recorded in the chunk. The command then calls `bump` once to advance the auth revision.
+
+    def put_user(self, user: auth_pb2.User, chunk: Chunk) -> None:
+        """Creates or replaces a user."""
+        self.users[user.name.decode()] = user
+        _store(USER_TAG + user.name, user.SerializeToString(deterministic=True), chunk)
+
+    def delete_user(self, name: str, chunk: Chunk) -> None:
+        """Deletes an existing user."""
+        del self.users[name]
+        _store(USER_TAG + name.encode(), None, chunk)
+
+    def put_role(self, role: auth_pb2.Role, chunk: Chunk) -> None:
+        """Creates or replaces a role."""
+        self.roles[role.name.decode()] = role
+        _store(ROLE_TAG + role.name, role.SerializeToString(deterministic=True), chunk)
+
+    def delete_role(self, name: str, chunk: Chunk) -> None:
+        """Deletes an existing role."""
+        del self.roles[name]
+        _store(ROLE_TAG + name.encode(), None, chunk)
+
+    def enable(self, enabled: bool, chunk: Chunk) -> None:
+        """Enables or disables authentication, and clears all login sessions."""
+        self.enabled = enabled
+        self.permits_known = {}
+        self.sessions.clear()
+        _store(ENABLED_KEY, b"\1" if enabled else None, chunk)
+
+    def bump(self, chunk: Chunk) -> None:
+        """Increments the auth revision and invalidates the cached permissions."""
+        self.permits_known = {}
+        self.revision += 1
+        _store(STATE_KEY, STATE.pack(self.revision), chunk)
+
+    def stored_keys(self) -> list[bytes]:
+        """Returns the backend keys of all auth records."""
+        names = [USER_TAG + user.name for user in self.users.values()]
+        names += [ROLE_TAG + role.name for role in self.roles.values()]
+        return [STATE_KEY, ENABLED_KEY, *names]
+
+    def restore(self, key: bytes, value: bytes) -> None:
+        """Loads one stored auth record. Raises `ValueError`, `struct.error` or `DecodeError` if it is malformed."""
+        tag, name = key[:1], key[1:].decode()
+        if key == STATE_KEY:
+            (self.revision,) = STATE.unpack(value)
+        elif key == ENABLED_KEY:
+            self.enabled = True
+        elif tag == USER_TAG:
+            self.users[name] = auth_pb2.User.FromString(value)
+        elif tag == ROLE_TAG:
+            self.roles[name] = auth_pb2.Role.FromString(value)
+        else:
+            raise ValueError("it is of neither a user nor a role")
+
+    def keep_sessions(self, before: Accounts) -> None:
+        """Copies login sessions from `before`, the auth state that this one replaces, for example after a snapshot.
+
+        A session is kept if its user still exists with the same password.
+        """
+        if self.enabled:
+            for hashed, name in before.sessions.items():
+                user = self.users.get(name)
+                if user is not None and user.password == before.users[name].password:
+                    self.sessions.begin(hashed, name)
+
+
+def _store(key: bytes, value: bytes | None, chunk: Chunk) -> None:
+    if chunk.accounts is None:
+        chunk.accounts = {}
+    chunk.accounts[key] = value
+    chunk.record_bytes += len(key) + len(value or b"")

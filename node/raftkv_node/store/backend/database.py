@@ -1,0 +1,622 @@
+"""The LMDB backend: buffers writes and commits them in synced transactions on a dedicated thread.
+
+Applying a log entry never waits for the disk. Its changes (records, deletions, metadata, applied index) are collected
+in a `Chunk` and queued. The backend thread takes a prefix of the queue, writes it in one transaction, and syncs it.
+
+**Visibility.** A chunk leaves the queue only after it is committed. A reader checks the queue first and opens its LMDB
+transaction afterwards. Any chunk that was no longer queued is therefore visible in that transaction.
+
+**Order.** A chunk is committed only once its log entry is durable (`set_durable_index`). A transaction contains whole
+chunks, so data, revision, applied index, term, configuration and members always belong to the same entry. A
+compaction's deletions are queued after the compaction's own chunk, and are never committed before it.
+
+**The GIL.** Records are passed to LMDB in slices (`SLICE_BYTES`, `SLICE_RECORDS`) that take well under a millisecond
+each. The binding releases and reacquires the GIL for each record, which lets other threads run but can also delay them.
+The sync runs without the GIL.
+
+**Pacing.** After a disk stall, all members have seconds of changes to commit at the same moment. To leave the CPU to
+the threads that serve clients, the backend thread runs at a lower priority, spreads a backlog over several seconds
+(`pace`), and pauses between the slices of a commit. A commit is urgent if the buffer is very full or the store is
+closing. An urgent commit takes as much as it can and does not pause.
+
+**Failure.** A failed transaction or sync is not retried, because the state of the page cache is unknown after a failed
+sync. The error is recorded permanently, nothing more is committed, and the member must stop.
+
+A generous address range is reserved for the file once, at no cost, because growing the map later would require stopping
+every reader. The file itself grows as it is written.
+
+Never compiled (`docs/internals/map.md`): background threads run this code, and compiled code does not yield the GIL.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import struct
+import sys
+import threading
+import time
+from bisect import bisect_left, bisect_right
+from collections.abc import Callable, Iterator, Sequence
+from operator import attrgetter
+from pathlib import Path
+
+import lmdb
+
+from raftkv_node.adr import os_errors
+from raftkv_node.store.backend.chunk import Chunk
+from raftkv_node.store.backend.pacing import Pace
+from raftkv_node.store.backend.prefix_metrics import Listed, Room
+from raftkv_node.store.encoding import main_of, record_id
+from raftkv_node.store.errors import StoreCorrupt, StoreError, StoreNewer, StoreUnusable
+from raftkv_node.threads import be_nice, daemon
+
+FIRST_VERSION = 1
+FORMAT_VERSION = 2
+"""The format version of a backend that has ever held leases, users, roles or similar state. Release 0.1.0 would
+silently ignore that state, so this version makes it refuse the backend. All other backends stay at `FIRST_VERSION`,
+which allows an upgrade to be rolled back."""
+DEFAULT_QUOTA_BYTES = 2 << 30
+UNLIMITED_QUOTA_BYTES = 1 << 40
+"""The effective quota when a negative value disables it. A bound is required because address space is reserved once."""
+SLICE_RECORDS = 1024
+SLICE_BYTES = 512 << 10
+REST_PER_WORK = 3.0
+"""The pause before a commit's next slice, as a multiple of the time that the previous slice took."""
+MAX_REST_SECONDS = 0.01
+"""Maximum pause between slices. At this limit, about 40 MiB or 90,000 records per second are still committed."""
+TRANSACTION_BYTES = 16 << 20
+"""No further chunk is added to a transaction once it has reached this size."""
+MAX_READERS = 512
+
+SCARCE_BYTES = 2 * TRANSACTION_BYTES
+"""If a commit fails with less free disk space than this, the error message reports the free space."""
+
+VERSION_KEY = b"version"
+APPLIED_KEY = b"applied"
+CONFIGURATION_KEY = b"configuration"
+ALARMS_KEY = b"alarms"
+FOLLOWING_KEY = b"following"
+REVISION_KEY = b"revision"
+SNAPSHOT_KEY = b"snapshot"
+"""The key of the snapshot's index and term (encoded as `APPLIED`), in a backend that was created from a snapshot."""
+
+APPLIED = struct.Struct(">QQ")
+REVISIONS = struct.Struct(">qq")
+VERSION = struct.Struct(">I")
+MEMBER_ID = struct.Struct(">Q")
+
+
+_first = attrgetter("first")
+Chunks = list[Chunk]
+
+
+def find(chunks: Chunks, rid: bytes) -> bytes | None:
+    """Returns the record with id `rid` from a queue of chunks, or None if it is not there."""
+    main = main_of(rid)
+    at = bisect_right(chunks, main, key=_first) - 1
+    found = chunks[at].records.get(rid) if at >= 0 else None
+    while found is None and at > 0 and chunks[at].first == main:
+        at -= 1  # In a replica cluster, one revision may span several chunks.
+        found = chunks[at].records.get(rid)
+    return found
+
+
+def opening_failed(folder: Path, error: Exception) -> StoreError:
+    """Returns the error to raise when opening the environment failed for a reason other than corruption.
+
+    The result is `StoreUnusable` if an administrator can fix the cause, and `StoreError` otherwise.
+    """
+    number = error.errno if isinstance(error, OSError) else getattr(error, "code", 0)
+    if number not in os_errors.REPAIRABLE:
+        return StoreError(f"the backend in {folder} cannot be opened: {error}")
+    # LMDB's error names only the directory, so find the file that is inaccessible.
+    files = (folder, folder / "data.mdb", folder / "lock.mdb")
+    path = next((path for path in files if path.exists() and not os_errors.may_use(path)), folder)
+    return StoreUnusable(os_errors.sentence(OSError(number, os.strerror(number), str(path))))
+
+
+def reading_failed(folder: Path, error: lmdb.Error) -> StoreError:
+    """Returns the error to raise for a failed read: `StoreCorrupt`, unless the cause is a fixable host problem."""
+    if getattr(error, "code", 0) in os_errors.REPAIRABLE:
+        return opening_failed(folder, error)
+    return StoreCorrupt(f"the backend in {folder} cannot be read: {error}")
+
+
+def check_version(folder: Path, found: bytes) -> int:
+    """Decodes and returns a backend's stored format version.
+
+    Raises `StoreNewer` if the version is too new, and `StoreCorrupt` if it is invalid.
+    """
+    version = VERSION.unpack(found)[0] if len(found) == VERSION.size else 0
+    if version > FORMAT_VERSION:
+        raise StoreNewer(f"the backend in {folder}", f"format version {version}")
+    if version < FIRST_VERSION:
+        raise StoreCorrupt(f"the backend in {folder} has an unreadable format version")
+    return int(version)
+
+
+class Backend:
+    """Owns the LMDB environment and the thread that writes to it."""
+
+    def __init__(
+        self,
+        path: Path,
+        *,
+        quota_bytes: int = 0,
+        commit_interval_seconds: float = 0.1,
+        urgent_bytes: int = 32 << 20,
+        on_commit: Callable[[int], None] | None = None,
+        listed: Listed | None = None,
+    ) -> None:
+        """Opens or creates the environment in the directory `path`. Call `start` after recovery has read it.
+
+        A commit starts `commit_interval_seconds` after the previous one ended, or immediately while at least
+        `urgent_bytes` are buffered. A `quota_bytes` of 0 means 2 GiB, and a negative value disables the quota. Raises
+        `StoreError` or a subclass if the backend cannot be used.
+        """
+        self.path = path
+        self.quota_bytes = UNLIMITED_QUOTA_BYTES if quota_bytes < 0 else quota_bytes or DEFAULT_QUOTA_BYTES
+        self.on_commit = on_commit
+        self.room = None if listed is None else Room(listed)
+        """Byte counts for the monitored key prefixes, or None if prefixes are not monitored."""
+        self.failure: BaseException | None = None
+        self.commit_seconds: list[float] = []
+        """Commit durations, excluding pauses. The metrics exporter drains this list."""
+        self.commits_total = 0
+        self.committed_index = 0
+        self.chunks_committed = 0
+        self.size_bytes = 0
+        self.size_in_use_bytes = 0
+        self.version = FIRST_VERSION
+        self._interval_seconds = commit_interval_seconds
+        self._urgent_bytes = urgent_bytes
+        self._added_bytes = 0
+        self._committed_bytes = 0
+        self._added_records = 0
+        self._committed_records = 0
+        self._added_deletes = 0
+        self._committed_deletes = 0
+        self._measured = (0, 0)
+        """The file's bytes in use at the last measurement, and the total record bytes committed at that time."""
+        self._durable_index = 0
+        self._lock = threading.Lock()
+        self._chunks: Chunks = []
+        self._wake = threading.Event()
+        self._urgent = threading.Event()
+        """Set to start the next commit early, or to end the pause of a running commit."""
+        self._stopping = False
+        self._thread: threading.Thread | None = None
+        try:
+            self.env = lmdb.open(
+                str(path),
+                map_size=self.map_bytes,
+                max_dbs=8,
+                max_readers=MAX_READERS,
+                mode=0o600,
+                # Startup, snapshots and compaction scan the file. Without readahead, scanning uncached pages takes four
+                # times as long. The kernel turns readahead off by itself where it does not help.
+                readahead=True,
+            )
+            self.revisions = self.env.open_db(b"revisions")
+            self.meta = self.env.open_db(b"meta")
+            self.members = self.env.open_db(b"members")
+            self.leases = self.env.open_db(b"leases")
+            self.accounts = self.env.open_db(b"accounts")
+        except (lmdb.CorruptedError, lmdb.InvalidError, lmdb.VersionMismatchError, lmdb.PageNotFoundError) as error:
+            raise StoreCorrupt(f"the backend in {path} is not an intact LMDB environment: {error}") from error
+        except (lmdb.Error, OSError) as error:
+            raise opening_failed(path, error) from error
+        self._check_version()
+        try:
+            self._measure(0)
+        except lmdb.Error as error:
+            raise reading_failed(path, error) from error
+
+    @property
+    def map_bytes(self) -> int:
+        """The size of the address range that is reserved for the file."""
+        return 2 * self.quota_bytes + (1 << 30)
+
+    def _check_version(self) -> None:
+        try:
+            with self.env.begin(write=True) as txn:
+                found = txn.get(VERSION_KEY, db=self.meta)
+                if found is None:
+                    if txn.stat(self.revisions)["entries"] or txn.stat(self.meta)["entries"]:
+                        raise StoreCorrupt(f"the backend in {self.path} holds data but no format version")
+                    txn.put(VERSION_KEY, VERSION.pack(FIRST_VERSION), db=self.meta)
+                else:
+                    self.version = check_version(self.path, found)
+        except lmdb.Error as error:
+            raise reading_failed(self.path, error) from error
+
+    # Called on the event loop thread.
+
+    @property
+    def buffered_bytes(self) -> int:
+        """The total size of the queued records that are not committed yet."""
+        return self._added_bytes - self._committed_bytes
+
+    @property
+    def queued_records(self) -> int:
+        """The number of queued records that are not committed yet."""
+        return self._added_records - self._committed_records
+
+    @property
+    def queued_deletes(self) -> int:
+        """The number of queued record deletions that are not committed yet."""
+        return self._added_deletes - self._committed_deletes
+
+    @property
+    def used_bytes(self) -> int:
+        """The file's bytes in use plus the queued bytes. A commit that is just completing is not counted twice."""
+        in_use, committed = self._measured
+        return in_use + self._added_bytes - committed
+
+    @property
+    def chunks(self) -> Chunks:
+        """The current commit queue. Read it before opening an LMDB transaction. The list is only ever appended to."""
+        return self._chunks
+
+    def add(self, chunk: Chunk) -> None:
+        """Appends a chunk to the commit queue."""
+        with self._lock:
+            self._chunks.append(chunk)
+        self._added_records += len(chunk.records)
+        self._added_deletes += len(chunk.deletes)
+        self._added_bytes += chunk.record_bytes
+        if not self._wake.is_set():
+            self._wake.set()
+        if self._added_bytes - self._committed_bytes >= self._urgent_bytes and not self._urgent.is_set():
+            self._urgent.set()
+
+    def set_durable_index(self, index: int) -> None:
+        """Sets the highest index that is durable in this member's log. Only chunks up to it may be committed.
+
+        The index decreases when the log truncates an uncommitted suffix. The replacement entries have the same indexes.
+        They can be committed by the other members, and applied here, before they are durable here.
+        """
+        self._durable_index = index
+
+    @property
+    def durable_index(self) -> int:
+        return self._durable_index
+
+    # Reads, safe on any thread.
+
+    def read(self, rid: bytes) -> bytes | None:
+        """Returns a record by id from the commit queue or LMDB, or None if it does not exist."""
+        found = find(self._chunks, rid)
+        if found is not None:
+            return found
+        with self.env.begin() as txn:
+            value: bytes | None = txn.get(rid, db=self.revisions)
+            return value
+
+    def read_many(self, rids: list[bytes]) -> list[bytes | None]:
+        """Reads several records in one transaction. A missing record is returned as None."""
+        chunks = self._chunks
+        with self.env.begin(db=self.revisions) as txn:
+            get = txn.get
+            return [find(chunks, rid) or get(rid) for rid in rids]
+
+    def read_some(self, rids: list[bytes], room_bytes: int = sys.maxsize) -> list[bytes]:
+        """Reads records in order until their total size reaches `room_bytes`, but at least one.
+
+        Raises `StoreError` if a record is missing.
+        """
+        if not rids:
+            return []
+        chunks = self._chunks
+        found: list[bytes] = []
+        with self.env.begin(db=self.revisions) as txn:
+            for rid in rids:
+                record = find(chunks, rid) or txn.get(rid)
+                if record is None:
+                    raise StoreError("a record stands in the index but not in the backend")
+                found.append(record)
+                room_bytes -= len(record)
+                if room_bytes <= 0:
+                    break
+        return found
+
+    def scan(self, start: bytes, end: bytes, limit: int, limit_bytes: int = sys.maxsize) -> list[tuple[bytes, bytes]]:
+        """Returns up to `limit` (id, record) pairs with ids in [start, end), in id order.
+
+        Reading from the file stops after the record that reaches `limit_bytes`.
+        """
+        chunks = self._chunks[:]
+        found: list[tuple[bytes, bytes]] = []
+        with self.env.begin(db=self.revisions) as txn:
+            cursor = txn.cursor()
+            if cursor.set_range(start):
+                for item in cursor.iternext():
+                    if item[0] >= end or len(found) >= limit:
+                        break
+                    found.append(item)
+                    limit_bytes -= len(item[1])
+                    if limit_bytes <= 0:
+                        return found
+        if len(found) < limit:
+            last = found[-1][0] if found else b""
+            for chunk in chunks[max(bisect_left(chunks, main_of(start), key=_first) - 1, 0) :]:
+                if len(found) >= limit or record_id(chunk.first) >= end:
+                    break
+                for rid, value in chunk.records.items():
+                    if start <= rid < end and rid > last:
+                        found.append((rid, value))
+            del found[limit:]
+        return found
+
+    # The backend thread.
+
+    def start(self) -> None:
+        """Starts the writing thread."""
+        self._thread = daemon("store-backend", self._run)
+        self._thread.start()
+
+    def close(self, commit: bool = True) -> None:
+        """Stops the thread and closes the environment. With `commit`, first commits all eligible chunks."""
+        self.retire()
+        if commit and self.failure is None:
+            while self._commit_once():
+                pass
+        self.env.close()
+
+    def retire(self) -> None:
+        """Stops the thread permanently. Reads continue, and the environment closes when its last reference is
+        dropped."""
+        self._stopping = True
+        self._wake.set()
+        self._urgent.set()
+        if self._thread is not None:
+            self._thread.join()
+            self._thread = None
+
+    @property
+    def started(self) -> bool:
+        """Whether the writing thread runs."""
+        return self._thread is not None
+
+    def commit_now(self) -> bool:
+        """Commits one transaction on the calling thread, and returns whether anything was committed.
+
+        For tests and tools. The backend thread must not be running.
+        """
+        assert self._thread is None
+        return self._commit_once()
+
+    def _run(self) -> None:
+        be_nice()
+        pace, committed = Pace(time.monotonic()), True
+        # Checked after `_wake` is cleared. `retire` sets `_wake` after `_stopping`, so a stop request is never missed.
+        while not self._stopping:
+            self._wake.wait()
+            self._wait(self._interval_seconds, although_urgent=not committed)
+            if self._stopping:
+                return
+            paced_bytes = pace.take_bytes(self._added_bytes, self._committed_bytes, time.monotonic())
+            committed = self._commit_once(TRANSACTION_BYTES if self._is_urgent() else paced_bytes)
+            if self.failure is not None:
+                return
+            with self._lock:
+                if not self._chunks:
+                    self._wake.clear()
+
+    def _is_urgent(self) -> bool:
+        return self.buffered_bytes >= self._urgent_bytes
+
+    def _wait(self, seconds: float, although_urgent: bool = False) -> None:
+        """Waits for `seconds`, or until a commit becomes urgent or the thread is stopped.
+
+        Returns immediately if a commit is already urgent, unless `although_urgent` is set.
+        """
+        self._urgent.clear()  # Clear before checking, so that any later `set` ends this wait.
+        if not self._stopping and (although_urgent or not self._is_urgent()):
+            self._urgent.wait(seconds)
+
+    def _commit_once(self, limit_bytes: int = TRANSACTION_BYTES) -> bool:
+        """Commits the next eligible chunks, stopping after the one that reaches `limit_bytes`.
+
+        Returns False if there was nothing to commit or on failure. A failure is recorded permanently in `failure`.
+        """
+        # Read the durable index after the queue. On a log truncation the index is lowered before replacement chunks are
+        # queued, so this order never pairs those chunks with the old index.
+        queue = self._chunks[:]
+        durable, limit_bytes = self._durable_index, min(limit_bytes, TRANSACTION_BYTES)
+        taken: Chunks = []
+        size = 0
+        for chunk in queue:
+            if chunk.index > durable or size >= limit_bytes or chunk.held:
+                break
+            taken.append(chunk)
+            size += chunk.record_bytes
+        if not taken or self.failure is not None:
+            return False
+        started = time.monotonic()
+        try:
+            rested_seconds = self._write(taken)
+            self._measure(self._committed_bytes + size)
+        except lmdb.MapFullError as error:
+            self.failure = StoreError(
+                f"the backend in {self.path} is full: twice its quota of {self.quota_bytes} bytes"
+            )
+            self.failure.__cause__ = error
+            return False
+        except Exception as error:
+            self.failure = StoreError(f"the backend in {self.path} cannot commit: {error}{self._room()}")
+            self.failure.__cause__ = error
+            return False
+        self.commit_seconds.append(time.monotonic() - started - rested_seconds)
+        self.commits_total += 1
+        with self._lock:
+            self._chunks = self._chunks[len(taken) :]
+        self._committed_bytes += size
+        self._committed_records += sum(len(chunk.records) for chunk in taken)
+        self._committed_deletes += sum(len(chunk.deletes) for chunk in taken)
+        self.committed_index = taken[-1].index
+        self.chunks_committed += len(taken)
+        if self.on_commit is not None:
+            try:
+                self.on_commit(self.committed_index)
+            except Exception as error:
+                # Record the failure, or the listener would wait forever for commits from this stopped thread.
+                self.failure = error
+                return False
+        return True
+
+    def _room(self) -> str:
+        """Returns a note on low disk space for an error message, or "". LMDB reports a full disk as an I/O error."""
+        with contextlib.suppress(OSError):
+            found = os.statvfs(self.path)
+            if found.f_bavail * found.f_frsize < SCARCE_BYTES:
+                return f" (its disk has {found.f_bavail * found.f_frsize} bytes left)"
+        return ""
+
+    def _write(self, chunks: Chunks) -> float:
+        """Writes `chunks` in one synced transaction. Returns the seconds spent pausing between slices."""
+        meta: dict[bytes, bytes] = {}
+        members: dict[int, bytes | None] = {}
+        leases: dict[bytes, bytes | None] = {}
+        accounts: dict[bytes, bytes | None] = {}
+        newest: Chunk | None = None
+        with self.env.begin(write=True) as txn:
+            cursor = txn.cursor(self.revisions)
+            worked_seconds = rested_seconds = 0.0
+            for piece in _slices(chunks):
+                rested_seconds += self._rest(worked_seconds)
+                began = time.monotonic()
+                _, added = cursor.putmulti(piece, append=True)
+                if self.room is not None:
+                    self.room.added(piece)
+                worked_seconds = time.monotonic() - began
+                if added != len(piece):  # `putmulti` silently skips records that are out of order.
+                    raise StoreError(f"LMDB took {added} of {len(piece)} records")
+            for chunk in chunks:
+                if chunk.revision:
+                    newest = chunk
+                if chunk.configuration:
+                    meta[CONFIGURATION_KEY] = chunk.configuration
+                if chunk.alarms is not None:
+                    meta[ALARMS_KEY] = chunk.alarms
+                if chunk.following:
+                    meta[FOLLOWING_KEY] = chunk.following
+                if chunk.members is not None:
+                    members.update(chunk.members)
+                if chunk.leases is not None:
+                    leases.update(chunk.leases)
+                if chunk.accounts is not None:
+                    accounts.update(chunk.accounts)
+                for at in range(0, len(chunk.deletes), SLICE_RECORDS):
+                    rested_seconds += self._rest(worked_seconds)
+                    began = time.monotonic()
+                    self._delete(txn, chunk.deletes[at : at + SLICE_RECORDS])
+                    worked_seconds = time.monotonic() - began
+            if newest is not None:
+                meta[REVISION_KEY] = REVISIONS.pack(newest.revision, newest.compact_revision)
+            changed = (*leases.values(), *accounts.values())
+            if ALARMS_KEY in meta or FOLLOWING_KEY in meta or any(one is not None for one in changed):
+                self.version = FORMAT_VERSION
+            meta[VERSION_KEY] = VERSION.pack(self.version)
+            meta[APPLIED_KEY] = APPLIED.pack(chunks[-1].index, chunks[-1].term)
+            for key, value in meta.items():
+                txn.put(key, value, db=self.meta)
+            for member, attributes in members.items():
+                if attributes is None:
+                    txn.delete(MEMBER_ID.pack(member), db=self.members)
+                else:
+                    txn.put(MEMBER_ID.pack(member), attributes, db=self.members)
+            for changes, db in ((leases, self.leases), (accounts, self.accounts)):
+                if changes:
+                    _write_table(txn, changes, db)
+        return rested_seconds
+
+    def _delete(self, txn: lmdb.Transaction, rids: Sequence[bytes]) -> None:
+        if self.room is None:
+            for rid in rids:
+                txn.delete(rid, db=self.revisions)
+        else:
+            taken = [(rid, txn.pop(rid, db=self.revisions)) for rid in rids]
+            self.room.dropped([(rid, bytes(data)) for rid, data in taken if data is not None])
+
+    def _rest(self, worked_seconds: float) -> float:
+        """Pauses to leave the CPU to other threads, unless the commit is urgent. Returns the seconds paused."""
+        if self._thread is None:
+            return 0.0
+        began = time.monotonic()
+        self._wait(min(REST_PER_WORK * worked_seconds, MAX_REST_SECONDS))
+        return time.monotonic() - began
+
+    def _measure(self, committed_bytes: int) -> None:
+        info = self.env.info()
+        databases = (self.revisions, self.meta, self.members, self.leases, self.accounts)
+        with self.env.begin() as txn:
+            stats = [txn.stat(db) for db in databases]
+        page = stats[0]["psize"]
+        self.size_bytes = (info["last_pgno"] + 1) * page
+        pages = sum(stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"] for stat in stats)
+        self.size_in_use_bytes = min((pages + 2) * page, self.size_bytes)
+        self._measured = (self.size_in_use_bytes, committed_bytes)
+
+    # Recovery.
+
+    def load_meta(self) -> dict[bytes, bytes]:
+        """Returns the contents of the `meta` database."""
+        with self.env.begin(db=self.meta) as txn:
+            return dict(txn.cursor())
+
+    def load_members(self) -> dict[int, bytes]:
+        """Returns the stored member attributes by member id."""
+        with self.env.begin(db=self.members) as txn:
+            return {MEMBER_ID.unpack(key)[0]: value for key, value in txn.cursor()}
+
+    def load_leases(self) -> list[tuple[bytes, bytes]]:
+        """Returns the stored (key, value) pairs of all leases."""
+        with self.env.begin(db=self.leases) as txn:
+            return list(txn.cursor())
+
+    def load_accounts(self) -> list[tuple[bytes, bytes]]:
+        """Returns the stored (key, value) pairs of all auth records, including users and roles."""
+        with self.env.begin(db=self.accounts) as txn:
+            return list(txn.cursor())
+
+    @contextlib.contextmanager
+    def all_records(self) -> Iterator[Iterator[tuple[bytes, bytes]]]:
+        """Provides an iterator over all committed records in revision order."""
+        with self.env.begin(db=self.revisions) as txn:
+            records = iter(txn.cursor())
+            yield records if self.room is None else self.room.loaded(records)
+
+
+def _write_table(txn: lmdb.Transaction, changes: dict[bytes, bytes | None], db: lmdb._Database) -> None:
+    """Writes `changes` to `db` in key order. A value of None deletes the key.
+
+    Thousands of leases can change per second, and key order groups the writes of neighboring records.
+    """
+    for at, (key, value) in enumerate(sorted(changes.items())):
+        if value is None:
+            txn.delete(key, db=db)
+        else:
+            txn.put(key, value, db=db)
+        if not at % SLICE_RECORDS:
+            time.sleep(0)
+
+
+def _slices(chunks: Chunks) -> Iterator[list[tuple[bytes, bytes]]]:
+    """Yields the records of `chunks` in slices that LMDB can write in one short call."""
+    piece: list[tuple[bytes, bytes]] = []
+    size = 0
+    for chunk in chunks:
+        if chunk.record_bytes + size <= SLICE_BYTES and len(chunk.records) + len(piece) <= SLICE_RECORDS:
+            piece += chunk.records.items()
+            size += chunk.record_bytes
+            continue
+        for item in chunk.records.items():
+            piece.append(item)
+            size += len(item[1])
+            if size >= SLICE_BYTES or len(piece) >= SLICE_RECORDS:
+                yield piece
+                piece, size = [], 0
+    if piece:
+        yield piece

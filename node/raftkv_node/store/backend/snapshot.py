@@ -1,0 +1,325 @@
+"""Backend snapshots as byte streams, produced from one consistent view and verified as they are received.
+
+`SnapshotSource` holds an LMDB read transaction, which sees exactly one synced commit, and produces the stream in
+pieces. Changes that are applied but not yet committed are not included. They are in the log, and the stream states its
+applied index. The transaction prevents LMDB from reusing the pages that it sees, so a source must not stay open
+indefinitely.
+
+`SnapshotSink` accepts the stream in pieces of any size, verifies it, and writes it to a separate LMDB environment. It
+modifies nothing else. Its memory use is bounded by `SINK_BYTES` plus one record and one piece.
+`docs/formats/snapshot.md` specifies the format.
+
+Never compiled (`docs/internals/map.md`): background threads run this code, and compiled code does not yield the GIL.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import shutil
+import struct
+from collections.abc import Iterator, Sequence
+from pathlib import Path
+from typing import Any, NamedTuple
+
+import lmdb
+
+from raftkv_node._engine import crc32c
+from raftkv_node.raft import Configuration, ConfigurationError, ConfigurationTooNew, Snapshot
+from raftkv_node.store.backend.database import (
+    APPLIED,
+    APPLIED_KEY,
+    CONFIGURATION_KEY,
+    FIRST_VERSION,
+    REVISION_KEY,
+    REVISIONS,
+    SNAPSHOT_KEY,
+    VERSION,
+    VERSION_KEY,
+    Backend,
+)
+from raftkv_node.store.backend.database import FORMAT_VERSION as BACKEND_VERSION
+from raftkv_node.store.errors import StoreCorrupt, StoreNewer
+
+MAGIC = b"RAFTKVSN"
+FORMAT_VERSION = 1
+HEADER = struct.Struct(">8sIIQQQQI")
+"""The stream header: magic, version, backend version, cluster id, index, term, configuration index and length."""
+CHECK = struct.Struct(">I")
+RECORD = struct.Struct(">BHI")
+"""A record header: database number, key length, value length."""
+END = struct.Struct(">BQ")
+"""The trailer: a zero byte and the number of records. The digest follows it."""
+DIGEST_BYTES = 32
+META = 1
+DATABASES = ((META, b"meta"), (2, b"members"), (3, b"revisions"), (4, b"leases"), (5, b"accounts"))
+"""The backend's databases with their numbers, in stream order."""
+MAX_CONFIGURATION_BYTES = 16 << 20
+MAX_RECORD_BYTES = 256 << 20
+"""An upper bound on the size of a record. None can be larger, because the log buffer holds at most 100 MiB."""
+PIECE_BYTES = 64 << 10
+"""The source collects records up to this size before it hashes and emits them."""
+SINK_BYTES = 4 << 20
+"""The sink writes a transaction once it has buffered this many bytes."""
+
+
+class SnapshotInvalid(StoreCorrupt):
+    """The data is not a valid, complete snapshot of this format."""
+
+
+class SnapshotHead(NamedTuple):
+    """The decoded header of a snapshot stream."""
+
+    cluster_id: int
+    snapshot: Snapshot
+    configuration: bytes
+    """The encoded configuration, exactly as it appears in the stream."""
+
+
+class SnapshotSource:
+    """Produces a snapshot stream from one LMDB read transaction. Use it from one thread at a time.
+
+    Close it promptly, because the open transaction prevents LMDB from reusing pages.
+    """
+
+    def __init__(self, backend: Backend, cluster_id: int, founding: bytes) -> None:
+        """`founding` is the encoded bootstrap configuration, used if no configuration entry has been applied yet."""
+        self.size_bytes = backend.size_in_use_bytes
+        """The approximate size of the stream."""
+        self._txn: lmdb.Transaction | None = backend.env.begin()
+        self._buffer = bytearray()
+        try:
+            databases = {
+                b"meta": backend.meta,
+                b"members": backend.members,
+                b"revisions": backend.revisions,
+                b"leases": backend.leases,
+                b"accounts": backend.accounts,
+            }
+            meta = dict(self._txn.cursor(backend.meta))
+            self.index, self.term = APPLIED.unpack(meta[APPLIED_KEY]) if APPLIED_KEY in meta else (0, 0)
+            self.revision: int = REVISIONS.unpack(meta[REVISION_KEY])[0] if REVISION_KEY in meta else 1
+            stored = meta.get(CONFIGURATION_KEY, bytes(8) + founding)
+            head = HEADER.pack(
+                MAGIC,
+                FORMAT_VERSION,
+                VERSION.unpack(meta[VERSION_KEY])[0],
+                cluster_id,
+                self.index,
+                self.term,
+                int.from_bytes(stored[:8], "big"),
+                len(stored) - 8,
+            )
+            head += stored[8:]
+            head += CHECK.pack(crc32c(head))
+            cursors = [(number, self._txn.cursor(databases[name])) for number, name in DATABASES]
+            self._pieces: Iterator[bytes] | None = _pieces(head, cursors)
+        except BaseException:
+            self.close()
+            raise
+
+    def read(self, max_bytes: int) -> bytes:
+        """Returns up to `max_bytes` of the stream, or b"" at its end. Raises `lmdb.Error` if reading fails."""
+        buffer = self._buffer
+        while len(buffer) < max_bytes and self._pieces is not None:
+            piece = next(self._pieces, None)
+            if piece is None:
+                self._release()
+            else:
+                buffer += piece
+        data = bytes(buffer[:max_bytes])
+        del buffer[:max_bytes]
+        return data
+
+    @property
+    def done(self) -> bool:
+        """Whether the whole stream has been read."""
+        return self._pieces is None and not self._buffer
+
+    def close(self) -> None:
+        """Releases the source. May be called more than once, but not while another thread is reading."""
+        self._buffer.clear()
+        self._release()
+
+    def _release(self) -> None:
+        """Ends the read transaction, so that LMDB can reuse its pages."""
+        self._pieces = None
+        if self._txn is not None:
+            txn, self._txn = self._txn, None
+            txn.abort()
+
+
+def _pieces(head: bytes, cursors: Sequence[tuple[int, Any]]) -> Iterator[bytes]:
+    """Yields the stream in pieces of about `PIECE_BYTES`."""
+    digest = hashlib.sha256()
+    pack = RECORD.pack
+    parts, size, records = [head], len(head), 0
+    for number, cursor in cursors:
+        for key, value in cursor:
+            parts += (pack(number, len(key), len(value)), key, value)
+            size += RECORD.size + len(key) + len(value)
+            records += 1
+            if size >= PIECE_BYTES:
+                data = b"".join(parts)
+                digest.update(data)
+                yield data
+                parts, size = [], 0
+    parts.append(END.pack(0, records))
+    data = b"".join(parts)
+    digest.update(data)
+    yield data + digest.digest()
+
+
+class SnapshotSink:
+    """Verifies a snapshot stream and writes it to a new LMDB environment. Use it from one thread at a time."""
+
+    def __init__(self, folder: Path, cluster_id: int, map_bytes: int) -> None:
+        """Creates `folder`, replacing any existing directory. `map_bytes` is the environment's map size."""
+        self.folder = folder
+        self.head: SnapshotHead | None = None
+        self.complete = False
+        """Whether the whole stream was received and its digest verified. It is durable only after `finish`."""
+        self.bytes = 0
+        self._cluster_id = cluster_id
+        self._backend_version = FIRST_VERSION
+        self._digest = hashlib.sha256()
+        self._buffer = bytearray()
+        self._records = 0
+        self._held: dict[int, list[tuple[bytes, bytes]]] = {number: [] for number, _ in DATABASES}
+        self._held_bytes = 0
+        self._last = (0, b"")
+        shutil.rmtree(folder, ignore_errors=True)
+        folder.mkdir(mode=0o700)
+        self._env: lmdb.Environment | None = lmdb.open(
+            str(folder), map_size=map_bytes, max_dbs=8, mode=0o600, readahead=False
+        )
+        self._databases = {number: self._env.open_db(name) for number, name in DATABASES}
+
+    def feed(self, data: bytes) -> None:
+        """Consumes the next bytes of the stream.
+
+        Raises `SnapshotInvalid` for bad data, `lmdb.Error` or `OSError` for a disk failure, and `StoreNewer` for a
+        snapshot from a newer release. Discard the sink after an error.
+        """
+        if self.complete:
+            raise SnapshotInvalid("bytes follow the end of the snapshot")
+        self.bytes += len(data)
+        self._buffer += data
+        offset = 0
+        if self.head is None:
+            offset = self._take_head()
+            if self.head is None:
+                return
+        offset = self._take_records(offset)
+        self._digest.update(memoryview(self._buffer)[:offset])
+        del self._buffer[:offset]
+        if self._buffer[:1] == b"\0" and len(self._buffer) >= END.size + DIGEST_BYTES:
+            self._take_end()
+        if self._held_bytes >= SINK_BYTES or self.complete:
+            self._write()
+
+    def _take_head(self) -> int:
+        """Parses and validates the header. Returns its end offset, or 0 if it has not fully arrived yet."""
+        buffer = self._buffer
+        if len(buffer) < HEADER.size:
+            return 0
+        magic, version, backend_version, cluster_id, index, term, at, length = HEADER.unpack_from(buffer)
+        if magic != MAGIC:
+            raise SnapshotInvalid("this is no snapshot")
+        if length > MAX_CONFIGURATION_BYTES:
+            raise SnapshotInvalid(f"a configuration of {length} bytes")
+        end = HEADER.size + length
+        if len(buffer) < end + CHECK.size:
+            return 0
+        head = bytes(buffer[:end])
+        if CHECK.unpack_from(buffer, end)[0] != crc32c(head):
+            raise SnapshotInvalid("the snapshot's head has another checksum")
+        found = f"version {version} with a backend of version {backend_version}"
+        if version > FORMAT_VERSION or backend_version > BACKEND_VERSION:
+            raise StoreNewer("a snapshot that the leader sent", found)
+        if version < 1 or backend_version < FIRST_VERSION:
+            raise SnapshotInvalid(f"a snapshot of {found}")
+        if cluster_id != self._cluster_id:
+            raise SnapshotInvalid(f"a snapshot of cluster {cluster_id:x}, not of {self._cluster_id:x}")
+        try:
+            configuration = Configuration.decode(head[HEADER.size :])
+        except ConfigurationTooNew as error:
+            raise StoreNewer("the configuration in a snapshot that the leader sent", str(error)) from error
+        except ConfigurationError as error:
+            raise SnapshotInvalid(f"the snapshot's configuration: {error}") from error
+        self._backend_version = backend_version
+        self.head = SnapshotHead(cluster_id, Snapshot(index, term, at, configuration), head[HEADER.size :])
+        return HEADER.size + int(length) + CHECK.size
+
+    def _take_records(self, offset: int) -> int:
+        """Parses all complete records from `offset` on. Returns the offset of the unparsed remainder."""
+        buffer, held = self._buffer, self._held
+        unpack = RECORD.unpack_from
+        end = len(buffer)
+        last_number, last_key = self._last
+        while end - offset >= RECORD.size and buffer[offset]:
+            number, key_bytes, value_bytes = unpack(buffer, offset)
+            if number not in held or value_bytes > MAX_RECORD_BYTES:
+                raise SnapshotInvalid(f"a record for database {number} with {value_bytes} bytes")
+            key_at = offset + RECORD.size
+            value_at = key_at + key_bytes
+            if end - value_at < value_bytes:
+                break
+            key = bytes(buffer[key_at:value_at])
+            if (number, key) <= (last_number, last_key):
+                raise SnapshotInvalid(f"record {key.hex()} is out of order")
+            offset = value_at + value_bytes
+            held[number].append((key, bytes(buffer[value_at:offset])))
+            self._held_bytes += RECORD.size + key_bytes + value_bytes
+            self._records += 1
+            last_number, last_key = number, key
+        self._last = last_number, last_key
+        return offset
+
+    def _take_end(self) -> None:
+        _, records = END.unpack_from(self._buffer)
+        self._digest.update(self._buffer[: END.size])
+        found = bytes(self._buffer[END.size : END.size + DIGEST_BYTES])
+        if records != self._records or found != self._digest.digest():
+            raise SnapshotInvalid("the snapshot's digest does not match")
+        if len(self._buffer) > END.size + DIGEST_BYTES:
+            raise SnapshotInvalid("bytes follow the end of the snapshot")
+        self.complete = True
+
+    def _write(self) -> None:
+        """Writes the buffered records in one synced transaction (D13)."""
+        assert self._env is not None
+        with self._env.begin(write=True) as txn:
+            for number, items in self._held.items():
+                if items:
+                    _, added = txn.cursor(self._databases[number]).putmulti(items, append=True)
+                    if added != len(items):
+                        raise SnapshotInvalid(f"LMDB took {added} of {len(items)} records")
+                    items.clear()
+        self._held_bytes = 0
+
+    def finish(self) -> Snapshot:
+        """Checks the received state against the header, adds the snapshot metadata, syncs, and closes the sink.
+
+        Raises `SnapshotInvalid` if the state and the header disagree.
+        """
+        assert self._env is not None and self.head is not None and self.complete
+        snapshot = self.head.snapshot
+        meta = self._databases[META]
+        with self._env.begin(write=True) as txn:
+            if txn.get(VERSION_KEY, db=meta) != VERSION.pack(self._backend_version):
+                raise SnapshotInvalid("the snapshot's backend has another version")
+            if txn.get(APPLIED_KEY, db=meta) != APPLIED.pack(snapshot.index, snapshot.term):
+                raise SnapshotInvalid("the snapshot's backend is at another index than its head says")
+            txn.put(
+                CONFIGURATION_KEY, snapshot.configuration_index.to_bytes(8, "big") + self.head.configuration, db=meta
+            )
+            txn.put(SNAPSHOT_KEY, APPLIED.pack(snapshot.index, snapshot.term), db=meta)
+        self._env.sync(True)
+        self.close()
+        return snapshot
+
+    def close(self) -> None:
+        """Closes the environment.  May be called more than once."""
+        if self._env is not None:
+            env, self._env = self._env, None
+            env.close()

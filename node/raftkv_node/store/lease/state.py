@@ -1,0 +1,147 @@
+"""The replicated lease state: the existing leases and the keys attached to each.
+
+Only the leader tracks time and decides when a lease expires (`server/leases`). The expiry arrives here as a log
+command, so it is identical on all members. There may be a million leases, so a lease is only a few entries in dicts of
+plain numbers and bytes. A lease with a single key does not allocate a set.
+
+The lease table is persisted (`docs/formats/backend.md`). The attached keys are not, because each record names its
+lease.
+"""
+
+from __future__ import annotations
+
+from typing import Final, final
+
+from raftkv_node.store.backend.chunk import Chunk
+from raftkv_node.store.encoding import LEASE, LEASE_ID, MASK64
+
+STORED_BYTES: Final = LEASE_ID.size + LEASE.size
+
+
+@final
+class Leases:
+    """All leases with their TTLs, checkpoints and attached keys. Only the apply thread modifies them."""
+
+    __slots__ = ("_keys", "changed", "chosen", "ended_total", "granted_total", "lease_of", "remaining", "ttls")
+
+    def __init__(self) -> None:
+        self.ttls: Final[dict[int, int]] = {}
+        """The granted TTL in seconds of each existing lease, by lease id."""
+        self.remaining: Final[dict[int, int]] = {}
+        """The remaining seconds at the last checkpoint, for leases that have one (E6)."""
+        self.chosen: Final[dict[int, int]] = {}
+        """For leases with a client-chosen id, the index of the entry that granted them. This distinguishes a lease from
+        earlier ones with the same id (E3)."""
+        self.lease_of: Final[dict[bytes, int]] = {}
+        """The lease id of each key that is attached to a lease."""
+        self._keys: Final[dict[int, bytes | set[bytes]]] = {}
+        self.changed: list[int] | None = None
+        """Leases granted or deleted since the observer last read this list. None while there is no observer."""
+
+        self.granted_total = 0
+        self.ended_total = 0
+
+    def __len__(self) -> int:
+        return len(self.ttls)
+
+    def __contains__(self, lease: object) -> bool:
+        return lease in self.ttls
+
+    def grant(self, lease: int, ttl: int, is_chosen: bool, chunk: Chunk) -> None:
+        """Creates a lease, which must not exist yet. `is_chosen` is true if a client chose its id."""
+        self.ttls[lease] = ttl
+        self.granted_total += 1
+        if is_chosen:
+            self.chosen[lease] = chunk.index
+        if self.changed is not None:
+            self.changed.append(lease)
+        self._store(lease, chunk)
+
+    def take(self, lease: int, ttl: int, chunk: Chunk) -> None:
+        """Creates a lease that is replicated from a source cluster, or updates its TTL."""
+        known = self.ttls.get(lease)
+        if known is None:
+            self.grant(lease, ttl, True, chunk)
+        elif known != ttl:
+            self.ttls[lease] = ttl
+            self._store(lease, chunk)
+
+    def tell_remaining(self, lease: int, seconds: int, chunk: Chunk) -> None:
+        """Checkpoints the remaining TTL of an existing lease. 0 clears the checkpoint, restoring the full TTL."""
+        if seconds:
+            self.remaining[lease] = seconds
+        else:
+            self.remaining.pop(lease, None)
+        self._store(lease, chunk)
+
+    def end(self, lease: int, chunk: Chunk) -> None:
+        """Deletes a lease, which must have no keys left."""
+        del self.ttls[lease]
+        self.ended_total += 1
+        self.remaining.pop(lease, None)
+        self.chosen.pop(lease, None)
+        if self.changed is not None:
+            self.changed.append(lease)
+        self._store(lease, chunk)
+
+    def _store(self, lease: int, chunk: Chunk) -> None:
+        """Records the lease's current state, or its deletion, in `chunk` for the next backend commit."""
+        ttl = self.ttls.get(lease)
+        if chunk.leases is None:
+            chunk.leases = {}
+        chunk.leases[LEASE_ID.pack(lease & MASK64)] = (
+            None if ttl is None else LEASE.pack(ttl, self.remaining.get(lease, 0), self.chosen.get(lease, 0))
+        )
+        chunk.record_bytes += STORED_BYTES
+
+    def restore(self, lease: int, ttl: int, remaining: int, chosen: int) -> None:
+        """Loads a stored lease during recovery."""
+        self.ttls[lease] = ttl
+        if remaining:
+            self.remaining[lease] = remaining
+        if chosen:
+            self.chosen[lease] = chosen
+
+    def is_known(self, lease: int, index: int) -> bool:
+        """Returns whether the lease exists and is the same one that existed when entry `index` was applied (E3)."""
+        return lease in self.ttls and self.chosen.get(lease, 0) <= index
+
+    def attach(self, key: bytes, lease: int) -> None:
+        """Attaches `key` to `lease`, detaching it from any previous lease."""
+        if self.lease_of.get(key) == lease:
+            return
+        self.detach(key)
+        self.lease_of[key] = lease
+        keys = self._keys.get(lease)
+        if keys is None:
+            self._keys[lease] = key
+        elif isinstance(keys, set):
+            keys.add(key)
+        else:
+            self._keys[lease] = {keys, key}
+
+    def detach(self, key: bytes) -> None:
+        """Detaches `key` from its lease, if it has one."""
+        lease = self.lease_of.pop(key, None)
+        if lease is None:
+            return
+        keys = self._keys[lease]
+        if isinstance(keys, set):
+            keys.remove(key)
+            if keys:
+                return
+        del self._keys[lease]
+
+    def keys(self, lease: int) -> list[bytes]:
+        """Returns the sorted keys that are attached to `lease`."""
+        keys = self._keys.get(lease)
+        if keys is None:
+            return []
+        return sorted(keys) if isinstance(keys, set) else [keys]
+
+    def count_keys(self, lease: int) -> int:
+        """Returns the number of keys that are attached to `lease`."""
+        keys = self._keys.get(lease)
+        if keys is None:
+            return 0
+        return len(keys) if isinstance(keys, set) else 1

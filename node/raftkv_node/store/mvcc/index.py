@@ -1,0 +1,189 @@
+"""The in-memory index, which maps a key and a revision to a record id.
+
+Each key has an `Entry`. A deleted key keeps its entry until compaction drops it.
+
+Two ordered sets accompany the table. `live` holds the existing keys and serves reads at the current revision. `dead`
+holds keys that are deleted but not yet compacted, which historical reads also need. `versioned` lists the entries that
+compaction must visit: those with a history or a tombstone.
+"""
+
+from __future__ import annotations
+
+from heapq import merge
+from typing import Final
+
+from raftkv_node.store.encoding import RECORD_ID_BYTES, is_tombstone, main_of, sub_of
+from raftkv_node.store.mvcc.entry import Entry, longer, visible
+from raftkv_node.store.mvcc.sorted_keys import KeyOrder
+
+_N: Final = RECORD_ID_BYTES
+
+
+class Index:
+    """The `Entry` of every key, with ordered sets of live and deleted keys. Only one thread may use it at a time."""
+
+    __slots__ = ("dead", "entries", "live", "versioned")
+
+    def __init__(self) -> None:
+        self.entries: dict[bytes, Entry] = {}
+        self.live = KeyOrder()
+        self.dead = KeyOrder()
+        self.versioned: list[Entry] = []
+
+    def put(self, key: bytes, main: int, sub: int) -> Entry:
+        """Records `key` as written at that revision."""
+        entry = self.entries.get(key)
+        if entry is None:
+            entry = self.entries[key] = Entry(key, main, sub, main, 1)
+            self.live.fresh[key] = None
+        elif entry.version:
+            self._advance(entry, main, sub, entry.create, entry.version + 1)
+        else:
+            self._advance(entry, main, sub, main, 1)
+            self.dead.remove(key)
+            self.live.add(entry.key)
+        return entry
+
+    def delete(self, entry: Entry, main: int, sub: int) -> None:
+        """Records that a live key was deleted at that revision."""
+        self._advance(entry, main, sub, 0, 0)
+        self.live.remove(entry.key)
+        self.dead.add(entry.key)
+
+    def _advance(self, entry: Entry, main: int, sub: int, create: int, version: int) -> None:
+        entry.history = longer(entry.history, entry.rid)
+        entry.main, entry.sub, entry.create, entry.version = main, sub, create, version
+        self.await_compaction(entry)
+
+    def await_compaction(self, entry: Entry) -> None:
+        """Queues the entry for the next compaction sweep."""
+        if not entry.versioned:
+            entry.versioned = True
+            self.versioned.append(entry)
+
+    def take(self, key: bytes, rid: bytes, create: int, version: int) -> Entry:
+        """Indexes a record that was replicated from a source cluster. Version 0 means a deletion."""
+        entry = self.entries.get(key)
+        if entry is None:
+            (self.live if version else self.dead).add(key)
+        elif bool(entry.version) != bool(version):
+            (self.dead if version else self.live).remove(key)
+            (self.live if version else self.dead).add(key)
+        return self.restore(key, rid, create, version)
+
+    def drop(self, entry: Entry) -> list[bytes]:
+        """Removes a key from the index and returns the ids of all its records."""
+        del self.entries[entry.key]
+        (self.live if entry.version else self.dead).remove(entry.key)
+        entry.versioned = False  # A sweep skips the entry if it is still queued.
+        ids = entry.older_ids() + entry.rid
+        entry.history = None  # Free the history now, because the cache's queue may keep the entry alive for a while.
+        return [ids[at : at + _N] for at in range(0, len(ids), _N)]
+
+    def restore(self, key: bytes, rid: bytes, create: int, version: int) -> Entry:
+        """Indexes a stored record during recovery. Version 0 means a tombstone.
+
+        Records must be added in revision order. This does not update `live` and `dead`, which are built afterwards.
+        """
+        entry = self.entries.get(key)
+        if entry is not None:
+            self._advance(entry, main_of(rid), sub_of(rid), create, version)
+            return entry
+        entry = self.entries[key] = Entry(key, main_of(rid), sub_of(rid), create, version)
+        if not version:
+            self.await_compaction(entry)
+        return entry
+
+    def at(self, key: bytes, revision: int) -> bytes | None:
+        """Returns the id of the record of `key` at `revision`, or None if the key did not exist then."""
+        entry = self.entries.get(key)
+        return None if entry is None else entry.at(revision)
+
+    def before(self, key: bytes, main: int) -> bytes | None:
+        """Returns the id of the record of `key` just before revision `main`, or None if the key did not exist then."""
+        return self.at(key, main - 1)
+
+    def kept_at(self, key: bytes, compact: int) -> bytes | None:
+        """Returns the id of the one record of `key` at or before `compact` that a compaction there keeps, or None."""
+        entry = self.entries.get(key)
+        rid = None if entry is None else entry.newest_at(compact)
+        return None if rid is None or (is_tombstone(rid) and main_of(rid) < compact) else rid
+
+    def candidates(self, start: bytes, end: bytes | None, limit: int) -> list[bytes]:
+        """Returns the first `limit` keys (0 means all) in [start, end), both live and deleted, in order."""
+        live = self.live.slice(start, end, limit)
+        dead = self.dead.slice(start, end, limit)
+        if not dead:
+            return live
+        keys = list(merge(live, dead))
+        return keys[:limit] if limit else keys
+
+    def select(self, keys: list[bytes], revision: int) -> list[tuple[bytes, bytes]]:
+        """Returns (key, record id) for each of `keys` that exists at `revision`."""
+        found = []
+        for key in keys:
+            rid = self.entries[key].at(revision)
+            if rid is not None:
+                found.append((key, rid))
+        return found
+
+    def count(self, keys: list[bytes], revision: int) -> int:
+        """Returns how many of `keys` exist at `revision`."""
+        found = 0
+        for key in keys:
+            entry = self.entries[key]
+            if entry.version != 0 if entry.main <= revision else entry.at(revision) is not None:
+                found += 1
+        return found
+
+    def rows(self, keys: list[bytes], revision: int) -> tuple[list[bytes], list[bytes | None], list[bytes]]:
+        """Looks up `keys` at `revision`.
+
+        Returns the keys that exist, their records (None where not cached), and the ids of the uncached records.
+        """
+        there: list[bytes] = []
+        records: list[bytes | None] = []
+        missing: list[bytes] = []
+        for key in keys:
+            entry = self.entries[key]
+            record = entry.record if entry.main <= revision else None
+            if record is None:
+                rid = entry.at(revision)
+                if rid is None:
+                    continue
+                missing.append(rid)
+            there.append(key)
+            records.append(record)
+        return there, records, missing
+
+    def compact(self, entry: Entry, compact: int) -> bytes:
+        """Removes the records of a queued entry that a compaction at `compact` makes unreachable.
+
+        Returns their concatenated ids. The newest record at or before `compact` is kept, unless it is a tombstone older
+        than `compact`. A tombstone at exactly that revision is kept because a watch may still start there.
+        """
+        if not entry.versioned:
+            return b""
+        entry.versioned = False
+        ids = entry.older_ids()
+        # Common case: the key has not been written since the compact revision.
+        if entry.version and entry.main <= compact:
+            entry.history = None
+            return ids
+        ids += entry.rid
+        kept = visible(ids, compact) - 1
+        if kept >= 0:
+            rid = ids[kept * _N : kept * _N + _N]
+            if is_tombstone(rid) and main_of(rid) < compact:
+                kept += 1
+        kept = max(kept, 0)
+        if kept * _N == len(ids):
+            del self.entries[entry.key]
+            self.dead.remove(entry.key)
+            entry.history = None  # The cache's queue may keep the entry alive for a while.
+        else:
+            rest = ids[kept * _N : -_N] if len(ids) == (kept + 2) * _N else bytearray(ids[kept * _N : -_N])
+            entry.history = rest or None
+            if rest or not entry.version:
+                self.await_compaction(entry)
+        return ids[: kept * _N]

@@ -1,0 +1,82 @@
+"""The queue of records that compaction has made unreachable, which are deleted from disk in revision order.
+
+LMDB stores records in revision order, about ten per page, and rewrites a page in every transaction that deletes from
+it. Deleting key by key would touch one page per version of a frequently written key. Deleting in revision order frees
+whole pages.
+
+This order also makes an interrupted purge safe. A key's oldest records are deleted first, and a tombstone only after
+the records that it hides. Otherwise a restart would resurrect the key's earlier state.
+"""
+
+from __future__ import annotations
+
+from heapq import heappop, heappush
+from typing import Final, final
+
+from mypy_extensions import i64, mypyc_attr
+
+from raftkv_node.store.encoding import RECORD_ID, RECORD_ID_BYTES
+
+_N: Final = RECORD_ID_BYTES
+_pack: Final = RECORD_ID.pack
+
+
+@final
+@mypyc_attr(acyclic=True)
+class Purge:
+    """A priority queue of record ids to delete, ordered by revision. Used only on the event loop thread.
+
+    Ids are grouped in buckets (`place`) of 256 revisions. Nearly every record is a put with sub-revision 0, and such an
+    id is stored as one byte. `add` must be fast, because no page is freed until all keys have been swept, and the file
+    grows in the meantime.
+    """
+
+    __slots__ = ("_firsts", "_lowest", "_others", "waiting")
+
+    def __init__(self) -> None:
+        self._firsts: dict[int, bytearray] = {}
+        """For each pending bucket, the low byte of the revision of each put with sub-revision 0."""
+        self._others: dict[int, bytearray] = {}
+        """For each bucket, the full ids of all other records."""
+        self._lowest: list[int] = []
+        self.waiting = 0
+        """The number of queued records."""
+
+    def add(self, ids: bytes) -> None:
+        """Queues the concatenated ids of all unreachable records of one key."""
+        at: i64 = 0
+        while at < len(ids):
+            place = _place(ids, at)
+            firsts = self._firsts.get(place)
+            if firsts is None:
+                firsts = self._firsts[place] = bytearray()
+                heappush(self._lowest, place)
+            if ids[at + 8] or ids[at + 9] or ids[at + 10] or ids[at + 11]:
+                self._others.setdefault(place, bytearray()).extend(ids[at : at + _N])
+            else:
+                firsts.append(ids[at + 7])
+            at += _N
+        self.waiting += len(ids) // _N
+
+    def take(self, least: int) -> list[bytes]:
+        """Removes and returns the lowest ids in order, at least `least` of them if that many are queued."""
+        found: list[bytes] = []
+        while self._lowest and len(found) < least:
+            place = heappop(self._lowest)
+            ids = [_pack(place << 8 | last, 0) for last in sorted(self._firsts.pop(place))]
+            if place in self._others:
+                others = bytes(self._others.pop(place))
+                ids += [others[at : at + _N] for at in range(0, len(others), _N)]
+                ids.sort()
+            found += ids
+        self.waiting -= len(found)
+        return found
+
+
+def _place(ids: bytes, start: i64) -> int:
+    place: i64 = 0
+    at = start
+    while at < start + 7:
+        place = place << 8 | ids[at]
+        at += 1
+    return int(place)

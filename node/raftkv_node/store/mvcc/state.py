@@ -1,0 +1,325 @@
+"""The multi-version state machine: the current revision, the index, the value cache and the open chunk.
+
+`Mvcc` implements changes to single keys. Request semantics (checks, responses, transactions) are in `store` and `txn`.
+One revision is open at a time. `begin` opens it, each change takes the next sub-revision, and `end` closes it and
+queues its events for watchers. A revision without changes is not consumed.
+"""
+
+from __future__ import annotations
+
+import threading
+from typing import Final, final
+
+from mypy_extensions import mypyc_attr
+
+from raftkv_node.store.auth.state import Accounts
+from raftkv_node.store.backend.chunk import Chunk
+from raftkv_node.store.backend.database import Backend
+from raftkv_node.store.encoding import (
+    MAX_SUB_REVISION,
+    RECORD_ID,
+    RECORD_ID_BYTES,
+    is_tombstone,
+    record,
+    record_key,
+    record_lease,
+    record_numbers,
+    tombstone_record,
+    varint,
+)
+from raftkv_node.store.errors import StoreError
+from raftkv_node.store.lease.state import Leases
+from raftkv_node.store.mvcc.cache import ValueCache
+from raftkv_node.store.mvcc.entry import Entry
+from raftkv_node.store.mvcc.incremental_free import Lifetime, free_after
+from raftkv_node.store.mvcc.index import Index
+from raftkv_node.store.mvcc.range_counts import Totals
+from raftkv_node.store.mvcc.sorted_keys import MERGE_THRESHOLD_KEYS
+
+_pack_id: Final = RECORD_ID.pack
+
+
+@final
+@mypyc_attr(acyclic=True)
+class Event:
+    """One change of one key, as watchers need it."""
+
+    __slots__ = ("created", "deleted", "key", "prev", "record")
+
+    def __init__(self, key: bytes, record: bytes, deleted: bool, created: bool, prev: bytes | None) -> None:
+        self.key: Final = key
+        self.record: Final = record
+        """The encoded `mvccpb.KeyValue`. For a deletion it has only the key and revision."""
+        self.deleted: Final = deleted
+        self.created: Final = created
+        self.prev: Final = prev
+        """The previous record, or None if there was none or it was not requested (see `Mvcc.collect_prev`)."""
+
+    def _said(self) -> tuple[object, ...]:
+        return self.key, self.record, self.deleted, self.created, self.prev
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, Event) and self._said() == other._said()
+
+    def __hash__(self) -> int:
+        return hash(self.record)
+
+
+RevisionEvents = tuple[int, list[Event]]
+
+
+SLOWLY_FREED_KEYS = 20_000
+"""A replaced state with at least this many keys is freed incrementally."""
+
+
+class Mvcc:
+    """The multi-version key space in memory, with its leases and auth state.
+
+    Only the apply thread changes the key space. `lock` excludes workers, which read it and add records to the cache.
+    """
+
+    def __init__(self, backend: Backend, value_cache_bytes: int) -> None:
+        self.backend = backend
+        self.index = Index()
+        self.revision = 1
+        self.compact_revision = -1
+        self.lock = threading.Lock()
+        self.cache = ValueCache(value_cache_bytes)
+        self.no_chunk = Chunk(0, 0, 2)
+        """The placeholder for `chunk` while no entry is being applied. It must always stay empty."""
+        self.chunk = self.no_chunk
+        self.main = 2
+        self.sub = 0
+        self.collect_events = False
+        self.collect_prev = False
+        self.events: list[RevisionEvents] = []
+        self._open_events: list[Event] = []
+        self.puts_total = 0
+        self.deletes_total = 0
+        self.delete_ranges_total = 0
+        self.cache_misses_total = 0
+        """The number of records that the apply thread had to read from the backend."""
+        self.fetched: dict[bytes, bytes] = {}
+        """Records that were prefetched for the entry being applied, by id (see `ahead`)."""
+        self.leases = Leases()
+        self._lease_of = self.leases.lease_of
+        self.accounts = Accounts()
+        self.totals = Totals()
+        self._lifetime = Lifetime()
+
+    def retire(self, sweep: list[Entry]) -> None:
+        """Schedules this replaced state to be freed once its last reader is done.
+
+        A large state is freed in small steps on a separate thread, because freeing millions of keys at once would block
+        all threads. `sweep` holds the entries that a running compaction has not visited yet.
+        """
+        index = self.index
+        if len(index.entries) >= SLOWLY_FREED_KEYS:
+            tables = (index.entries, self._lease_of)
+            free_after(self._lifetime, tables, (index.live, index.dead), (index.versioned, self.cache.queue, sweep))
+
+    # Writing a revision.
+
+    def begin(self) -> None:
+        """Opens the next revision."""
+        self.main = self.revision + 1
+        self.sub = 0
+
+    def end(self) -> int:
+        """Closes the open revision, consuming it if anything changed; returns the current revision."""
+        if self.sub:
+            self.sub = 0
+            self.revision = self.main
+            if self._open_events:
+                self.events.append((self.main, self._open_events))
+                self._open_events = []
+        return self.revision
+
+    @property
+    def read_revision(self) -> int:
+        """The revision that a read inside the open revision sees."""
+        return self.main if self.sub else self.revision
+
+    def _next_sub(self) -> int:
+        sub = self.sub
+        if sub > MAX_SUB_REVISION:
+            raise StoreError("more changes in one revision than the format can number")
+        self.sub = sub + 1
+        return sub
+
+    def put(self, key: bytes, value: bytes, lease: int) -> None:
+        """Writes a key in the open revision."""
+        entry = self.index.put(key, self.main, self._next_sub())
+        data = record(key, entry.create, self.main, entry.version, value=value, lease=lease)
+        self._show(entry, data)
+        self._write(entry.rid, data)
+        if lease:
+            self.leases.attach(entry.key, lease)
+        elif self._lease_of:
+            self.leases.detach(key)
+        self.puts_total += 1
+
+    def put_alone(self, key: bytes, head: bytes, tail: bytes, lease: int = 0) -> bytes:
+        """Writes one put as a complete revision, and returns the revision as a varint.
+
+        This is a fast equivalent of `begin`, `put` and `end`, and nearly every write uses it. `head` is the key,
+        encoded as the record's first field. `tail` is the value's length followed by the value, which must not be
+        empty.
+        """
+        main = self.revision + 1
+        encoded = varint(main)
+        entry = self.index.put(key, main, 0)
+        if lease:
+            tail += b"\x30" + varint(lease)
+            self.leases.attach(entry.key, lease)
+        elif self._lease_of:
+            self.leases.detach(key)
+        created = entry.version == 1
+        if created:
+            data = b"".join((head, b"\x10", encoded, b"\x18", encoded, b"\x20\x01\x2a", tail))
+        else:
+            create, version = varint(entry.create), varint(entry.version)
+            data = b"".join((head, b"\x10", create, b"\x18", encoded, b"\x20", version, b"\x2a", tail))
+        self.puts_total += 1
+        if self.collect_events:
+            self.events.append((main, [self._event(entry, data)]))
+        self.cache.written(entry, data)
+        self._write(_pack_id(main, 0), data)
+        self.revision = main
+        return encoded
+
+    def _write(self, rid: bytes, data: bytes) -> None:
+        chunk = self.chunk
+        chunk.records[rid] = data
+        chunk.record_bytes += len(data)
+
+    def _show(self, entry: Entry, data: bytes) -> None:
+        """Caches `data` as the newest record of a live key, and adds its watch event to the open revision."""
+        if self.collect_events:
+            self._open_events.append(self._event(entry, data))
+        self.cache.written(entry, data)
+
+    def _event(self, entry: Entry, data: bytes) -> Event:
+        """Builds the watch event for a put. Call it after updating the index and before updating the cache."""
+        created, prev, history = entry.version == 1, None, entry.history
+        if self.collect_prev and not created:
+            prev = entry.record
+            if prev is None and history is not None:
+                prev = self.read(bytes(history[-RECORD_ID_BYTES:]))
+        return Event(entry.key, data, False, created, prev)
+
+    def take(self, rid: bytes, data: bytes) -> int:
+        """Applies a record from a source cluster in the open revision. The record must already be in a chunk.
+
+        Detaches the key from its old lease and returns its new lease id, or 0 if it has none.
+        """
+        self.sub += 1
+        if is_tombstone(rid):
+            key = record_key(data)
+            if self.collect_events:
+                prev = self.newest(key) if self.collect_prev else None
+                self._open_events.append(Event(key, data, True, False, prev))
+            self.cache.forget(self.index.take(key, rid, 0, 0))
+            self.leases.detach(key)
+            self.deletes_total += 1
+            return 0
+        key, create, _, version = record_numbers(data)
+        self._show(self.index.take(key, rid, create, version), data)
+        self.leases.detach(key)
+        self.puts_total += 1
+        return record_lease(data)
+
+    def delete(self, key: bytes) -> None:
+        """Deletes a live key in the open revision. See `deletion` for ranges."""
+        entry, sub = self.index.entries[key], self._next_sub()
+        data = tombstone_record(key, self.main)
+        if self.collect_events:
+            prev = self.record_of(entry) if self.collect_prev else None
+            self._open_events.append(Event(key, data, True, False, prev))
+        self.index.delete(entry, self.main, sub)
+        self.cache.forget(entry)
+        if self._lease_of:
+            self.leases.detach(key)
+        self._write(entry.rid, data)
+        self.deletes_total += 1
+
+    def drop(self, key: bytes) -> list[bytes]:
+        """Removes a key and its history without writing a tombstone. Returns the ids of its records, if any."""
+        entry = self.index.entries.get(key)
+        if entry is None:
+            return []
+        self.cache.forget(entry)
+        self.leases.detach(key)
+        return self.index.drop(entry)
+
+    def add_events(self, events: list[Event]) -> None:
+        """Adds watch events to the open revision."""
+        self._open_events += events
+
+    def settle(self) -> None:
+        """Does housekeeping after a batch: evicts from the cache, and merges new keys if enough have accumulated."""
+        self.cache.evict()
+        for order in (self.index.live, self.index.dead):
+            if len(order.fresh) >= MERGE_THRESHOLD_KEYS:
+                order.merge()
+
+    def restore(self, rid: bytes, data: bytes) -> Entry:
+        """Loads the next stored record during recovery. Raises `ValueError` or `IndexError` if it is malformed."""
+        if is_tombstone(rid):
+            entry = self.index.restore(record_key(data), rid, 0, 0)
+            self.cache.forget(entry)
+            return entry
+        key, create, mod, version = record_numbers(data)
+        entry = self.index.restore(key, rid, create, version)
+        if mod != entry.main or not version:
+            raise ValueError("revision and content differ")
+        self.cache.keep(entry, data)
+        self.cache.evict()
+        return entry
+
+    # Reads on the apply thread.
+
+    def newest(self, key: bytes) -> bytes | None:
+        """Returns the current record of `key`, or None if the key does not exist."""
+        entry = self.index.entries.get(key)
+        if entry is None or not entry.version:
+            return None
+        found = self.record_of(entry)
+        self.cache.bring_back(entry, found)
+        return found
+
+    def record_of(self, entry: Entry) -> bytes:
+        """Returns the current record of a live key's entry, reading it from the backend if it is not cached."""
+        found = entry.record
+        return self.read(entry.rid) if found is None else found
+
+    def read(self, rid: bytes) -> bytes:
+        """Returns a record by id from the open chunk, the prefetched records, the commit queue or LMDB.
+
+        Raises `StoreError` if the record is missing.
+        """
+        found = self.chunk.records.get(rid) or self.fetched.get(rid)
+        if found is None:
+            found = self.backend.read(rid)
+            self.cache_misses_total += 1
+            if found is None:
+                raise StoreError(f"record {rid.hex()} stands in the index but not in the backend")
+        return found
+
+    def hot(self, key: bytes, rid: bytes) -> bytes | None:
+        """Returns record `rid` if it is the newest of `key` and is cached, otherwise None. Workers must hold `lock`."""
+        entry = self.index.entries.get(key)
+        return None if entry is None or entry.record is None or not entry.is_newest(rid) else entry.record
+
+    def bring_back(self, rids: list[bytes], records: list[bytes]) -> None:
+        """Caches records that were read from the backend, if they are still the newest of their keys.
+
+        The records must not be tombstones. Workers must hold `lock`.
+        """
+        cache, entries = self.cache, self.index.entries
+        for at, data in enumerate(records):
+            if not cache.has_space(data):
+                return
+            entry = entries.get(record_key(data))
+            if entry is not None and entry.is_newest(rids[at]):
+                cache.bring_back(entry, data)

@@ -1,0 +1,297 @@
+"""Reads at a fixed revision, served immediately if all data is in memory and on a worker otherwise.
+
+The apply thread serves small reads whose values are cached. Any other read (values on disk, history, large results)
+becomes a `ColdRead`. Its revision is pinned, so it can run at any time on any thread. It holds the store's lock only
+while it reads the index, `SLICE_KEYS` keys at a time, and yields in between. While a revision is pinned, compaction
+keeps everything that a read at that revision needs.
+
+Never compiled (`docs/internals/map.md`): background threads run this code, and compiled code does not yield the GIL.
+"""
+
+from __future__ import annotations
+
+import sys
+import time
+from collections import deque
+from collections.abc import Callable
+from typing import TYPE_CHECKING, NamedTuple, cast
+
+from raftkv_node.pb import rpc_pb2
+from raftkv_node.pb.kv_pb2 import KeyValue
+from raftkv_node.store.apply.txn import Path, check_ranges, range_in_path, txn_response
+from raftkv_node.store.encoding import field
+
+if TYPE_CHECKING:
+    from raftkv_node.store.mvcc.state import Mvcc
+
+SLICE_KEYS = 2000
+"""Maximum keys that a worker looks up per lock acquisition, which takes about half a millisecond."""
+FEWEST_KEYS = 100
+"""Minimum keys per lookup, even if fewer are needed. Candidates may have been created after the revision being read."""
+INLINE_KEYS = 512
+INLINE_BYTES = 1 << 20
+"""A read above `INLINE_KEYS` or `INLINE_BYTES` is not served on the event loop, even if it is fully cached."""
+
+
+class Pins:
+    """Reference counts of the revisions that running reads need. Only `release` is safe outside the apply thread."""
+
+    __slots__ = ("_counts", "_released")
+
+    def __init__(self) -> None:
+        self._counts: dict[int, int] = {}
+        self._released: deque[int] = deque()
+
+    def add(self, revision: int) -> None:
+        """Pins `revision`, so that compaction keeps the records that it needs until a matching `release`."""
+        self._take_released()  # Otherwise releases would accumulate until the next compaction.
+        self._counts[revision] = self._counts.get(revision, 0) + 1
+
+    def release(self, revision: int) -> None:
+        """Releases one pin of `revision`. It takes no lock, so a finalizer can call it on any thread."""
+        self._released.append(revision)
+
+    def lowest(self) -> int | None:
+        """Returns the lowest pinned revision, or None if nothing is pinned."""
+        self._take_released()
+        return min(self._counts, default=None)
+
+    def _take_released(self) -> None:
+        while self._released:
+            revision = self._released.popleft()
+            left = self._counts[revision] - 1
+            if left:
+                self._counts[revision] = left
+            else:
+                del self._counts[revision]
+
+    def __len__(self) -> int:
+        return sum(self._counts.values()) - len(self._released)
+
+
+def rows_at(
+    mvcc: Mvcc, key: bytes, end: bytes | None, revision: int, limit: int
+) -> tuple[list[tuple[bytes, bytes]], int]:
+    """Returns up to `limit` (key, record id) pairs of [key, end) at `revision`, and the range's total key count.
+
+    A limit of 0 means all. Workers must hold the store's lock.
+    """
+    index = mvcc.index
+    if end == key + b"\0":
+        rid = index.at(key, revision)
+        return ([], 0) if rid is None else ([(key, rid)], 1)
+    if revision >= mvcc.read_revision:
+        entries = index.entries
+        keys = index.live.slice(key, end, limit)
+        total = index.live.count(key, end) if limit and len(keys) == limit else len(keys)
+        return [(k, entries[k].rid) for k in keys], total
+    found = index.select(index.candidates(key, end, 0), revision)
+    return (found[:limit] if limit else found), len(found)
+
+
+class Rows(NamedTuple):
+    """The result of an index lookup for part of a range at one revision, before uncached records are read."""
+
+    keys: list[bytes]
+    """The keys that exist at the revision, in order."""
+    records: list[bytes | None]
+    """The record of each key, or None if it must be read from the backend."""
+    missing: list[bytes]
+    """The ids of the uncached records, in order."""
+    last: bytes | None
+    """The last key examined if more may follow, or None at the end of the range."""
+
+    def cut(self, limit: int) -> Rows:
+        """Returns the first `limit` rows (at least 1). If rows are dropped, `last` shows that more follow."""
+        if len(self.keys) <= limit:
+            return self
+        keys, records = self.keys[:limit], self.records[:limit]
+        return Rows(keys, records, self.missing[: records.count(None)], keys[-1])
+
+    def filled(self, found: list[bytes]) -> list[bytes]:
+        """Returns `records` with the gaps filled from `found`, stopping at the first gap that `found` does not
+        cover."""
+        if not self.missing:
+            return cast(list[bytes], self.records)
+        values = iter(found)
+        records: list[bytes] = []
+        for record in self.records:
+            if record is None and (record := next(values, None)) is None:
+                break
+            records.append(record)
+        return records
+
+
+def look_up(mvcc: Mvcc, start: bytes, end: bytes | None, revision: int, keys_wanted: int) -> Rows:
+    """Examines the next `keys_wanted` candidate keys in [start, end) and returns those that exist at `revision`.
+
+    Workers must hold the store's lock.
+    """
+    index = mvcc.index
+    # If nothing was written after `revision`, only live keys need to be examined.
+    among = index.live.slice if revision >= mvcc.read_revision else index.candidates
+    looked_at = among(start, end, keys_wanted)
+    keys, records, missing = index.rows(looked_at, revision)
+    return Rows(keys, records, missing, looked_at[-1] if len(looked_at) == keys_wanted else None)
+
+
+def read_missed(mvcc: Mvcc, rids: list[bytes], room_bytes: int = sys.maxsize) -> list[bytes]:
+    """Reads uncached records on a worker with `Backend.read_some`, and adds them to the cache if it has space."""
+    records = mvcc.backend.read_some(rids, room_bytes)
+    if records and mvcc.cache.has_space(records[0]):
+        with mvcc.lock:
+            mvcc.bring_back(rids, records)
+    return records
+
+
+class ApplyView:
+    """The apply thread's `View` of the state, including the open revision.
+
+    Cache misses read from LMDB synchronously and are counted.
+    """
+
+    __slots__ = ("_mvcc",)
+
+    def __init__(self, mvcc: Mvcc) -> None:
+        self._mvcc = mvcc
+
+    @property
+    def read_revision(self) -> int:
+        return self._mvcc.read_revision
+
+    def rows(self, key: bytes, end: bytes | None, revision: int, limit: int) -> tuple[list[bytes], int]:
+        mvcc = self._mvcc
+        pairs, total = rows_at(mvcc, key, end, revision, limit)
+        return [mvcc.hot(k, rid) or self._missed(rid) for k, rid in pairs], total
+
+    def _missed(self, rid: bytes) -> bytes:
+        record = self._mvcc.read(rid)
+        self._mvcc.bring_back([rid], [record])
+        return record
+
+    def count(self, key: bytes, end: bytes | None, revision: int) -> int:
+        if revision >= self._mvcc.read_revision:
+            return self._mvcc.index.live.count(key, end)
+        return rows_at(self._mvcc, key, end, revision, 0)[1]
+
+    def numbers(self, key: bytes) -> tuple[int, int, int] | None:
+        entry = self._mvcc.index.entries.get(key)
+        if entry is None or not entry.version:
+            return None
+        return entry.create, entry.main, entry.version
+
+
+class PinnedView:
+    """A `View` of the state at one pinned revision, for workers."""
+
+    __slots__ = ("_mvcc", "_revision", "_totals")
+
+    def __init__(self, mvcc: Mvcc, revision: int) -> None:
+        self._mvcc = mvcc
+        self._revision = revision
+        self._totals: dict[tuple[bytes, bytes | None], int] = {}
+
+    def remember_total(self, key: bytes, end: bytes | None, total: int) -> None:
+        """Records the known key count of [key, end) at this revision, so that a limited read need not count again."""
+        self._totals[key, end] = total
+
+    @property
+    def read_revision(self) -> int:
+        return self._revision
+
+    def rows(self, key: bytes, end: bytes | None, revision: int, limit: int) -> tuple[list[bytes], int]:
+        mvcc = self._mvcc
+        if key + b"\0" == end:
+            with mvcc.lock:
+                rid = mvcc.index.at(key, revision)
+                hot = mvcc.hot(key, rid) if rid is not None else None
+            return ([], 0) if rid is None else ([hot or read_missed(mvcc, [rid])[0]], 1)
+        known = self._known(key, end, revision)
+        records: list[bytes] = []
+        total = 0
+        start: bytes | None = key
+        after: bytes | None = None
+        while start is not None and not (after is not None and known is not None):
+            wanted = max(limit - len(records), FEWEST_KEYS) if limit and known is not None else SLICE_KEYS
+            with mvcc.lock:
+                rows = look_up(mvcc, start, end, revision, min(wanted, SLICE_KEYS))
+            total += len(rows.keys)
+            start = rows.last + b"\0" if rows.last is not None else None
+            if after is None:  # Once the limit is reached, the remaining keys are only counted.
+                if limit:
+                    rows = rows.cut(limit - len(records))
+                records += rows.filled(read_missed(mvcc, rows.missing))
+                if limit and len(records) == limit:
+                    after = rows.keys[-1] + b"\0"
+            time.sleep(0)
+        if known is not None:
+            total = known
+        if after is not None and len(records) < total:
+            mvcc.totals.leave(after, end, revision, total - len(records))
+        return records, total
+
+    def count(self, key: bytes, end: bytes | None, revision: int) -> int:
+        mvcc = self._mvcc
+        known = self._known(key, end, revision)
+        if known is not None:
+            return known
+        total = 0
+        start: bytes | None = key
+        while start is not None:
+            with mvcc.lock:
+                keys = mvcc.index.candidates(start, end, SLICE_KEYS)
+                total += mvcc.index.count(keys, revision)
+            start = keys[-1] + b"\0" if len(keys) == SLICE_KEYS else None
+            time.sleep(0)
+        return total
+
+    def _known(self, key: bytes, end: bytes | None, revision: int) -> int | None:
+        known = self._totals.get((key, end)) if revision == self._revision else None
+        return self._mvcc.totals.left(key, end, revision) if known is None else known
+
+    def numbers(self, key: bytes) -> tuple[int, int, int] | None:
+        records, _ = self.rows(key, key + b"\0", self._revision, 1)
+        if not records:
+            return None
+        kv = KeyValue.FromString(records[0])
+        return kv.create_revision, kv.mod_revision, kv.version
+
+
+class ColdRead:
+    """A deferred read for a worker, which pins its revision. Call either `run` (once, on any thread) or `close`."""
+
+    __slots__ = ("_closed", "_pins", "_revision", "_work")
+
+    def __init__(self, pins: Pins, revision: int, work: Callable[[], bytes]) -> None:
+        self._pins = pins
+        self._revision = revision
+        self._work = work
+        self._closed = False
+        pins.add(revision)
+
+    def run(self) -> bytes:
+        """Runs the read and returns the encoded response.
+
+        Raises `EtcdError` as the response for the client, and `StoreError` if the store has failed.
+        """
+        try:
+            return self._work()
+        finally:
+            self.close()
+
+    def close(self) -> None:
+        """Releases the pinned revision. If the read has not run, it is abandoned."""
+        if not self._closed:
+            self._closed = True
+            self._pins.release(self._revision)
+
+    def __del__(self) -> None:
+        self.close()
+
+
+def read_only_txn(request: rpc_pb2.TxnRequest, header: bytes, view: PinnedView, compacted: int) -> bytes:
+    """Evaluates a transaction that contains only ranges, and returns the encoded TxnResponse."""
+    path = Path(request, view)
+    check_ranges(path, view.read_revision, compacted)
+    responses = [field(b"\x0a", range_in_path(op.request_range, view, compacted)) for op in path.ops]
+    return txn_response(header, path.succeeded, responses)

@@ -1,0 +1,208 @@
+"""Brings unsynced watchers up to date by sending slices of history while their streams have capacity.
+
+A watcher is unsynced because it started at a past revision, or because its client did not keep up. No further events
+are buffered for it, since they can be read from history. A worker reads one slice for many watchers at once (`start`,
+`ResyncJob.run`, `finish`). A watcher that has caught up joins the synced watchers.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Hashable, Iterable, Sequence
+from itertools import islice
+from typing import Final
+
+from raftkv_node.store.errors import StoreError
+from raftkv_node.store.mvcc.state import RevisionEvents
+from raftkv_node.store.store import Store
+from raftkv_node.store.watch.codec import Encoded, Plan, plan_responses
+from raftkv_node.store.watch.large_revision_sender import Parcels
+from raftkv_node.store.watch.resync_job import JOB_RECORDS, Matcher, ResyncJob, Sizes, Want
+from raftkv_node.store.watch.watchers import Output, Synced, Watcher
+
+RESYNC_WATCHERS: Final = 512
+"""Maximum number of watchers served by one resync job."""
+RESYNC_LOOKED_AT: Final = 2048
+RETAINED_EVENTS: Final = 20_000
+RETAINED_BYTES: Final = 8 << 20
+"""Limits on the events that are retained while a slice is read. They bridge the gap between the end of the slice and
+the current revision."""
+
+
+class CatchUp:
+    """Tracks the unsynced watchers of one `WatchHub` and schedules their resync jobs."""
+
+    def __init__(
+        self,
+        store: Store,
+        common: Output,
+        synced: Synced,
+        sizes: Sizes,
+        compacted: Callable[[Watcher, int], None],
+    ) -> None:
+        """`compacted` is called with each watcher whose next revision was compacted, and the compact revision."""
+        self.unsynced: dict[Watcher, None] = {}
+        """All unsynced watchers, as an ordered set."""
+        self.parcels = Parcels(store, common)
+        self._store = store
+        self._common = common
+        self._synced = synced
+        self._sizes = sizes
+        self._compacted = compacted
+        self._job: ResyncJob | None = None
+        self._in_job: list[Watcher] = []
+        self._far_next = False
+        self._retained: list[RevisionEvents] | None = None
+        self._retained_events = 0
+        self._retained_bytes = 0
+
+    def add(self, watcher: Watcher) -> None:
+        """Registers a watcher as unsynced. It needs all events from its `next_revision` on."""
+        self.unsynced[watcher] = None
+        self._common.ready[watcher] = None
+
+    def remove(self, watcher: Watcher) -> None:
+        """Removes a watcher that was cancelled or has caught up."""
+        self.unsynced.pop(watcher, None)
+        self._common.ready.pop(watcher, None)
+        watcher.stream.waiting.pop(watcher, None)
+
+    def void(self) -> None:
+        """Invalidates the running job, because the store's state was replaced."""
+        if self._job is not None:
+            self._job.void = True
+        self._job, self._in_job, self._retained = None, [], None
+
+    def retain(self, events: Sequence[RevisionEvents]) -> None:
+        """Retains events that are applied while a job is running. Discards them all if the limits are exceeded."""
+        if self._retained is None:
+            return
+        self._retained += events
+        for _, changes in events:
+            self._retained_events += len(changes)
+            if self._retained_events > RETAINED_EVENTS:
+                break
+            self._retained_bytes += sum([len(event.record) + len(event.prev or b"") for event in changes])
+        if self._retained_events > RETAINED_EVENTS or self._retained_bytes > RETAINED_BYTES:
+            self._retained = None
+
+    def start(self) -> ResyncJob | None:
+        """Returns the next resync job for a worker.
+
+        Returns None if a job is already running, or if no unsynced watcher has a stream with capacity.
+        """
+        if self._job is not None or not self._common.ready:
+            return None
+        revision = self._store.revision
+        chosen = self._choose(revision)
+        if not chosen:
+            return None
+        self._in_job = chosen
+        self._job = ResyncJob(self._store, _wants(chosen), revision, self._sizes)
+        self._retained, self._retained_events, self._retained_bytes = [], 0, 0
+        return self._job
+
+    def _choose(self, revision: int) -> list[Watcher]:
+        """Selects the watchers for the next job, and handles those that are compacted or already caught up.
+
+        A job starts at the revision of the watcher that is furthest behind. Jobs alternate between watchers that are
+        far behind and those that are nearly up to date, so that the latter do not wait for the former.
+        """
+        compacted = self._store.compact_revision
+        ready = self._common.ready
+        near: list[Watcher] = []
+        far: list[Watcher] = []
+        for watcher in list(islice(ready, RESYNC_LOOKED_AT)):
+            if not watcher.stream.has_room:
+                del ready[watcher]
+                watcher.stream.waiting[watcher] = None
+            elif watcher.next_revision < compacted:
+                self._compacted(watcher, compacted)
+            elif watcher.next_revision > revision:
+                self._caught_up(watcher)
+            else:
+                (near if watcher.next_revision > revision - JOB_RECORDS else far).append(watcher)
+                if len(near) + len(far) >= RESYNC_WATCHERS:
+                    break
+        if near and far:
+            self._far_next = not self._far_next
+            return far if self._far_next else near
+        return near or far
+
+    def finish(self, job: ResyncJob) -> None:
+        """Delivers a job's events and moves watchers that have caught up to the synced set. Runs on the apply thread.
+
+        Raises `StoreError` if the history could not be read.
+        """
+        if job.void:
+            job.close()
+            return
+        if job is not self._job:
+            raise ValueError("not the resync job that was started")
+        waiting, retained = self._in_job, self._retained
+        self._job, self._in_job, self._retained = None, [], None
+        job.close()
+        if job.failed is not None:
+            raise StoreError(f"history could not be read for a watch: {job.failed}") from job.failed
+        # Some watchers may have been cancelled meanwhile. Nothing else changes an unsynced watcher during a job.
+        waiting = [watcher for watcher in waiting if watcher in self.unsynced]
+        self._give([watcher for watcher in waiting if watcher not in job.long], job.found, job.through)
+        for watcher in waiting:
+            if watcher in job.long:
+                self.parcels.add(watcher, job.long[watcher])
+        if retained is None or job.through < job.target:
+            return
+        bridged = [watcher for watcher in waiting if watcher in self.unsynced and watcher.next_revision > job.through]
+        matcher = Matcher(_wants(bridged))
+        for revision, events in retained:
+            for event in events:
+                matcher.add(revision, event, matcher.intervals(event.key))
+        if retained:
+            self._give(bridged, matcher.found(), retained[-1][0])
+
+    def _give(self, watchers: Iterable[Watcher], found: dict[Hashable, Encoded], through: int) -> None:
+        """Sends each watcher its events up to revision `through`, or requeues it if there is no capacity.
+
+        The first delivery ignores the hub's shared output budget, so that catching up always makes progress.
+        """
+        common = self._common
+        plans: dict[int, Plan] = {}
+        given = False
+        for watcher in watchers:
+            mine = found.get(watcher)
+            if mine:
+                if watcher.stream.full:
+                    self._to_end_of_line(watcher)
+                    continue
+                plan = plans.get(id(mine))
+                if plan is None:
+                    fragment, limit = watcher.variant.fragment, self._sizes.response_bytes
+                    plan = plan_responses(self._store.header, mine, through, fragment=fragment, limit=limit)
+                    plans[id(mine)] = plan
+                if common.room_bytes < plan.events_bytes and not common.crowded:
+                    common.make_room()
+                if given and common.room_bytes < plan.events_bytes:
+                    self._to_end_of_line(watcher)
+                    continue
+                given = True
+                watcher.stream.send(plan.responses(watcher.head))
+                watcher.quiet = False
+                common.room_bytes -= plan.events_bytes
+                common.events_total += plan.events
+            watcher.next_revision = max(watcher.next_revision, through + 1)
+            if watcher.next_revision > self._store.revision:
+                self._caught_up(watcher)
+            else:
+                self._to_end_of_line(watcher)
+
+    def _caught_up(self, watcher: Watcher) -> None:
+        self.remove(watcher)
+        self._synced.join(watcher)
+
+    def _to_end_of_line(self, watcher: Watcher) -> None:
+        ready = self._common.ready
+        ready.pop(watcher, None)
+        ready[watcher] = None
+
+
+def _wants(watchers: Iterable[Watcher]) -> list[Want]:
+    return [Want(w, w.key, w.end, w.next_revision, w.variant) for w in watchers]

@@ -1,0 +1,241 @@
+"""Reads a slice of history for unsynced watchers.
+
+Never compiled (`docs/internals/map.md`): background threads run this code, and compiled code does not yield the GIL.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Hashable, Iterator, Sequence
+from typing import TYPE_CHECKING, NamedTuple
+
+from raftkv_node.store.encoding import is_tombstone, main_of, record_id, record_key, record_numbers
+from raftkv_node.store.errors import StoreError
+from raftkv_node.store.mvcc.state import Event, Mvcc, RevisionEvents
+from raftkv_node.store.watch.codec import Encoded, Memo, Variant, select
+from raftkv_node.store.watch.interval_map import IntervalMap
+from raftkv_node.store.watch.large_revision import LongRevision
+
+if TYPE_CHECKING:
+    from raftkv_node.store.store import Store
+
+SLICE_RECORDS = 500
+SLICE_BYTES = 1 << 20
+"""One backend scan stops after the record that reaches this size."""
+JOB_RECORDS = 5000
+"""A job stops at the next revision boundary once it has read this many records."""
+JOB_BYTES = 4 << 20
+"""A job also stops at the next revision boundary once its matching events reach this size."""
+
+
+class Sizes(NamedTuple):
+    """Size limits for watch responses."""
+
+    response_bytes: int
+    """A larger response is split between revisions, and also within a revision if the watcher requested fragments."""
+    long_revision_bytes: int
+    """A revision whose matching events exceed this size is sent in pieces of `response_bytes`."""
+
+
+class Want(NamedTuple):
+    """One watcher's request to a resync job: all events in [key, end) from `next_revision` on."""
+
+    watcher: Hashable
+    key: bytes
+    end: bytes | None
+    next_revision: int
+    variant: Variant
+
+
+_Interval = tuple[bytes, bytes | None]
+
+
+class Matcher:
+    """Groups changes by the watched ranges that contain them. Changes must be added in revision order."""
+
+    def __init__(self, wants: Sequence[Want]) -> None:
+        self._wants = wants
+        self._keys: dict[bytes, _Interval] = {}
+        self._ranges: IntervalMap[_Interval] = IntervalMap()
+        self._batches: dict[_Interval, list[RevisionEvents]] = {}
+        self._with_prev: set[_Interval] = set()
+        for want in wants:
+            interval = want.key, want.end
+            if want.end == want.key + b"\0":
+                self._keys[want.key] = interval
+            else:
+                self._ranges.set(want.key, want.end, interval)
+            if want.variant.prev:
+                self._with_prev.add(interval)
+
+    def intervals(self, key: bytes) -> list[_Interval]:
+        """Returns the watched ranges that contain `key`."""
+        found = self._ranges.containing(key) if len(self._ranges) else []
+        single = self._keys.get(key)
+        if single is not None:
+            found.append(single)
+        return found
+
+    def wants_prev(self, intervals: list[_Interval]) -> bool:
+        """Returns whether any watcher of these ranges requested previous records."""
+        return not self._with_prev.isdisjoint(intervals)
+
+    def add(self, revision: int, event: Event, intervals: list[_Interval]) -> None:
+        """Adds a change to the intervals that contain it."""
+        for interval in intervals:
+            batch = self._batches.setdefault(interval, [])
+            if batch and batch[-1][0] == revision:
+                batch[-1][1].append(event)
+            else:
+                batch.append((revision, [event]))
+
+    def add_all(self, revision: int, changes: list[tuple[Event, list[_Interval]]]) -> None:
+        """Adds the changes of a revision."""
+        for event, intervals in changes:
+            self.add(revision, event, intervals)
+
+    def found(self) -> dict[Hashable, Encoded]:
+        """Returns the encoded events for each watcher that has any."""
+        found: dict[Hashable, Encoded] = {}
+        encoded: dict[tuple[_Interval, Variant], Encoded] = {}
+        memo: Memo = {}
+        for want in self._wants:
+            interval = want.key, want.end
+            batch = self._batches.get(interval)
+            if not batch:
+                continue
+            mine = encoded.get((interval, want.variant))
+            if mine is None:
+                mine = encoded[interval, want.variant] = select(batch, want.variant, memo)
+            if mine and mine[0][0] < want.next_revision:
+                mine = [item for item in mine if item[0] >= want.next_revision]
+            if mine:
+                found[want.watcher] = mine
+        return found
+
+
+class ResyncJob:
+    """A worker job that reads one slice of history for unsynced watchers.
+
+    `run` is safe on any thread. Afterwards `found` holds each watcher's encoded events up to revision `through`. A
+    revision that is too large to buffer gets a job of its own, and `long` then holds each watcher's part of it. The job
+    pins its revisions against compaction until it is closed.
+    """
+
+    def __init__(self, store: Store, wants: Sequence[Want], target: int, sizes: Sizes) -> None:
+        """`target` is the last revision to read. It must already be applied."""
+        self.wants = wants
+        self.first = min(want.next_revision for want in wants)
+        self.target = target
+        self.through = self.first - 1
+        self.found: dict[Hashable, Encoded] = {}
+        self.long: dict[Hashable, LongRevision] = {}
+        self.failed: BaseException | None = None
+        self.void = False
+        """Whether the store's state was replaced while the job ran, which invalidates the results."""
+        self._sizes = sizes
+        self._mvcc: Mvcc = store.mvcc
+        self._compacted = store.compact_revision
+        self._close = store.pin(max(self.first - 1, self._compacted))
+
+    def close(self) -> None:
+        """Releases the job's pin so that compaction can proceed. May be called more than once."""
+        self._close()
+
+    def run(self) -> None:
+        """Reads the history and matches it to the watchers. An exception is stored in `failed` for the apply thread."""
+        try:
+            self._read_revisions()
+            if self.through < self.first:
+                self._read_long()
+        except Exception as error:
+            self.failed = error
+
+    def _records(self, first: int, last: int) -> Iterator[tuple[bytes, bytes]]:
+        """Yields the (id, record) pairs of revisions `first` to `last`, reading them in small slices."""
+        start, end = record_id(first), record_id(last + 1)
+        while piece := self._mvcc.backend.scan(start, end, SLICE_RECORDS, SLICE_BYTES):
+            yield from piece
+            start = piece[-1][0] + b"\0"
+            time.sleep(0)  # Yield the GIL to other threads.
+
+    def _read_revisions(self) -> None:
+        """Reads whole revisions up to the target or the job's limits. Stops before a revision that is too large."""
+        matcher = Matcher(self.wants)
+        open_revision = size = size_before = 0
+        taken: list[tuple[Event, list[_Interval]]] = []
+        for read, (rid, data) in enumerate(self._records(self.first, self.target)):
+            main = main_of(rid)
+            if main != open_revision:
+                matcher.add_all(open_revision, taken)
+                self.through = main - 1
+                if read >= JOB_RECORDS or size >= JOB_BYTES:
+                    break
+                open_revision, size_before, taken = main, size, []
+            key = record_key(data)
+            intervals = matcher.intervals(key)
+            if intervals:
+                event, _ = self._event(rid, key, data, matcher.wants_prev(intervals))
+                taken.append((event, intervals))
+                size += len(data) + len(event.prev or b"")
+                if size - size_before > self._sizes.long_revision_bytes:
+                    break
+        else:
+            matcher.add_all(open_revision, taken)
+            self.through = self.target
+        self.found = matcher.found()
+
+    def _read_long(self) -> None:
+        """Reads only the first revision, which is too large to buffer, and builds a `LongRevision` per watcher type.
+
+        Watchers that match only a small part of it get their events in `found` instead of `long`.
+        """
+        wants = [want for want in self.wants if want.next_revision <= self.first]
+        matcher = Matcher(wants)
+        kinds: dict[_Interval, dict[Variant, LongRevision]] = {}
+        for want in wants:
+            kind = kinds.setdefault((want.key, want.end), {})
+            kind.setdefault(want.variant, LongRevision(self.first, want.variant, self._sizes.response_bytes))
+        for rid, data in self._records(self.first, self.first):
+            key = record_key(data)
+            intervals = matcher.intervals(key)
+            if intervals:
+                event, before_id = self._event(rid, key, data, matcher.wants_prev(intervals))
+                for interval in intervals:
+                    for long in kinds[interval].values():
+                        long.add(rid, event, before_id)
+        short: dict[LongRevision, Encoded] = {}
+        room = JOB_BYTES
+        for long in [long for kind in kinds.values() for long in kind.values()]:
+            if long.events and long.pieces == 1 and long.size_bytes <= room:
+                room -= long.size_bytes
+                short[long] = [(self.first, long.piece(0, self._mvcc.backend))]
+        for want in wants:
+            long = kinds[want.key, want.end][want.variant]
+            if long in short:
+                self.found[want.watcher] = short[long]
+            elif long.events:
+                self.long[want.watcher] = long
+        self.through = self.first
+
+    def _event(self, rid: bytes, key: bytes, data: bytes, prev: bool) -> tuple[Event, bytes | None]:
+        """Builds the event for a record. Also returns the id of the previous record if the event includes it."""
+        deleted = is_tombstone(rid)
+        main = main_of(rid)
+        created = not deleted and record_numbers(data)[1] == main
+        before_id, before = self._before(key, main) if prev and not created else (None, None)
+        return Event(key, data, deleted, created, before), before_id
+
+    def _before(self, key: bytes, main: int) -> tuple[bytes | None, bytes | None]:
+        """Returns the id and record of `key` before revision `main`, or (None, None) if absent or compacted."""
+        mvcc = self._mvcc
+        if main - 1 < self._compacted:
+            return None, None
+        with mvcc.lock:
+            rid = mvcc.index.before(key, main)
+            record = mvcc.hot(key, rid) if rid is not None else None
+        if rid is not None and record is None:
+            record = mvcc.backend.read(rid)
+            if record is None:
+                raise StoreError(f"record {rid.hex()} stands in the index but not in the backend")
+        return rid, record

@@ -1,0 +1,77 @@
+"""Alarms in the store: what they refuse in the log's order, and the same state after a restart or a snapshot."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+
+import pytest
+from raftkv_node.pb import rpc_pb2
+from raftkv_node.raft import initial_configuration
+from raftkv_node.store import StoreCorrupt
+from raftkv_node.store.apply.alarms import MAX_RAISED
+from raftkv_node.store.backend.database import ALARMS_KEY, FORMAT_VERSION
+from raftkv_node.store.backend.snapshot import SnapshotSink, SnapshotSource
+from raftkv_node.store.errors import CORRUPT, NO_SPACE, TOO_MANY_REQUESTS
+
+from tests.support.store.driver import CLUSTER, TERM, Driver
+
+Alarm = rpc_pb2.AlarmRequest
+
+
+def alarm(action: Alarm.AlarmAction.ValueType, member: int = 1, kind: str = "NOSPACE") -> rpc_pb2.AlarmRequest:
+    return Alarm(action=action, memberID=member, alarm=kind)
+
+
+def test_what_stands_in_one_entry_with_an_alarm_is_refused_behind_it_only(driver: Driver) -> None:
+    put = rpc_pb2.PutRequest(key=b"k", value=b"v")
+    answers = driver.apply(put, alarm(Alarm.ACTIVATE), put, alarm(Alarm.DEACTIVATE), put)
+    assert answers[2] == NO_SPACE
+    assert [answers[at].header.revision for at in (0, 1, 4)] == [2, 2, 3]
+    assert [one.memberID for one in answers[1].alarms] == [1]
+
+
+def test_corrupt_counts_before_no_space_and_none_is_no_alarm(driver: Driver) -> None:
+    driver.apply(alarm(Alarm.ACTIVATE), alarm(Alarm.ACTIVATE, kind="CORRUPT"), alarm(Alarm.ACTIVATE, 2, "NONE"))
+    assert len(driver.store.alarms.raised) == 2
+    assert (driver.put(b"k"), driver.delete(b"k")) == (CORRUPT, CORRUPT)
+
+
+def test_alarms_are_there_after_a_restart_and_in_snapshots(make_driver: Callable[..., Driver], tmp_path: Path) -> None:
+    driver = make_driver()
+    driver.apply(alarm(Alarm.ACTIVATE), alarm(Alarm.ACTIVATE, 7, "CORRUPT"))
+    driver.commit()
+    raised = dict(driver.store.alarms.raised)
+    assert len(raised) == 2
+    driver = driver.reopen()
+    assert driver.store.alarms.raised == raised
+    assert driver.store.backend.version == FORMAT_VERSION, "a release that does not know them would answer wrongly"
+    source = SnapshotSource(driver.store.backend, CLUSTER, initial_configuration([1]).encode())
+    sink = SnapshotSink(tmp_path / "taken", CLUSTER, 1 << 30)
+    sink.feed(source.read(1 << 30))
+    sink.finish()
+    taken, other = make_driver("taken"), make_driver("other")
+    other.store.replace(taken.store).close()
+    assert other.store.alarms.raised == raised
+
+
+def test_a_removed_members_alarms_go_with_it(driver: Driver) -> None:
+    driver.apply(alarm(Alarm.ACTIVATE), alarm(Alarm.ACTIVATE, 7))
+    driver.store.apply_configuration(driver.index + 1, TERM, b"x", [7])
+    driver.commit()
+    assert list(driver.reopen().store.alarms.raised) == [(rpc_pb2.NOSPACE, 1)]
+
+
+def test_there_are_only_so_many(driver: Driver) -> None:
+    answers = driver.apply(*[alarm(Alarm.ACTIVATE, member) for member in range(MAX_RAISED + 1)])
+    assert answers.index(TOO_MANY_REQUESTS) == MAX_RAISED
+    assert driver.apply(alarm(Alarm.ACTIVATE, 5))[0].alarms
+
+
+def test_bytes_that_are_no_alarms_are_corrupt(make_driver: Callable[..., Driver]) -> None:
+    driver = make_driver()
+    backend = driver.store.backend
+    with backend.env.begin(write=True, db=backend.meta) as txn:
+        txn.put(ALARMS_KEY, b"short")
+    with pytest.raises(StoreCorrupt, match="cannot be read"):
+        driver.reopen()

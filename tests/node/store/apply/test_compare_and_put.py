@@ -1,0 +1,225 @@
+"""Swaps (`store/apply/compare_and_put.py`) are looked at, not parsed: whatever they are, all is as the general way has it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+
+from google.protobuf.message import DecodeError
+from hypothesis import given, settings
+from hypothesis import strategies as st
+from raftkv_node.api.kv import sort_txns
+from raftkv_node.pb import rpc_pb2
+from raftkv_node.store import Batch, Store, commands
+from raftkv_node.store.apply.compare_and_put import read_swap
+from raftkv_node.store.apply.prefetch import is_plain
+from raftkv_node.store.encoding import field, varint
+from raftkv_node.store.errors import LEASE_NOT_FOUND, REQUEST_TOO_LARGE, TOO_MANY_OPERATIONS, EtcdError
+from raftkv_node.store.validate import check_txn, is_read_only
+
+from tests.support.store.driver import KINDS, TERM, Driver, batch_of, fast_folder
+
+LEASE = 7
+KEYS = (b"a", b"b", b"k" * 120, b"k" * 200)
+UNKNOWN = (b"\x78\x05", b"\x82\x04\x01z", b"\x22\x00", b"\x20\x01", b"\x10\x00", b"\x08\x01", b"\x40\x01", b"\x62\x01a")
+"""Fields that mean something in one of the messages, or in none."""
+
+
+def swap(
+    key: bytes, revision: int, value: bytes = b"v", lease: int = 0, put: bytes = b"", read: bytes = b""
+) -> rpc_pb2.TxnRequest:
+    """As clients of etcd make it."""
+    equal, mod = rpc_pb2.Compare.EQUAL, rpc_pb2.Compare.MOD
+    compare = rpc_pb2.Compare(key=key, result=equal, target=mod, mod_revision=revision)
+    write = rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=put or key, value=value, lease=lease))
+    failure = [rpc_pb2.RequestOp(request_range=rpc_pb2.RangeRequest(key=read))] if read else []
+    return rpc_pb2.TxnRequest(compare=[compare], success=[write], failure=failure)
+
+
+def long_number(number: int, size: int) -> bytes:
+    """A varint of so many bytes or more, whatever the number."""
+    encoded = bytearray(varint(number))
+    while len(encoded) < size:
+        encoded[-1] |= 128
+        encoded.append(0)
+    return bytes(encoded)
+
+
+@st.composite
+def messages(draw: st.DrawFn, fields: list[bytes]) -> bytes:
+    """The fields of a message: mostly as they are, else in another order, with one more, one less or one twice."""
+    change = draw(st.sampled_from(["", "", "", "", "", "", "order", "less", "twice", "more"]))
+    if change == "order":
+        fields = draw(st.permutations(fields))
+    elif change and fields:
+        at = draw(st.integers(0, len(fields) - 1))
+        if change == "more":
+            fields = [*fields[:at], draw(st.sampled_from(UNKNOWN)), *fields[at:]]
+        else:
+            fields = [*fields[:at], *fields[at : at + 1] * (2 if change == "twice" else 0), *fields[at + 1 :]]
+    return b"".join(fields)
+
+
+@st.composite
+def payloads(draw: st.DrawFn) -> bytes:
+    """TxnRequests that are swaps, or nearly."""
+
+    def inside(tag: bytes, fields: list[bytes]) -> bytes:
+        content = draw(messages(fields))
+        return tag + long_number(len(content), draw(st.sampled_from([1, 1, 1, 1, 1, 1, 1, 2, 4]))) + content
+
+    keys = st.sampled_from([*KEYS, KEYS[0], KEYS[0], b""] if draw(st.integers(0, 9)) == 0 else KEYS[:1] * 6 + KEYS)
+    revision = draw(st.one_of(st.integers(0, 12), st.integers(0, 12), st.sampled_from([-1, 1 << 62, (1 << 63) - 1])))
+    number = long_number(revision, draw(st.sampled_from([1, 1, 10])))
+    compare = inside(b"\x0a", [b"\x10\x02", field(b"\x1a", draw(keys)), b"\x30" + number])
+    value = draw(st.sampled_from([b"", b"1", b"1", b"2", b"v" * 127, b"v" * 20_000]))
+    lease = draw(
+        st.sampled_from([b"", b"", b"", b"\x18\x07", b"\x18\x07", b"\x18\x08", b"\x18\x00", b"\x18" + varint(-9)])
+    )
+    put = inside(b"\x12", [field(b"\x0a", draw(keys)), field(b"\x12", value), lease])
+    fields = [compare, inside(b"\x12", [put])]
+    if draw(st.integers(0, 3)):
+        fields.append(inside(b"\x1a", [inside(b"\x0a", [field(b"\x0a", draw(keys))])]))
+    return draw(messages(fields))
+
+
+def parsed(payload: bytes) -> rpc_pb2.TxnRequest | None:
+    try:
+        return rpc_pb2.TxnRequest.FromString(payload)
+    except DecodeError:
+        return None
+
+
+@given(payloads())
+@settings(max_examples=200, deadline=None)
+def test_what_is_read_as_a_swap_is_one_and_needs_no_other_check(payload: bytes) -> None:
+    found, request = read_swap(payload), parsed(payload)
+    if found is None:
+        return
+    assert request is not None and check_txn(request) is None and not is_read_only(request)
+    put = request.success[0].request_put
+    assert (found.compared, found.revision) == (request.compare[0].key, request.compare[0].mod_revision)
+    assert (found.key, found.lease) == (put.key, put.lease)
+    assert found.read == (request.failure[0].request_range.key if request.failure else b"")
+    general = swap(found.compared, found.revision, put.value, found.lease, found.key, found.read)
+    assert request == general
+
+
+@given(st.binary(max_size=60), st.integers(0, 60))
+@settings(max_examples=200, deadline=None)
+def test_bytes_of_any_kind_are_no_reason_to_fail(noise: bytes, at: int) -> None:
+    whole = swap(b"key", 5, read=b"key").SerializeToString()
+    for payload in (noise, whole[:at], whole[:at] + noise, whole[:at] + noise + whole[at + len(noise) :]):
+        if read_swap(payload) is not None:
+            assert parsed(payload) is not None
+
+
+def test_those_of_kubernetes_are_swaps() -> None:
+    key = b"/registry/leases/kube-node-lease/" + b"n" * 150
+    for request in (
+        swap(key, 1 << 40, b"v" * 300, read=key),
+        swap(key, 0, b"v" * 1_500_000, read=key),
+        swap(key, 0, lease=1 << 62),
+    ):
+        assert read_swap(request.SerializeToString()) is not None
+
+
+@given(
+    st.lists(st.lists(st.one_of(payloads(), payloads(), st.none()), min_size=1, max_size=8), max_size=6),
+    st.booleans(),
+    st.booleans(),
+    st.booleans(),
+)
+@settings(max_examples=60, deadline=None)
+def test_both_ways_lead_to_the_same(entries: list[list[bytes | None]], want: bool, events: bool, prev: bool) -> None:
+    """The same answers to the byte, events, records, counts and hash; `None` stands for a plain put in between."""
+    with fast_folder() as one, fast_folder() as other:
+        ways = [Driver(Path(folder)) for folder in (one, other)]
+        for driver in ways:
+            driver.grant(LEASE)
+            driver.store.watching(events, prev)
+        for requests in entries:
+            assert _apply(ways[0].store, requests, want, False) == _apply(ways[1].store, requests, want, True)
+        states = [(driver.hash().SerializeToString(), _state(driver.store)) for driver in ways]
+        assert states[0] == states[1]
+        for driver in ways:
+            driver.close()
+
+
+def _apply(store: Store, requests: list[bytes | None], want: bool, parse: bool) -> object:
+    kinds = bytes(commands.PUT if one is None else commands.TXN for one in requests)
+    batch = Batch(1, 1, kinds, [one or b"\x0a\x01a\x12\x011" for one in requests])
+    # What is handed in parsed goes the general way.
+    decoded = [parsed(one) if one is not None else None for one in requests] if parse else None
+    done = store.apply(store.applied_index + 1, TERM, batch, decoded, want)
+    return done.revision, [one if isinstance(one, bytes) else str(one) for one in done.results or ()], done.events
+
+
+def _state(store: Store) -> object:
+    mvcc = store.mvcc
+    chunks = [(chunk.records, chunk.record_bytes, chunk.revision) for chunk in store.backend.chunks]
+    entries = {
+        key: (one.rid, one.create, one.version, one.history, one.record) for key, one in mvcc.index.entries.items()
+    }
+    return store.metrics(), chunks, entries, [one.key for one in mvcc.index.versioned], mvcc.leases.lease_of
+
+
+def test_a_lease_that_is_not_there_is_refused_only_if_the_key_is_put(driver: Driver) -> None:
+    refused = driver.txn(swap(b"a", 0, lease=5))
+    assert isinstance(refused, EtcdError) and str(refused) == str(LEASE_NOT_FOUND)
+    assert not driver.txn(swap(b"a", 3, lease=5)).succeeded
+    driver.grant(5)
+    assert driver.txn(swap(b"a", 0, lease=5)).succeeded
+    assert driver.range(b"a").kvs[0].lease == 5
+
+
+def test_what_a_failed_swap_reads_is_fetched_ahead(make_driver: Callable[..., Driver]) -> None:
+    driver = make_driver(value_cache_bytes=0)
+    for key in (b"a", b"b"):
+        driver.put(key, b"1")
+    driver.commit()
+    batch = batch_of(swap(b"a", 2, read=b"a"), swap(b"b", 2, read=b"b"))
+    assert driver.store.needs_of(batch, False) is None, "nobody waits for what it reads"
+    have: dict[bytes, bytes] = {}
+    needs = driver.store.needs_of(batch, True)
+    assert needs is not None
+    have.update(driver.store.read_records(driver.store.cold_records(needs, have)))
+    assert len(have) == 1
+    done = driver.store.apply(driver.index + 1, TERM, batch, needs.decoded, True, have)
+    answers = [rpc_pb2.TxnResponse.FromString(one) for one in done.results or () if isinstance(one, bytes)]
+    assert [answer.succeeded for answer in answers] == [True, False]
+    assert answers[1].responses[0].response_range.kvs[0].value == b"1"
+    assert driver.store.cache_misses_total == 0
+
+
+def test_limits_hold_for_swaps() -> None:
+    request = swap(b"a", 0, read=b"a").SerializeToString()
+    assert sort_txns([1, 2], [request] * 2, len(request), 1).writes.call_ids == [1, 2]
+    assert sort_txns([1], [request], len(request) - 1, 1).writes.errors == [(1, REQUEST_TOO_LARGE)]
+    assert sort_txns([1], [request], len(request), 0).writes.errors == [(1, TOO_MANY_OPERATIONS)]
+    mixed = sort_txns([1, 2, 3], [request, b"\x0a\x00", request], 1000, 128)
+    assert mixed.writes.call_ids == [1, 3]
+
+
+plain_or_not = st.one_of(
+    st.builds(swap, st.sampled_from(KEYS), st.integers(0, 300), read=st.sampled_from([b"", b"a"])),
+    st.builds(rpc_pb2.PutRequest, key=st.just(b"a"), value=st.binary(max_size=3), ignore_lease=st.booleans()),
+    st.just(rpc_pb2.DeleteRangeRequest(key=b"a")),
+)
+
+
+@settings(max_examples=500, derandomize=True, deadline=None)
+@given(st.lists(st.tuples(plain_or_not, st.sampled_from([0, 0, 0, 1, 3])), min_size=1, max_size=4))
+def test_an_entry_is_plain_as_a_whole_if_each_request_is_by_itself(requests) -> None:
+    """Also where one is cut short, and the next one's bytes follow."""
+    kinds = [KINDS[type(one)][0] for one, _ in requests]
+    payloads = [one.SerializeToString()[: -cut or None] for one, cut in requests]
+    expected = all(
+        not one.endswith((b"\x20\x01", b"\x28\x01", b"\x30\x01"))
+        if kind == commands.PUT
+        else kind == commands.TXN and read_swap(one) is not None
+        for kind, one in zip(kinds, payloads, strict=True)
+    )
+    data = commands.encode_batch(1, 1, kinds, payloads)
+    assert is_plain(data) == expected
+    assert not any(is_plain(data[:size]) for size in range(22))

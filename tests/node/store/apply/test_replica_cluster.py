@@ -1,0 +1,387 @@
+"""A store that takes over what another one has: the same to the byte, whatever is repeated, lost or cut off."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+from raftkv_node.pb import admin_pb2, rpc_pb2
+from raftkv_node.raft import initial_configuration
+from raftkv_node.store import EtcdError
+from raftkv_node.store.apply.replica_cluster import UNKNOWN_LEASE_SECONDS
+from raftkv_node.store.backend.database import FORMAT_VERSION
+from raftkv_node.store.backend.snapshot import SnapshotSink, SnapshotSource
+from raftkv_node.store.encoding import main_of, record_id
+from raftkv_node.store.errors import FOLLOWS
+
+from tests.support.store.driver import CLUSTER, TERM, Driver, batch_of
+
+SOURCE = 0xE7CD
+LOADING, FOLLOWING = admin_pb2.FOLLOW_PHASE_LOADING, admin_pb2.FOLLOW_PHASE_FOLLOWING
+OPENED, TAKING_OVER = admin_pb2.FOLLOW_PHASE_OPENED, admin_pb2.FOLLOW_PHASE_TAKING_OVER
+Record = tuple[bytes, bytes]
+
+
+def step(driver: Driver, phase: int = FOLLOWING, records: list[Record] = [], **more: Any) -> Any:  # noqa: B006
+    """One step on top of what there is, or on top of `after`."""
+    return driver.apply(
+        admin_pb2.FollowStep(
+            source_cluster_id=more.pop("source", SOURCE),
+            phase=phase,  # type: ignore[arg-type]
+            after=more.pop("after", driver.store.following.position),
+            ids=b"".join(rid for rid, _ in records),
+            records=[data for _, data in records],
+            **more,
+        )
+    )[0]
+
+
+def records_of(source: Driver, after: bytes = b"") -> list[Record]:
+    """As they are stored."""
+    source.commit()
+    return [one for one in source.store.backend.scan(b"", b"\xff" * 12, 1 << 30) if one[0] > after]
+
+
+def work(source: Driver, seed: int, operations: int = 60) -> None:
+    """Something of everything that makes records."""
+    rng = random.Random(seed)
+    for _ in range(operations):
+        key = b"k%d" % rng.randrange(12)
+        kind = rng.randrange(8)
+        if kind < 4:
+            leases = list(source.store.leases.ttls)
+            source.put(key, rng.randbytes(rng.randrange(9)), lease=rng.choice([0, *leases]))
+        elif kind == 4:
+            source.delete(b"k", b"k%d" % rng.randrange(1, 9))
+        elif kind == 5:
+            source.grant(rng.randrange(1, 1 << 40), rng.randrange(5, 500))
+        elif kind == 6 and source.store.leases.ttls:
+            source.revoke(rng.choice(list(source.store.leases.ttls)))
+        else:
+            ops = [rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=b"t%d" % at, value=key)) for at in range(4)]
+            source.txn(rpc_pb2.TxnRequest(success=ops))
+
+
+def leases_of(source: Driver) -> list[admin_pb2.FollowedLease]:
+    return [admin_pb2.FollowedLease(id=one, granted_seconds=ttl) for one, ttl in source.store.leases.ttls.items()]
+
+
+def load(driver: Driver, source: Driver, size: int = 7) -> None:
+    """Everything that the source has, as from its snapshot."""
+    assert step(driver, LOADING).taken
+    here = driver.store.mvcc.index
+    there = dict(records_of(source))
+    gone = [key for key, entry in here.entries.items() if entry.version and entry.rid not in there]
+    if gone:
+        assert step(driver, LOADING, gone=gone).taken
+    left = records_of(source, driver.store.following.position)
+    for at in range(0, len(left), size):
+        assert step(driver, LOADING, left[at : at + size]).taken
+    store = source.store
+    known = set(store.leases.ttls)
+    assert step(
+        driver,
+        revision=store.revision,
+        compact_revision=store.compact_revision,
+        leases=leases_of(source),
+        ended_leases=[one for one in driver.store.leases.ttls if one not in known],
+    ).taken
+
+
+def by_revision(records: list[Record]) -> Iterator[list[Record]]:
+    for main in sorted({main_of(rid) for rid, _ in records}):
+        yield [one for one in records if main_of(one[0]) == main]
+
+
+def assert_same(driver: Driver, source: Driver) -> None:
+    driver.sweep()
+    source.sweep()
+    assert driver.range(b"\0", b"\0").kvs == source.range(b"\0", b"\0").kvs
+    assert driver.hash().hash == source.hash().hash
+    assert driver.store.leases.ttls == source.store.leases.ttls
+    assert driver.store.leases.lease_of == source.store.leases.lease_of
+    assert (driver.store.revision, driver.store.compact_revision) == (
+        source.store.revision,
+        source.store.compact_revision,
+    )
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_it_is_the_same_whatever_is_repeated_or_cut_off(make_driver: Callable[..., Driver], seed: int) -> None:
+    rng = random.Random(seed)
+    source, driver = make_driver("source"), make_driver("driver")
+    work(source, seed)
+    source.compact(source.store.revision // 2)
+    load(driver, source, rng.randrange(1, 9))
+    assert_same(driver, source)
+    for more in range(3):
+        work(source, seed * 10 + more, 20)
+        for revision in by_revision(records_of(source, driver.store.following.position)):
+            main = main_of(revision[0][0])
+            cut = rng.randrange(len(revision))
+            before = driver.store.following.position
+            if cut:
+                assert step(driver, FOLLOWING, revision[:cut]).taken
+                assert driver.store.revision == main - 1
+                assert driver.range(b"\0", b"\0", revision=main).grpc_code == 11, "a part is seen"
+            if rng.randrange(4) == 0:
+                driver.commit()
+                driver = driver.reopen()
+            assert step(driver, FOLLOWING, revision[cut:], revision=main).revision == main
+            repeated = step(driver, FOLLOWING, revision, after=before, revision=main)
+            assert (repeated.taken, repeated.revision) == (False, main)
+        ended = [one for one in driver.store.leases.ttls if one not in source.store.leases.ttls]
+        step(driver, leases=leases_of(source), ended_leases=ended)
+        assert_same(driver, source)
+    driver.commit()
+    driver = driver.reopen()
+    assert_same(driver, source)
+    driver.crash()
+
+
+def test_after_a_gap_a_snapshot_is_taken_in_on_top(make_driver: Callable[..., Driver]) -> None:
+    source, driver = make_driver("source"), make_driver("driver")
+    work(source, 1)
+    source.put(b"goes", b"1")
+    source.put(b"stays", b"1")
+    source.put(b"changes", b"1")
+    load(driver, source)
+    source.delete(b"goes")
+    source.put(b"changes", b"2")
+    work(source, 2)
+    source.compact(source.store.revision)
+    source.sweep()
+    reading = driver.store.pin(driver.store.revision)
+    load(driver, source)
+    driver.commit()
+    assert driver.store.backend.buffered_bytes, "what somebody reads has gone"
+    reading()
+    assert_same(driver, source)
+    driver.commit()
+    assert not driver.store.backend.buffered_bytes
+    driver = driver.reopen()
+    assert_same(driver, source)
+    assert driver.range(b"goes").count == 0
+    driver.crash()
+
+
+def test_a_key_that_has_gone_does_not_come_back_from_what_a_compaction_has_left(
+    make_driver: Callable[..., Driver],
+) -> None:
+    source, driver = make_driver("source"), make_driver("driver")
+    source.put(b"goes", b"1")
+    source.put(b"goes", b"2")
+    load(driver, source)
+    assert step(driver, compact_revision=source.store.revision).taken
+    assert driver.store.background(), "the older record is forgotten, and still on the disk"
+    assert step(driver, LOADING).taken and step(driver, LOADING, gone=[b"goes"]).taken
+    driver.store.backend.chunks[-1].held = False  # nobody reads, and the stop comes before the next slice
+    driver.commit()
+    driver = driver.reopen()
+    assert b"goes" not in driver.store.mvcc.index.entries
+    driver.crash()
+
+
+def test_watchers_are_told_as_at_the_source(make_driver: Callable[..., Driver]) -> None:
+    source, driver = make_driver("source"), make_driver("driver")
+    work(source, 3)
+    load(driver, source)
+    for store in (source.store, driver.store):
+        store.watching(True, True)
+    ops = [rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=key)) for key in (b"k1", b"new", b"k7")]
+    ops.append(rpc_pb2.RequestOp(request_delete_range=rpc_pb2.DeleteRangeRequest(key=b"k2", range_end=b"k6")))
+    requests = [
+        rpc_pb2.PutRequest(key=b"k3", value=b"v"),
+        rpc_pb2.TxnRequest(success=ops),
+        rpc_pb2.PutRequest(key=b"k3"),
+    ]
+    told = source.store.apply(source.index + 1, TERM, batch_of(*requests)).events
+    records = records_of(source, driver.store.following.position)
+    heard = driver.store.apply(
+        driver.index + 1,
+        TERM,
+        batch_of(
+            admin_pb2.FollowStep(
+                source_cluster_id=SOURCE,
+                phase=FOLLOWING,
+                after=driver.store.following.position,
+                ids=b"".join(rid for rid, _ in records),
+                records=[data for _, data in records],
+                revision=source.store.revision,
+            )
+        ),
+    ).events
+    assert len(told) == 3
+    assert heard == told
+
+
+def test_clients_cannot_write_until_it_is_opened(make_driver: Callable[..., Driver]) -> None:
+    source, driver = make_driver("source"), make_driver("driver")
+    source.put(b"k", b"v")
+    load(driver, source)
+    assert [driver.put(b"k", b"x"), driver.delete(b"k"), driver.grant(1), driver.compact(2)] == [FOLLOWS] * 4
+    assert driver.txn(rpc_pb2.TxnRequest()) == FOLLOWS
+    assert driver.apply(rpc_pb2.AuthRoleAddRequest(name="r"))[0] == FOLLOWS
+    assert step(driver, OPENED).phase == OPENED
+    assert not step(driver, OPENED).taken, "it is opened once"
+    assert driver.put(b"k", b"x").header.revision == 3
+    driver.commit()
+    driver = driver.reopen()
+    assert driver.put(b"k", b"y").header.revision == 4
+    refused = step(driver, LOADING)
+    assert isinstance(refused, EtcdError)
+    assert "writes of its own" in refused.message
+    driver.crash()
+
+
+def test_of_a_revision_that_came_in_part_nothing_stays(make_driver: Callable[..., Driver]) -> None:
+    source, driver = make_driver("source"), make_driver("driver")
+    source.put(b"k", b"v")
+    load(driver, source)
+    ops = [rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=b"t%d" % at)) for at in range(3)]
+    source.txn(rpc_pb2.TxnRequest(success=ops))
+    step(driver, FOLLOWING, records_of(source, driver.store.following.position)[:2])
+    driver.commit()
+    assert step(driver, OPENED).revision == 3
+    assert driver.put(b"k").header.revision == 4
+    driver.commit()
+    driver = driver.reopen()
+    assert driver.range(b"\0", b"\0").count == 1
+    driver.crash()
+
+
+def test_a_lease_that_was_not_told_yet_has_some_time(make_driver: Callable[..., Driver]) -> None:
+    source, driver = make_driver("source"), make_driver("driver")
+    source.put(b"a")
+    load(driver, source)
+    source.grant(7, 500)
+    source.put(b"k", lease=7)
+    step(driver, FOLLOWING, records_of(source, driver.store.following.position), revision=3, ended_leases=[7])
+    assert driver.store.leases.ttls == {7: UNKNOWN_LEASE_SECONDS}
+    step(driver, leases=leases_of(source))
+    assert driver.store.leases.ttls == {7: 500}
+
+
+@pytest.mark.parametrize("order", [(1,), (0, 2), (0, 1, 1)])
+def test_no_revision_is_left_out(make_driver: Callable[..., Driver], order: tuple[int, ...]) -> None:
+    source, driver = make_driver("source"), make_driver("driver")
+    source.put(b"a")
+    load(driver, source)
+    for key in (b"b", b"c", b"d"):
+        source.put(key)
+    left = records_of(source, driver.store.following.position)
+    chosen = [left[at] for at in order]
+    assert isinstance(step(driver, FOLLOWING, chosen, revision=main_of(chosen[-1][0])), EtcdError)
+    assert driver.store.revision == 2
+
+
+@pytest.mark.parametrize(
+    ("why", "phase", "records", "more"),
+    [
+        ("not a record", FOLLOWING, [(record_id(3), b"\x0a")], {"revision": 3}),
+        ("another revision", FOLLOWING, [(record_id(3), b"\x0a\x01k\x10\x03\x18\x04\x20\x01")], {"revision": 3}),
+        ("without version", FOLLOWING, [(record_id(3), b"\x0a\x01k\x10\x03\x18\x03\x20\x00")], {"revision": 3}),
+        ("an unknown phase", 9, [], {}),
+        ("another source", FOLLOWING, [], {"source": 5}),
+        ("keys that go while it is read", FOLLOWING, [], {"gone": [b"a"]}),
+        ("no accounts", FOLLOWING, [], {"accounts": {"records": [{"key": b"x", "value": b"y"}]}}),
+        ("back", LOADING, [], {"revision": 1}),
+    ],
+)
+def test_what_is_no_step_changes_nothing(
+    make_driver: Callable[..., Driver], why: str, phase: int, records: list[Record], more: dict[str, Any]
+) -> None:
+    source, driver = make_driver("source"), make_driver("driver")
+    source.put(b"a")
+    load(driver, source)
+    before = driver.hash().hash
+    assert isinstance(step(driver, phase, records, **more), EtcdError), why
+    assert driver.hash().hash == before
+    assert driver.store.following.phase == FOLLOWING
+
+
+def test_only_an_empty_cluster_can_begin(driver: Driver) -> None:
+    driver.put(b"k")
+    refused = step(driver, LOADING)
+    assert isinstance(refused, EtcdError)
+    assert "empty" in refused.message
+    assert driver.put(b"k").header.revision == 3
+
+
+def test_users_come_in_place_of_those_before(make_driver: Callable[..., Driver]) -> None:
+    source, driver = make_driver("source"), make_driver("driver")
+    load(driver, source)
+    for name in ("one", "two"):
+        source.apply(rpc_pb2.AuthRoleAddRequest(name=name))
+        source.commit()
+        stored = [{"key": key, "value": value} for key, value in source.store.backend.load_accounts()]
+        assert step(driver, accounts={"records": stored}).taken
+        source.apply(rpc_pb2.AuthRoleDeleteRequest(role=name))
+    driver.commit()
+    driver = driver.reopen()
+    assert list(driver.store.accounts.roles) == ["two"]
+    driver.crash()
+
+
+def test_a_new_member_goes_on_from_a_snapshot(make_driver: Callable[..., Driver], tmp_path: Path) -> None:
+    source, driver = make_driver("source"), make_driver("driver")
+    source.put(b"a")
+    load(driver, source)
+    ops = [rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=b"t%d" % at)) for at in range(3)]
+    source.txn(rpc_pb2.TxnRequest(success=ops))
+    left = records_of(source, driver.store.following.position)
+    step(driver, FOLLOWING, left[:1])
+    driver.commit()
+    assert driver.store.backend.version == FORMAT_VERSION, "a release that does not know it would take writes"
+    stream = SnapshotSource(driver.store.backend, CLUSTER, initial_configuration([1]).encode())
+    sink = SnapshotSink(tmp_path / "taken", CLUSTER, 1 << 30)
+    sink.feed(stream.read(1 << 30))
+    sink.finish()
+    other = make_driver("other")
+    other.store.replace(make_driver("taken").store).close()
+    assert other.put(b"k") == FOLLOWS
+    assert step(other, FOLLOWING, left[1:], revision=3).taken
+    assert_same(other, source)
+
+
+def test_leases_rest_until_the_source_is_closed(make_driver: Callable[..., Driver]) -> None:
+    source, driver = make_driver("source"), make_driver("driver")
+    source.put(b"k", b"v")
+    load(driver, source)
+    assert step(driver, TAKING_OVER).taken
+    assert driver.put(b"k", b"x").header.revision == 3
+    assert driver.store.following.holds_leases
+    assert not step(driver, TAKING_OVER).taken
+    assert isinstance(step(driver, FOLLOWING), EtcdError)
+    assert step(driver, OPENED).taken
+    assert not driver.store.following.holds_leases
+
+
+def test_only_the_newest_claim_has_it_take_over(make_driver: Callable[..., Driver]) -> None:
+    source, driver = make_driver("source"), make_driver("driver")
+    source.put(b"k", b"v")
+    load(driver, source)
+    assert [step(driver, claims=True).claim for _ in range(2)] == [1, 2]
+    driver.commit()
+    driver = driver.reopen()
+    for claim in (0, 1, 3):
+        assert isinstance(step(driver, TAKING_OVER, claim=claim), EtcdError)
+    assert driver.put(b"k") == FOLLOWS
+    assert step(driver, TAKING_OVER, claim=2).taken
+    assert isinstance(step(driver, claims=True), EtcdError), "nobody can claim what is open"
+    driver.crash()
+
+
+def test_a_follower_does_not_end_the_snapshot_of_another_one(make_driver: Callable[..., Driver]) -> None:
+    """While keys have gone that the source has no more, and what it has in their place has not come."""
+    source, driver = make_driver("source"), make_driver("driver")
+    source.put(b"k", b"v")
+    load(driver, source)
+    assert step(driver, LOADING, gone=[b"k"]).taken
+    source.put(b"k", b"w")
+    new = records_of(source, driver.store.following.position)
+    for told in (step(driver, source_revision=9), step(driver, FOLLOWING, new, revision=3)):
+        assert (told.taken, told.phase) == (False, LOADING)

@@ -1,0 +1,308 @@
+"""What a user may do is decided when it is applied: by etcd's rules, and equally on all members."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+from raftkv_node.pb import rpc_pb2
+from raftkv_node.raft import initial_configuration
+from raftkv_node.store import commands
+from raftkv_node.store import errors as e
+from raftkv_node.store.apply.delete_range import PREPARED_KEYS
+from raftkv_node.store.auth.sessions import MAX_SESSIONS, Sessions, hash_token
+from raftkv_node.store.backend.snapshot import SnapshotSink, SnapshotSource
+
+from tests.node.store.auth.test_users_and_roles import (
+    READ,
+    READWRITE,
+    WRITE,
+    add_role,
+    add_user,
+    change_password,
+    delete_role,
+    delete_user,
+    grant,
+    grant_role,
+    revoke,
+    revoke_role,
+)
+from tests.support.store.driver import CLUSTER, As, Driver, Login
+
+ENABLE, DISABLE = rpc_pb2.AuthEnableRequest(), rpc_pb2.AuthDisableRequest()
+Put, Delete, Txn = rpc_pb2.PutRequest, rpc_pb2.DeleteRangeRequest, rpc_pb2.TxnRequest
+Op, Compare, Range = rpc_pb2.RequestOp, rpc_pb2.Compare, rpc_pb2.RangeRequest
+FOREIGN, OWN, EMPTY = 7, 8, 9
+"""Leases: of a key that nobody but root may touch, of one that the user `both` may, and without keys."""
+
+
+def enable(driver: Driver) -> None:
+    """Users `reader`, `writer` and `both` may do that with a to b; `end` with all from x on; `none` nothing."""
+    driver.apply(add_user("root", "hash"), grant_role("root", "root"))
+    ranges = {"reader": READ, "writer": WRITE, "both": READWRITE}
+    for name, kind in ranges.items():
+        driver.apply(add_role(name), grant(name, b"a", b"b", kind), add_user(name, "hash"), grant_role(name, name))
+    driver.apply(grant("both", b"b", b"c"), add_role("end"), grant("end", b"x", b"\0"))
+    driver.apply(add_user("end", "hash"), grant_role("end", "end"), add_user("none", "hash"))
+    for key, lease in ((b"n", FOREIGN), (b"a1", OWN), (b"", EMPTY)):
+        driver.grant(lease)
+        if key:
+            driver.put(key, b"v", lease=lease)
+    assert driver.apply(ENABLE)[0].header.revision
+
+
+@pytest.fixture
+def guarded(driver: Driver) -> Driver:
+    enable(driver)
+    return driver
+
+
+def ask(driver: Driver, user: str, *requests: Any, **more: Any) -> list[Any]:
+    """What a user is answered."""
+    return driver.apply(As(user, **more), *requests)[1:]
+
+
+def within(*ops: Any, compare: tuple[Any, ...] = ()) -> Any:
+    """A transaction in a transaction."""
+    inner = Txn(compare=compare, success=ops)
+    return Txn(failure=[Op(request_txn=Txn(failure=[Op(request_txn=inner)]))])
+
+
+MOD = Compare(key=b"n", target=Compare.MOD, result=Compare.EQUAL)
+CASES: list[tuple[str, Any, e.EtcdError | None]] = [
+    ("", Put(key=b"a1"), e.USER_EMPTY),
+    ("", rpc_pb2.LeaseGrantRequest(ID=11, TTL=9), e.USER_EMPTY),
+    ("gone", Put(key=b"a1"), e.PERMISSION),
+    ("none", Put(key=b"a1"), e.PERMISSION),
+    ("none", rpc_pb2.LeaseGrantRequest(ID=11, TTL=9), None),
+    ("none", rpc_pb2.LeaseRevokeRequest(ID=EMPTY), None),
+    ("none", rpc_pb2.LeaseRevokeRequest(ID=OWN), e.PERMISSION),
+    ("none", rpc_pb2.LeaseRevokeRequest(ID=99), e.LEASE_NOT_FOUND),
+    ("none", rpc_pb2.CompactionRequest(revision=1), e.PERMISSION),
+    ("reader", Put(key=b"a1"), e.PERMISSION),
+    ("writer", Put(key=b"a1"), None),
+    ("writer", Put(key=b"a1", prev_kv=True), e.PERMISSION),
+    ("writer", Put(key=b"b"), e.PERMISSION),
+    ("writer", Put(key=b"a1", lease=FOREIGN), e.PERMISSION),
+    ("writer", Put(key=b"a1", lease=OWN), None),
+    ("writer", Put(key=b"a1", lease=99), e.LEASE_NOT_FOUND),
+    ("writer", Delete(key=b"a", range_end=b"b"), None),
+    ("writer", Delete(key=b"a", range_end=b"b\0"), e.PERMISSION),
+    ("writer", Delete(key=b"a", range_end=b"\0"), e.PERMISSION),
+    ("writer", Delete(key=b"a", range_end=b"b", prev_kv=True), e.PERMISSION),
+    ("both", Put(key=b"a1", prev_kv=True), None),
+    ("both", Delete(key=b"a", range_end=b"c", prev_kv=True), None),
+    ("both", rpc_pb2.LeaseRevokeRequest(ID=OWN), None),
+    ("both", rpc_pb2.LeaseRevokeRequest(ID=FOREIGN), e.PERMISSION),
+    ("end", Put(key=b"\xff\xff"), None),
+    ("end", Delete(key=b"x", range_end=b"\0"), None),
+    ("end", Delete(key=b"w", range_end=b"\0"), e.PERMISSION),
+    ("both", within(Op(request_range=Range(key=b"a", range_end=b"c"))), None),
+    ("both", within(Op(request_range=Range(key=b"n"))), e.PERMISSION),
+    ("both", within(Op(request_put=Put(key=b"n"))), e.PERMISSION),
+    ("both", within(Op(request_put=Put(key=b"a1", lease=FOREIGN))), e.PERMISSION),
+    ("both", within(Op(request_delete_range=Delete(key=b"n"))), e.PERMISSION),
+    ("both", within(compare=(MOD,)), e.PERMISSION),
+    ("both", Txn(compare=[MOD]), e.PERMISSION),
+    ("writer", within(Op(request_put=Put(key=b"a1"))), None),
+    ("writer", within(Op(request_put=Put(key=b"a1", prev_kv=True))), e.PERMISSION),
+    ("writer", within(Op(request_delete_range=Delete(key=b"a1", prev_kv=True))), e.PERMISSION),
+    ("both", add_role("mine"), e.PERMISSION),
+    ("both", DISABLE, e.PERMISSION),
+    ("", DISABLE, e.USER_EMPTY),
+    ("root", Put(key=b"n", lease=FOREIGN, prev_kv=True), None),
+    ("root", rpc_pb2.LeaseRevokeRequest(ID=FOREIGN), None),
+    ("root", rpc_pb2.CompactionRequest(revision=2), None),
+    ("root", delete_user("root"), e.INVALID_AUTH_MANAGEMENT),
+    ("root", revoke_role("root", "root"), e.INVALID_AUTH_MANAGEMENT),
+    ("root", delete_role("root"), e.INVALID_AUTH_MANAGEMENT),
+    ("root", ENABLE, None),
+]
+
+
+@pytest.mark.parametrize(("user", "request_", "error"), CASES)
+def test_a_user_may_do_what_his_roles_permit(
+    guarded: Driver, user: str, request_: Any, error: e.EtcdError | None
+) -> None:
+    """Among them are ways around the permissions that etcd had: a nested transaction (CVE-2026-33343), and in one the
+    value before a put, or a lease. Whatever is refused changes nothing."""
+    before = guarded.hash().hash, guarded.store.revision, guarded.store.accounts.revision, len(guarded.store.leases)
+    (answer,) = ask(guarded, user, request_)
+    if error is None:
+        assert not isinstance(answer, e.EtcdError)
+        return
+    assert answer == error
+    after = guarded.hash().hash, guarded.store.revision, guarded.store.accounts.revision, len(guarded.store.leases)
+    assert after == before
+
+
+def test_users_have_to_log_in_only_where_root_can(driver: Driver) -> None:
+    assert driver.apply(ENABLE) == [e.ROOT_USER_MISSING]
+    driver.apply(add_user("root"))
+    assert driver.apply(ENABLE) == [e.ROOT_ROLE_MISSING]
+    assert driver.apply(DISABLE)[0].header.revision and driver.store.accounts.revision == 2
+    driver.apply(grant_role("root", "root"))
+    assert driver.apply(ENABLE)[0].header.revision
+    assert driver.store.accounts.enabled and driver.store.accounts.revision == 3
+    assert ask(driver, "root", DISABLE)[0].header.revision
+    assert not driver.store.accounts.enabled and driver.store.accounts.revision == 4
+
+
+def test_what_stands_behind_it_in_the_same_entry_is_looked_at_too(driver: Driver) -> None:
+    driver.apply(add_user("root"), grant_role("root", "root"))
+    put = Put(key=b"k", value=b"v")
+    answers = driver.apply(put, ENABLE, put, As("root"), put, DISABLE, put, ENABLE, As(""), put)
+    assert [one if isinstance(one, e.EtcdError) else None for one in answers] == [
+        None, None, e.USER_EMPTY, None, None, None, None, None, None, e.USER_EMPTY,
+    ]  # fmt: skip
+
+
+def test_a_change_of_users_or_roles_outdates_the_writes_on_their_way(guarded: Driver) -> None:
+    revision = guarded.store.accounts.revision
+    put = Put(key=b"a1", value=b"v")
+    assert ask(guarded, "both", put, revision=revision)[0].header.revision
+    ask(guarded, "root", add_role("another"))
+    for request in (put, Put(key=b"a1", prev_kv=True), Txn(success=[Op(request_put=put)]), Delete(key=b"a1")):
+        assert ask(guarded, "both", request, revision=revision) == [e.AUTH_OLD_REVISION]
+    assert ask(guarded, "root", add_role("more"), revision=revision)[0].header.revision, "as with etcd"
+
+
+def test_what_members_do_of_themselves_needs_no_user(guarded: Driver) -> None:
+    guarded.apply(rpc_pb2.Member(ID=5, name="five"))
+    assert guarded.store.members[5]
+    assert not isinstance(guarded.expire(OWN), e.EtcdError)
+    assert b"a1" not in guarded.store.mvcc.index.live.slice(b"", None)
+
+
+def test_every_kind_of_command_is_a_members_own_or_needs_somebody(guarded: Driver) -> None:
+    """What is added to the log later needs the role root until it has a rule of its own."""
+    for kind in sorted(commands.LEVELS.keys() - commands.OF_MEMBERS - {commands.CALLER}):
+        batch = commands.decode_batch(commands.encode_batch(1, 1, bytes((kind,)), [b""]))
+        results = guarded.store.apply(guarded.index + 1, guarded.store.applied_term, batch).results
+        assert results == [e.USER_EMPTY], kind
+
+
+@pytest.mark.parametrize("may", [True, False])
+def test_a_deletion_that_was_prepared_and_refused_is_no_others(guarded: Driver, may: bool) -> None:
+    """A deletion of very many keys is worked out before its turn: none that is not allowed, and for no other one."""
+    many = [b"a%05d" % number for number in range(PREPARED_KEYS)]
+    for prefix in (b"", b"n"):
+        guarded.apply(As("root"), *[Put(key=prefix + key) for key in many])
+    requests = [
+        As("both" if may else "none"),
+        Delete(key=b"a0", range_end=b"a1"),
+        As("root"),
+        Delete(key=b"na", range_end=b"nb"),
+    ]
+    kinds = bytes((commands.CALLER, commands.DELETE_RANGE) * 2)
+    data = commands.encode_batch(1, 1, kinds, [one.SerializeToString() for one in requests])
+    while not guarded.store.prepare(guarded.index + 1, data, True):
+        pass
+    answers = guarded.apply(*requests)
+    assert [getattr(one, "deleted", one) for one in answers[1::2]] == [
+        PREPARED_KEYS if may else e.PERMISSION, PREPARED_KEYS,
+    ]  # fmt: skip
+    assert guarded.store.mvcc.index.live.count(b"a0", b"a1") == (0 if may else PREPARED_KEYS)
+
+
+# Logging in.
+
+
+def test_a_token_is_good_as_long_as_its_user_has_that_password(guarded: Driver) -> None:
+    accounts = guarded.store.accounts
+    login = Login(b"token", accounts.users["both"])
+    guarded.apply(login)
+    assert accounts.sessions.user_of(hash_token(b"token")) == "both"
+    ask(guarded, "root", change_password("both", "other"))
+    assert accounts.sessions.user_of(hash_token(b"token")) == ""
+    assert guarded.apply(login) == [e.AUTH_FAILED], "it was compared with the password before"
+    guarded.apply(Login(b"token", accounts.users["both"]))
+    ask(guarded, "root", delete_user("both"))
+    assert accounts.sessions.user_of(hash_token(b"token")) == ""
+    assert guarded.apply(login) == [e.AUTH_FAILED]
+    ask(guarded, "root", DISABLE)
+    assert guarded.apply(Login(b"token", accounts.users["end"])) == [e.AUTH_NOT_ENABLED]
+
+
+def test_no_token_logs_in_a_user_without_a_password(guarded: Driver) -> None:
+    ask(guarded, "root", add_user("cert", no_password=True))
+    assert guarded.apply(Login(b"token", guarded.store.accounts.users["cert"])) == [e.AUTH_FAILED]
+
+
+def test_tokens_live_while_they_are_used_and_are_bounded() -> None:
+    sessions = Sessions()
+    sessions.begin(b"early", "ann")
+    sessions.tick(1000.0, 300)
+    sessions.begin(b"idle", "bob")
+    sessions.tick(1299.0, 300)
+    assert sessions.user_of(b"early") == "ann"
+    sessions.tick(1300.0, 300)
+    assert (sessions.user_of(b"idle"), sessions.user_of(b"early")) == ("", "ann")
+    for number in range(MAX_SESSIONS):
+        sessions.begin(b"%d" % number, "bob")
+    assert len(sessions) == MAX_SESSIONS
+    assert (sessions.user_of(b"early"), sessions.user_of(b"0")) == ("", "bob"), "the oldest has made room"
+
+
+def test_all_of_it_is_there_after_a_restart(make_driver: Callable[..., Driver]) -> None:
+    driver = make_driver()
+    enable(driver)
+    driver.commit()
+    again = driver.reopen()
+    assert ask(again, "", Put(key=b"a1")) == [e.USER_EMPTY]
+    assert ask(again, "both", Put(key=b"n")) == [e.PERMISSION]
+    ask(again, "root", DISABLE)
+    again.commit()
+    assert not again.reopen().store.accounts.enabled
+
+
+def snapshot(driver: Driver, into: Path) -> None:
+    """What another member would get of it."""
+    driver.commit()
+    source = SnapshotSource(driver.store.backend, CLUSTER, initial_configuration([1]).encode())
+    sink = SnapshotSink(into, CLUSTER, 1 << 30)
+    sink.feed(source.read(1 << 30))
+    sink.finish()
+
+
+def test_etcd_14571_members_decide_alike_whatever_they_were_restored_from(
+    make_driver: Callable[..., Driver], tmp_path: Path
+) -> None:
+    driver, behind = make_driver("one"), make_driver("two")
+    behind.put(b"k", b"v")
+    enable(driver)
+    ask(driver, "root", grant("reader", b"n"), revoke("both", b"b", b"c"))
+    snapshot(driver, tmp_path / "taken")
+    behind.store.replace(make_driver("taken").store).close()
+    driver.commit()
+    members = [driver, behind, driver.reopen()]
+    for name in ("reader", "writer", "both", "end", "none", "gone", ""):
+        for key in (b"a1", b"b1", b"n", b"x1"):
+            put, delete = Put(key=key, value=name.encode()), Delete(key=key, prev_kv=True)
+            answers = [ask(member, name, put, delete) for member in members[1:]]
+            assert answers[0] == answers[1]
+    assert members[1].hash().hash == members[2].hash().hash
+
+
+def test_a_member_that_catches_up_by_a_snapshot_keeps_the_logins_that_are_still_good(
+    make_driver: Callable[..., Driver], tmp_path: Path
+) -> None:
+    driver, behind = make_driver("one"), make_driver("two")
+    for one in (driver, behind):
+        enable(one)
+        one.apply(Login(b"both", one.store.accounts.users["both"]), Login(b"end", one.store.accounts.users["end"]))
+    ask(driver, "root", change_password("end", "other"), revoke("both", b"b", b"c"))
+    snapshot(driver, tmp_path / "taken")
+    behind.store.replace(make_driver("taken").store).close()
+    sessions = behind.store.accounts.sessions
+    assert (sessions.user_of(hash_token(b"both")), sessions.user_of(hash_token(b"end"))) == ("both", "")
+    assert ask(behind, "both", Put(key=b"b1")) == [e.PERMISSION]
+
+
+def test_permissions_next_to_each_other_are_one(guarded: Driver) -> None:
+    permits = guarded.store.accounts.permits("both")
+    assert permits is not None
+    assert permits.may_read(b"a", b"c") and permits.may_read(b"a5", b"") and permits.may_read(b"b", b"b\0")
+    assert not (permits.may_read(b"a", b"c\0") or permits.may_read(b"a", b"\0") or permits.may_read(b"`", b"b"))

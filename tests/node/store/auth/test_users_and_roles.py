@@ -1,0 +1,187 @@
+"""Users and roles in the store: etcd's answers, and the same state after a restart or a snapshot."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+from raftkv_node.pb import auth_pb2, rpc_pb2
+from raftkv_node.raft import initial_configuration
+from raftkv_node.store import StoreCorrupt
+from raftkv_node.store import errors as e
+from raftkv_node.store.auth.apply import MAX_NAME_BYTES
+from raftkv_node.store.backend.snapshot import SnapshotSink, SnapshotSource
+
+from tests.support.store.driver import CLUSTER, TERM, Driver, batch_of
+
+Permission = auth_pb2.Permission
+READ, WRITE, READWRITE = Permission.READ, Permission.WRITE, Permission.READWRITE
+
+
+def add_user(name: str, hashed: str = "$2a$10$hash", **options: bool) -> rpc_pb2.AuthUserAddRequest:
+    return rpc_pb2.AuthUserAddRequest(
+        name=name, hashedPassword=hashed, options=auth_pb2.UserAddOptions(**options) if options else None
+    )
+
+
+def delete_user(name: str) -> rpc_pb2.AuthUserDeleteRequest:
+    return rpc_pb2.AuthUserDeleteRequest(name=name)
+
+
+def change_password(name: str, hashed: str) -> rpc_pb2.AuthUserChangePasswordRequest:
+    return rpc_pb2.AuthUserChangePasswordRequest(name=name, hashedPassword=hashed)
+
+
+def grant_role(user: str, role: str) -> rpc_pb2.AuthUserGrantRoleRequest:
+    return rpc_pb2.AuthUserGrantRoleRequest(user=user, role=role)
+
+
+def revoke_role(user: str, role: str) -> rpc_pb2.AuthUserRevokeRoleRequest:
+    return rpc_pb2.AuthUserRevokeRoleRequest(name=user, role=role)
+
+
+def add_role(name: str) -> rpc_pb2.AuthRoleAddRequest:
+    return rpc_pb2.AuthRoleAddRequest(name=name)
+
+
+def delete_role(name: str) -> rpc_pb2.AuthRoleDeleteRequest:
+    return rpc_pb2.AuthRoleDeleteRequest(role=name)
+
+
+def grant(role: str, key: bytes, end: bytes = b"", kind: Any = READWRITE) -> rpc_pb2.AuthRoleGrantPermissionRequest:
+    permission = Permission(permType=kind, key=key, range_end=end)
+    return rpc_pb2.AuthRoleGrantPermissionRequest(name=role, perm=permission)
+
+
+def revoke(role: str, key: bytes, end: bytes = b"") -> rpc_pb2.AuthRoleRevokePermissionRequest:
+    return rpc_pb2.AuthRoleRevokePermissionRequest(role=role, key=key, range_end=end)
+
+
+def state(driver: Driver) -> tuple[int, dict[str, bytes], dict[str, bytes]]:
+    """All that is known of users and roles."""
+    accounts = driver.store.accounts
+    users = {name: user.SerializeToString(deterministic=True) for name, user in accounts.users.items()}
+    roles = {name: role.SerializeToString(deterministic=True) for name, role in accounts.roles.items()}
+    return accounts.revision, users, roles
+
+
+REFUSED = [
+    (add_user(""), e.USER_EMPTY),
+    (add_user("ann"), e.USER_EXISTS),
+    (add_user("é" * MAX_NAME_BYTES), e.NAME_TOO_LONG),
+    (delete_user("bob"), e.USER_NOT_FOUND),
+    (change_password("bob", "x"), e.USER_NOT_FOUND),
+    (grant_role("bob", "reader"), e.USER_NOT_FOUND),
+    (grant_role("ann", "nobody"), e.ROLE_NOT_FOUND),
+    (revoke_role("bob", "reader"), e.USER_NOT_FOUND),
+    (revoke_role("ann", "writer"), e.ROLE_NOT_GRANTED),
+    (add_role(""), e.ROLE_EMPTY),
+    (add_role("reader"), e.ROLE_EXISTS),
+    (add_role("r" * (MAX_NAME_BYTES + 1)), e.NAME_TOO_LONG),
+    (delete_role("nobody"), e.ROLE_NOT_FOUND),
+    (rpc_pb2.AuthRoleGrantPermissionRequest(name="reader"), e.PERMISSION_NOT_GIVEN),
+    (grant("reader", b""), e.INVALID_AUTH_MANAGEMENT),
+    (grant("reader", b"b", b"a"), e.INVALID_AUTH_MANAGEMENT),
+    (grant("reader", b"b", b"b"), e.INVALID_AUTH_MANAGEMENT),
+    (grant("nobody", b"a"), e.ROLE_NOT_FOUND),
+    (revoke("nobody", b"a"), e.ROLE_NOT_FOUND),
+    (revoke("reader", b"a", b"c"), e.PERMISSION_NOT_GRANTED),
+]
+
+
+@pytest.mark.parametrize(("request_", "error"), REFUSED, ids=lambda one: getattr(one, "message", type(one).__name__))
+def test_what_makes_no_sense_is_refused_in_etcds_words_and_changes_nothing(
+    driver: Driver, request_: Any, error: e.EtcdError
+) -> None:
+    driver.apply(add_user("ann"), add_role("reader"), add_role("writer"), grant("reader", b"a"))
+    driver.apply(grant_role("ann", "reader"))
+    before = state(driver)
+    assert driver.apply(request_) == [error]
+    assert state(driver) == before
+
+
+def test_every_change_counts_once_and_answers_with_the_key_spaces_revision(driver: Driver) -> None:
+    driver.put(b"k", b"v")
+    changes = [
+        add_user("ann"), add_role("reader"), grant("reader", b"a", b"b", READ), grant_role("ann", "reader"),
+        change_password("ann", "other"), revoke("reader", b"a", b"b"), revoke_role("ann", "reader"),
+        grant_role("ann", "reader"), delete_role("reader"), delete_user("ann"),
+    ]  # fmt: skip
+    for number, change in enumerate(changes, start=2):
+        (answer,) = driver.apply(change)
+        assert (answer.header.revision, answer.header.raft_term) == (2, TERM)
+        assert driver.store.accounts.revision == number
+    assert state(driver)[1:] == ({}, {})
+
+
+def test_a_role_that_a_user_has_is_granted_again_without_a_change(driver: Driver) -> None:
+    driver.apply(add_user("ann"), grant_role("ann", "root"))
+    before = state(driver)
+    assert driver.apply(grant_role("ann", "root"))[0].header.revision
+    assert state(driver) == before
+
+
+def test_a_user_without_a_password_never_gets_one(driver: Driver) -> None:
+    driver.apply(add_user("ann", "hash", no_password=True), change_password("ann", "hash"))
+    assert driver.store.accounts.users["ann"].password == b""
+
+
+def test_a_deleted_role_is_taken_from_all_users(driver: Driver) -> None:
+    driver.apply(add_role("a"), add_role("b"), add_user("ann"), add_user("bob"))
+    driver.apply(grant_role("ann", "b"), grant_role("ann", "a"), grant_role("bob", "b"))
+    assert driver.store.accounts.users["ann"].roles == ["a", "b"]
+    driver.apply(delete_role("b"))
+    assert [driver.store.accounts.users[name].roles for name in ("ann", "bob")] == [["a"], []]
+
+
+def test_a_permission_for_the_same_keys_takes_the_place_of_the_one_before(driver: Driver) -> None:
+    driver.apply(add_role("r"), grant("r", b"b"), grant("r", b"a", b"z", READ), grant("r", b"a", b"c", READ))
+    driver.apply(grant("r", b"a", b"c", WRITE))
+    granted = [(one.key, one.range_end, one.permType) for one in driver.store.accounts.roles["r"].keyPermission]
+    assert granted == [(b"a", b"z", READ), (b"a", b"c", WRITE), (b"b", b"", READWRITE)]
+
+
+def build(driver: Driver) -> None:
+    driver.apply(add_user("ann"), add_user("bob", no_password=True), add_user("gone"), add_role("r"), add_role("gone"))
+    driver.apply(grant("r", b"a", b"\0"), grant_role("ann", "r"), delete_user("gone"), delete_role("gone"))
+    driver.commit()
+
+
+def test_users_and_roles_are_there_after_a_restart(make_driver: Callable[..., Driver]) -> None:
+    driver = make_driver()
+    build(driver)
+    before = state(driver)
+    assert before[0] == 10 and len(before[1]) == 2
+    assert state(driver.reopen()) == before
+
+
+def test_users_and_roles_travel_in_snapshots(make_driver: Callable[..., Driver], tmp_path: Path) -> None:
+    driver = make_driver()
+    build(driver)
+    source = SnapshotSource(driver.store.backend, CLUSTER, initial_configuration([1]).encode())
+    sink = SnapshotSink(tmp_path / "taken", CLUSTER, 1 << 30)
+    sink.feed(source.read(1 << 30))
+    sink.finish()
+    taken, other = make_driver("taken"), make_driver("other")
+    assert state(taken) == state(driver)
+    other.store.replace(taken.store).close()
+    assert state(other) == state(driver)
+
+
+@pytest.mark.parametrize("record", [(b"s", b"1234567"), (b"u\xff", b""), (b"uann", b"\xff"), (b"x", b"")])
+def test_a_record_that_is_none_is_corrupt(make_driver: Callable[..., Driver], record: tuple[bytes, bytes]) -> None:
+    driver = make_driver()
+    backend = driver.store.backend
+    with backend.env.begin(write=True, db=backend.accounts) as txn:
+        txn.put(*record)
+    with pytest.raises(StoreCorrupt, match="cannot be read"):
+        driver.reopen()
+
+
+def test_bytes_that_are_no_request_are_refused_and_change_nothing(driver: Driver) -> None:
+    batch = batch_of(add_user("ann"))
+    batch.payloads[0] = b"\xff"
+    assert driver.store.apply(driver.index + 1, TERM, batch).results == [e.MALFORMED_REQUEST]
+    assert driver.store.accounts.revision == 1

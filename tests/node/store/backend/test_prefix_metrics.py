@@ -1,0 +1,95 @@
+"""Listed prefixes: what is counted as records come and go is what is there."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+from raftkv_node.key_text import key_text, text_key
+from raftkv_node.store.backend.prefix_matcher import Prefixes
+from raftkv_node.store.backend.prefix_metrics import Listed, behind
+from raftkv_node.store.encoding import record_id, record_key
+
+from tests.support.store.driver import Driver
+
+PREFIXES = (b"/a/", b"/a/b/", b"/a/b/c", b"/a/\xff", b"/b", b"\xff\xff")
+KEYS = [b"/a", b"/a/", b"/a/b/1", b"/a/b/c", b"/a/b/cd/2", b"/a/c", b"/a/\xff\xff9", b"/a0", b"/b" + bytes(300)]
+KEYS += [b"\xff", b"\xff\xff", b"\xff\xff\xff1", b"other"]
+
+
+def _counted(driver: Driver) -> dict[bytes, tuple[int, int]]:
+    """Live keys and bytes of records, by looking at all of them."""
+    mvcc = driver.store.mvcc
+    records = mvcc.backend.scan(record_id(0), record_id(1 << 40), 1 << 20)
+    found = {}
+    for prefix in PREFIXES:
+        mine = [(rid, data) for rid, data in records if record_key(data).startswith(prefix)]
+        live = sum(key.startswith(prefix) and entry.version > 0 for key, entry in mvcc.index.entries.items())
+        found[prefix] = live, sum(len(rid) + len(data) for rid, data in mine)
+    return found
+
+
+def _told(driver: Driver, listed: Listed) -> dict[bytes, tuple[int, int]]:
+    return {prefix: (one.keys, one.bytes) for prefix, one in listed.holdings(driver.store.mvcc).items()}
+
+
+def test_what_is_counted_is_what_is_there(make_driver: Callable[..., Driver]) -> None:
+    listed = Listed(PREFIXES)
+    driver = make_driver(listed=listed)
+    chance = random.Random(5)
+    written = dict.fromkeys(PREFIXES, 0)
+    for step in range(400):
+        key = chance.choice(KEYS)
+        if chance.random() < 0.25:
+            writes = int(driver.delete(key).deleted)
+        else:
+            driver.put(key, bytes(chance.randrange(300)))
+            writes = 1
+        for prefix in PREFIXES:
+            written[prefix] += writes * key.startswith(prefix)
+        if step % 100 == 99:
+            driver.compact(driver.store.revision - 20)
+            driver.sweep()
+        if step % 10 == 9:
+            driver.commit()
+            assert _told(driver, listed) == _counted(driver)
+    assert {prefix: one.writes for prefix, one in listed.holdings(driver.store.mvcc).items()} == written
+    assert all(written.values())
+    driver.close()
+    again = Listed(PREFIXES)
+    opened = make_driver(listed=again)
+    assert _told(opened, again) == _counted(opened)
+    assert not any(one.writes for one in again.holdings(opened.store.mvcc).values())
+
+
+@given(st.lists(st.binary(min_size=1, max_size=4), min_size=1, max_size=8), st.binary(max_size=6))
+def test_a_record_counts_for_the_longest_prefix_of_its_key(prefixes: list[bytes], key: bytes) -> None:
+    listed = Prefixes(prefixes)
+    numbers, _ = listed.sizes([(b"", bytes((10, len(key))) + key)])
+    longest = max((one for one in prefixes if key.startswith(one)), key=len, default=None)
+    assert [*listed.all, None][numbers.index(1)] == longest
+    assert sum(numbers) == 1
+
+
+@given(st.binary(max_size=12), st.binary(min_size=1, max_size=3))
+def test_a_prefix_ends_before_the_first_key_behind_it(key: bytes, prefix: bytes) -> None:
+    end = behind(prefix)
+    assert key.startswith(prefix) == (prefix <= key and (end is None or key < end))
+
+
+@given(st.binary(max_size=12) | st.text(max_size=8).map(str.encode))
+def test_a_key_is_text_on_one_line_and_back(key: bytes) -> None:
+    text = key_text(key)
+    assert text.isprintable()
+    assert text_key(text) == key
+
+
+@pytest.mark.parametrize(
+    ("key", "text"),
+    [(b"/registry/pods/", "/registry/pods/"), ("/Käse".encode(), "/Käse"), (b"\xff\n\\", r"\xff\x0a\\")],
+)
+def test_how_keys_are_shown(key: bytes, text: str) -> None:
+    assert key_text(key) == text

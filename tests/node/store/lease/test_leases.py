@@ -1,0 +1,231 @@
+"""Leases in the store: what ends with them, and what is kept of them. All answers are the model's (test_mvcc_model)."""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+from raftkv_node.pb import rpc_pb2
+from raftkv_node.raft import initial_configuration
+from raftkv_node.store import StoreCorrupt
+from raftkv_node.store import errors as e
+from raftkv_node.store.backend.database import VERSION, VERSION_KEY
+from raftkv_node.store.backend.snapshot import SnapshotSink, SnapshotSource
+from raftkv_node.store.encoding import record
+from raftkv_node.store.lease.apply import MAX_TTL_SECONDS
+
+from tests.support.store.driver import CLUSTER, TERM, Driver, Expiry, Remaining, batch_of
+
+
+def test_e2_a_lease_ends_with_all_its_keys_in_one_revision(driver: Driver) -> None:
+    driver.grant(7)
+    for key in (b"c", b"a", b"b"):
+        driver.put(key, lease=7)
+    driver.put(b"other")
+    driver.store.watching(True, True)
+    before = driver.store.revision
+    applied = driver.store.apply(driver.index + 1, TERM, batch_of(rpc_pb2.LeaseRevokeRequest(ID=7)))
+    ((revision, events),) = applied.events
+    assert revision == before + 1 == driver.store.revision
+    assert [(event.key, event.deleted) for event in events] == [(b"a", True), (b"b", True), (b"c", True)]
+    assert all(event.prev is not None for event in events)
+    assert [kv.key for kv in driver.range(b"\0", b"\0").kvs] == [b"other"]
+    assert driver.revoke(7) == e.LEASE_NOT_FOUND
+    assert driver.put(b"d", lease=7) == e.LEASE_NOT_FOUND
+
+
+def test_a_lease_without_keys_ends_without_a_revision(driver: Driver) -> None:
+    driver.grant(7)
+    before = driver.store.revision
+    assert driver.revoke(7).header.revision == before
+
+
+def test_e3_an_expiry_counts_in_the_term_in_which_it_was_decided(driver: Driver) -> None:
+    driver.grant(7)
+    driver.put(b"k", lease=7)
+    assert driver.expire(7, TERM - 1) == e.LEASE_NOT_FOUND
+    assert driver.range(b"k").count == 1
+    assert driver.expire(7, TERM).header.revision == driver.store.revision
+    assert driver.range(b"k").count == 0
+
+
+def test_e3_what_is_left_counts_in_the_term_in_which_it_was_told(driver: Driver) -> None:
+    driver.grant(7)
+    driver.apply(Remaining({7: 12}, TERM - 1))
+    assert not driver.store.leases.remaining
+    driver.apply(Remaining({7: 12}))
+    assert driver.store.leases.remaining == {7: 12}
+
+
+def test_e3_another_lease_of_the_same_id_is_not_what_was_meant(driver: Driver) -> None:
+    driver.grant(7)
+    known = driver.index
+    driver.revoke(7)
+    driver.grant(7)
+    driver.apply(Remaining({7: 12}, TERM, known))
+    assert driver.expire(7, TERM, known) == e.LEASE_NOT_FOUND
+    assert (driver.store.leases.ttls, driver.store.leases.remaining) == ({7: 60}, {})
+    driver.commit()
+    driver = driver.reopen()
+    assert driver.expire(7, TERM, known) == e.LEASE_NOT_FOUND
+    assert driver.expire(7, TERM, known + 2).header.revision
+
+
+def test_a_put_moves_its_key_to_another_lease_or_to_none(driver: Driver) -> None:
+    leases = driver.store.leases
+    driver.grant(7)
+    driver.grant(8)
+    driver.put(b"k", b"v", lease=7)
+    driver.put(b"k", b"v", lease=8)
+    assert (leases.keys(7), leases.keys(8)) == ([], [b"k"])
+    driver.put(b"k", ignore_value=True, lease=7)
+    driver.put(b"k", b"w", ignore_lease=True)
+    assert (leases.keys(7), leases.keys(8)) == ([b"k"], [])
+    driver.put(b"k", b"v")
+    assert not leases.lease_of
+    driver.revoke(7)
+    assert driver.range(b"k").count == 1
+
+
+@pytest.mark.parametrize("ttl", [MAX_TTL_SECONDS + 1, (1 << 63) - 1])
+def test_what_cannot_be_granted(driver: Driver, ttl: int) -> None:
+    assert driver.grant(7, ttl) == e.LEASE_TTL_TOO_LARGE
+    assert driver.grant(0) == e.LEASE_NOT_FOUND
+    assert driver.grant(-7, MAX_TTL_SECONDS).TTL == MAX_TTL_SECONDS
+    assert driver.grant(-7) == e.LEASE_EXISTS
+
+
+def test_a_payload_of_another_length_is_refused_and_changes_nothing(driver: Driver) -> None:
+    class Odd(Expiry):
+        def SerializeToString(self) -> bytes:
+            return super().SerializeToString()[:-1]
+
+    class OddRemaining(Remaining):
+        def SerializeToString(self) -> bytes:
+            return super().SerializeToString()[:-1]
+
+    driver.grant(7)
+    for kind, one in ((Expiry, Odd(7)), (Remaining, OddRemaining({7: 3}))):
+        batch = batch_of(kind(*one))
+        batch.payloads[0] = one.SerializeToString()
+        assert driver.store.apply(driver.index + 1, TERM, batch).results == [e.MALFORMED_REQUEST]
+    assert (driver.store.leases.ttls, driver.store.leases.remaining) == ({7: 60}, {})
+
+
+def test_leases_and_their_keys_are_there_after_a_restart(make_driver: Callable[..., Driver]) -> None:
+    driver = make_driver()
+    for lease in (7, 8, -9):
+        driver.grant(lease)
+    for key, lease in ((b"a", 7), (b"b", 7), (b"c", 8), (b"d", -9), (b"a", 8), (b"gone", 8)):
+        driver.put(key, b"v" * 300, lease=lease)
+    driver.delete(b"gone")
+    driver.put(b"c", b"now without")
+    driver.apply(Remaining({8: 12}))
+    driver.revoke(-9)
+    driver.commit()
+    driver = driver.reopen()
+    leases = driver.store.leases
+    assert (leases.ttls, leases.remaining) == ({7: 60, 8: 60}, {8: 12})
+    assert leases.lease_of == {b"a": 8, b"b": 7}
+    assert (leases.keys(7), leases.keys(8), leases.keys(-9)) == ([b"b"], [b"a"], [])
+
+
+def test_a_key_that_names_a_lease_that_is_not_there_is_corrupt(make_driver: Callable[..., Driver]) -> None:
+    driver = make_driver()
+    driver.grant(7)
+    driver.put(b"k", lease=7)
+    driver.commit()
+    backend = driver.store.backend
+    with backend.env.begin(write=True, db=backend.revisions) as txn:
+        ((rid, _),) = txn.cursor()
+        txn.put(rid, record(b"k", 2, 2, 1, value=b"", lease=8))
+    with pytest.raises(StoreCorrupt, match="lives by the lease 8, which there is not"):
+        driver.reopen()
+
+
+def _stream(driver: Driver) -> bytes:
+    source = SnapshotSource(driver.store.backend, CLUSTER, initial_configuration([1]).encode())
+    data = source.read(1 << 30)
+    assert source.done
+    return data
+
+
+def test_leases_travel_in_snapshots(make_driver: Callable[..., Driver], tmp_path: Path) -> None:
+    driver = make_driver()
+    driver.grant(7)
+    driver.put(b"k", lease=7)
+    driver.commit()
+    sink = SnapshotSink(tmp_path / "taken", CLUSTER, 1 << 30)
+    sink.feed(_stream(driver))
+    sink.finish()
+    taken = make_driver("taken")
+    assert taken.store.leases.ttls == {7: 60}
+    assert taken.store.leases.keys(7) == [b"k"]
+    other = make_driver("other")
+    other.store.replace(taken.store).close()
+    assert other.store.leases.keys(7) == [b"k"]
+
+
+def test_a_snapshot_without_leases_is_one_that_older_releases_take(driver: Driver) -> None:
+    """They know three databases; `meta`, `members` and `revisions`."""
+    driver.put(b"k", b"v")
+    driver.grant(7)
+    driver.revoke(7)
+    driver.commit()
+    data = _stream(driver)
+    records, end = data[:-41], data[-41:]
+    assert end[:1] == b"\0" and hashlib.sha256(data[:-32]).digest() == data[-32:]
+    with driver.store.backend.env.begin() as txn:
+        backend = driver.store.backend
+        (last,) = txn.cursor(backend.revisions)
+    assert records.endswith(last[1]), "nothing follows the revisions"
+
+
+def test_a_release_that_would_pass_over_leases_refuses_the_backend(
+    make_driver: Callable[..., Driver], tmp_path: Path
+) -> None:
+    """0.1.0 knows version 1 only. Without leases it stays at that, so that an upgrade can be taken back."""
+
+    def version(driver: Driver) -> int:
+        return int(VERSION.unpack(driver.store.backend.load_meta()[VERSION_KEY])[0])
+
+    driver = make_driver()
+    driver.put(b"k", b"v")
+    driver.commit()
+    assert version(driver) == 1
+    driver.grant(7)
+    driver.commit()
+    assert version(driver) == 2
+    driver.revoke(7)
+    driver.commit()
+    driver = driver.reopen()
+    driver.put(b"k", b"w")
+    driver.commit()
+    assert version(driver) == 2
+    sink = SnapshotSink(tmp_path / "taken", CLUSTER, 1 << 30)
+    sink.feed(_stream(driver))
+    sink.finish()
+    assert version(make_driver("taken")) == 2
+
+
+def test_d17_what_ends_with_a_lease_is_fetched_ahead_for_watchers(make_driver: Callable[..., Driver]) -> None:
+    driver = make_driver(value_cache_bytes=0)
+    store = driver.store
+    driver.grant(7)
+    for key in (b"a", b"b"):
+        driver.put(key, b"v", lease=7)
+    driver.commit()
+    store.watching(True, True)
+    for request in (rpc_pb2.LeaseRevokeRequest(ID=7), Expiry(7)):
+        batch: Any = batch_of(request)
+        needs = store.needs_of(batch, False)
+        assert needs is not None
+        have: dict[bytes, bytes] = {}
+        assert len(store.cold_records(needs, have)) == 2
+    have.update(store.read_records(store.cold_records(needs, have)))
+    applied = store.apply(driver.index + 1, TERM, batch, None, False, have)
+    assert [event.prev is not None for event in applied.events[0][1]] == [True, True]
+    assert store.cache_misses_total == 0

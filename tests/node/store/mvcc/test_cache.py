@@ -1,0 +1,82 @@
+"""The value cache counts what it holds, stays under its limit, and holds on to nothing that has gone."""
+
+from __future__ import annotations
+
+from hypothesis import given, settings
+from hypothesis import strategies as st
+from raftkv_node.store.encoding import MAX_SUB_REVISION, record_id
+from raftkv_node.store.mvcc.cache import RECORD_OVERHEAD_BYTES, ValueCache
+from raftkv_node.store.mvcc.entry import Entry
+from raftkv_node.store.mvcc.index import Index
+
+
+def _entry(number: int) -> Entry:
+    return Entry(b"%d" % number, 2, 0, 2, 1)
+
+
+@settings(max_examples=200, derandomize=True, deadline=None)
+@given(st.integers(0, 600), st.lists(st.tuples(st.integers(0, 7), st.none() | st.binary(min_size=1, max_size=200))))
+def test_what_is_counted_is_what_is_held(limit_bytes, steps) -> None:
+    cache, entries = ValueCache(limit_bytes), [_entry(number) for number in range(8)]
+    for number, record in steps:
+        if record is None:
+            cache.forget(entries[number])
+        else:
+            cache.keep(entries[number], record)
+        cache.evict()
+        held = [one.record for one in entries if one.record is not None]
+        assert cache.records == len(held)
+        assert cache.used_bytes == sum(len(one) + RECORD_OVERHEAD_BYTES for one in held) <= limit_bytes
+
+
+def test_those_that_came_last_stay() -> None:
+    cache, entries = ValueCache(100 * (1 + RECORD_OVERHEAD_BYTES)), [_entry(number) for number in range(10_000)]
+    for entry in entries:
+        cache.keep(entry, b"v")
+        cache.evict()
+    assert [one for one in entries if one.record is not None] == entries[-100:]
+    assert cache.evicted and len(cache.queue) < 2_000
+
+
+def test_keys_that_come_and_go_leave_nothing_in_the_queue() -> None:
+    cache, stays = ValueCache(1 << 20), _entry(0)
+    cache.keep(stays, b"v")
+    for number in range(1, 10_000):
+        entry = _entry(number)
+        cache.keep(entry, b"v")
+        cache.forget(entry)
+        cache.evict()
+    assert len(cache.queue) < 3_000 and stays.record == b"v" and not cache.evicted
+    cache.room_bytes = 0
+    cache.evict()
+    assert stays.record is None
+
+
+def test_after_a_large_deletion_the_queue_shrinks_a_slice_at_a_time() -> None:
+    cache, entries = ValueCache(1 << 30), [_entry(number) for number in range(50_000)]
+    for entry in entries:
+        cache.keep(entry, b"v")
+        cache.evict()
+    for entry in entries[10:]:
+        cache.forget(entry)
+    cache.evict()
+    assert sum(one.queued for one in entries) > 45_000
+    for _ in range(100):
+        cache.evict()
+    assert len(cache.queue) < 3_000 and all(one.queued and one.record for one in entries[:10])
+
+
+def test_a_key_that_has_gone_leaves_no_history_in_the_queue() -> None:
+    index = Index()
+    for revision in range(2, 100):
+        compacted, dropped = index.put(b"a", revision, 0), index.put(b"b", revision, 1)
+    index.delete(compacted, 100, 0)
+    index.compact(compacted, 101)
+    index.drop(dropped)
+    assert not index.entries and compacted.history is None and dropped.history is None
+
+
+def test_an_entry_holds_every_id_that_the_format_has() -> None:
+    for version in 0, 1:
+        rid = record_id((1 << 63) - 1, MAX_SUB_REVISION, tombstone=not version)
+        assert Index().restore(b"key", rid, version, version).rid == rid

@@ -1,0 +1,118 @@
+"""The cache begins small and grows by what is missed; what comes back into it is never outdated."""
+
+from __future__ import annotations
+
+import pytest
+from raftkv_node.pb import rpc_pb2
+from raftkv_node.store.mvcc.cache import FIRST_ROOM_BYTES
+from raftkv_node.store.mvcc.entry import Entry
+from raftkv_node.store.reads import cold_keys
+from raftkv_node.store.reads.views import ColdRead
+
+Get, Put, Op = rpc_pb2.RangeRequest, rpc_pb2.PutRequest, rpc_pb2.RequestOp
+VALUE = b"v" * (64 << 10)
+KEYS = [b"k%03d" % number for number in range(3 * FIRST_ROOM_BYTES // len(VALUE))]
+
+
+def write_all(driver):
+    for key in KEYS:
+        driver.put(key, key + VALUE)
+    driver.commit()
+    return driver
+
+
+def stream_all(driver):
+    cursor = driver.store.open_range(Get(key=b"k", range_end=b"l"))
+    while not cursor.finished:
+        driver.store.start_piece(cursor, 1 << 20).run()
+
+
+def cached(driver):
+    return [key for key in KEYS if driver.store.mvcc.index.entries[key].record is not None]
+
+
+def test_what_nobody_reads_does_not_fill_memory(driver) -> None:
+    write_all(driver)
+    assert FIRST_ROOM_BYTES * 0.9 < driver.store.metrics()["cache_bytes"] <= FIRST_ROOM_BYTES
+    assert cached(driver) == KEYS[-len(cached(driver)) :]
+
+
+@pytest.mark.parametrize(
+    "read",
+    [
+        lambda driver: [driver.range(key) for key in KEYS],
+        lambda driver: driver.range(b"k", b"l"),
+        lambda driver: driver.read_txn(rpc_pb2.TxnRequest(success=[Op(request_range=Get(key=b"k", range_end=b"l"))])),
+        lambda driver: driver.txn(rpc_pb2.TxnRequest(success=[Op(request_range=Get(key=b"k", range_end=b"l"))])),
+        lambda driver: [driver.put(key, key + VALUE, prev_kv=True) for key in KEYS],
+        write_all,
+        stream_all,
+    ],
+    ids=["keys", "range", "txn", "txn-in-the-log", "prev_kv", "written-again", "stream"],
+)
+def test_what_was_missed_stays(driver, read) -> None:
+    read(write_all(driver))
+    driver.put(KEYS[-1], KEYS[-1] + VALUE)
+    assert cached(driver) == KEYS
+    assert all(driver.range(key).kvs[0].value == key + VALUE for key in KEYS)
+
+
+def test_watchers_of_previous_records_miss_each_once(driver) -> None:
+    write_all(driver).store.watching(True, True)
+    write_all(driver)
+    misses = driver.store.cache_misses_total
+    write_all(driver)
+    assert 0 < misses == driver.store.cache_misses_total
+
+
+def test_a_list_drives_nothing_out_and_keeps_the_limit(make_driver) -> None:
+    driver = write_all(make_driver(value_cache_bytes=2 * FIRST_ROOM_BYTES))
+    written_last = cached(driver)
+    assert driver.range(b"k", b"l").count == len(KEYS)
+    assert 1.9 * FIRST_ROOM_BYTES < driver.store.metrics()["cache_bytes"] <= 2 * FIRST_ROOM_BYTES
+    driver.apply(rpc_pb2.DeleteRangeRequest(key=b"none"))
+    assert set(written_last) < set(cached(driver))
+
+
+def test_a_record_that_was_replaced_while_it_was_read_stays_out(driver) -> None:
+    store = write_all(driver).store
+    changed, deleted = (store.start_range(Get(key=key)) for key in KEYS[:2])
+    assert isinstance(changed, ColdRead) and isinstance(deleted, ColdRead)
+    driver.put(KEYS[0], b"new")
+    driver.delete(KEYS[1])
+    for key in KEYS[2:]:
+        driver.put(b"new-" + key, VALUE)
+    assert KEYS[0] not in cached(driver)
+    for read, key in (changed, KEYS[0]), (deleted, KEYS[1]):
+        assert rpc_pb2.RangeResponse.FromString(read.run()).kvs[0].value == key + VALUE
+    assert driver.range(KEYS[0]).kvs[0].value == b"new"
+    assert not driver.range(KEYS[1]).kvs
+
+
+def test_many_keys_are_read_as_they_were_asked_for_a_part_at_a_time(driver) -> None:
+    store, asked = write_all(driver).store, [*KEYS[:40], KEYS[0]]
+    expected = [(store.revision, 1, key, key + VALUE) for key in asked]
+    entries = [store.start_one_of_many(Get(key=key)) for key in asked]
+    assert all(isinstance(one, Entry) for one in entries)
+    cold = store.start_keys(entries)
+    driver.delete(b"k", b"l")
+    driver.put(b"later")
+    driver.compact(store.revision)
+    driver.sweep()
+    driver.commit()
+    parts = list(cold.responses())
+    answers = [rpc_pb2.RangeResponse.FromString(one) for part in parts for one in part]
+    assert [(one.header.revision, one.count, one.kvs[0].key, one.kvs[0].value) for one in answers] == expected
+    assert all(sum(map(len, part[:-1])) < cold_keys.PART_BYTES * 1.01 for part in parts)
+    assert store.compacting, "the read holds it back"
+    cold.close()
+    driver.sweep()
+    assert not store.compacting
+
+
+def test_reads_that_are_over_leave_nothing_behind_without_a_compaction(make_driver) -> None:
+    driver = make_driver(value_cache_bytes=0)
+    for _ in range(100):
+        driver.put(b"key", b"value")
+        assert driver.range(b"key").count == 1
+    assert len(driver.store._pins._counts) <= 1 and len(driver.store._pins._released) <= 1

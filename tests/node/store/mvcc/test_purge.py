@@ -1,0 +1,24 @@
+"""Records go off the disk in the order of their ids, each once."""
+
+from __future__ import annotations
+
+from hypothesis import given, settings
+from hypothesis import strategies as st
+from raftkv_node.store.encoding import MAX_SUB_REVISION, record_id
+from raftkv_node.store.mvcc.purge import Purge
+
+revisions = st.integers(1, 1000) | st.integers(1, (1 << 63) - 1)
+subs = st.sampled_from([0, 0, 0, 1, 1 << 7, 1 << 15, 1 << 23, MAX_SUB_REVISION])
+
+
+@settings(max_examples=300, derandomize=True, deadline=None)
+@given(st.lists(st.builds(record_id, revisions, subs, st.booleans()), unique=True), st.integers(1, 5))
+def test_all_that_was_added_is_taken_in_order(ids, many) -> None:
+    purge = Purge()
+    for at in range(0, len(ids), many):
+        purge.add(b"".join(ids[at : at + many]))
+    taken: list[bytes] = []
+    while purge.waiting:
+        assert purge.waiting == len(ids) - len(taken)
+        taken += purge.take(many)
+    assert taken == sorted(ids)

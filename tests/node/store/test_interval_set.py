@@ -1,0 +1,21 @@
+"""Unions of key intervals, against a key after the other."""
+
+from __future__ import annotations
+
+from hypothesis import given
+from hypothesis import strategies as st
+from raftkv_node.store.interval_set import Interval, KeyRanges
+
+KEYS = [bytes((first, second)) for first in range(4) for second in range(4)]
+keys = st.sampled_from(KEYS)
+intervals = st.tuples(keys, st.one_of(keys, st.none()))
+
+
+def within(key: bytes, interval: Interval) -> bool:
+    start, end = interval
+    return start <= key and (end is None or key < end)
+
+
+@given(st.lists(intervals, max_size=6), keys)
+def test_a_key_is_in_a_union_when_it_is_in_one_of_its_intervals(union: list[Interval], key: bytes) -> None:
+    assert (key in KeyRanges(union)) == any(within(key, one) for one in union)
