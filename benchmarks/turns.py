@@ -19,10 +19,10 @@ from raftkv_node import _engine
 from raftkv_node.api.methods import Method
 from raftkv_node.config import parse_arguments
 from raftkv_node.pb import rpc_pb2
+from raftkv_node.server.datadir.identity import load_or_format
 from raftkv_node.server.lifecycle import identity_of
 from raftkv_node.server.node import Node
-from raftkv_node.server.process.identity import load_or_format
-from raftkv_node.server.process.log import Logger
+from raftkv_node.server.runtime.log import Logger
 
 START_SECONDS = 30.0
 KEYS = 20_000

@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from raftkv_node.bench import loads
-from raftkv_node.server.process.metrics import STAGES
+from raftkv_node.server.metrics.collector import STAGES
 
 from benchmarks.clusters import Member, RaftKVCluster, end_as_interrupted
 from benchmarks.loader import run_plan

@@ -1,7 +1,7 @@
 """Parses ``--auth-token``, which uses etcd's syntax to select the type of token that authenticated users receive.
 
 ``simple`` selects random tokens, which the cluster stores. ``jwt,sign-method=RS256,pub-key=FILE,priv-key=FILE,ttl=10m``
-selects signed tokens that contain the user's name (see ``server/process/signed_tokens.py``).
+selects signed tokens that contain the user's name (see ``server/auth/signed_tokens.py``).
 """
 
 from __future__ import annotations

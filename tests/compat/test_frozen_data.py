@@ -15,10 +15,10 @@ from raftkv_node.config import parse_arguments
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.raft import Configuration, Entry, EntryType
 from raftkv_node.server.consensus.replica import initial_state
+from raftkv_node.server.datadir import data_loss, newer_data
+from raftkv_node.server.datadir.identity import load_or_format
 from raftkv_node.server.member import log_options, settle_snapshot
 from raftkv_node.server.peers.generations import DiskOpenings
-from raftkv_node.server.process import losses, newer
-from raftkv_node.server.process.identity import load_or_format
 from raftkv_node.store import Store, decode_batch
 from raftkv_node.store.backend import install
 
@@ -56,8 +56,8 @@ def opened(folder: Path) -> tuple[Log, Recovered, Store]:
     config = parse_arguments(flags(folder))
     identity = load_or_format(config.data_dir, 0, "")
     assert identity.issued and identity.begun
-    losses.check(config, identity)
-    newer.check_store(config.data_dir)
+    data_loss.check(config, identity)
+    newer_data.check_store(config.data_dir)
     options = replace(log_options(config, identity), environment=Recorded(manifest_of(folder)))
     log, recovered = Log.open(options)
     settle_snapshot(Files(), config.data_dir, recovered)

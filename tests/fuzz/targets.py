@@ -30,10 +30,10 @@ from raftkv_node.api import http
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.raft import Message, MessageError, MessageType, decode_message, encode_message
 from raftkv_node.raft.configuration import Configuration, ConfigurationError, initial_configuration
+from raftkv_node.server.datadir.identity import Identity as NodeIdentity
+from raftkv_node.server.datadir.identity import IdentityError
 from raftkv_node.server.peers.hello import Hello, HelloError, HelloKind
 from raftkv_node.server.peers.links import _take_messages, parse_members_frame
-from raftkv_node.server.process.identity import Identity as NodeIdentity
-from raftkv_node.server.process.identity import IdentityError
 from raftkv_node.store import commands, validate
 from raftkv_node.store.backend import snapshot
 from raftkv_node.store.backend.snapshot import SnapshotInvalid, SnapshotSink, SnapshotSource

@@ -8,7 +8,7 @@ import logging
 import sys
 
 import pytest
-from raftkv_node.server.process.log import Logger
+from raftkv_node.server.runtime.log import Logger
 from raftkv_operator.logs import Lines
 
 LEVELS = [(logging.INFO, "info"), (logging.WARNING, "warn"), (logging.ERROR, "error")]

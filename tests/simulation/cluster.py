@@ -33,11 +33,11 @@ from raftkv_node.store.errors import StoreError
 
 from tests.simulation.checks import Violation
 from tests.simulation.clients import ClientWorld
+from tests.simulation.fakes import SimStore
 from tests.simulation.installed import Clock, installed
 from tests.simulation.member import MemberNode
 from tests.simulation.member_checks import MemberChecks
 from tests.simulation.node import CrashError
-from tests.simulation.pieces import SimStore
 from tests.simulation.setup import Faults, Setup
 from tests.simulation.storage import ModelLog
 from tests.support.adr.crash import laboratory

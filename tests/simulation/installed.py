@@ -16,13 +16,13 @@ from raftkv_node.adr import startup as opening_module
 from raftkv_node.raft import Config, Raft, Ready
 from raftkv_node.server import member as member_module
 from raftkv_node.server.consensus import applier as applier_module
+from raftkv_node.server.consensus import history_purge as sweeping_module
 from raftkv_node.server.consensus import replica as replica_module
-from raftkv_node.server.consensus import sweeping as sweeping_module
 from raftkv_node.server.consensus import time_marks as time_marks_module
-from raftkv_node.server.consensus.ahead import Ahead
+from raftkv_node.server.consensus.prefetch import Ahead
 from raftkv_node.server.consensus.writes import WriteLimits
+from raftkv_node.server.datadir import identity as identities
 from raftkv_node.server.peers import generations as openings_module
-from raftkv_node.server.process import identity as identities
 from raftkv_node.server.services import kv as kv_module
 from raftkv_node.server.snapshots import receiver as receiving_module
 from raftkv_node.server.snapshots import sender as sending_module
@@ -30,8 +30,8 @@ from raftkv_node.store import Store
 from raftkv_node.store.backend import snapshot as snapshot_module
 
 from tests.simulation.disk import SimRing
+from tests.simulation.fakes import SimPeers
 from tests.simulation.member import RING_BYTES
-from tests.simulation.pieces import SimPeers
 
 if TYPE_CHECKING:
     from tests.simulation.member import Surroundings

@@ -24,21 +24,21 @@ from raftkv_node.config import parse_arguments
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.raft import Configuration, Message, Raft, Ready
 from raftkv_node.server.consensus.replica import EntriesGone, Replica
+from raftkv_node.server.datadir import identity as identities
+from raftkv_node.server.datadir.identity import Identity
 from raftkv_node.server.member import Member
+from raftkv_node.server.metrics.collector import Metrics
 from raftkv_node.server.node import READ_BUDGET_SECONDS
 from raftkv_node.server.peers.hello import Hello
-from raftkv_node.server.process import identity as identities
-from raftkv_node.server.process.answers import Answers
-from raftkv_node.server.process.identity import Identity
-from raftkv_node.server.process.log import Logger
-from raftkv_node.server.process.metrics import Metrics
+from raftkv_node.server.runtime.log import Logger
+from raftkv_node.server.runtime.responses import Answers
 from raftkv_node.server.services.kv import KeySpace
 from raftkv_node.store import Store
 from raftkv_node.store.backend.snapshot import SnapshotSink
 
 from tests.simulation.disk import Place, SimFiles
+from tests.simulation.fakes import SimEngine, SimPeers, SimSink, SimStore, SimWorkers, StoreView
 from tests.simulation.node import CrashError
-from tests.simulation.pieces import SimEngine, SimPeers, SimSink, SimStore, SimWorkers, StoreView
 from tests.simulation.truth import Truth
 from tests.support.adr.harness import Machine
 

@@ -17,8 +17,8 @@ from raftkv_node.server.membership.preference import SETTLE_TIMEOUTS, WINDOW_TIM
 
 from tests.simulation.member import MemberNode
 from tests.simulation.node import Timing
+from tests.simulation.scripted import CALM, StoryWorld
 from tests.simulation.setup import Setup
-from tests.simulation.story import CALM, StoryWorld
 
 SITES = {1: "home", 2: "home", 3: "near", 4: "near", 5: "far"}
 ONE_WAY = {

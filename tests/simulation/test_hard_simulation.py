@@ -26,7 +26,7 @@ from tests.simulation import soak, soak_runs
 from tests.simulation.checks import Checks, Violation
 from tests.simulation.disk import Place
 from tests.simulation.hard import HardWorld, failing_disks, losses
-from tests.simulation.planted_member_bugs import keep_the_file
+from tests.simulation.injected_member_bugs import keep_the_file
 from tests.simulation.setup import Setup
 from tests.simulation.soak_runs import Run, play, run_of
 from tests.simulation.soak_shrink import shrink

@@ -14,8 +14,8 @@ from raftkv_node.server.membership.roles import CALM_FACTOR, Cause
 
 from tests.simulation.cluster import MemberWorld
 from tests.simulation.node import Timing
+from tests.simulation.scripted import CALM, StoryWorld
 from tests.simulation.setup import Faults, Setup
-from tests.simulation.story import CALM, StoryWorld
 
 PROMOTE_AFTER_SECONDS = 2.0
 UNITS_PER_SECOND = 100

@@ -13,8 +13,8 @@ import pytest
 
 from tests.simulation.checks import Violation
 from tests.simulation.cluster import INSTALLING, SHAPES, MemberWorld, absences, run_of
-from tests.simulation.planted_bugs import ReusedReadContext
-from tests.simulation.planted_member_bugs import BUGS, Planted
+from tests.simulation.injected_bugs import ReusedReadContext
+from tests.simulation.injected_member_bugs import BUGS, Planted
 from tests.simulation.setup import freezes
 
 SEEDS = os.environ.get("RAFT_SIMULATION_SEEDS")

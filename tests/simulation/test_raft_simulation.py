@@ -10,7 +10,7 @@ import os
 import pytest
 
 from tests.simulation.checks import Violation
-from tests.simulation.planted_bugs import BUGS, Planted
+from tests.simulation.injected_bugs import BUGS, Planted
 from tests.simulation.setup import PROFILES
 from tests.simulation.world import World
 

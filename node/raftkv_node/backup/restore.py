@@ -20,7 +20,7 @@ also belong to different clusters and reject each other. With the same IDs, they
 
 A directory with `restoring/` and no identity file is an unfinished restore. A member refuses to start on it, and the
 next restore clears it. An operator-managed member may already have initialized the disk and be waiting for its IDs. Its
-identity file is then moved into `restoring/` during the restore (`server/process/unfinished.py`).
+identity file is then moved into `restoring/` during the restore (`server/datadir/unfinished_restore.py`).
 """
 
 from __future__ import annotations
@@ -42,10 +42,10 @@ from raftkv_node.backup.builder import BackendBuilder
 from raftkv_node.config import EXIT_USAGE, Address, check_founders
 from raftkv_node.pb import admin_pb2
 from raftkv_node.releases import FEATURE_LEVEL
+from raftkv_node.server.datadir import identity as identities
+from raftkv_node.server.datadir import unfinished_restore
+from raftkv_node.server.datadir.identity import RESTORING, ForeignFolder, Identity, IdentityError
 from raftkv_node.server.membership.members import bootstrap_configuration, founders, from_proto, wished_settings
-from raftkv_node.server.process import identity as identities
-from raftkv_node.server.process import unfinished
-from raftkv_node.server.process.identity import RESTORING, ForeignFolder, Identity, IdentityError
 from raftkv_node.store.backend import install
 
 INDEX, TERM = 1, 1
@@ -206,15 +206,15 @@ def _claimed(folder: Path, disk_uuid: bytes) -> Iterator[Path]:
     try:
         _check_empty(folder, disk_uuid)  # another restore may have finished in the meantime
         try:
-            unfinished.set_aside(folder)
-            unfinished.clear(folder)
+            unfinished_restore.set_aside(folder)
+            unfinished_restore.clear(folder)
             for one in (work, folder, folder.parent):
                 Files().sync_folder(one)
             yield work
         except BaseException:
             if not (folder / identities.FILE_NAME).exists():
-                unfinished.clear(folder)
-                unfinished.put_back(folder)
+                unfinished_restore.clear(folder)
+                unfinished_restore.put_back(folder)
             raise
         (work / identities.FILE_NAME).unlink(missing_ok=True)
         work.rmdir()
@@ -223,7 +223,7 @@ def _claimed(folder: Path, disk_uuid: bytes) -> Iterator[Path]:
 
 
 def _check_empty(folder: Path, disk_uuid: bytes) -> None:
-    names = {one.name for one in folder.iterdir()} - {unfinished.HARMLESS} if folder.exists() else set()
+    names = {one.name for one in folder.iterdir()} - {unfinished_restore.HARMLESS} if folder.exists() else set()
     is_left = RESTORING in names and identities.FILE_NAME not in names and names <= _MADE_HERE
     if names and not (is_left or (names <= {identities.FILE_NAME, RESTORING} and _waits(folder, disk_uuid))):
         shown = ", ".join(sorted(names)[:3])

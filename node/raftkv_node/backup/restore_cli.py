@@ -27,7 +27,7 @@ from raftkv_node.backup.stored import describe, write_result
 from raftkv_node.backup.verify import verify
 from raftkv_node.config import EXIT_USAGE, FLAGS, ConfigError
 from raftkv_node.pb import admin_pb2
-from raftkv_node.server.process.identity import IdentityError
+from raftkv_node.server.datadir.identity import IdentityError
 from raftkv_node.store import StoreCorrupt, StoreError
 from raftkv_node.usage import add_json
 

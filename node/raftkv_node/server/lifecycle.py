@@ -58,20 +58,9 @@ from raftkv_node.config import (
     requested_actions,
 )
 from raftkv_node.raft import Configuration, ConfigurationTooNew, InvariantViolation, LostLogError
-from raftkv_node.server.anew import found_anew
-from raftkv_node.server.force import force, is_due
-from raftkv_node.server.member import Failure
-from raftkv_node.server.membership.members import founders
-from raftkv_node.server.node import Node
-from raftkv_node.server.peers.links import DEFERRABLE_FRAMES
-from raftkv_node.server.process import losses, newer, systemd, unfinished, wal_dir
-from raftkv_node.server.process.certificates import Certificates
-from raftkv_node.server.process.check_config import check_config
-from raftkv_node.server.process.collecting import Collecting
-from raftkv_node.server.process.descriptors import raise_limit
-from raftkv_node.server.process.heap import Trimming, keep_free_blocks
-from raftkv_node.server.process.huge_pages import HugePages
-from raftkv_node.server.process.identity import (
+from raftkv_node.server.check_config import check_config
+from raftkv_node.server.datadir import data_loss, newer_data, unfinished_restore, wal_dir
+from raftkv_node.server.datadir.identity import (
     DISOWNED,
     FILE_NAME,
     Identity,
@@ -80,12 +69,24 @@ from raftkv_node.server.process.identity import (
     load_or_format,
     save,
 )
-from raftkv_node.server.process.listening import ListenError, connection_limits, open_listeners
-from raftkv_node.server.process.log import Logger
-from raftkv_node.server.process.log_outputs import open_logger
-from raftkv_node.server.process.output import descriptor_that_fails, outputs, settle
+from raftkv_node.server.member import Failure
+from raftkv_node.server.membership.members import founders
+from raftkv_node.server.node import Node
+from raftkv_node.server.peers.links import DEFERRABLE_FRAMES
+from raftkv_node.server.recovery.force_new_cluster import force, is_due
+from raftkv_node.server.recovery.recreate import found_anew
+from raftkv_node.server.runtime import systemd
+from raftkv_node.server.runtime.descriptors import raise_limit
+from raftkv_node.server.runtime.garbage_collection import Collecting
+from raftkv_node.server.runtime.heap import Trimming, keep_free_blocks
+from raftkv_node.server.runtime.huge_pages import HugePages
+from raftkv_node.server.runtime.log import Logger
+from raftkv_node.server.runtime.log_outputs import open_logger
+from raftkv_node.server.runtime.output import descriptor_that_fails, outputs, settle
 from raftkv_node.server.services.auth_gate import CAPTURED_METADATA
 from raftkv_node.server.streams.watches import STREAM_QUEUE_HIGH_BYTES
+from raftkv_node.server.transport.certificates import Certificates
+from raftkv_node.server.transport.listeners import ListenError, connection_limits, open_listeners
 from raftkv_node.store.errors import StoreError, StoreUnusable
 from raftkv_node.threads import daemon
 
@@ -102,7 +103,7 @@ SWITCH_SECONDS = 0.0005
 
 
 if TYPE_CHECKING:
-    from raftkv_node.server.process.signed_tokens import SignedTokens
+    from raftkv_node.server.auth.signed_tokens import SignedTokens
 
 
 class StartError(Exception):
@@ -176,7 +177,7 @@ def _newer(error: ConfigurationTooNew) -> Newer:
 
 def _refuse(sentence: str, code: int, config: NodeConfig | None = None) -> int:
     if code == EXIT_CORRUPT and config is not None:
-        losses.keep_log_buffer(config)
+        data_loss.keep_log_buffer(config)
     with contextlib.suppress(OSError):  # the exit code matters even if standard error is closed
         print(f"raftkv node: {sentence}", file=sys.stderr)
     return code
@@ -194,13 +195,13 @@ def _start(config: NodeConfig, logger: Logger) -> Node | None:
         check_founding(config)  # before any file is created
     _make_folder(config.data_dir)
     noted_level(config.data_dir)  # before reading anything that a newer release may have written
-    unfinished.give_up(config.data_dir)
+    unfinished_restore.give_up(config.data_dir)
     identity = load_or_format(config.data_dir, config.number, config.name, wal_dir.configured_entries(config))
     if identity.retired:
         wipe(config, identity)
         logger.info("retired")
         return None
-    newer.check_store(config.data_dir)
+    newer_data.check_store(config.data_dir)
     wal_dir.create(config)
     identity = found_anew(config, identity, _say)
     if config.found_anew is not None:
@@ -210,7 +211,7 @@ def _start(config: NodeConfig, logger: Logger) -> Node | None:
     signed = _load_signed_tokens(config, logger)
     if is_due(config, identity):
         identity = force(config, identity, _say)
-    losses.check(config, identity)
+    data_loss.check(config, identity)
     identity, founding = identity_of(config, identity)
     max_message_bytes = config.max_request_bytes + GRPC_OVERHEAD_BYTES
     engine = _engine.Engine(
@@ -233,7 +234,7 @@ def _start(config: NodeConfig, logger: Logger) -> Node | None:
     except Refused as refused:
         if refused.kind == Refusal.PROVEN_LOST:
             _note_loss(config, identity, refused.finding, logger)
-        raise losses.explained(config, identity, refused) from refused
+        raise data_loss.explained(config, identity, refused) from refused
     _clear_left_rings(node, logger)
     engine.start()
     certificates.start(engine, logger, node.metrics)
@@ -273,7 +274,7 @@ def _say(text: str) -> None:
 def _note_loss(config: NodeConfig, identity: Identity, reason: str, logger: Logger) -> None:
     """Records a proven log loss on disk before the process exits, because a supervisor may miss the exit code."""
     try:
-        losses.note(config, identity, reason)
+        data_loss.note(config, identity, reason)
     except OSError as error:
         logger.error("the loss cannot be noted", reason=os_errors.sentence(error))
 
@@ -337,7 +338,7 @@ def _load_signed_tokens(config: NodeConfig, logger: Logger) -> SignedTokens | No
     """
     if not config.auth_token.method:
         return None
-    from raftkv_node.server.process.signed_tokens import SignedTokens
+    from raftkv_node.server.auth.signed_tokens import SignedTokens
 
     try:
         signed = SignedTokens(config.auth_token)

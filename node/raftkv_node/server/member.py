@@ -40,42 +40,41 @@ from raftkv_node.raft import (
     SoftState,
 )
 from raftkv_node.releases import FEATURE_LEVEL, FIRST_RELEASE
-from raftkv_node.server.consensus.ahead import Ahead
 from raftkv_node.server.consensus.alarms import ClusterAlarms
 from raftkv_node.server.consensus.applier import Applier
 from raftkv_node.server.consensus.compaction import auto_compaction
+from raftkv_node.server.consensus.history_purge import Sweeping
+from raftkv_node.server.consensus.prefetch import Ahead
 from raftkv_node.server.consensus.quota import Quota
 from raftkv_node.server.consensus.reads import Reads
 from raftkv_node.server.consensus.replica import Replica, initial_state, raft_config
-from raftkv_node.server.consensus.sweeping import Sweeping
 from raftkv_node.server.consensus.time_marks import TimeMarks
 from raftkv_node.server.consensus.writes import NOBODY, WriteLimits, Writes
+from raftkv_node.server.datadir import identity as identities
+from raftkv_node.server.datadir import newer_data
+from raftkv_node.server.datadir.feature_level import LevelNote
+from raftkv_node.server.datadir.identity import Identity
+from raftkv_node.server.datadir.wal_dir import configured_entries
 from raftkv_node.server.leases.keep_alives import KeepAlives
 from raftkv_node.server.leases.lessor import Lessor
 from raftkv_node.server.membership.configuration_changes import ConfigurationChanges, refusal
 from raftkv_node.server.membership.feature_levels import FeatureLevels, is_new, too_early
-from raftkv_node.server.membership.leader_moves import LeaderMoves
+from raftkv_node.server.membership.leader_transfers import LeaderMoves
 from raftkv_node.server.membership.members import peer_url, peer_urls, role_settings, settings
 from raftkv_node.server.membership.roles import wished_number
 from raftkv_node.server.membership.tickets import Tickets
+from raftkv_node.server.metrics.collector import Metrics
 from raftkv_node.server.peers import generations as openings
 from raftkv_node.server.peers.admission import Introductions
 from raftkv_node.server.peers.generations import DiskOpenings
 from raftkv_node.server.peers.links import Peers, PeerTls, Transport
 from raftkv_node.server.peers.pending_requests import Done, Questions
 from raftkv_node.server.peers.resolver import make_resolver
-from raftkv_node.server.process import identity as identities
-from raftkv_node.server.process import newer
-from raftkv_node.server.process.answers import Answers
-from raftkv_node.server.process.descriptors import WAIT_SECONDS, WaitingFiles
-from raftkv_node.server.process.identity import Identity
-from raftkv_node.server.process.level_note import LevelNote
-from raftkv_node.server.process.log import Logger
-from raftkv_node.server.process.log import member as shown
-from raftkv_node.server.process.metrics import Metrics
-from raftkv_node.server.process.tls_settings import AUTO_TLS_DIRECTORY
-from raftkv_node.server.process.wal_dir import configured_entries
-from raftkv_node.server.process.workers import Workers
+from raftkv_node.server.runtime.descriptors import WAIT_SECONDS, WaitingFiles
+from raftkv_node.server.runtime.log import Logger
+from raftkv_node.server.runtime.log import member as shown
+from raftkv_node.server.runtime.responses import Answers
+from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.server.snapshots.admin_reads import ArchiveReads
 from raftkv_node.server.snapshots.receiver import Prepared, SnapshotReceiver
 from raftkv_node.server.snapshots.reclaim import committed_index
@@ -84,6 +83,7 @@ from raftkv_node.server.streams.chunked_ranges import AnswerTransport, RangeAnsw
 from raftkv_node.server.streams.multi_step_calls import SteppedCalls
 from raftkv_node.server.streams.range_streams import RangeStreams
 from raftkv_node.server.streams.watches import Watches
+from raftkv_node.server.transport.tls_settings import AUTO_TLS_DIRECTORY
 from raftkv_node.store import commands
 from raftkv_node.store.auth.checks import encode_caller
 from raftkv_node.store.auth.state import ROOT
@@ -649,7 +649,7 @@ class Member:
         """
         level = settings(committed.settings).feature_level
         if level > self.feature_level:
-            newer.check_configuration(committed.encode())
+            newer_data.check_configuration(committed.encode())
             self.feature_level = level
             self._level_changed(level)
             self.peers.cut_off(self.introductions.too_old)
@@ -943,7 +943,7 @@ def log_options(config: NodeConfig, identity: Identity) -> LogOptions:
         begun=identity.begun,
         begins_cluster=bool(identity.founding) and not identity.begun,
         committed_index=lambda: committed_index(config.data_dir),
-        check_configuration=newer.check_configuration,
+        check_configuration=newer_data.check_configuration,
     )
 
 

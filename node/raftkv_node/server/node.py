@@ -25,21 +25,20 @@ from raftkv_node.config import NodeConfig
 from raftkv_node.pb import health_pb2, rpc_pb2
 from raftkv_node.raft import Configuration
 from raftkv_node.server.consensus.replica import EntriesGone
+from raftkv_node.server.datadir import identity as identities
+from raftkv_node.server.datadir.identity import Identity
 from raftkv_node.server.member import WAS_REMOVED, Failure, Member
+from raftkv_node.server.metrics.collector import Collector, Metrics
 from raftkv_node.server.peers.discovery import Discovery
 from raftkv_node.server.peers.forwarded import PeerCall
 from raftkv_node.server.peers.links import PeerTls
-from raftkv_node.server.process import identity as identities
-from raftkv_node.server.process.answers import Answers
-from raftkv_node.server.process.calls import ClientCall
-from raftkv_node.server.process.certificates import Certificates
-from raftkv_node.server.process.descriptors import ClientRoom
-from raftkv_node.server.process.faults import INTERNAL_FAULT, REQUEST_FAULTS, RequestFault
-from raftkv_node.server.process.identity import Identity
-from raftkv_node.server.process.log import Logger
-from raftkv_node.server.process.log import member as shown
-from raftkv_node.server.process.metrics import Collector, Metrics
-from raftkv_node.server.process.workers import Workers
+from raftkv_node.server.runtime.calls import ClientCall
+from raftkv_node.server.runtime.descriptors import ClientRoom
+from raftkv_node.server.runtime.faults import INTERNAL_FAULT, REQUEST_FAULTS, RequestFault
+from raftkv_node.server.runtime.log import Logger
+from raftkv_node.server.runtime.log import member as shown
+from raftkv_node.server.runtime.responses import Answers
+from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.server.services.admin import AdminService
 from raftkv_node.server.services.auth import AuthService
 from raftkv_node.server.services.auth_gate import (
@@ -64,6 +63,7 @@ from raftkv_node.server.services.probes import Probes
 from raftkv_node.server.services.snapshot_save import SnapshotService
 from raftkv_node.server.services.unary import UnaryService
 from raftkv_node.server.streams.multi_step_calls import ServerStream
+from raftkv_node.server.transport.certificates import Certificates
 from raftkv_node.store.errors import (
     IS_LOADING,
     MALFORMED_REQUEST,
@@ -74,7 +74,7 @@ from raftkv_node.store.errors import (
 )
 
 if TYPE_CHECKING:
-    from raftkv_node.server.process.signed_tokens import SignedTokens
+    from raftkv_node.server.auth.signed_tokens import SignedTokens
 
 WORKER_THREADS: Final = 2
 FULL_BUFFER_POLL_SECONDS: Final = 0.005

@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 from raftkv_node.backup.restore import IssuedMember, is_there, restore_issued
 from raftkv_node.pb import admin_pb2, rpc_pb2
-from raftkv_node.server.process import unfinished
-from raftkv_node.server.process.identity import RESTORING, ForeignFolder, load_or_format
+from raftkv_node.server.datadir import unfinished_restore
+from raftkv_node.server.datadir.identity import RESTORING, ForeignFolder, load_or_format
 from raftkv_node.store import StoreCorrupt
 from raftkv_operator.api import constants
 from raftkv_operator.api.location import BackupLocation
@@ -84,7 +84,7 @@ def test_m1_a_restore_that_is_killed_anywhere_leaves_the_disk_that_it_was(tmp_pa
         if not killed_at(step, folder, partial(restore_issued, held, wanted)):
             break
         if step % 2:
-            unfinished.give_up(folder)
+            unfinished_restore.give_up(folder)
             found = load_or_format(folder, 1, node.name)
             assert (found.disk_uuid, found.issued) == (disk, is_there(wanted))
             assert not (folder / RESTORING).exists()

@@ -16,8 +16,8 @@ from raftkv_node.adr.ring_directories import lock
 from raftkv_node.backup.restore import NewMember, NotEmpty, restore
 from raftkv_node.backup.verify import verify
 from raftkv_node.config import ConfigError, parse_url
+from raftkv_node.server.datadir.identity import RESTORING, ForeignFolder, load_or_format
 from raftkv_node.server.membership.members import founders
-from raftkv_node.server.process.identity import RESTORING, ForeignFolder, load_or_format
 from raftkv_node.store import Store, StoreCorrupt
 from raftkv_node.store.backend import install
 

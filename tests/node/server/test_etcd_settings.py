@@ -5,8 +5,8 @@ from pathlib import Path
 import pytest
 from raftkv_node.config import SETTINGS, ConfigError, Settings, Treatment, check_founding, parse_arguments, unheeded
 from raftkv_node.config.table import BY_NAME
+from raftkv_node.server.datadir.identity import Identity, save
 from raftkv_node.server.lifecycle import main
-from raftkv_node.server.process.identity import Identity, save
 
 from tests.support.server.etcd_flag_names import SWITCHES, WITH_VALUE
 

@@ -20,14 +20,14 @@ from raftkv_node.api.methods import Method
 from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2, rpc_pb2_grpc
 from raftkv_node.raft import FetchRequest, Raft
 from raftkv_node.server.consensus.replica import Replica
+from raftkv_node.server.datadir.identity import IdentityError, load_or_format
 from raftkv_node.server.lifecycle import EXIT_FAILED
+from raftkv_node.server.metrics.collector import Metrics
 from raftkv_node.server.peers.generations import DiskOpenings
-from raftkv_node.server.process.answers import Answers
-from raftkv_node.server.process.faults import INTERNAL_FAULT, RequestFault
-from raftkv_node.server.process.identity import IdentityError, load_or_format
-from raftkv_node.server.process.log import Logger
-from raftkv_node.server.process.metrics import Metrics
-from raftkv_node.server.process.workers import MAX_QUEUED_JOBS, Workers
+from raftkv_node.server.runtime.faults import INTERNAL_FAULT, RequestFault
+from raftkv_node.server.runtime.log import Logger
+from raftkv_node.server.runtime.responses import Answers
+from raftkv_node.server.runtime.workers import MAX_QUEUED_JOBS, Workers
 from raftkv_node.server.services.cold_reads import cold_job
 from raftkv_node.store import commands
 from raftkv_node.store.backend.database import Backend

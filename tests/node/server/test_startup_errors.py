@@ -22,8 +22,8 @@ from raftkv_node.adr import (
 from raftkv_node.adr.ring_cleanup import clear_left_rings
 from raftkv_node.config import EXIT_USAGE
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
+from raftkv_node.server.datadir.identity import Identity
 from raftkv_node.server.membership.members import founders
-from raftkv_node.server.process.identity import Identity
 
 from tests.support.server.etcd_process import etcd_programs
 from tests.support.server.processes import RAFTKV, NodeProcess, channel, free_ports, wait_until

@@ -14,8 +14,8 @@ from typing import Final
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.consensus.quota import Quota
 from raftkv_node.server.consensus.writes import NOBODY, Writes
-from raftkv_node.server.process.log import Logger
-from raftkv_node.server.process.log import member as shown
+from raftkv_node.server.runtime.log import Logger
+from raftkv_node.server.runtime.log import member as shown
 from raftkv_node.store import commands
 from raftkv_node.store.apply.alarms import FENCE, OPERATOR_FENCE
 from raftkv_node.store.store import Store

@@ -10,11 +10,11 @@ from typing import Final
 from raftkv_node.api.methods import Method
 from raftkv_node.raft import Configuration, Entry
 from raftkv_node.raft.types import CONFIG
-from raftkv_node.server.consensus.ahead import MAX_ENTRIES_AHEAD, Ahead
+from raftkv_node.server.consensus.prefetch import MAX_ENTRIES_AHEAD, Ahead
 from raftkv_node.server.consensus.replica import Replica
 from raftkv_node.server.consensus.writes import NOBODY, Proposal, Writes
-from raftkv_node.server.process.answers import Answers
-from raftkv_node.server.process.metrics import Metrics
+from raftkv_node.server.metrics.collector import Metrics
+from raftkv_node.server.runtime.responses import Answers
 from raftkv_node.store import commands
 from raftkv_node.store.errors import EtcdError, UnknownCommand
 from raftkv_node.store.mvcc.state import RevisionEvents

@@ -6,7 +6,7 @@ is space. The alarm stays active until the rejected write would fit.
 
 from __future__ import annotations
 
-from raftkv_node.server.process.log import Logger
+from raftkv_node.server.runtime.log import Logger
 from raftkv_node.store.store import Store
 
 ALARM_NO_SPACE = "NOSPACE"

@@ -31,9 +31,9 @@ from raftkv_node.raft import (
 )
 from raftkv_node.raft import HardState as RaftHardState
 from raftkv_node.raft.messages import APPEND, APPEND_RESPONSE, VOTE_RESPONSE
-from raftkv_node.server.process.descriptors import NONE_LEFT
-from raftkv_node.server.process.metrics import Metrics
-from raftkv_node.server.process.workers import Workers
+from raftkv_node.server.metrics.collector import Metrics
+from raftkv_node.server.runtime.descriptors import NONE_LEFT
+from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.store.store import Store
 
 WINDOW_BYTES: Final = 16 << 20

@@ -20,8 +20,8 @@ from raftkv_node.api.errors import NO_LEADER, NOT_LEADER, TIMEOUT
 from raftkv_node.api.methods import Method
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.leases.lessor import Lessor
-from raftkv_node.server.process.calls import Call
-from raftkv_node.server.process.metrics import Metrics
+from raftkv_node.server.metrics.collector import Metrics
+from raftkv_node.server.runtime.calls import Call
 from raftkv_node.store.auth.checks import permit_lease, permits_of, user_of
 from raftkv_node.store.encoding import varint
 from raftkv_node.store.errors import FOLLOWS, MALFORMED_REQUEST, TOO_MANY_REQUESTS, EtcdError

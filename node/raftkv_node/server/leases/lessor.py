@@ -26,7 +26,7 @@ from raftkv_node.raft import Raft
 from raftkv_node.server.consensus.reads import Reads
 from raftkv_node.server.consensus.writes import Writes
 from raftkv_node.server.leases.rules import Rule, RuleBroken
-from raftkv_node.server.process.answers import Answer, Answers
+from raftkv_node.server.runtime.responses import Answer, Answers
 from raftkv_node.store import commands
 from raftkv_node.store.errors import LEASE_NOT_FOUND, EtcdError
 from raftkv_node.store.lease.apply import DECIDED, LEASE_NUMBER, REMAINING

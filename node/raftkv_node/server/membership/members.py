@@ -13,9 +13,9 @@ from typing import NamedTuple
 
 from raftkv_node.pb import admin_pb2, rpc_pb2
 from raftkv_node.raft import Configuration, initial_configuration
+from raftkv_node.server.datadir.identity import Identity, Peer, cluster_id, member_id
 from raftkv_node.server.membership.preference import LeaderPreference
 from raftkv_node.server.membership.roles import RoleSettings
-from raftkv_node.server.process.identity import Identity, Peer, cluster_id, member_id
 
 BY_HAND_MAX_VOTERS = 9
 

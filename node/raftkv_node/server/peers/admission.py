@@ -22,6 +22,8 @@ from typing import Protocol
 from raftkv_node.adr import Log, Recovered, Refusal, Refused
 from raftkv_node.raft import Configuration, Raft
 from raftkv_node.releases import FEATURE_LEVEL, Runs
+from raftkv_node.server.datadir import identity as identities
+from raftkv_node.server.datadir.identity import Identity
 from raftkv_node.server.membership.members import bindings, settings
 from raftkv_node.server.peers.generations import DiskOpenings, Told
 from raftkv_node.server.peers.hello import (
@@ -36,11 +38,9 @@ from raftkv_node.server.peers.hello import (
 )
 from raftkv_node.server.peers.links import members_frame
 from raftkv_node.server.peers.vote_gate import Electorate, Gate, Reason
-from raftkv_node.server.process import identity as identities
-from raftkv_node.server.process.identity import Identity
-from raftkv_node.server.process.log import Logger
-from raftkv_node.server.process.log import member as shown
-from raftkv_node.server.process.versions import RAFTKV_VERSION
+from raftkv_node.server.runtime.log import Logger
+from raftkv_node.server.runtime.log import member as shown
+from raftkv_node.server.runtime.versions import RAFTKV_VERSION
 
 
 class Surroundings(Protocol):

@@ -15,13 +15,13 @@ from raftkv_node import _engine
 from raftkv_node.config import NodeConfig, parse_url
 from raftkv_node.raft import Configuration, RaftError
 from raftkv_node.releases import FEATURE_LEVEL, Runs
+from raftkv_node.server.datadir.identity import Identity, Peer
 from raftkv_node.server.membership.members import attributes
 from raftkv_node.server.peers.hello import NO_DISK, Hello, HelloError, HelloKind, with_fragment
 from raftkv_node.server.peers.links import PeerTls, Transport, parse_members_frame
 from raftkv_node.server.peers.resolver import make_resolver
-from raftkv_node.server.process.identity import Identity, Peer
-from raftkv_node.server.process.log import Logger
-from raftkv_node.server.process.versions import RAFTKV_VERSION
+from raftkv_node.server.runtime.log import Logger
+from raftkv_node.server.runtime.versions import RAFTKV_VERSION
 
 ASK_AGAIN_SECONDS = 1.0
 FIRST_LINK_ID = 1 << 31

@@ -26,8 +26,8 @@ from queue import Full
 from typing import Protocol
 
 from raftkv_node.adr.files import Files, check_format, read_document, write_document
+from raftkv_node.server.datadir.identity import IdentityError
 from raftkv_node.server.peers.hello import HelloError
-from raftkv_node.server.process.identity import IdentityError
 
 FILE_NAME = "openings"
 FILE_FORMAT = 1

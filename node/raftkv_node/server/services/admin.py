@@ -19,6 +19,7 @@ from raftkv_node.secret_files import read_token_bytes
 from raftkv_node.server.consensus.alarms import alarm_name
 from raftkv_node.server.consensus.quota import ALARM_NO_SPACE
 from raftkv_node.server.consensus.time_marks import unix_milliseconds
+from raftkv_node.server.datadir.identity import Identity, IdentityError
 from raftkv_node.server.member import Member
 from raftkv_node.server.membership.configuration_changes import is_caught_up
 from raftkv_node.server.membership.members import (
@@ -36,9 +37,8 @@ from raftkv_node.server.membership.members import (
 from raftkv_node.server.membership.preference import MAX_ZONE_CHARACTERS, LeaderPreference
 from raftkv_node.server.membership.roles import wished_number
 from raftkv_node.server.membership.tickets import HOLD_SECONDS, VALID_SECONDS
-from raftkv_node.server.process import versions
-from raftkv_node.server.process.calls import Call
-from raftkv_node.server.process.identity import Identity, IdentityError
+from raftkv_node.server.runtime import versions
+from raftkv_node.server.runtime.calls import Call
 from raftkv_node.server.services import follow
 from raftkv_node.server.services.host import Host
 from raftkv_node.server.services.unary import UnaryService

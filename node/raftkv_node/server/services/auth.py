@@ -17,17 +17,12 @@ from google.protobuf.message import Message
 from raftkv_node.api.methods import AUTH
 from raftkv_node.config import NodeConfig
 from raftkv_node.pb import auth_pb2, rpc_pb2
+from raftkv_node.server.auth.passwords import MAX_PASSWORD_BYTES, PASSWORD_TOO_LONG, hash_password, is_password
 from raftkv_node.server.member import Member
-from raftkv_node.server.process.answers import Answers
-from raftkv_node.server.process.calls import ClientCall
-from raftkv_node.server.process.faults import faults_told
-from raftkv_node.server.process.passwords import (
-    MAX_PASSWORD_BYTES,
-    PASSWORD_TOO_LONG,
-    hash_password,
-    is_password,
-)
-from raftkv_node.server.process.workers import Workers
+from raftkv_node.server.runtime.calls import ClientCall
+from raftkv_node.server.runtime.faults import faults_told
+from raftkv_node.server.runtime.responses import Answers
+from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.server.services.member_service import MemberService
 from raftkv_node.store import commands
 from raftkv_node.store.auth.apply import encode_login
@@ -49,7 +44,7 @@ from raftkv_node.store.errors import (
 )
 
 if TYPE_CHECKING:
-    from raftkv_node.server.process.signed_tokens import SignedTokens
+    from raftkv_node.server.auth.signed_tokens import SignedTokens
 
 TOKEN_BYTES = 16
 ONLY_CHECKED = EtcdError(UNKNOWN, "auth: token signing attempted with verify-only key")

@@ -24,7 +24,7 @@ from raftkv_node.store.auth.state import ROOT
 from raftkv_node.store.errors import AUTH_OLD_REVISION, INVALID_AUTH_TOKEN, MALFORMED_REQUEST, EtcdError
 
 if TYPE_CHECKING:
-    from raftkv_node.server.process.signed_tokens import SignedTokens
+    from raftkv_node.server.auth.signed_tokens import SignedTokens
 
 API_VERSION_HEADER: Final = "client-api-version"
 CAPTURED_METADATA: Final = (

@@ -27,11 +27,11 @@ from raftkv_node.api.methods import CLUSTER
 from raftkv_node.config import NodeConfig, parse_url
 from raftkv_node.pb import admin_pb2, rpc_pb2
 from raftkv_node.raft import ConfigurationChange
+from raftkv_node.server.datadir.identity import member_id
 from raftkv_node.server.member import Member
 from raftkv_node.server.membership.configuration_changes import is_caught_up
 from raftkv_node.server.membership.members import attributes, encode_attributes, member_list
-from raftkv_node.server.process.calls import Call, answer
-from raftkv_node.server.process.identity import member_id
+from raftkv_node.server.runtime.calls import Call, answer
 from raftkv_node.server.services.member_service import MemberService
 from raftkv_node.store.errors import BAD_MEMBER_URLS, FAILED_PRECONDITION, EtcdError
 

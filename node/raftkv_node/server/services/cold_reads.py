@@ -8,9 +8,9 @@ from functools import partial
 from queue import Full
 
 from raftkv_node.api.methods import Method
-from raftkv_node.server.process.answers import Answers
-from raftkv_node.server.process.faults import faults_told
-from raftkv_node.server.process.workers import MAX_QUEUED_JOBS, Workers
+from raftkv_node.server.runtime.faults import faults_told
+from raftkv_node.server.runtime.responses import Answers
+from raftkv_node.server.runtime.workers import MAX_QUEUED_JOBS, Workers
 from raftkv_node.store.errors import EtcdError
 from raftkv_node.store.reads.cold_keys import ColdKeys
 from raftkv_node.store.reads.views import ColdRead

@@ -18,8 +18,8 @@ from google.protobuf.message import Message
 from raftkv_node.api.methods import Method
 from raftkv_node.pb import kv_pb2, rpc_pb2
 from raftkv_node.server.member import Member
-from raftkv_node.server.process.answers import Answers
-from raftkv_node.server.process.metrics import Metrics
+from raftkv_node.server.metrics.collector import Metrics
+from raftkv_node.server.runtime.responses import Answers
 from raftkv_node.server.services.kv import KeySpace
 from raftkv_node.server.streams.multi_step_calls import BreakOff, Resume, Steps
 from raftkv_node.store.errors import (

@@ -24,10 +24,10 @@ from raftkv_node.config import NodeConfig
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.consensus.writes import NOBODY
 from raftkv_node.server.member import Member
-from raftkv_node.server.process.calls import Call, answer
-from raftkv_node.server.process.log import Logger
-from raftkv_node.server.process.log import member as shown
-from raftkv_node.server.process.workers import Workers
+from raftkv_node.server.runtime.calls import Call, answer
+from raftkv_node.server.runtime.log import Logger
+from raftkv_node.server.runtime.log import member as shown
+from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.store import commands
 from raftkv_node.store.errors import MALFORMED_REQUEST, TOO_MANY_REQUESTS, EtcdError
 

@@ -12,7 +12,7 @@ from google.protobuf.message import DecodeError
 
 from raftkv_node.api.methods import ELECTION
 from raftkv_node.pb import election_pb2, kv_pb2, rpc_pb2
-from raftkv_node.server.process.calls import ClientCall
+from raftkv_node.server.runtime.calls import ClientCall
 from raftkv_node.server.services.concurrency import (
     Keys,
     as_etcd,

@@ -8,11 +8,11 @@ from prometheus_client import CollectorRegistry
 
 from raftkv_node import _engine
 from raftkv_node.config import NodeConfig
+from raftkv_node.server.datadir.identity import Identity
 from raftkv_node.server.member import Member
-from raftkv_node.server.process.identity import Identity
-from raftkv_node.server.process.log import Logger
-from raftkv_node.server.process.metrics import Metrics
-from raftkv_node.server.process.workers import Workers
+from raftkv_node.server.metrics.collector import Metrics
+from raftkv_node.server.runtime.log import Logger
+from raftkv_node.server.runtime.workers import Workers
 
 
 class Host(Protocol):

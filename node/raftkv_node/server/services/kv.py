@@ -25,9 +25,9 @@ from raftkv_node.config import NodeConfig
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.consensus.writes import bytes_of
 from raftkv_node.server.member import Member
-from raftkv_node.server.process.answers import Answers
-from raftkv_node.server.process.metrics import Metrics
-from raftkv_node.server.process.workers import Workers
+from raftkv_node.server.metrics.collector import Metrics
+from raftkv_node.server.runtime.responses import Answers
+from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.server.services.cold_reads import ColdKeyReads, cold_job
 from raftkv_node.store import commands
 from raftkv_node.store.auth.checks import encode_caller, permit_read

@@ -18,8 +18,8 @@ from raftkv_node.api.methods import LEASE
 from raftkv_node.config import NodeConfig
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.member import Member
-from raftkv_node.server.process.calls import Call
-from raftkv_node.server.process.workers import Workers
+from raftkv_node.server.runtime.calls import Call
+from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.server.services.unary import UnaryService
 from raftkv_node.store.auth.checks import permit_reading_lease, permits_of
 from raftkv_node.store.auth.permissions import Permits

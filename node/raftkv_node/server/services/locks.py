@@ -7,7 +7,7 @@ from typing import Final
 
 from raftkv_node.api.methods import LOCKS
 from raftkv_node.pb import lock_pb2, rpc_pb2
-from raftkv_node.server.process.calls import ClientCall
+from raftkv_node.server.runtime.calls import ClientCall
 from raftkv_node.server.services.concurrency import Keys, as_etcd, concurrency_error, stand_in_line, wait_in_line
 from raftkv_node.server.services.unary import UnaryService
 from raftkv_node.server.streams.multi_step_calls import SteppedCalls, Steps

@@ -27,11 +27,11 @@ from raftkv_node.releases import FIRST_RELEASE, series
 from raftkv_node.server.consensus.alarms import alarm_name
 from raftkv_node.server.member import Member
 from raftkv_node.server.membership.members import settings
-from raftkv_node.server.process import versions
-from raftkv_node.server.process.calls import Call, ClientCall
-from raftkv_node.server.process.faults import faults_told
-from raftkv_node.server.process.log import Logger
-from raftkv_node.server.process.workers import Workers
+from raftkv_node.server.runtime import versions
+from raftkv_node.server.runtime.calls import Call, ClientCall
+from raftkv_node.server.runtime.faults import faults_told
+from raftkv_node.server.runtime.log import Logger
+from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.server.services.member_service import MemberService
 from raftkv_node.store import commands
 from raftkv_node.store.apply.alarms import alarm_response

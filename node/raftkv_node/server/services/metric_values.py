@@ -13,8 +13,8 @@ from raftkv_node.server.member import Member
 from raftkv_node.server.membership.members import role_settings
 from raftkv_node.server.membership.preference import MoveCause
 from raftkv_node.server.membership.roles import Cause, wished_number
-from raftkv_node.server.process import versions
-from raftkv_node.server.process.metrics import ETCD_BUCKETS, Gauges, Histogram
+from raftkv_node.server.metrics.collector import ETCD_BUCKETS, Gauges, Histogram
+from raftkv_node.server.runtime import versions
 from raftkv_node.server.services.admin import own_role, ring_bytes
 from raftkv_node.server.services.host import Host
 from raftkv_node.store.backend.prefix_metrics import Holding

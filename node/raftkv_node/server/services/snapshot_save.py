@@ -25,9 +25,9 @@ import lmdb
 from raftkv_node.api.methods import Method
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.member import Member
-from raftkv_node.server.process.faults import faults_told
-from raftkv_node.server.process.log import Logger
-from raftkv_node.server.process.workers import Workers
+from raftkv_node.server.runtime.faults import faults_told
+from raftkv_node.server.runtime.log import Logger
+from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.server.streams.multi_step_calls import BreakOff, Resume, ServerStream, Steps
 from raftkv_node.server.streams.watches import STREAM_QUEUE_HIGH_BYTES
 from raftkv_node.store.backend.install import BACKEND

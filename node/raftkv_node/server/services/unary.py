@@ -12,7 +12,7 @@ from typing import Any, TypeAlias
 from google.protobuf.message import DecodeError, Message
 
 from raftkv_node.api.methods import BY_NUMBER, KEY_SPACE, UNARY, Method
-from raftkv_node.server.process.calls import Call
+from raftkv_node.server.runtime.calls import Call
 from raftkv_node.store.errors import MALFORMED_REQUEST
 
 Handler: TypeAlias = Callable[[Call, Any, float], None]

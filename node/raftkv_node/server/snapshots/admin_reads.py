@@ -15,8 +15,8 @@ from typing import Final
 
 from raftkv_node.adr import Log
 from raftkv_node.pb import admin_pb2
-from raftkv_node.server.process.calls import Call
-from raftkv_node.server.process.workers import Workers
+from raftkv_node.server.runtime.calls import Call
+from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.server.snapshots.sender import life_seconds
 from raftkv_node.server.snapshots.usage import Watched, fill
 from raftkv_node.store.backend.snapshot import SnapshotSource

@@ -22,9 +22,9 @@ import lmdb
 from raftkv_node._engine import crc32c
 from raftkv_node.adr import Newer
 from raftkv_node.raft import Message, Raft, Snapshot
-from raftkv_node.server.process.log import Logger, member
-from raftkv_node.server.process.metrics import Metrics
-from raftkv_node.server.process.workers import Workers
+from raftkv_node.server.metrics.collector import Metrics
+from raftkv_node.server.runtime.log import Logger, member
+from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.server.snapshots.sender import CHUNK_BYTES, PIECE, TAKEN, WINDOW_BYTES
 from raftkv_node.store.backend.snapshot import SnapshotSink
 from raftkv_node.store.errors import StoreError

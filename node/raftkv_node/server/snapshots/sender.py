@@ -21,9 +21,9 @@ from typing import NamedTuple
 
 from raftkv_node._engine import crc32c
 from raftkv_node.raft import Message, Raft
-from raftkv_node.server.process.log import Logger, member
-from raftkv_node.server.process.metrics import Metrics
-from raftkv_node.server.process.workers import Workers
+from raftkv_node.server.metrics.collector import Metrics
+from raftkv_node.server.runtime.log import Logger, member
+from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.store.backend.snapshot import SnapshotSource
 
 CHUNK_BYTES = 256 << 10

@@ -17,9 +17,9 @@ from typing import Protocol
 from raftkv_node.api.methods import Method
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.consensus.reads import Reads
-from raftkv_node.server.process.faults import faults_told
-from raftkv_node.server.process.metrics import Metrics
-from raftkv_node.server.process.workers import Workers
+from raftkv_node.server.metrics.collector import Metrics
+from raftkv_node.server.runtime.faults import faults_told
+from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.server.streams.range_streams import PIECES_BYTES, RangeStreams, Stream
 from raftkv_node.server.streams.watches import MAX_MESSAGE_BYTES, StreamTransport
 from raftkv_node.store.auth.checks import permit_read

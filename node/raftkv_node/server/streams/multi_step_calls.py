@@ -14,9 +14,9 @@ from collections.abc import Callable, Generator, Sequence
 from functools import partial
 from typing import Final, Protocol, TypeAlias, TypeVar
 
-from raftkv_node.server.process.faults import INTERNAL_FAULT, REQUEST_FAULTS, RequestFault
-from raftkv_node.server.process.metrics import Metrics
-from raftkv_node.server.process.workers import Workers
+from raftkv_node.server.metrics.collector import Metrics
+from raftkv_node.server.runtime.faults import INTERNAL_FAULT, REQUEST_FAULTS, RequestFault
+from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.server.streams.watches import STREAM_QUEUE_HIGH_BYTES, StreamTransport
 from raftkv_node.store.errors import MALFORMED_REQUEST, REQUEST_CANCELED, RESOURCE_EXHAUSTED, EtcdError
 

@@ -17,8 +17,8 @@ from google.protobuf.message import DecodeError
 
 from raftkv_node.api.methods import Method
 from raftkv_node.pb import rpc_pb2
-from raftkv_node.server.process.metrics import GRPC_CODES, Metrics
-from raftkv_node.server.process.workers import Workers
+from raftkv_node.server.metrics.collector import GRPC_CODES, Metrics
+from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.store.auth.checks import permit_reading, permits_of, user_for_keys
 from raftkv_node.store.errors import (
     HISTORY_COMPACTED,

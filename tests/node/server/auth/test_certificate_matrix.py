@@ -8,8 +8,8 @@ import ssl
 
 import pytest
 from raftkv_node import _engine
-from raftkv_node.server.process.handshakes import HandshakeLog
-from raftkv_node.server.process.log import Logger
+from raftkv_node.server.runtime.log import Logger
+from raftkv_node.server.transport.handshakes import HandshakeLog
 
 from tests.support.engine.certificate_matrix import LOCALHOST, Issued, Matrix
 from tests.support.engine.harness import Harness, wait_for

@@ -7,10 +7,10 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from raftkv_node.server.process.certificates import PATIENCE_SECONDS, PortCertificates
-from raftkv_node.server.process.handshakes import MAX_LINES_A_MINUTE, MINUTE_SECONDS, HandshakeLog
-from raftkv_node.server.process.log import Logger
-from raftkv_node.server.process.tls_settings import TlsSettings
+from raftkv_node.server.runtime.log import Logger
+from raftkv_node.server.transport.certificates import PATIENCE_SECONDS, PortCertificates
+from raftkv_node.server.transport.handshakes import MAX_LINES_A_MINUTE, MINUTE_SECONDS, HandshakeLog
+from raftkv_node.server.transport.tls_settings import TlsSettings
 
 from tests.support.engine.certificates import Authority, Pair
 

@@ -22,8 +22,8 @@ from hypothesis import strategies as st
 from raftkv_node.auth_token import METHODS, AuthToken
 from raftkv_node.config import ConfigError, parse_arguments, unheeded
 from raftkv_node.pb import rpc_pb2
-from raftkv_node.server.process import signed_tokens
-from raftkv_node.server.process.signed_tokens import SignedTokens
+from raftkv_node.server.auth import signed_tokens
+from raftkv_node.server.auth.signed_tokens import SignedTokens
 from raftkv_node.store.auth.checks import user_for_keys, user_of
 from raftkv_node.store.auth.sessions import revision_of
 from raftkv_node.store.auth.state import Accounts

@@ -18,8 +18,8 @@ from raftkv_node.raft import ConfigurationChange, Entry, EntryType, initial_conf
 from raftkv_node.server.consensus.alarms import AGAIN_SECONDS, SILENT_SECONDS, ClusterAlarms
 from raftkv_node.server.consensus.applier import Applier
 from raftkv_node.server.consensus.quota import Quota
-from raftkv_node.server.process.log import Logger
-from raftkv_node.server.process.metrics import Metrics
+from raftkv_node.server.metrics.collector import Metrics
+from raftkv_node.server.runtime.log import Logger
 from raftkv_node.store import commands
 from raftkv_node.store.apply.alarms import Alarms
 from raftkv_node.store.store import Store

@@ -20,15 +20,15 @@ from raftkv_node.api.methods import Method
 from raftkv_node.config import parse_arguments
 from raftkv_node.pb import admin_pb2, rpc_pb2
 from raftkv_node.server import member as member_module
+from raftkv_node.server.datadir import identity as identities
+from raftkv_node.server.datadir.identity import load_or_format
 from raftkv_node.server.lifecycle import identity_of
 from raftkv_node.server.member import Member
+from raftkv_node.server.metrics.collector import Metrics
 from raftkv_node.server.peers.hello import Hello, HelloKind
-from raftkv_node.server.process import identity as identities
-from raftkv_node.server.process.answers import Answers
-from raftkv_node.server.process.identity import load_or_format
-from raftkv_node.server.process.log import Logger
-from raftkv_node.server.process.metrics import Metrics
-from raftkv_node.server.process.workers import Workers
+from raftkv_node.server.runtime.log import Logger
+from raftkv_node.server.runtime.responses import Answers
+from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.server.services import metric_values as gauges_module
 from raftkv_node.server.services.admin import AdminService
 from raftkv_node.server.services.kv import KeySpace

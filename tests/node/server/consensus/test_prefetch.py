@@ -15,11 +15,11 @@ import pytest
 from google.protobuf.message import Message
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.raft import Entry, EntryType
-from raftkv_node.server.consensus import ahead as server_ahead
-from raftkv_node.server.consensus.ahead import Ahead
+from raftkv_node.server.consensus import prefetch as server_ahead
 from raftkv_node.server.consensus.applier import Applier
+from raftkv_node.server.consensus.prefetch import Ahead
 from raftkv_node.server.consensus.writes import WriteLimits, Writes
-from raftkv_node.server.process.metrics import Metrics
+from raftkv_node.server.metrics.collector import Metrics
 from raftkv_node.store import Store, commands
 from raftkv_node.store.apply import prefetch as store_ahead
 from raftkv_node.store.mvcc.state import RevisionEvents

@@ -14,7 +14,7 @@ import pytest
 from raftkv_node.api.kv import Admitted, within_quota
 from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2, rpc_pb2_grpc
 from raftkv_node.server.consensus.quota import Quota
-from raftkv_node.server.process.log import Logger
+from raftkv_node.server.runtime.log import Logger
 from raftkv_node.store import commands
 from raftkv_node.store.errors import NO_SPACE
 from raftkv_node.store.store import Store

@@ -16,7 +16,7 @@ from raftkv_node.server.consensus.reads import Reads
 from raftkv_node.server.consensus.writes import WriteLimits, Writes
 from raftkv_node.server.leases import lessor as lessor_module
 from raftkv_node.server.leases.lessor import ENDS_PER_SECOND, TOLD_SECONDS, Lessor
-from raftkv_node.server.process.answers import Answers
+from raftkv_node.server.runtime.responses import Answers
 from raftkv_node.store import Batch, Store, commands
 from raftkv_node.store.lease.apply import DECIDED, REMAINING
 

@@ -21,7 +21,7 @@ from raftkv_node.server.membership.feature_levels import FeatureLevels
 FeatureLevels.tick = FeatureLevels.look = lambda self, now: None
 from raftkv_node.adr import feature_level
 feature_level.noted_level = lambda data_dir: 0
-from raftkv_node.server.process import level_note, newer
+from raftkv_node.server.runtime import level_note, newer
 newer.check_configuration = lambda encoded: None
 level_note.LevelNote.raised = lambda note, level: None
 from raftkv_node.server.peers import hello

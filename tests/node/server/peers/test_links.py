@@ -11,15 +11,15 @@ from hypothesis import given
 from hypothesis import strategies as st
 from raftkv_node import _engine
 from raftkv_node.raft import Message, MessageType, encode_message
+from raftkv_node.server.datadir.identity import Identity
 from raftkv_node.server.membership.members import founders
+from raftkv_node.server.metrics.collector import Metrics
 from raftkv_node.server.peers.discovery import Discovery
 from raftkv_node.server.peers.generations import Told
 from raftkv_node.server.peers.hello import Hello, HelloKind
 from raftkv_node.server.peers.links import FrameKind, Peers, PeerTls, members_frame
 from raftkv_node.server.peers.resolver import Resolver
-from raftkv_node.server.process.identity import Identity
-from raftkv_node.server.process.log import Logger
-from raftkv_node.server.process.metrics import Metrics
+from raftkv_node.server.runtime.log import Logger
 
 OWN, OTHER, THIRD = 1, 2, 3
 INBOUND = 1 << 40

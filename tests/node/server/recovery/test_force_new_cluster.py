@@ -24,13 +24,13 @@ from raftkv_node.adr import (
 from raftkv_node.config import EXIT_USAGE, NodeConfig, parse_arguments
 from raftkv_node.pb import admin_pb2, rpc_pb2, rpc_pb2_grpc
 from raftkv_node.raft import Configuration, ConfigurationChange, EntryType, Raft
-from raftkv_node.server import force as forcing
 from raftkv_node.server.consensus.replica import initial_state, raft_config
-from raftkv_node.server.force import ForceError, alone_configuration, finish, force
+from raftkv_node.server.datadir.identity import Identity, load_or_format, save
 from raftkv_node.server.member import log_options
 from raftkv_node.server.membership.members import encode_attributes, founders, peer_url
 from raftkv_node.server.peers.hello import Hello, HelloKind, Judge
-from raftkv_node.server.process.identity import Identity, load_or_format, save
+from raftkv_node.server.recovery import force_new_cluster as forcing
+from raftkv_node.server.recovery.force_new_cluster import ForceError, alone_configuration, finish, force
 from raftkv_node.store import Batch, commands
 from raftkv_node.store.backend import install
 from raftkv_node.store.backend.snapshot import SnapshotSink, SnapshotSource
@@ -366,7 +366,7 @@ def test_m6_d15_a_swap_cut_off_between_its_renames_keeps_the_snapshot(
             def lost(_options: Any) -> Any:
                 raise Refused(Refusal.ABSENT, "the ring is lost", 11)
 
-            patched.setattr("raftkv_node.server.force.Log.open", lost)
+            patched.setattr("raftkv_node.server.recovery.force_new_cluster.Log.open", lost)
         with pytest.raises(ForceError, match="nothing was changed"):
             force(replace(config, force_new_cluster=True), identity, said.append)
     assert f"index {SNAPSHOT_INDEX} of term {SNAPSHOT_TERM}" in said[0]
@@ -382,7 +382,7 @@ def test_m6_killed_at_any_step_it_is_finished_by_the_next_start(
     config, identity = member
     whole = tmp_path / "before"
     shutil.copytree(config.data_dir, whole)
-    monkeypatch.setattr("raftkv_node.server.process.identity.Files", Mortal)
+    monkeypatch.setattr("raftkv_node.server.datadir.identity.Files", Mortal)
     monkeypatch.setattr("raftkv_node.server.member.LogOptions", mortal_options)
     undecided = decided = ended = 0
     for step in range(STEPS):

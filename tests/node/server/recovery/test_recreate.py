@@ -14,11 +14,11 @@ from raftkv_node.adr import EXIT_MISMATCH, Files, Log, LogOptions, entry, hard_s
 from raftkv_node.config import NodeConfig, parse_arguments
 from raftkv_node.pb import admin_pb2, rpc_pb2, rpc_pb2_grpc
 from raftkv_node.raft import Configuration, EntryType, Raft
-from raftkv_node.server.anew import REVISION_STEP, AnewError, found_anew
 from raftkv_node.server.consensus.replica import initial_state, raft_config
+from raftkv_node.server.datadir.identity import Identity, load_or_format, save
 from raftkv_node.server.member import log_options
 from raftkv_node.server.membership.members import bootstrap_configuration
-from raftkv_node.server.process.identity import Identity, load_or_format, save
+from raftkv_node.server.recovery.recreate import REVISION_STEP, AnewError, found_anew
 from raftkv_node.store import Store, commands
 from raftkv_node.store.backend import install
 
@@ -230,7 +230,7 @@ def test_m6_killed_at_any_step_it_is_finished_by_the_next_start(
         config = replace(config, cluster_name="other", adr_path=tmp_path / "rings")
     whole = tmp_path / "before"
     shutil.copytree(config.data_dir, whole)
-    monkeypatch.setattr("raftkv_node.server.process.identity.Files", Mortal)
+    monkeypatch.setattr("raftkv_node.server.datadir.identity.Files", Mortal)
     monkeypatch.setattr("raftkv_node.server.member.LogOptions", mortal_options)
     cut_off = ended = 0
     for step in range(STEPS):

@@ -9,8 +9,8 @@ import pytest
 from raftkv_node import _engine
 from raftkv_node.api.methods import Method
 from raftkv_node.raft import Invariant, InvariantViolation
+from raftkv_node.server.metrics.collector import Metrics
 from raftkv_node.server.node import Node
-from raftkv_node.server.process.metrics import Metrics
 from raftkv_node.store.errors import INTERNAL, EtcdError, StoreError
 
 pytestmark = pytest.mark.interpreted("a stand-in for the member")

@@ -10,8 +10,8 @@ from raftkv_node.adr import Refused, read_document
 from raftkv_node.adr import feature_level as levels
 from raftkv_node.adr.feature_level import LEVEL_FILE, noted_level
 from raftkv_node.releases import FEATURE_LEVEL
-from raftkv_node.server.process.level_note import LevelNote
-from raftkv_node.server.process.log import Logger
+from raftkv_node.server.datadir.feature_level import LevelNote
+from raftkv_node.server.runtime.log import Logger
 
 from tests.node.server.snapshots.test_transfers import Workers
 

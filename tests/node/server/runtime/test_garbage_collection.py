@@ -8,7 +8,7 @@ import sys
 # In a process of its own: it sets the collector for good.
 _RENEWALS = """
 import gc
-from raftkv_node.server.process.collecting import FREEZE_SECONDS, Collecting
+from raftkv_node.server.runtime.garbage_collection import FREEZE_SECONDS, Collecting
 
 table, keys = {}, [b"%d" % number for number in range(100_000)]
 collecting, most = Collecting(0.0), 0

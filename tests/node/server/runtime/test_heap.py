@@ -1,4 +1,4 @@
-"""What a node tells the allocator: see `server/process/heap.py`."""
+"""What a node tells the allocator: see `server/runtime/heap.py`."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import pytest
 
 PROGRAM = """
 import resource, sys
-from raftkv_node.server.process import heap
+from raftkv_node.server.runtime import heap
 
 if sys.argv[1] == "tuned":
     heap.keep_free_blocks()
@@ -39,7 +39,7 @@ def test_the_memory_of_a_large_answer_is_kept_for_the_next_one() -> None:
 
 AT_REST = """
 import time
-from raftkv_node.server.process import heap
+from raftkv_node.server.runtime import heap
 
 def resident_mib():
     return int(open("/proc/self/statm").read().split()[1]) >> 8

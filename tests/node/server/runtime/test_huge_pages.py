@@ -9,8 +9,9 @@ from collections.abc import Callable
 from pathlib import Path
 
 import pytest
-from raftkv_node.server.process import huge_pages
-from raftkv_node.server.process.huge_pages import (
+from raftkv_node.server.metrics.collector import Metrics
+from raftkv_node.server.runtime import huge_pages
+from raftkv_node.server.runtime.huge_pages import (
     HUGE_BYTES,
     HugePages,
     Refused,
@@ -18,8 +19,7 @@ from raftkv_node.server.process.huge_pages import (
     huge_bytes,
     present_pages,
 )
-from raftkv_node.server.process.log import Logger
-from raftkv_node.server.process.metrics import Metrics
+from raftkv_node.server.runtime.log import Logger
 
 PARTS = 12
 _REST_PER_WORK, _BUSY_REST_PER_WORK = huge_pages.REST_PER_WORK, huge_pages.BUSY_REST_PER_WORK

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from raftkv_node.server.process.identity import (
+from raftkv_node.server.datadir.identity import (
     FILE_NAME,
     Identity,
     IdentityError,

@@ -14,11 +14,11 @@ import pytest
 from raftkv_node import _engine
 from raftkv_node.config import parse_arguments
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
-from raftkv_node.server.process.auto_tls import ensure_certificate
-from raftkv_node.server.process.certificates import Certificates, PortCertificates
-from raftkv_node.server.process.listening import ListenError, connection_limits, open_listeners
-from raftkv_node.server.process.log import Logger
-from raftkv_node.server.process.tls_settings import TlsSettings
+from raftkv_node.server.runtime.log import Logger
+from raftkv_node.server.transport.auto_tls import ensure_certificate
+from raftkv_node.server.transport.certificates import Certificates, PortCertificates
+from raftkv_node.server.transport.listeners import ListenError, connection_limits, open_listeners
+from raftkv_node.server.transport.tls_settings import TlsSettings
 
 from tests.support.engine.certificates import Authority
 from tests.support.engine.harness import ECHO, Harness, wait_for

@@ -12,8 +12,8 @@ import pytest
 from raftkv_node import _engine
 from raftkv_node.config import NodeConfig, parse_arguments, parse_url
 from raftkv_node.server import lifecycle
-from raftkv_node.server.process.certificates import Certificates
-from raftkv_node.server.process.listening import listen_everywhere
+from raftkv_node.server.transport.certificates import Certificates
+from raftkv_node.server.transport.listeners import listen_everywhere
 
 from tests.support.server.processes import free_ports
 

@@ -17,8 +17,8 @@ from typing import TextIO
 
 import pytest
 from raftkv_node.config import EXIT_USAGE
-from raftkv_node.server.process.log import Logger
-from raftkv_node.server.process.output import Output, outputs
+from raftkv_node.server.runtime.log import Logger
+from raftkv_node.server.runtime.output import Output, outputs
 
 from tests.support.server.processes import NodeProcess, free_ports, wait_until
 

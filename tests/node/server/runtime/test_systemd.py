@@ -7,8 +7,8 @@ from types import SimpleNamespace
 
 import pytest
 from raftkv_node.server import lifecycle
-from raftkv_node.server.process.log import Logger
-from raftkv_node.server.process.systemd import notify
+from raftkv_node.server.runtime.log import Logger
+from raftkv_node.server.runtime.systemd import notify
 
 from tests.support.server.processes import START_SECONDS, NodeProcess, free_ports
 

@@ -8,8 +8,8 @@ from raftkv_node.adr import EXIT_ABSENT, DurabilityTooLow, Environment, Identity
 from raftkv_node.adr.segments import has_segments
 from raftkv_node.config import Settings
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
-from raftkv_node.server.process import wal_dir
-from raftkv_node.server.process.identity import ForeignFolder, load_or_format
+from raftkv_node.server.datadir import wal_dir
+from raftkv_node.server.datadir.identity import ForeignFolder, load_or_format
 
 from tests.support.server.processes import START_SECONDS, NodeProcess, channel, free_ports, wait_until
 

@@ -8,7 +8,7 @@ import threading
 from queue import Full, SimpleQueue
 
 import pytest
-from raftkv_node.server.process.workers import MAX_QUEUED_LONG_JOBS, Ending, Workers
+from raftkv_node.server.runtime.workers import MAX_QUEUED_LONG_JOBS, Ending, Workers
 
 SECONDS = 30.0
 

@@ -13,7 +13,7 @@ import grpc
 import pytest
 from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2, rpc_pb2_grpc
 from raftkv_node.releases import FEATURE_LEVEL, FIRST_RELEASE
-from raftkv_node.server.process import identity as identities
+from raftkv_node.server.datadir import identity as identities
 from raftkv_operator.act.members import Channels
 from raftkv_operator.observe.views import NodeView
 

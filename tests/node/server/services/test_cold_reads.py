@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections import deque
 
 import pytest
-from raftkv_node.server.process.answers import Answers
-from raftkv_node.server.process.faults import INTERNAL_FAULT, RequestFault
-from raftkv_node.server.process.workers import MAX_QUEUED_JOBS
+from raftkv_node.server.runtime.faults import INTERNAL_FAULT, RequestFault
+from raftkv_node.server.runtime.responses import Answers
+from raftkv_node.server.runtime.workers import MAX_QUEUED_JOBS
 from raftkv_node.server.services.cold_reads import ColdKeyReads
 
 

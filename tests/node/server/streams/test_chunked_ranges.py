@@ -10,8 +10,8 @@ import pytest
 from raftkv_node.api.errors import STOPPED
 from raftkv_node.api.methods import Method
 from raftkv_node.pb import rpc_pb2
-from raftkv_node.server.process.answers import Answers
-from raftkv_node.server.process.workers import Workers
+from raftkv_node.server.runtime.responses import Answers
+from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.server.services.cold_reads import cold_job
 from raftkv_node.server.streams import chunked_ranges, range_streams
 from raftkv_node.server.streams.chunked_ranges import MAX_IN_PARTS, TOO_LARGE, WHOLE_ANSWERS_BYTES, RangeAnswers

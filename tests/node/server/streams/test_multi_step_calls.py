@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 
 import pytest
-from raftkv_node.server.process.faults import INTERNAL_FAULT
-from raftkv_node.server.process.workers import Workers
+from raftkv_node.server.runtime.faults import INTERNAL_FAULT
+from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.server.streams import multi_step_calls
 from raftkv_node.server.streams.multi_step_calls import BreakOff, Resume, SteppedCalls, Steps
 from raftkv_node.store.errors import REQUEST_CANCELED, TOO_MANY_REQUESTS, EtcdError

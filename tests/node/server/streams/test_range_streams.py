@@ -12,9 +12,9 @@ from raftkv_node.api.errors import NO_LEADER, STOPPED
 from raftkv_node.api.methods import Method
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from raftkv_node.server.consensus.reads import Reads
-from raftkv_node.server.process.faults import INTERNAL_FAULT, RequestFault
-from raftkv_node.server.process.metrics import Metrics
-from raftkv_node.server.process.workers import Workers
+from raftkv_node.server.metrics.collector import Metrics
+from raftkv_node.server.runtime.faults import INTERNAL_FAULT, RequestFault
+from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.server.streams import range_streams
 from raftkv_node.server.streams.range_streams import RangeStreams
 from raftkv_node.server.streams.watches import STREAM_QUEUE_HIGH_BYTES

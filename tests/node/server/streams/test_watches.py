@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 from raftkv_node.pb import rpc_pb2
-from raftkv_node.server.process.metrics import Metrics
-from raftkv_node.server.process.workers import Workers
+from raftkv_node.server.metrics.collector import Metrics
+from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.server.streams import watches
 from raftkv_node.server.streams.watches import STREAM_QUEUE_HIGH_BYTES, Watches
 from raftkv_node.store import Store, commands

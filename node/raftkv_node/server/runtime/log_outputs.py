@@ -16,8 +16,8 @@ from pathlib import Path
 from typing import TextIO
 
 from raftkv_node.config import LogRotation, NodeConfig
-from raftkv_node.server.process.log import Logger
-from raftkv_node.server.process.output import Output, settle_at_exit
+from raftkv_node.server.runtime.log import Logger
+from raftkv_node.server.runtime.output import Output, settle_at_exit
 
 _FILE_MODE = 0o600
 _DAY_SECONDS = 24 * 3600

@@ -15,7 +15,7 @@ from time import monotonic, sleep
 from typing import Final, Protocol, TypeVar
 
 from raftkv_node.adr.files import Files
-from raftkv_node.server.process.log import Logger
+from raftkv_node.server.runtime.log import Logger
 
 Result = TypeVar("Result")
 

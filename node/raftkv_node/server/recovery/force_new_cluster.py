@@ -47,11 +47,11 @@ from raftkv_node.config import EXIT_USAGE, NodeConfig
 from raftkv_node.pb import admin_pb2
 from raftkv_node.raft import Configuration, EntryType
 from raftkv_node.server.consensus.replica import initial_state
+from raftkv_node.server.datadir import identity as identities
+from raftkv_node.server.datadir.identity import Identity
 from raftkv_node.server.member import log_options, settle_snapshot
 from raftkv_node.server.membership.members import encode_attributes, encode_settings, peer_url, settings
 from raftkv_node.server.peers import generations as openings
-from raftkv_node.server.process import identity as identities
-from raftkv_node.server.process.identity import Identity
 from raftkv_node.store.backend import install
 from raftkv_node.store.store import Store
 

@@ -24,9 +24,9 @@ from collections.abc import Iterator
 from pathlib import Path
 from time import perf_counter, process_time, sleep
 
-from raftkv_node.server.process.heap import BUSY_PROCESSORS
-from raftkv_node.server.process.log import Logger
-from raftkv_node.server.process.metrics import Metrics
+from raftkv_node.server.metrics.collector import Metrics
+from raftkv_node.server.runtime.heap import BUSY_PROCESSORS
+from raftkv_node.server.runtime.log import Logger
 from raftkv_node.threads import daemon
 
 ENABLED = Path("/sys/kernel/mm/transparent_hugepage/enabled")

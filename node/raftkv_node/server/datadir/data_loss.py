@@ -15,7 +15,7 @@ from raftkv_node.adr.manifest import MANIFEST_FILE, ManifestInvalid, read_manife
 from raftkv_node.adr.ring_cleanup import keep_rings
 from raftkv_node.config import NodeConfig
 from raftkv_node.raft import Configuration
-from raftkv_node.server.process.identity import FILE_NAME, Identity, IdentityError
+from raftkv_node.server.datadir.identity import FILE_NAME, Identity, IdentityError
 from raftkv_node.store.backend import install
 from raftkv_node.store.recovery import committed
 

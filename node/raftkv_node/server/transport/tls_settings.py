@@ -130,7 +130,7 @@ def _protocol(config: NodeConfig) -> TlsSettings:
 
 def _generate(config: NodeConfig, port: str, urls: Iterable[Address]) -> tuple[Path, Path]:
     # Imported late, so that other members do not keep the cryptography package in memory.
-    from raftkv_node.server.process.auto_tls import ensure_certificate
+    from raftkv_node.server.transport.auto_tls import ensure_certificate
 
     directory = config.data_dir / AUTO_TLS_DIRECTORY / port
     return ensure_certificate(directory, (url.host for url in urls), config.self_signed_cert_validity)

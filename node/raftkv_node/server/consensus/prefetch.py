@@ -19,7 +19,7 @@ from typing import Final
 
 from raftkv_node.raft import Entry, EntryType
 from raftkv_node.server.consensus.writes import Writes
-from raftkv_node.server.process.workers import Workers
+from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.store import commands
 from raftkv_node.store.apply.prefetch import Needs, is_plain
 from raftkv_node.store.errors import CommandError

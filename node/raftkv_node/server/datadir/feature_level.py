@@ -9,8 +9,8 @@ from queue import Full
 from raftkv_node.adr import Files
 from raftkv_node.adr.feature_level import note_level, noted_level
 from raftkv_node.adr.os_errors import sentence
-from raftkv_node.server.process.log import Logger
-from raftkv_node.server.process.workers import Workers
+from raftkv_node.server.runtime.log import Logger
+from raftkv_node.server.runtime.workers import Workers
 
 
 class LevelNote:

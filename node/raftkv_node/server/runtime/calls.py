@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from typing import Protocol
 
-from raftkv_node.server.process.answers import Answers
-from raftkv_node.server.process.metrics import Metrics
+from raftkv_node.server.metrics.collector import Metrics
+from raftkv_node.server.runtime.responses import Answers
 from raftkv_node.store.errors import EtcdError
 
 

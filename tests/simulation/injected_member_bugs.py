@@ -22,9 +22,8 @@ from raftkv_node.store.backend.snapshot import SnapshotSink
 
 from tests.simulation.cluster import MemberWorld, absences, everything, storms
 from tests.simulation.disk import SimFiles
-from tests.simulation.member import MemberNode
-from tests.simulation.pieces import SimStore
-from tests.simulation.planted_bugs import (
+from tests.simulation.fakes import SimStore
+from tests.simulation.injected_bugs import (
     ChangeWithoutOwnTermCommit,
     OwnCountBeforeDurable,
     PriorTermCommit,
@@ -33,6 +32,7 @@ from tests.simulation.planted_bugs import (
     TwoChangesInFlight,
     VoteWithoutLogCheck,
 )
+from tests.simulation.member import MemberNode
 from tests.simulation.setup import Setup, changes, churn, freezes
 from tests.support.adr.harness import last_lsn
 

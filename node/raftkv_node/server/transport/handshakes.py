@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final, Protocol
 
-from raftkv_node.server.process.log import Logger
+from raftkv_node.server.runtime.log import Logger
 
 MINUTE_SECONDS: Final = 60.0
 MAX_LINES_A_MINUTE: Final = 20

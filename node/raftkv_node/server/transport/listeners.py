@@ -11,7 +11,7 @@ from typing import Final, Protocol, TypedDict
 
 from raftkv_node import _engine
 from raftkv_node.config import Address, NodeConfig
-from raftkv_node.server.process.certificates import Certificates
+from raftkv_node.server.transport.certificates import Certificates
 
 ABSENT: Final = frozenset({errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL})
 """Error codes that mean that this host does not have the address, or has no addresses of its family."""

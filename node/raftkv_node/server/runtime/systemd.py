@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import socket
 
-from raftkv_node.server.process.log import Logger
+from raftkv_node.server.runtime.log import Logger
 
 _SEND_TIMEOUT_SECONDS = 1.0
 

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from raftkv_node.config import Settings, check_founding
-from raftkv_node.server.process import wal_dir
-from raftkv_node.server.process.identity import holds_member
+from raftkv_node.server.datadir import wal_dir
+from raftkv_node.server.datadir.identity import holds_member
 
 
 def check_config(settings: Settings) -> None:

@@ -15,7 +15,7 @@ from typing import Final
 
 from raftkv_node.adr.files import Files
 from raftkv_node.adr.ring_directories import lock
-from raftkv_node.server.process.identity import FILE_NAME, RESTORING
+from raftkv_node.server.datadir.identity import FILE_NAME, RESTORING
 
 HARMLESS: Final = "lost+found"
 

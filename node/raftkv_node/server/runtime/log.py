@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 from datetime import UTC, datetime
 from typing import Any, TextIO
 
-from raftkv_node.server.process.output import Output
+from raftkv_node.server.runtime.output import Output
 
 _LEVELS = {"debug": 0, "info": 1, "warn": 2, "error": 3}
 
