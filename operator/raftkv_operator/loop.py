@@ -29,36 +29,32 @@ from datetime import UTC, datetime
 from typing import Final
 
 from raftkv_operator import metrics
-from raftkv_operator.act.accounts import AccountKeeper
+from raftkv_operator.act.backoff import PASSING_TRIES, Setbacks, lost_race
 from raftkv_operator.act.executor import Executor, NameTakenError, NotNowError
 from raftkv_operator.act.follower import FollowerKeeper
 from raftkv_operator.act.network_policy import PolicyKeeper
-from raftkv_operator.act.setbacks import PASSING_TRIES, Setbacks, lost_race
-from raftkv_operator.act.teller import Teller
-from raftkv_operator.act.tokens import Tokens
+from raftkv_operator.act.reporter import Teller
+from raftkv_operator.act.users import AccountKeeper
 from raftkv_operator.api.cluster_defaults import IMAGE, given
 from raftkv_operator.api.pods import ServiceWishes
 from raftkv_operator.api.types import ClusterSpec, Names, Object
-from raftkv_operator.decide import Action, Decision, Rest, Stall, Wait, decide
-from raftkv_operator.decide.accounts import ChangeAccounts
+from raftkv_operator.clients.admin_tokens import Tokens
+from raftkv_operator.decide import Action, Decision, Rest, Stall, Wait, rules
 from raftkv_operator.decide.actions import RestartMember, WriteLatch
-from raftkv_operator.decide.disks import kept_size
-from raftkv_operator.decide.encryption import staged
-from raftkv_operator.decide.evidence import remember
-from raftkv_operator.decide.following import RunFollower, StopFollower
-from raftkv_operator.decide.network_policy import SyncNetworkPolicy
-from raftkv_operator.decide.picture import Picture
-from raftkv_operator.decide.versions import startable, usable
+from raftkv_operator.decide.bootstrap.replica_cluster import RunFollower, StopFollower
+from raftkv_operator.decide.cluster_view import Picture
+from raftkv_operator.decide.membership.evidence import remember
+from raftkv_operator.decide.rollout.versions import startable, usable
+from raftkv_operator.decide.security.network_policy import SyncNetworkPolicy
+from raftkv_operator.decide.security.tls_modes import staged
+from raftkv_operator.decide.security.users import ChangeAccounts
+from raftkv_operator.decide.storage.resize import kept_size
 from raftkv_operator.observe.access_modes import AccessModes
 from raftkv_operator.observe.cache import Cache, Key
-from raftkv_operator.observe.certified import Certified
-from raftkv_operator.observe.complaints import Complaints
+from raftkv_operator.observe.certificate_reader import Certified
+from raftkv_operator.observe.destinations import Room
 from raftkv_operator.observe.hosts import Hosts
-from raftkv_operator.observe.origins import last_backup, located
-from raftkv_operator.observe.probes import Prober
-from raftkv_operator.observe.reader import Extras, Objects, observe, read_latch
-from raftkv_operator.observe.room import Room
-from raftkv_operator.observe.seams import (
+from raftkv_operator.observe.interfaces import (
     CLAIMS,
     CLUSTERS,
     DISRUPTION_BUDGETS,
@@ -70,8 +66,12 @@ from raftkv_operator.observe.seams import (
     MemberError,
     Members,
 )
+from raftkv_operator.observe.probes import Prober
+from raftkv_operator.observe.reader import Extras, Objects, observe, read_latch
+from raftkv_operator.observe.restore_sources import last_backup, located
 from raftkv_operator.observe.secret_reader import SecretReader
-from raftkv_operator.observe.views import ClaimView, Observed, controller_uid
+from raftkv_operator.observe.state import ClaimView, Observed, controller_uid
+from raftkv_operator.observe.warning_events import Complaints
 from raftkv_operator.observe.zones import Zones
 from raftkv_operator.resources.client_settings import takes_tls
 from raftkv_operator.resources.common import Owner, selector_text
@@ -180,7 +180,7 @@ class ClusterLoop:
         if spec is None:
             return await self._tell_unreadable(objects, seen)
         self._setbacks.heed(seen.generation)
-        decision = decide(spec, self._with_setbacks(seen))
+        decision = rules(spec, self._with_setbacks(seen))
         if not isinstance(decision, Action):
             self._setbacks.settle(seen.now)
         elif self._setbacks.repeats(decision):
@@ -213,7 +213,7 @@ class ClusterLoop:
         news, self._known_drift = drift - self._known_drift, self._known_drift & drift
         if spec is None or news:
             return None
-        decision, status = decide(spec, self._with_setbacks(seen)), cached.cluster.get("status") or {}
+        decision, status = rules(spec, self._with_setbacks(seen)), cached.cluster.get("status") or {}
         if decision != self._settled or changes(build_status(spec, seen, self._outlook(decision), status), status):
             return None
         self._teller.show(spec, seen, status)

@@ -16,16 +16,16 @@ from pathlib import Path
 from aiohttp import web
 from prometheus_client.exposition import generate_latest
 
-from raftkv_operator import checking, logs, metrics, wiring
-from raftkv_operator.act.api_connection import NoAccessError
-from raftkv_operator.act.kube import KubeClient
-from raftkv_operator.act.lease import Lease
-from raftkv_operator.act.members import Channels
-from raftkv_operator.act.permission import Permission
+from raftkv_operator import handlers, logs, metrics, readiness_check
 from raftkv_operator.arguments import parser
-from raftkv_operator.leading import lead
+from raftkv_operator.clients.api_connection import NoAccessError
+from raftkv_operator.clients.kube import KubeClient
+from raftkv_operator.clients.lease import Lease
+from raftkv_operator.clients.members import Channels
+from raftkv_operator.clients.write_guard import Permission
+from raftkv_operator.leader_election import lead
 from raftkv_operator.resources.network_policy import OPERATOR_PODS_VARIABLE, operator_peer
-from raftkv_operator.serving import Serving, WatchesEndedError
+from raftkv_operator.watches import Serving, WatchesEndedError
 
 log = logging.getLogger(__name__)
 
@@ -45,9 +45,9 @@ def main(argv: Sequence[str] | None = None) -> int:
     for noisy in ("kopf", "aiohttp", "asyncio"):
         if options.log_level != "debug":
             logging.getLogger(noisy).setLevel(max(logging.WARNING, logging.getLogger().level))
-    logging.getLogger("kopf.objects").addFilter(wiring.quiet)
+    logging.getLogger("kopf.objects").addFilter(handlers.quiet)
     for guarding in ("orchestration", "running"):
-        logging.getLogger(f"kopf._core.reactor.{guarding}").addFilter(wiring.untold)
+        logging.getLogger(f"kopf._core.reactor.{guarding}").addFilter(handlers.untold)
     try:
         if options.check:
             return asyncio.run(check(options))
@@ -72,7 +72,7 @@ def _set(options: argparse.Namespace) -> Iterator[str]:
 async def check(options: argparse.Namespace) -> int:
     """Runs ``--check``, which tests the readiness of the operator pods. Returns 0 if they are ready, or else 1."""
     async with await KubeClient.connect(options.kubeconfig) as kube:
-        wrong = await checking.problem(kube, options.namespace[0], options.check)
+        wrong = await readiness_check.problem(kube, options.namespace[0], options.check)
     print(wrong or "the operator is ready")
     return 1 if wrong else 0
 
@@ -81,7 +81,7 @@ async def run(options: argparse.Namespace, stop: asyncio.Event | None = None) ->
     """Runs the operator until `stop` is set or a signal arrives."""
     permission = Permission()
     channels = Channels(permission)
-    health = wiring.Health()
+    health = handlers.Health()
     stop = stop or asyncio.Event()
     async with contextlib.AsyncExitStack() as stack:
         kube = await stack.enter_async_context(await KubeClient.connect(options.kubeconfig, permission=permission))
@@ -101,7 +101,7 @@ async def run(options: argparse.Namespace, stop: asyncio.Event | None = None) ->
         await lead(serving.run, Lease(renewing, options.lease, holder), permission, health, stop)
 
 
-async def _serve(listen: str, health: wiring.Health) -> web.AppRunner:
+async def _serve(listen: str, health: handlers.Health) -> web.AppRunner:
     async def healthz(_: web.Request) -> web.Response:
         return web.Response(text=health.words(), status=503 if health.problem() else 200)
 

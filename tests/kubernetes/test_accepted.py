@@ -18,7 +18,7 @@ from tests.chart.helm import render, why_not
 from tests.e2e.kube import ROOT, wait_until
 from tests.kubernetes.control_plane import ApiServer
 from tests.operator import test_manifests as manifests
-from tests.operator import test_pod_settings as settings
+from tests.operator.resources import test_pod_settings as settings
 
 pytestmark = pytest.mark.slow
 

@@ -16,13 +16,14 @@ import yaml
 from raftkv_node import adr
 from raftkv_node.config import parse_arguments
 from raftkv_node.store.apply import alarms
-from raftkv_operator.act import executor, kube
+from raftkv_operator.act import executor
 from raftkv_operator.api import constants, follow, location, restore
 from raftkv_operator.api.pods import ServiceWishes
 from raftkv_operator.api.template import Template
 from raftkv_operator.api.tls import Stage
 from raftkv_operator.api.types import ClusterSpec, Latch, LatchedMember, Names, milliseconds
-from raftkv_operator.observe.views import PodView, StatefulSetView
+from raftkv_operator.clients import kube
+from raftkv_operator.observe.state import PodView, StatefulSetView
 from raftkv_operator.resources import member as member_objects
 from raftkv_operator.resources.common import Owner, covers
 from raftkv_operator.resources.shared import in_place, read_token, shared_objects

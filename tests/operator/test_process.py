@@ -17,13 +17,13 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from raftkv_operator import logs, main, serving
-from raftkv_operator.act.lease import DURATION_SECONDS
+from raftkv_operator import logs, main, watches
 from raftkv_operator.api import constants
 from raftkv_operator.arguments import LEASE_VARIABLE
+from raftkv_operator.clients.lease import DURATION_SECONDS
+from raftkv_operator.handlers import Clusters, Health
 from raftkv_operator.observe.cache import Key
-from raftkv_operator.observe.seams import CLAIMS, CLUSTERS, STATEFUL_SETS, Resource
-from raftkv_operator.wiring import Clusters, Health
+from raftkv_operator.observe.interfaces import CLAIMS, CLUSTERS, STATEFUL_SETS, Resource
 from raftkv_playground.apply import apply, documents
 from raftkv_playground.client import ApiClient
 from raftkv_playground.client import Resource as ApiResource
@@ -241,11 +241,11 @@ class Discovered(FakeKube):
         return {(meta["namespace"], meta["name"]): meta["resourceVersion"] for meta in bodies}
 
 
-def _serving(world: World) -> tuple[serving.Serving, Discovered, Clusters, Health]:
+def _serving(world: World) -> tuple[watches.Serving, Discovered, Clusters, Health]:
     kube: Any = Discovered(world)
     health = Health()
     members = lambda _token: FakeMembers(world)  # noqa: E731
-    return serving.Serving(kube, members, (), health), kube, Clusters(kube, members), health
+    return watches.Serving(kube, members, (), health), kube, Clusters(kube, members), health
 
 
 def test_clusters_that_are_deleted_with_their_definition_are_taken_away() -> None:
@@ -274,7 +274,7 @@ def test_clusters_that_are_deleted_with_their_definition_are_taken_away() -> Non
 def test_a_watch_that_does_not_show_what_there_is_ends_and_is_told_to_the_probe(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr(serving, "COMPARE_SECONDS", 0.01)
+    monkeypatch.setattr(watches, "COMPARE_SECONDS", 0.01)
     world = settled(3)
     found, _, clusters, health = _serving(world)
 

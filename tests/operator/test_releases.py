@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
-from raftkv_operator.observe.seams import PODS, STATEFUL_SETS
+from raftkv_operator.observe.interfaces import PODS, STATEFUL_SETS
 from raftkv_operator.resources import member as member_objects
 
 from tests.support.operator.first_release import first_operator

@@ -42,7 +42,7 @@ TIMING_TESTS = (
     "tests/node/engine/test_keepalive.py::*",
     "tests/node/engine/test_socket_driver.py::test_a_call*",
     "tests/node/engine/test_socket_driver.py::test_many_calls_at_a_time_are_served_by_the_thread",
-    "tests/operator/test_api_connection.py::*",
+    "tests/operator/clients/test_api_connection.py::*",
     "tests/operator/test_process.py::*",
     "tests/benchmarks/test_bars.py::*",
     "tests/benchmarks/test_node_stages.py::*",

@@ -11,7 +11,7 @@ from raftkv_operator.api.types import Names, Object
 from raftkv_operator.certificates import pem
 from raftkv_operator.certificates.plan import Change, Role, Wish, request
 from raftkv_operator.certificates.secret_format import Stored, data
-from raftkv_operator.observe.seams import CERTIFICATES, SECRETS, Kube, KubeError
+from raftkv_operator.observe.interfaces import CERTIFICATES, SECRETS, Kube, KubeError
 from raftkv_operator.resources import common
 
 MOST_CROSSED: Final = 4

@@ -12,8 +12,8 @@ from raftkv_operator.api import constants, last_backup
 from raftkv_operator.api.bootstrap_requests import encode_requests
 from raftkv_operator.api.types import ClusterSpec, Latch, Names, Object, hex_id
 from raftkv_operator.decide import actions as do
-from raftkv_operator.decide import claims
-from raftkv_operator.observe.seams import (
+from raftkv_operator.decide.storage import claims
+from raftkv_operator.observe.interfaces import (
     BACKUPS,
     CLAIMS,
     CLUSTERS,
@@ -25,7 +25,7 @@ from raftkv_operator.observe.seams import (
     KubeError,
     Members,
 )
-from raftkv_operator.observe.views import Observed
+from raftkv_operator.observe.state import Observed
 from raftkv_operator.resources import member as member_objects
 from raftkv_operator.resources.common import Owner, owner_reference
 from raftkv_operator.resources.shared import Shared, in_place, not_wished, shared_objects

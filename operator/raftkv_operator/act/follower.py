@@ -9,7 +9,7 @@ from typing import Any, Final
 from raftkv_operator.api import constants
 from raftkv_operator.api.follow import FollowerPlan
 from raftkv_operator.api.types import ClusterSpec, Object
-from raftkv_operator.decide.following import RunFollower, StopFollower
+from raftkv_operator.decide.bootstrap.replica_cluster import RunFollower, StopFollower
 from raftkv_operator.observe.containers import (
     MEMBER_CONTAINER,
     container_spec,
@@ -18,16 +18,9 @@ from raftkv_operator.observe.containers import (
     exit_message,
 )
 from raftkv_operator.observe.credentials import ANNOTATION_CREDENTIALS, digest
-from raftkv_operator.observe.following import (
-    REFUSED,
-    FollowerView,
-    Following,
-    FollowPhase,
-    FollowState,
-    done,
-)
-from raftkv_operator.observe.seams import DEPLOYMENTS, PODS, Kube, KubeError, MemberError, Members
-from raftkv_operator.observe.views import controller_uid, held_up, one_line
+from raftkv_operator.observe.interfaces import DEPLOYMENTS, PODS, Kube, KubeError, MemberError, Members
+from raftkv_operator.observe.replication import REFUSED, FollowerView, Following, FollowPhase, FollowState, done
+from raftkv_operator.observe.state import controller_uid, held_up, one_line
 from raftkv_operator.resources.client_settings import takes_tls
 from raftkv_operator.resources.common import Owner, selector_text
 from raftkv_operator.resources.follower import CONTAINER, follower, selector

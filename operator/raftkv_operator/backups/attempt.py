@@ -15,8 +15,8 @@ from raftkv_operator.backups.decision import AWAITED_SECONDS, SOON_SECONDS, Dele
 from raftkv_operator.backups.objects import CONTAINER, FINALIZER, LABEL_BACKUP, LABEL_TASK, OPEN_CONTAINER, Cluster
 from raftkv_operator.backups.record import Record
 from raftkv_operator.observe.containers import container_spec, container_status, exit_message
-from raftkv_operator.observe.seams import PODS
-from raftkv_operator.observe.views import controller_uid, held_up, parse_time
+from raftkv_operator.observe.interfaces import PODS
+from raftkv_operator.observe.state import controller_uid, held_up, parse_time
 from raftkv_operator.resources import helper_pods
 from raftkv_operator.status.condition import Condition
 

@@ -25,8 +25,8 @@ from raftkv_operator.backups.attempt import ENDED, FILE_MISSING, Seen, annotate,
 from raftkv_operator.backups.decision import AWAITED_SECONDS, REST_SECONDS, SOON_SECONDS, Create, Verdict, size
 from raftkv_operator.backups.objects import ANNOTATION_CHECK, FINALIZER, Task, pod_name
 from raftkv_operator.backups.spec import BackupSpec
-from raftkv_operator.observe.seams import PODS
-from raftkv_operator.observe.views import format_time, held_up, parse_time
+from raftkv_operator.observe.interfaces import PODS
+from raftkv_operator.observe.state import format_time, held_up, parse_time
 
 MAX_FAILURES: Final = 6
 """Attempts to save before a backup fails, as for a Job."""

@@ -9,8 +9,8 @@ from datetime import datetime
 from typing import Any, Final
 
 from raftkv_operator.api.types import Object
-from raftkv_operator.observe.seams import Resource
-from raftkv_operator.observe.views import format_time
+from raftkv_operator.observe.interfaces import Resource
+from raftkv_operator.observe.state import format_time
 from raftkv_operator.status.condition import Condition
 
 SOON_SECONDS: Final = 1.0

@@ -41,7 +41,7 @@ from raftkv_operator.backups.objects import (
 from raftkv_operator.backups.probe import ProbeError, probe
 from raftkv_operator.backups.spec import BackupSpec, ScheduleSpec
 from raftkv_operator.observe import credentials
-from raftkv_operator.observe.seams import (
+from raftkv_operator.observe.interfaces import (
     BACKUPS,
     CLUSTERS,
     DEPLOYMENTS,
@@ -52,7 +52,7 @@ from raftkv_operator.observe.seams import (
     KubeError,
     Resource,
 )
-from raftkv_operator.observe.views import one_line, parse_time
+from raftkv_operator.observe.state import one_line, parse_time
 from raftkv_operator.resources import images
 from raftkv_operator.resources.common import selector_text
 from raftkv_operator.status.builder import changes

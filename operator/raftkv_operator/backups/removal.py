@@ -15,8 +15,8 @@ from raftkv_operator.backups import attempt, objects
 from raftkv_operator.backups.attempt import FILE_MISSING, Seen, remove_pod, report, set_finalizer
 from raftkv_operator.backups.decision import AWAITED_SECONDS, SOON_SECONDS, Create, Verdict, condition
 from raftkv_operator.backups.spec import BackupSpec
-from raftkv_operator.observe.seams import PODS
-from raftkv_operator.observe.views import format_time, held_up, parse_time
+from raftkv_operator.observe.interfaces import PODS
+from raftkv_operator.observe.state import format_time, held_up, parse_time
 
 TIME_LIMIT: Final = timedelta(minutes=5)
 RETRY_PAUSE: Final = timedelta(minutes=1)

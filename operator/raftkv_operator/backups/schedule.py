@@ -21,8 +21,8 @@ from raftkv_operator.backups.decision import AWAITED_SECONDS, SOON_SECONDS, Crea
 from raftkv_operator.backups.objects import ANNOTATION_CHECK, Cluster
 from raftkv_operator.backups.retention import Made
 from raftkv_operator.backups.spec import ScheduleSpec, duration
-from raftkv_operator.observe.seams import BACKUPS
-from raftkv_operator.observe.views import format_time, parse_time
+from raftkv_operator.observe.interfaces import BACKUPS
+from raftkv_operator.observe.state import format_time, parse_time
 from raftkv_operator.status.condition import Condition
 
 LOOK_SECONDS: Final = 600.0

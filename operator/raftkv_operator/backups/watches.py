@@ -15,9 +15,9 @@ from typing import Any, Final
 import kopf
 
 from raftkv_operator import metrics
-from raftkv_operator.act.kube import KubeClient
 from raftkv_operator.backups.reconciler import Keeper
-from raftkv_operator.observe.seams import BACKUPS, PODS, SCHEDULES, KubeError, Resource
+from raftkv_operator.clients.kube import KubeClient
+from raftkv_operator.observe.interfaces import BACKUPS, PODS, SCHEDULES, KubeError, Resource
 
 log = logging.getLogger(__name__)
 

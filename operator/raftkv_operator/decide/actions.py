@@ -20,7 +20,7 @@ from raftkv_operator.api.location import BackupLocation
 from raftkv_operator.api.preparation import Preparation
 from raftkv_operator.api.types import Condemned, Latch, hex_id
 from raftkv_operator.observe.secrets import SecretView
-from raftkv_operator.observe.views import NodeIdentity, NotedConfiguration, Retirement, Settings
+from raftkv_operator.observe.state import NodeIdentity, NotedConfiguration, Retirement, Settings
 
 
 @dataclass(frozen=True, slots=True)

@@ -18,7 +18,6 @@ from datetime import timedelta
 from typing import Final
 
 from raftkv_operator.api.types import ClusterSpec, Names
-from raftkv_operator.decide import secret_owners
 from raftkv_operator.decide.actions import (
     Answer,
     Decision,
@@ -28,8 +27,9 @@ from raftkv_operator.decide.actions import (
     Retire,
     Wait,
 )
-from raftkv_operator.decide.choice import first
-from raftkv_operator.observe.views import NodePhase, Observed, Retirement, StatefulSetView
+from raftkv_operator.decide.security import secret_owners
+from raftkv_operator.decide.selection import first
+from raftkv_operator.observe.state import NodePhase, Observed, Retirement, StatefulSetView
 
 WIPE_PATIENCE: Final = timedelta(seconds=30)
 """Maximum time after the deletion to wait for members to wipe themselves. They are then stopped without wiping."""

@@ -12,21 +12,17 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Final
 
-from raftkv_operator.decide import (
-    claims,
-    disks,
-    encryption,
-    following,
-    network_policy,
-    recovery,
-    replacement,
-    restarts,
-    upkeep,
-)
+from raftkv_operator.decide import maintenance
 from raftkv_operator.decide.actions import Action, Stall, UpdateStatefulSet, Wait, WriteLatch
-from raftkv_operator.decide.member import MemberView
-from raftkv_operator.decide.picture import Picture
-from raftkv_operator.decide.stopping import objection
+from raftkv_operator.decide.bootstrap import replica_cluster
+from raftkv_operator.decide.cluster_view import Picture
+from raftkv_operator.decide.member_view import MemberView
+from raftkv_operator.decide.membership import replacement
+from raftkv_operator.decide.membership.stop_safety import objection
+from raftkv_operator.decide.recovery import quorum_loss
+from raftkv_operator.decide.rollout import restarts
+from raftkv_operator.decide.security import network_policy, tls_modes
+from raftkv_operator.decide.storage import claims, resize
 from raftkv_operator.decide.workloads import misplaced, workloads
 
 
@@ -88,31 +84,31 @@ def _is_awake(picture: Picture, member: MemberView) -> bool:
 
 
 ASLEEP: Final = (
-    upkeep.shared_objects,
+    maintenance.shared_objects,
     network_policy.sync,
     claims.protect,
-    encryption.certificates,
-    recovery.note,
-    recovery.stamp,
+    tls_modes.certificates,
+    quorum_loss.note,
+    quorum_loss.stamp,
     mark,
-    following.asleep,
+    replica_cluster.asleep,
     stop,
 )
 WAKING: Final = (
-    upkeep.shared_objects,
+    maintenance.shared_objects,
     network_policy.sync,
-    upkeep.token,
-    encryption.certificates,
-    recovery.tried,
-    recovery.note,
-    recovery.stamp,
+    maintenance.token,
+    tls_modes.certificates,
+    quorum_loss.tried,
+    quorum_loss.note,
+    quorum_loss.stamp,
     replacement.pardon,
     workloads,
     misplaced,
-    disks.grow,
+    resize.grow,
     restarts.revive,
     replacement.condemn,
     replacement.missing,
-    upkeep.failing,
+    maintenance.failing,
     awake,
 )

@@ -19,13 +19,13 @@ from raftkv_operator.decide.actions import (
     Stall,
     UpdateStatefulSet,
 )
-from raftkv_operator.decide.member import MemberView
-from raftkv_operator.decide.moving import is_bound_home, is_free_to_spread, is_to_be_left, is_to_move
-from raftkv_operator.decide.picture import Picture
-from raftkv_operator.decide.preparing import wished
-from raftkv_operator.decide.recovery import refounding
-from raftkv_operator.decide.stopping import guests, making_room, objection, stays_stopped
-from raftkv_operator.observe.views import StatefulSetView
+from raftkv_operator.decide.bootstrap.disk_preparation import wished
+from raftkv_operator.decide.cluster_view import Picture
+from raftkv_operator.decide.member_view import MemberView
+from raftkv_operator.decide.membership.relocation import is_bound_home, is_free_to_spread, is_to_be_left, is_to_move
+from raftkv_operator.decide.membership.stop_safety import guests, making_room, objection, stays_stopped
+from raftkv_operator.decide.recovery.quorum_loss import refounding
+from raftkv_operator.observe.state import StatefulSetView
 
 HALTING: Final[dict[int, str]] = {
     constants.EXIT_USAGE: "InvalidConfiguration",

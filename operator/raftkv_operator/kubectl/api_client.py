@@ -11,10 +11,10 @@ from urllib.parse import quote, urlencode
 
 import aiohttp
 
-from raftkv_operator.act import api_connection, kube
 from raftkv_operator.api import constants
 from raftkv_operator.api.types import Object
-from raftkv_operator.observe.seams import CLUSTERS, EVENTS, KubeError
+from raftkv_operator.clients import api_connection, kube
+from raftkv_operator.observe.interfaces import CLUSTERS, EVENTS, KubeError
 
 MANAGER: Final = "kubectl-raftkv"
 ANSWER_SECONDS: Final = 4.0

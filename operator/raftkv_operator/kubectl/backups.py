@@ -8,7 +8,7 @@ from typing import Final
 from urllib.parse import parse_qsl, urlsplit
 
 from raftkv_operator.api.types import Object
-from raftkv_operator.observe.seams import BACKUPS
+from raftkv_operator.observe.interfaces import BACKUPS
 
 _OPTIONS: Final = ("endpoint", "region", "style")
 

@@ -20,7 +20,7 @@ from raftkv_operator.kubectl.redaction import clean
 from raftkv_operator.kubectl.staleness import OPERATORS
 from raftkv_operator.kubectl.table import Screen
 from raftkv_operator.observe.containers import MEMBER_CONTAINER, container_status
-from raftkv_operator.observe.seams import CLAIMS, PODS, STATEFUL_SETS, KubeError
+from raftkv_operator.observe.interfaces import CLAIMS, PODS, STATEFUL_SETS, KubeError
 
 LOG_LINES: Final = 20_000
 LOG_BYTES: Final = 8 << 20

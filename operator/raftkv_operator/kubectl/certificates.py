@@ -10,7 +10,7 @@ from raftkv_operator.api import constants
 from raftkv_operator.api.types import Names, Object
 from raftkv_operator.kubectl.edits import Edit, NoEditError, address
 from raftkv_operator.kubectl.table import Cell, Colour, Column, Screen, table
-from raftkv_operator.observe.views import format_time, parse_time
+from raftkv_operator.observe.state import format_time, parse_time
 
 SOON: Final = timedelta(days=7)
 _TAKES: Final = {

@@ -13,9 +13,9 @@ from collections.abc import Awaitable, Callable
 from datetime import UTC, datetime
 from typing import Final, TypeVar
 
-from raftkv_operator.act.api_connection import NoAccessError
 from raftkv_operator.api import constants
 from raftkv_operator.api.types import Names, Object
+from raftkv_operator.clients.api_connection import NoAccessError
 from raftkv_operator.kubectl import (
     backups,
     bug_report,
@@ -29,7 +29,7 @@ from raftkv_operator.kubectl import (
 from raftkv_operator.kubectl.api_client import Access, connect
 from raftkv_operator.kubectl.status_document import picture, pod_of
 from raftkv_operator.kubectl.table import Screen
-from raftkv_operator.observe.seams import BACKUPS, CLAIMS, CLUSTERS, NODES, PODS, SCHEDULES, KubeError
+from raftkv_operator.observe.interfaces import BACKUPS, CLAIMS, CLUSTERS, NODES, PODS, SCHEDULES, KubeError
 
 T = TypeVar("T")
 ZONE: Final = "topology.kubernetes.io/zone"

@@ -10,8 +10,8 @@ from typing import Final
 from raftkv_operator.api.claims import READ_WRITE_ONCE, READ_WRITE_ONCE_POD
 from raftkv_operator.api.quantities import quantity
 from raftkv_operator.api.types import ClusterSpec, Object
-from raftkv_operator.observe.seams import PERSISTENT_VOLUMES, Kube, KubeError
-from raftkv_operator.observe.views import ClaimView, Observed
+from raftkv_operator.observe.interfaces import PERSISTENT_VOLUMES, Kube, KubeError
+from raftkv_operator.observe.state import ClaimView, Observed
 
 LIST_INTERVAL: Final = timedelta(seconds=10)
 """Minimum time between two lists of the PersistentVolumes, of which there may be thousands."""

@@ -12,7 +12,7 @@ from typing import Final
 
 from raftkv_operator.api import constants
 from raftkv_operator.api.types import Object
-from raftkv_operator.observe.seams import (
+from raftkv_operator.observe.interfaces import (
     CLAIMS,
     CLUSTERS,
     DISRUPTION_BUDGETS,

@@ -12,7 +12,7 @@ from typing import Final
 
 from raftkv_operator.api import constants
 from raftkv_operator.api.types import Object
-from raftkv_operator.observe.seams import SECRETS, Kube
+from raftkv_operator.observe.interfaces import SECRETS, Kube
 
 ANNOTATION_CREDENTIALS: Final = f"{constants.GROUP}/credentials"
 

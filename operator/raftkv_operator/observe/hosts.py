@@ -15,9 +15,9 @@ from typing import Any, Final, TypeVar
 
 from raftkv_operator.api.types import Object
 from raftkv_operator.observe.affinity import is_node_key, locating_labels, reaches
-from raftkv_operator.observe.host import HostView
-from raftkv_operator.observe.seams import NODES, PERSISTENT_VOLUMES, Kube, KubeError
-from raftkv_operator.observe.views import Observed, parse_time
+from raftkv_operator.observe.host_view import HostView
+from raftkv_operator.observe.interfaces import NODES, PERSISTENT_VOLUMES, Kube, KubeError
+from raftkv_operator.observe.state import Observed, parse_time
 
 LOOK_AFTER: Final = timedelta(seconds=10)
 """How long a member must be unready before its host is read. Most unready members are only starting."""

@@ -11,9 +11,9 @@ from typing import Any, Final
 from raftkv_operator.api import constants
 from raftkv_operator.api.types import Latch, Names, Object, hex_id
 from raftkv_operator.api.versions import latest
+from raftkv_operator.observe.interfaces import REFUSED, MemberError, Members
 from raftkv_operator.observe.probes import Prober
-from raftkv_operator.observe.seams import REFUSED, MemberError, Members
-from raftkv_operator.observe.views import (
+from raftkv_operator.observe.state import (
     ClaimView,
     Configuration,
     NodeView,

@@ -15,7 +15,7 @@ from raftkv_operator.api import constants
 from raftkv_operator.api.auth import ROOT
 from raftkv_operator.api.types import ClusterSpec, Names, Object
 from raftkv_operator.certificates.plan import LEAVES, Wish
-from raftkv_operator.observe.seams import CLAIMS, SECRETS, Kube
+from raftkv_operator.observe.interfaces import CLAIMS, SECRETS, Kube
 from raftkv_operator.observe.secrets import SecretView, generated
 
 POLL_INTERVAL: Final = timedelta(seconds=15)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 
-from raftkv_operator.observe.views import Observed
+from raftkv_operator.observe.state import Observed
 
 
 def voter_hosts(seen: Observed) -> dict[int, str]:

@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable, Iterable, Mapping
 from typing import Final
 
-from raftkv_operator.observe.seams import NODES, Kube, KubeError
+from raftkv_operator.observe.interfaces import NODES, Kube, KubeError
 
 LABEL_ZONE: Final = "topology.kubernetes.io/zone"
 KEEP_SECONDS: Final = 600.0

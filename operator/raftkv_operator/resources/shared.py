@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from raftkv_operator.api import constants
 from raftkv_operator.api.pods import ServiceWishes
 from raftkv_operator.api.types import Object, hex_id
-from raftkv_operator.observe.seams import DISRUPTION_BUDGETS, SECRETS, SERVICES, Resource
+from raftkv_operator.observe.interfaces import DISRUPTION_BUDGETS, SECRETS, SERVICES, Resource
 from raftkv_operator.resources import common
 
 

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from raftkv_operator.api import constants
-from raftkv_operator.observe.views import Observed
+from raftkv_operator.observe.state import Observed
 
 REASON_NO_SPACE: Final = "NoSpace"
 REASON_CORRUPT: Final = "CorruptAlarm"

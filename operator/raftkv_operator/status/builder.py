@@ -17,7 +17,7 @@ from typing import Any, Final
 from raftkv_operator.api import constants
 from raftkv_operator.api.types import REPLACE_AFTER_LEAST, ClusterSpec, Object, hex_id
 from raftkv_operator.observe.spread import critical_host
-from raftkv_operator.observe.views import ClaimView, Configuration, NodePhase, Observed, Role, format_time
+from raftkv_operator.observe.state import ClaimView, Configuration, NodePhase, Observed, Role, format_time
 from raftkv_operator.status import replication, tls, upgrade
 from raftkv_operator.status.alarms import active_alarm
 from raftkv_operator.status.condition import Condition

@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from raftkv_operator.api import constants
 from raftkv_operator.api.types import Object
-from raftkv_operator.observe.views import Observed, format_time
+from raftkv_operator.observe.state import Observed, format_time
 from raftkv_operator.status.notices import new_notices
 from raftkv_operator.status.planned import REASON_PLANNED, only_planned
 from raftkv_operator.status.spread import REASON_MAJORITY, VOTERS_SPREAD

@@ -7,8 +7,8 @@ from dataclasses import dataclass
 
 from raftkv_operator.api.bootstrap_requests import NEW, superseded_id
 from raftkv_operator.api.types import ClusterSpec, Latch, hex_id
-from raftkv_operator.observe.following import FollowPhase
-from raftkv_operator.observe.views import Configuration, Observed
+from raftkv_operator.observe.replication import FollowPhase
+from raftkv_operator.observe.state import Configuration, Observed
 
 
 @dataclass(frozen=True, slots=True)

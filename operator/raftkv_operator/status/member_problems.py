@@ -9,7 +9,7 @@ from typing import Final
 
 from raftkv_operator.api import constants
 from raftkv_operator.observe.containers import OOM_KILLED
-from raftkv_operator.observe.views import Observed
+from raftkv_operator.observe.state import Observed
 
 REFUSALS: Final[dict[int, tuple[str, str]]] = {
     constants.EXIT_ABSENT: ("LogBufferAbsent", "its log buffer or disk is missing"),

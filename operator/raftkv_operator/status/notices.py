@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from typing import Any, Final
 
 from raftkv_operator.api.types import ClusterSpec, Object
-from raftkv_operator.observe.views import Observed
+from raftkv_operator.observe.state import Observed
 from raftkv_operator.status.condition import Condition
 from raftkv_operator.status.credentials import AUTH_MANAGED, SECRETS_INTACT, deleted_secrets, unmanaged_auth
 from raftkv_operator.status.ignored import ignored_requests

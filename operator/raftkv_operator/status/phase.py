@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from raftkv_operator.api.types import ClusterSpec, LatchedMember
-from raftkv_operator.observe.views import Observed
+from raftkv_operator.observe.state import Observed
 from raftkv_operator.status import replication
 from raftkv_operator.status.summary import Outlook
 

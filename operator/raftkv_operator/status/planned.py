@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from datetime import timedelta
 from typing import Any, Final
 
-from raftkv_operator.observe.views import Observed
+from raftkv_operator.observe.state import Observed
 
 REASON_PLANNED: Final = "PlannedChange"
 """Reason of ``Degraded`` while every unready member is unready by plan."""

@@ -14,7 +14,7 @@ from datetime import timedelta
 from typing import Any, Final
 
 from raftkv_operator.api.types import ClusterSpec, Latch, LatchedMember, Object, hex_id
-from raftkv_operator.observe.views import Observed
+from raftkv_operator.observe.state import Observed
 
 TOLD_AFTER: Final = timedelta(minutes=1)
 _HAS: Final = re.compile(r"its disk has entry (\d{1,19}) of term (\d{1,19})")

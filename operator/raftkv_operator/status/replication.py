@@ -6,8 +6,8 @@ from collections.abc import Mapping
 from typing import Any
 
 from raftkv_operator.api.types import ClusterSpec, Object
-from raftkv_operator.observe.following import FollowPhase, stage
-from raftkv_operator.observe.views import Observed, format_time
+from raftkv_operator.observe.replication import FollowPhase, stage
+from raftkv_operator.observe.state import Observed, format_time
 
 
 def report(spec: ClusterSpec | None, seen: Observed, old: Mapping[str, Any]) -> Object | None:

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from raftkv_operator.observe.spread import critical_host, voter_hosts
-from raftkv_operator.observe.views import Observed
+from raftkv_operator.observe.state import Observed
 from raftkv_operator.status.condition import Condition
 
 VOTERS_SPREAD: Final = "VotersSpread"

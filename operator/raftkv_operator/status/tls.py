@@ -6,7 +6,7 @@ from typing import Final
 
 from raftkv_operator.api.tls import Mode, Stage
 from raftkv_operator.api.types import ClusterSpec, Names, Object
-from raftkv_operator.observe.views import Observed, PodView, format_time
+from raftkv_operator.observe.state import Observed, PodView, format_time
 from raftkv_operator.status.condition import Condition
 
 READY: Final = "CertificatesReady"

@@ -12,7 +12,7 @@ from typing import Any, Final
 from raftkv_operator.api import constants
 from raftkv_operator.api.types import ClusterSpec
 from raftkv_operator.api.versions import older
-from raftkv_operator.observe.views import Configuration, Observed, PodView
+from raftkv_operator.observe.state import Configuration, Observed, PodView
 from raftkv_operator.status.condition import Condition
 
 UPDATED: Final = "MembersUpdated"

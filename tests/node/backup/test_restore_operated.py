@@ -19,9 +19,9 @@ from raftkv_operator.api import constants
 from raftkv_operator.api.location import BackupLocation
 from raftkv_operator.api.restore import Restore
 from raftkv_operator.api.types import ClusterSpec, Latch, LatchedMember
-from raftkv_operator.decide.founding import founding
-from raftkv_operator.decide.picture import Picture
-from raftkv_operator.observe.views import ClaimView, NodePhase, NodeView, Observed
+from raftkv_operator.decide.bootstrap.from_backup import founding
+from raftkv_operator.decide.cluster_view import Picture
+from raftkv_operator.observe.state import ClaimView, NodePhase, NodeView, Observed
 
 from tests.node.backup.test_restored_folder import killed_at
 from tests.node.server.services.test_admin import CLUSTER_ID, Cluster, Operated, settings

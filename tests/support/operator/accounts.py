@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from raftkv_node.pb import rpc_pb2
-from raftkv_operator.observe.seams import MemberError
+from raftkv_operator.observe.interfaces import MemberError
 
 READS = ("AuthStatus", "UserList", "UserGet", "RoleList", "RoleGet")
 

@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from raftkv_operator.backups.archiving import Progress
 from raftkv_operator.backups.probe import ProbeError
-from raftkv_operator.observe.seams import DEPLOYMENTS, PODS, SECRETS
+from raftkv_operator.observe.interfaces import DEPLOYMENTS, PODS, SECRETS
 
 
 class Archivers:

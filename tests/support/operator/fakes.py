@@ -9,8 +9,7 @@ from urllib.parse import urlsplit
 from raftkv_operator.api import constants
 from raftkv_operator.api.quantities import quantity
 from raftkv_operator.api.types import Object
-from raftkv_operator.observe.following import FollowState
-from raftkv_operator.observe.seams import (
+from raftkv_operator.observe.interfaces import (
     CLAIMS,
     DEPLOYMENTS,
     DISRUPTION_BUDGETS,
@@ -23,7 +22,8 @@ from raftkv_operator.observe.seams import (
     MemberError,
     Resource,
 )
-from raftkv_operator.observe.views import (
+from raftkv_operator.observe.replication import FollowState
+from raftkv_operator.observe.state import (
     Configuration,
     MemberState,
     NodeIdentity,

@@ -19,7 +19,7 @@ from typing import Any
 
 import prometheus_client
 import pytest
-from raftkv_operator.observe import seams, views
+from raftkv_operator.observe import interfaces, state
 
 from tests.support.operator.fakes import FakeMembers
 from tests.support.operator.world import NAME, NAMESPACE, World
@@ -81,15 +81,15 @@ class _Across:
 
     def __getattr__(self, name: str) -> Callable[..., Awaitable[Any]]:
         then, then_views = _seams(), first_release()[f"{PACKAGE}.observe.views"]
-        resources = {one.plural: one for one in vars(seams).values() if isinstance(one, seams.Resource)}
+        resources = {one.plural: one for one in vars(interfaces).values() if isinstance(one, interfaces.Resource)}
 
         async def call(*given: Any) -> Any:
-            words = [resources[g.plural] if isinstance(g, then.Resource) else _translated(g, views) for g in given]
+            words = [resources[g.plural] if isinstance(g, then.Resource) else _translated(g, state) for g in given]
             try:
                 return _translated(await getattr(self._inner, name)(*words), then_views)
-            except seams.KubeError as error:
+            except interfaces.KubeError as error:
                 raise then.KubeError(error.code, error.reason, error.message) from error
-            except seams.MemberError as error:
+            except interfaces.MemberError as error:
                 raise then.MemberError(error.code, error.message) from error
 
         return call

@@ -6,8 +6,8 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from raftkv_operator.api.types import Object
-from raftkv_operator.observe.following import FollowPhase, FollowState
-from raftkv_operator.observe.seams import DEPLOYMENTS
+from raftkv_operator.observe.interfaces import DEPLOYMENTS
+from raftkv_operator.observe.replication import FollowPhase, FollowState
 
 from tests.support.operator.rules import NAME, ViolationError
 

@@ -14,9 +14,9 @@ from raftkv_operator.api.last_backup import LABEL
 from raftkv_operator.api.quantities import quantity
 from raftkv_operator.api.template import Template
 from raftkv_operator.api.types import Object
-from raftkv_operator.decide.evidence import ELECTION
-from raftkv_operator.observe.seams import BACKUPS, CLAIMS, NODES, PODS
-from raftkv_operator.observe.views import Role, Settings
+from raftkv_operator.decide.membership.evidence import ELECTION
+from raftkv_operator.observe.interfaces import BACKUPS, CLAIMS, NODES, PODS
+from raftkv_operator.observe.state import Role, Settings
 from raftkv_operator.resources.member import template
 
 from tests.support.operator.hosts import Disk

@@ -22,22 +22,10 @@ from raftkv_operator.api.types import ClusterSpec, Object
 from raftkv_operator.api.versions import older
 from raftkv_operator.decide import Rest, Wait
 from raftkv_operator.loop import ClusterLoop, Pass
-from raftkv_operator.observe.following import FollowPhase
+from raftkv_operator.observe.interfaces import CLAIMS, CLUSTERS, PODS, STATEFUL_SETS, Resource
 from raftkv_operator.observe.reader import read_latch
-from raftkv_operator.observe.seams import (
-    CLAIMS,
-    CLUSTERS,
-    PODS,
-    STATEFUL_SETS,
-    Resource,
-)
-from raftkv_operator.observe.views import (
-    ClaimView,
-    NodeIdentity,
-    Role,
-    Settings,
-    format_time,
-)
+from raftkv_operator.observe.replication import FollowPhase
+from raftkv_operator.observe.state import ClaimView, NodeIdentity, Role, Settings, format_time
 from raftkv_operator.observe.zones import LABEL_ZONE
 
 from tests.support.operator.accounts import FakeAccounts

@@ -4,7 +4,7 @@ import asyncio
 
 from raftkv_node import _engine
 from raftkv_node.server.peers.resolver import HINT_LIFETIME_SECONDS, Resolver
-from raftkv_operator.act.members import Channels
+from raftkv_operator.clients.members import Channels
 
 from tests.node.server.peers.test_links import INBOUND, OTHER, Fixture, hello
 from tests.node.server.services.test_admin import TOKEN, Cluster, Operated, form, put

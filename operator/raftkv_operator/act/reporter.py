@@ -1,0 +1,108 @@
+"""Reports a cluster's state through its status, through Events for status changes, and through metrics."""
+
+from __future__ import annotations
+
+import logging
+import math
+from collections.abc import Mapping
+from dataclasses import replace
+from datetime import datetime
+from typing import Any
+
+from raftkv_operator import metrics
+from raftkv_operator.act.backoff import refused
+from raftkv_operator.api.types import ClusterSpec, Object
+from raftkv_operator.observe.cache import Key
+from raftkv_operator.observe.interfaces import CLUSTERS, EVENTS, Kube, KubeError
+from raftkv_operator.observe.reader import Extras, Objects, observe, read_latch
+from raftkv_operator.observe.state import Observed
+from raftkv_operator.status.builder import build_status, changes, unseen_status
+from raftkv_operator.status.events import Event, event_object, transitions
+from raftkv_operator.status.pruned_fields import Unkept
+from raftkv_operator.status.summary import Outlook
+
+log = logging.getLogger(__name__)
+
+
+class Teller:
+    """Writes the status, Events and metrics of one cluster."""
+
+    def __init__(self, kube: Kube, key: Key) -> None:
+        self._kube = kube
+        self._key = key
+        self._unkept = Unkept()
+
+    def restore(self, cluster: Object) -> Object:
+        """Returns the custom resource with its status as written, including fields that an older CRD pruned."""
+        return self._unkept.restore(cluster)
+
+    async def tell(
+        self, spec: ClusterSpec | None, seen: Observed, old: Mapping[str, Any], outlook: Outlook
+    ) -> Observed | None:
+        """Writes the changed status fields, and records an Event for each notable change.
+
+        The response to the write is as current as a fresh read. Returns ``seen`` with the response's resourceVersion,
+        for use in a compare-and-swap. Returns None if the object is gone, or if its cluster identity, spec or deletion
+        state no longer match those that the decision was based on.
+        """
+        status = build_status(spec, seen, outlook, old)
+        if spec is not None:
+            self.show(spec, seen, {**old, **status})
+        patch = changes(status, old)
+        if not patch:
+            return seen
+        try:
+            answer = await self._kube.merge(CLUSTERS, *self._key, {"status": patch}, "status")
+        except KubeError as error:
+            if error.code == 404:
+                return None
+            if not refused(error):
+                raise
+            # A rejected status write need not block the action. The observed state is still valid.
+            log.warning("%s/%s: the status is refused: %s", *self._key, error)
+            self._unkept.refused(status, patch, old)
+            return seen
+        self._unkept.learn(status, patch, answer.get("status") or {})
+        for event in transitions(status, old):
+            await self.record(event, seen)
+        meta = answer["metadata"]
+        same = (
+            meta["uid"] == seen.uid
+            and int(meta.get("generation", 1)) == seen.generation
+            and ("deletionTimestamp" in meta) == (seen.deleting_since is not None)
+            and read_latch(answer.get("status") or {}, seen.claims.values()) == seen.latch
+        )
+        return replace(seen, resource_version=meta["resourceVersion"], has_status=True) if same else None
+
+    async def tell_failure(self, words: str, now: datetime) -> None:
+        """Tries to report in the status that the cluster cannot be observed. ``words`` is the reason."""
+        try:
+            raw = await self._kube.get(CLUSTERS, *self._key)
+            if raw is None:
+                return
+            old = raw.get("status") or {}
+            seen = await observe(Objects(raw, [], [], []), None, now, Extras())
+            status = unseen_status(seen, words, old)
+            patch = changes(status, old)
+            if patch:
+                await self._kube.merge(CLUSTERS, *self._key, {"status": patch}, "status")
+                for event in transitions(status, old):
+                    await self.record(event, seen)
+        except Exception:
+            # The original failure is already logged. An error in reporting it must not stop the loop.
+            log.debug("%s/%s: not told", *self._key, exc_info=True)
+
+    async def record(self, event: Event, seen: Observed) -> None:
+        """Creates an Event. An API error is logged and not raised."""
+        try:
+            await self._kube.create(EVENTS, seen.namespace, event_object(event, seen, seen.now))
+        except KubeError as error:
+            if error.code != 409:
+                log.warning("%s/%s: event %s not recorded: %s", *self._key, event.reason, error)
+
+    def show(self, spec: ClusterSpec, seen: Observed, status: Mapping[str, Any]) -> None:
+        """Updates the cluster's metrics."""
+        conf = seen.configuration
+        unled = math.nan if seen.shut_out else -1  # NaN matches no alert's comparison.
+        margin = conf.live_voters - conf.quorum if conf is not None else unled
+        metrics.cluster_seen(*self._key, status, spec_replicas=spec.replicas, generation=seen.generation, margin=margin)

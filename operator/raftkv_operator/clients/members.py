@@ -1,0 +1,345 @@
+"""Client of the members' admin API, over ``grpc.aio``.
+
+All clusters share one pool of channels, keyed by address. Each call carries its cluster's token and its own deadline,
+so a hung member delays a reconcile pass by two seconds instead of blocking it forever. Calls that change the
+configuration wait for the commit and have a longer deadline.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import time
+from collections.abc import Awaitable, Callable, Mapping
+from typing import Any, Final, TypeVar
+
+import grpc
+import grpc.aio
+from raftkv_node.pb import admin_pb2 as pb
+from raftkv_node.pb import admin_pb2_grpc, rpc_pb2, rpc_pb2_grpc
+
+from raftkv_operator import metrics
+from raftkv_operator.api import constants
+from raftkv_operator.clients.write_guard import NOT_LEADING, Permission
+from raftkv_operator.observe.interfaces import Credentials, MemberError
+from raftkv_operator.observe.replication import FollowPhase, FollowState
+from raftkv_operator.observe.state import (
+    Configuration,
+    MemberState,
+    NodeIdentity,
+    NodePhase,
+    NodeView,
+    RestartTicket,
+    Retirement,
+    Role,
+    Settings,
+)
+
+READ_TIMEOUT_SECONDS: Final = 2.0
+CHANGE_TIMEOUT_SECONDS: Final = 10.0
+MAX_CALLS: Final = 400
+"""Maximum number of calls in flight across all clusters. Further calls wait."""
+MAX_CALLS_OF_CLUSTER: Final = 16
+"""Maximum number of calls in flight for one cluster, so that its hung members cannot block other clusters."""
+MAX_CHANNELS: Final = 2000
+"""Maximum number of open channels. At the limit, the least recently used channel is closed."""
+
+READS: Final = frozenset({"Describe", "GetConfiguration", "Follow"})
+"""RPCs that the operator uses read-only. They are allowed even when this operator is not the leader."""
+_ALARM: Final = re.compile(r"(NOSPACE|CORRUPT|ADR_DRAIN_NO_SPACE|ADR_RING_FULL): (?:raised for member ([0-9a-f]+);)?")
+_SECURE: Final = "https://"
+T = TypeVar("T")
+# The generated stubs have no type annotations.
+_ADMIN: Final[Any] = admin_pb2_grpc.AdminStub
+_MAINTENANCE: Final[Any] = rpc_pb2_grpc.MaintenanceStub
+_AUTH: Final[Any] = rpc_pb2_grpc.AuthStub
+
+
+class Channel:
+    """A gRPC channel to one member, with a cached admin stub. Creating a stub costs more than making a call."""
+
+    def __init__(self, address: str, tls: Credentials | None = None) -> None:
+        options: list[tuple[str, Any]] = [("grpc.enable_http_proxy", 0)]
+        if tls is None:
+            self.channel = grpc.aio.insecure_channel(address, options=options)
+        else:
+            options.append(("grpc.ssl_target_name_override", tls.server_name))  # Pods are dialed by IP address.
+            known = grpc.ssl_channel_credentials(tls.authorities, tls.key, tls.chain)
+            self.channel = grpc.aio.secure_channel(address, known, options=options)
+        self.admin = _ADMIN(self.channel)
+
+    async def close(self) -> None:
+        """Closes the channel, which cancels the calls in flight."""
+        await self.channel.close()
+
+
+class Channels:
+    """The pool of channels, shared by all clusters."""
+
+    def __init__(self, permission: Permission | None = None) -> None:
+        self._permission = permission or Permission()
+        self._channels: dict[tuple[str, Credentials | None], Channel] = {}
+        self._slots = asyncio.Semaphore(MAX_CALLS)
+
+    def for_cluster(self, token: str, tls: Credentials | None = None) -> MemberClient:
+        """Returns a client that sends ``token``, and uses the credentials ``tls`` for members that serve TLS."""
+        return MemberClient(self, token, tls)
+
+    async def close(self) -> None:
+        """Closes all channels."""
+        channels, self._channels = list(self._channels.values()), {}
+        for channel in channels:
+            await channel.close()
+
+    async def forget(self, address: str, tls: Credentials | None = None) -> None:
+        """Closes the channel to an address whose pod is gone or does not respond."""
+        channel = self._channels.pop((address, tls), None)
+        if channel is not None:
+            await channel.close()
+
+    async def call(
+        self, rpc: str, address: str, invoke: Callable[[Channel], Awaitable[T]], tls: Credentials | None = None
+    ) -> T:
+        """Makes one call and records its metrics. Raises ``MemberError`` if the call fails."""
+        if rpc not in READS and not self._permission.holds():
+            raise MemberError("CANCELLED", NOT_LEADING)
+        started, code = time.monotonic(), "OK"
+        async with self._slots:
+            try:
+                return await invoke(await self._channel(address, tls))
+            except grpc.aio.AioRpcError as error:
+                code = error.code().name
+                if code in ("UNAVAILABLE", "DEADLINE_EXCEEDED"):
+                    # A channel backs off after a refused connection, which would delay noticing that the pod is back.
+                    await self.forget(address, tls)
+                raise MemberError(code, error.details() or "") from error
+            finally:
+                metrics.member_rpc(rpc, code, time.monotonic() - started)
+
+    async def _channel(self, address: str, tls: Credentials | None) -> Channel:
+        channel = self._channels.pop((address, tls), None)
+        if channel is None:
+            if len(self._channels) >= MAX_CHANNELS:
+                await self.forget(*next(iter(self._channels)))
+            channel = Channel(address, tls)
+        self._channels[address, tls] = channel
+        return channel
+
+
+class MemberClient:
+    """Implements the ``observe.seams.Members`` protocol over gRPC for one cluster."""
+
+    def __init__(self, channels: Channels, token: str, tls: Credentials | None = None) -> None:
+        self._channels = channels
+        self._tls = tls
+        self._metadata = (("authorization", f"Bearer {token}"),)
+        self._slots = asyncio.Semaphore(MAX_CALLS_OF_CLUSTER)
+
+    async def describe(self, address: str, peers: Mapping[str, str] | None = None) -> NodeView:
+        """Returns the member's local state. ``peers`` sends it the members' current IP addresses, by host name."""
+        answer = await self._admin("Describe", address, pb.DescribeRequest(peer_addresses=peers), READ_TIMEOUT_SECONDS)
+        identity = answer.identity
+        try:
+            phase = NodePhase(answer.phase)
+        except ValueError as error:
+            raise MemberError("INTERNAL", f"unknown phase {answer.phase}") from error
+        return NodeView(
+            phase=phase,
+            number=identity.number,
+            disk_uuid=identity.disk_uuid.hex(),
+            cluster_id=identity.cluster_id,
+            member_id=identity.member_id,
+            leader_id=answer.leader_id,
+            term=answer.term,
+            role=_role(answer.role),
+            version=answer.version,
+            durability=answer.durability,
+            medium=answer.medium,
+            host=answer.host,
+            voters=frozenset(answer.voter_ids),
+            highest_feature_level=answer.highest_feature_level,
+            oldest_release=answer.oldest_release,
+            last_index=answer.last_index,
+            last_term=answer.last_term,
+            revision=answer.revision,
+            writes_stopped=answer.writes_stopped,
+            alarms=_alarms(answer),
+        )
+
+    async def configuration(self, address: str) -> Configuration:
+        """Returns the committed configuration. The call succeeds only on the leader."""
+        answer = await self._admin("GetConfiguration", address, pb.GetConfigurationRequest(), READ_TIMEOUT_SECONDS)
+        return Configuration(
+            cluster_id=answer.cluster_id,
+            index=answer.configuration_index,
+            changing=answer.changing,
+            leader_id=answer.leader_id,
+            term=answer.term,
+            members=tuple(
+                MemberState(
+                    member_id=m.identity.member_id,
+                    number=m.identity.number,
+                    role=_role(m.role) or Role.LEARNER,
+                    disk_uuid=m.identity.disk_uuid.hex(),
+                    match_index=m.match_index,
+                    recent_active=m.recent_active,
+                    caught_up=m.caught_up,
+                )
+                for m in answer.members
+            ),
+            removed=frozenset(answer.removed),
+            settings=Settings(
+                replicas=answer.settings.replicas,
+                max_voters=answer.settings.max_voters,
+                promote_after_milliseconds=answer.settings.promote_after_milliseconds,
+                leaving=tuple(sorted(answer.settings.leaving)),
+                opened=answer.settings.opened,
+                leader_preference=tuple(answer.settings.leader_preference),
+                zones=tuple(sorted(answer.settings.zones.items())),
+                finalize_after_seconds=answer.settings.finalize_after_seconds,
+            ),
+            feature_level=answer.settings.feature_level,
+            next_feature_level=answer.next_feature_level,
+            level_waits_for=answer.level_waits_for,
+        )
+
+    async def bootstrap(self, address: str, identity: NodeIdentity, settings: Settings) -> None:
+        """Bootstraps a new cluster with an empty member as its first voter."""
+        request = pb.BootstrapRequest(identity=_identity(identity), settings=_settings(settings))
+        await self._admin("Bootstrap", address, request)
+
+    async def join(self, address: str, identity: NodeIdentity, peers: tuple[NodeIdentity, ...]) -> None:
+        """Assigns an empty member its identity in an existing cluster."""
+        request = pb.JoinRequest(identity=_identity(identity), peers=[_identity(p) for p in peers])
+        await self._admin("Join", address, request)
+
+    async def add_member(self, address: str, decided_at: int, identity: NodeIdentity) -> None:
+        """Adds a learner."""
+        request = pb.AddMemberRequest(decided_at_index=decided_at, identity=_identity(identity))
+        await self._admin("AddMember", address, request)
+
+    async def remove_member(self, address: str, decided_at: int, member_id: int) -> None:
+        """Removes a member. An ID that was never added is also recorded as removed, so it can never join."""
+        await self._admin(
+            "RemoveMember", address, pb.RemoveMemberRequest(decided_at_index=decided_at, member_id=member_id)
+        )
+
+    async def set_settings(self, address: str, decided_at: int, settings: Settings) -> None:
+        """Sets the replicated settings."""
+        request = pb.SetSettingsRequest(decided_at_index=decided_at, settings=_settings(settings))
+        await self._admin("SetSettings", address, request)
+
+    async def restart_ticket(self, address: str, decided_at: int, member_id: int) -> RestartTicket:
+        """Requests the leader's permission to restart a member (M11)."""
+        request = pb.RestartTicketRequest(member_id=member_id, decided_at_index=decided_at)
+        answer = await self._admin("RestartTicket", address, request)
+        return RestartTicket(answer.granted, answer.reason, answer.valid_seconds, answer.sole_voter)
+
+    async def retire(self, address: str, retirement: Retirement) -> None:
+        """Instructs a member to wipe its log buffer and its disk."""
+        request = pb.RetireRequest(
+            cluster_id=retirement.cluster_id,
+            member_id=retirement.member_id,
+            disk_uuid=bytes.fromhex(retirement.disk_uuid),
+            configuration_index=retirement.configuration_index,
+            cluster_deleted=retirement.cluster_deleted,
+        )
+        await self._admin("Retire", address, request)
+
+    async def auth(self, address: str, rpc: str, request: Any, token: str) -> Any:
+        """Calls the method ``rpc`` of etcd's Auth service.
+
+        ``token`` is a user's auth token. If it is empty, the admin token is sent instead.
+        """
+        metadata = (("token", token),) if token else self._metadata
+
+        async def invoke(channel: Channel) -> Any:
+            return await getattr(_AUTH(channel.channel), rpc)(
+                request, timeout=CHANGE_TIMEOUT_SECONDS, metadata=metadata
+            )
+
+        return await self._call(rpc, address, invoke)
+
+    async def follow_state(self, address: str) -> FollowState:
+        """Returns a replica cluster's replication progress. A ``FollowStep`` without a source is read-only."""
+        answer = await self._admin("Follow", address, pb.FollowStep())
+        return FollowState(
+            phase=FollowPhase(answer.phase),
+            revision=answer.revision,
+            source_revision=answer.source_revision,
+            silent_seconds=answer.silent_seconds,
+            claims=answer.claim,
+        )
+
+    async def move_leader(self, address: str, target: int) -> None:
+        """Transfers leadership to the voter with the member ID ``target``."""
+
+        async def invoke(channel: Channel) -> None:
+            stub = _MAINTENANCE(channel.channel)
+            request = rpc_pb2.MoveLeaderRequest(targetID=target)
+            await stub.MoveLeader(request, timeout=CHANGE_TIMEOUT_SECONDS, metadata=self._metadata)
+
+        await self._call("MoveLeader", address, invoke)
+
+    async def stop_writes(self, address: str, *, stopped: bool) -> None:
+        """Raises the operator's CORRUPT alarm to block writes if ``stopped``, and otherwise clears it."""
+        action = rpc_pb2.AlarmRequest.ACTIVATE if stopped else rpc_pb2.AlarmRequest.DEACTIVATE
+        request = rpc_pb2.AlarmRequest(action=action, memberID=constants.FENCE_ID, alarm=rpc_pb2.CORRUPT)
+
+        async def invoke(channel: Channel) -> None:
+            stub = _MAINTENANCE(channel.channel)
+            await stub.Alarm(request, timeout=CHANGE_TIMEOUT_SECONDS, metadata=self._metadata)
+
+        await self._call("Alarm", address, invoke)
+
+    async def _admin(self, rpc: str, address: str, request: Any, timeout: float = CHANGE_TIMEOUT_SECONDS) -> Any:
+        async def invoke(channel: Channel) -> Any:
+            return await getattr(channel.admin, rpc)(request, timeout=timeout, metadata=self._metadata)
+
+        return await self._call(rpc, address, invoke)
+
+    async def _call(self, rpc: str, address: str, invoke: Callable[[Channel], Awaitable[T]]) -> T:
+        secure = address.startswith(_SECURE)
+        if secure and self._tls is None:
+            raise MemberError("UNAVAILABLE", "there is no certificate to show to members")
+        async with self._slots:
+            return await self._channels.call(rpc, address.removeprefix(_SECURE), invoke, self._tls if secure else None)
+
+
+def _alarms(answer: Any) -> frozenset[tuple[str, int]]:
+    """Returns the write-blocking alarms in a Describe response, as (name, member ID).
+
+    An alarm that names no member applies to the member that responded.
+    """
+    found = filter(None, map(_ALARM.match, answer.alarms))
+    return frozenset((one[1], int(one[2], 16) if one[2] else answer.identity.member_id) for one in found)
+
+
+def _role(value: int) -> Role | None:
+    return Role(value) if value in (1, 2, 3) else None
+
+
+def _identity(identity: NodeIdentity) -> pb.Identity:
+    return pb.Identity(
+        cluster_id=identity.cluster_id,
+        member_id=identity.member_id,
+        number=identity.number,
+        disk_uuid=bytes.fromhex(identity.disk_uuid),
+        name=identity.name,
+        peer_url=identity.peer_url,
+        client_urls=identity.client_urls,
+        zone=identity.zone,
+    )
+
+
+def _settings(settings: Settings) -> pb.Settings:
+    return pb.Settings(
+        replicas=settings.replicas,
+        max_voters=settings.max_voters,
+        promote_after_milliseconds=settings.promote_after_milliseconds,
+        leaving=settings.leaving,
+        opened=settings.opened,
+        leader_preference=settings.leader_preference,
+        zones=dict(settings.zones),
+        finalize_after_seconds=settings.finalize_after_seconds,
+    )

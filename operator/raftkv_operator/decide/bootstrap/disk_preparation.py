@@ -1,0 +1,63 @@
+"""Rules for preparing a disk once, in an init container, before the member starts on it (``api.preparation``).
+
+The desired preparation is a pure function of the observed state. It applies from when a member waits on its disk until
+the member reports the result. A member that is briefly unreachable does not change it.
+
+Afterwards, the StatefulSet's next pod has no init container. The running pod is not restarted, unless it holds a volume
+that it no longer needs and that other pods may need. That volume is released before the cluster serves clients.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from raftkv_operator.api.preparation import Preparation, changes_disk
+from raftkv_operator.decide.actions import Answer, RestartMember, Stall, Wait
+from raftkv_operator.decide.bootstrap.from_backup import founding
+from raftkv_operator.decide.bootstrap.restore_placement import passed_over, placement, unschedulable
+from raftkv_operator.decide.cluster_view import Picture
+from raftkv_operator.decide.member_view import MemberView
+from raftkv_operator.decide.recovery.quorum_loss import refounding
+
+
+def wished(picture: Picture, member: MemberView) -> Preparation | None:
+    """Returns the preparation to apply to a member's disk before the member starts, or None."""
+    return (
+        passed_over(picture, member)
+        or founding(picture, member)
+        or refounding(picture, member)
+        or placement(picture, member)
+    )
+
+
+def prepare(picture: Picture) -> Iterator[Answer]:
+    """Restarts pods that do not have the desired preparation, and reports the progress or failure of a preparation.
+
+    The kubelet retries a failed preparation itself.
+    """
+    for member in picture.present:
+        pod, workload, wish = member.pod, member.set, wished(picture, member)
+        title = wish.title if wish is not None else ""
+        if pod is None or pod.deleting or workload is None or not workload.replicas or workload.preparation != title:
+            continue
+        if pod.preparation == title and (conflict := unschedulable(picture, member)):
+            yield conflict
+        elif passed_over(picture, member):
+            if pod.preparation != title:
+                yield RestartMember(member.number, member.name, pod.uid, "it cannot run where the backup's volume is")
+        elif title and not changes_disk(title):
+            if pod.preparation != title and not member.entry.bound:
+                yield RestartMember(member.number, member.name, pod.uid, "it must run where the backup's volume is")
+        elif pod.preparing and pod.preparation != title:
+            why = f"its disk is to be made of {title}" if title else "its disk is to be left as it is"
+            yield RestartMember(member.number, member.name, pod.uid, why)
+        elif wish is None:
+            if pod.borrows and not pod.preparing and picture.latch.phase == "Latched":
+                yield RestartMember(member.number, member.name, pod.uid, "it gives back the volume of the backup")
+        elif pod.unprepared:
+            text = f"{member.name} cannot be made of {title}: {pod.unprepared}; {wish.remedy}"
+            yield Stall("PreparationFailed", text)
+        elif member.empty and not changes_disk(pod.preparation):
+            yield RestartMember(member.number, member.name, pod.uid, f"its disk is made of {title}")
+        else:
+            yield Wait("Preparing", f"making the disk of {member.name} of {title}", member.name)

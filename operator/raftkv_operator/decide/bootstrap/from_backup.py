@@ -1,0 +1,168 @@
+"""Bootstraps a new cluster from a backup, which is restored onto the first member's disk before that member starts.
+
+The first member is chosen, bound and recorded on its claim as in any other cluster (M1, M3). The operator does not call
+``Bootstrap``. Instead, the member's pod creates the member in place, with exactly the IDs that were issued. The disk
+records which backup it was restored from, and is never restored from another one. The cluster identity copies that
+origin from the first pod that runs on the disk.
+"""
+
+from __future__ import annotations
+
+import base64
+import json
+from dataclasses import replace
+from typing import Final
+
+from raftkv_operator.api import constants
+from raftkv_operator.api.preparation import Preparation, changes_disk
+from raftkv_operator.api.restore import Restore
+from raftkv_operator.api.types import ClusterSpec, Latch
+from raftkv_operator.decide.actions import Action, Stall, Wait, WriteLatch
+from raftkv_operator.decide.cluster_view import Picture
+from raftkv_operator.decide.member_view import MemberView
+from raftkv_operator.decide.recovery.restore_in_place import source
+from raftkv_operator.observe.state import NodeIdentity, Settings
+
+REVISION_STEP: Final = 1_000_000_000_000
+"""Amount by which the revision is raised when a cluster replaces another one.
+
+A member that re-creates a cluster from its own disk uses the same value. It exceeds half a year of writes at 60,000
+puts per second.
+"""
+
+
+def founding(picture: Picture, member: MemberView) -> Preparation | None:
+    """Returns the preparation that restores the backup onto the first member's disk.
+
+    Returns None for any other member, if there is nothing to restore, and after the restore has completed.
+    """
+    latch, restore = picture.latch, source(picture)
+    if restore is None or latch.phase != "Latched" or member.number != latch.founder or not member.stamped:
+        return None
+    begun = member.set is not None and changes_disk(member.set.preparation)
+    if any(m.carries_identity for m in picture.present) or not (member.empty or begun) or restore.location is None:
+        return None
+    served = _served(latch)
+    request = bootstrap_request(picture.identity(member), first_settings(picture.spec))
+    return Preparation(
+        title=restore.title,
+        remedy=_remedy(latch),
+        arguments=(
+            "snapshot",
+            "restore",
+            *_revised(restore, latch).arguments(restore.location.place()),
+            *((f"--served-revision={served}",) if served else ()),
+            f"--bootstrap={request}",
+            "--formatted",
+            f"--origin={restore.title}",
+            f"--namespace={picture.seen.namespace}",
+            f"--cluster-name={picture.seen.name}",
+            f"--data-dir={constants.DATA_DIR}",
+        ),
+        environment=tuple(restore.location.env()),
+        volumes=tuple(restore.location.volumes()),
+        mounts=tuple(restore.location.mounts(read_only=True)),
+    )
+
+
+def _remedy(latch: Latch) -> str:
+    if latch.rewinding:
+        back = f"; the backup {latch.last_backup} has all that there was" if latch.last_backup else ""
+        return f"correct spec.recovery.backTo{back}"
+    return "correct spec.bootstrap.restore, or remove it to begin without data"
+
+
+def _revised(restore: Restore, latch: Latch) -> Restore:
+    """Returns ``restore`` with a revision bump of at least ``REVISION_STEP`` if the cluster replaces an abandoned one.
+
+    No revision may be served a second time with different data.
+    """
+    if not latch.given_up:
+        return restore
+    return replace(restore, bump_revision=max(restore.bump_revision, REVISION_STEP))
+
+
+def _served(latch: Latch) -> int:
+    """Returns the revision from which the bump is counted if the backup's own revision is lower."""
+    if not latch.given_up:
+        return latch.last_revision
+    return max(latch.last_revision, (latch.revision_steps - 1) * REVISION_STEP)
+
+
+def next_steps(latch: Latch) -> int:
+    """Returns the value of ``revision_steps`` for a cluster that replaces this one."""
+    times = len(latch.superseded)
+    # Release 0.2 did not record the steps. Its first recovery added one step, its second added two, and so on.
+    return max(latch.revision_steps, times * (times + 1) // 2) + 1
+
+
+def note_steps(picture: Picture) -> Action | None:
+    """Records the leader's revision in the cluster identity, in whole multiples of ``REVISION_STEP``.
+
+    A recovery needs this value at a time when no member may be left to report it.
+    """
+    leader, latch = picture.leader, picture.latch
+    if leader is None or leader.node is None or leader.node.revision // REVISION_STEP <= latch.revision_steps:
+        return None
+    steps = leader.node.revision // REVISION_STEP
+    return WriteLatch("NoteRevision", replace(latch, revision_steps=steps), f"revisions have come to step {steps}")
+
+
+def awaited(picture: Picture) -> Wait | Stall | None:
+    """Returns a wait or a stall while the backup to restore is unavailable, otherwise None.
+
+    The cluster does not bootstrap without the backup.
+    """
+    restore = source(picture)
+    if restore is None or restore.location is not None:
+        return None
+    if restore.problem:
+        return Stall("PreparationFailed", f"{restore.problem}: {_remedy(picture.latch)}")
+    text = f"waiting for the RaftKVBackup {restore.backup} of this namespace to be there and completed"
+    return Wait("Preparing", text)
+
+
+def note_origin(picture: Picture) -> Action | None:
+    """Records the source of the first member's data in the cluster identity, before its StatefulSet drops it."""
+    latch = picture.latch
+    founder = next((m for m in picture.present if m.number == latch.founder), None)
+    if (latch.phase != "Latched" and not latch.given_up) or latch.origin or founder is None or founder.pod is None:
+        return None
+    origin = founder.pod.preparation
+    if not changes_disk(origin) or not founder.carries_identity:
+        return None
+    return WriteLatch("NoteOrigin", replace(latch, origin=origin), f"{founder.name} was made of {origin}", founder.name)
+
+
+def first_settings(spec: ClusterSpec) -> Settings:
+    """Returns the settings with which a cluster is bootstrapped."""
+    return Settings(
+        spec.replicas,
+        spec.max_voters,
+        spec.promote_after_milliseconds,
+        finalize_after_seconds=spec.finalize_after_seconds,
+    )
+
+
+def bootstrap_request(identity: NodeIdentity, settings: Settings) -> str:
+    """Returns the admin API's ``BootstrapRequest`` as JSON, with 64-bit integers encoded as strings."""
+    return json.dumps(
+        {
+            "identity": {
+                "cluster_id": str(identity.cluster_id),
+                "member_id": str(identity.member_id),
+                "number": identity.number,
+                "disk_uuid": base64.b64encode(bytes.fromhex(identity.disk_uuid)).decode(),
+                "name": identity.name,
+                "peer_url": identity.peer_url,
+                "client_urls": identity.client_urls,
+            },
+            "settings": {
+                "replicas": settings.replicas,
+                "max_voters": settings.max_voters,
+                "promote_after_milliseconds": settings.promote_after_milliseconds,
+                "finalize_after_seconds": settings.finalize_after_seconds,
+            },
+        },
+        separators=(",", ":"),
+    )

@@ -1,0 +1,203 @@
+"""Issues the cluster identity once, or adopts the identity that already exists under this name (M1 to M3).
+
+The status is not the only record of the identity. Claims, StatefulSets and running members also carry a cluster ID, and
+no new ID is issued automatically while any of them does. A custom resource that lost its status, or that was re-created
+over retained claims, must not start a second cluster under the same name.
+
+The claims are sufficient to resume the cluster if they all agree on one cluster ID and include the disks of a quorum.
+The voters were recorded on each claim while the cluster was running. In every other case, the user must choose the data
+in ``spec.bootstrap.identity``:
+
+``Adopt CLUSTER-ID``
+    Resumes that cluster with the claims that carry its ID, whether or not they form a quorum.
+``New``
+    Creates a new cluster and leaves the existing claims untouched. It is applied once per custom resource. A claim that
+    was issued for this custom resource shows that it has been applied. If the claims came from the same request in an
+    earlier custom resource, the cluster stalls (``reapplied``).
+``Supersede CLUSTER-ID``
+    Like ``New``, but valid only while that cluster is the most recent one on the claims. It confirms a repeated
+    request.
+
+A cluster is ignored here if its own claims mark it as abandoned, or another cluster's claims mark it as superseded.
+Only ``Adopt`` resumes such a cluster.
+
+Other cluster IDs that exist when the identity is issued or adopted are recorded in it as superseded. They no longer
+count as conflicts.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+
+from raftkv_operator.api.bootstrap_requests import superseded_id
+from raftkv_operator.api.types import ClusterSpec, Latch, LatchedMember, hex_id
+from raftkv_operator.decide.actions import Action, Stall, WriteLatch
+from raftkv_operator.decide.bootstrap import repeated_requests
+from raftkv_operator.observe.state import ClaimView, Observed
+
+IDENTITY_CONFLICT = "IdentityConflict"
+_WAY_OUT = (
+    "set spec.bootstrap.identity to 'Adopt CLUSTER-ID' to go on with that data, or to 'New' to begin anew beside it"
+)
+
+
+def conflict(seen: Observed) -> Stall | None:
+    """Returns a stall if an object has this cluster's name but another owner or a conflicting cluster ID."""
+    if seen.name_conflict:
+        return Stall("NameConflict", seen.name_conflict)
+    latch = seen.latch
+    if latch is None:
+        return None
+    foreign = {what: one for what, one in _witnesses(seen) if one not in (latch.cluster_id, *latch.superseded)}
+    if not foreign:
+        return None
+    return Stall(
+        IDENTITY_CONFLICT,
+        f"{_first(foreign)}, and this cluster is {hex_id(latch.cluster_id)}: delete what is no longer needed, or give "
+        f"this cluster another name",
+    )
+
+
+def establish(spec: ClusterSpec, seen: Observed) -> Action | Stall:
+    """Issues a new cluster identity if no object carries one, or adopts the existing one.
+
+    Returns a stall with the reason if the user must choose.
+    """
+    witnesses = dict(_witnesses(seen))
+    if not witnesses:
+        return _issue(seen, ())
+    given_up = frozenset(claim.cluster_id for claim in _stamped(seen) if claim.given_up).union(
+        *(claim.supersedes for claim in _stamped(seen) if not claim.given_up)
+    )
+    all_ids = {*witnesses.values()}
+    ids = sorted(all_ids - given_up)
+    own = sorted({claim.cluster_id for claim in _stamped(seen) if claim.issued_for == seen.uid} & {*ids})
+    wish = spec.recovery
+    lost = {c.cluster_id for c in _stamped(seen) if wish is not None and c.declined != wish.origin} - given_up
+    if wish is not None and wish.cluster_id in lost:
+        return _adopt(seen, wish.cluster_id)  # adopted only to be abandoned, so no quorum is required
+    stale = repeated_requests.repeated_adopt(seen, spec.adopt, ids) if spec.adopt is not None else ""
+    if stale and not own:
+        return Stall(IDENTITY_CONFLICT, stale)
+    if spec.adopt is not None and not stale:
+        if spec.adopt in {claim.cluster_id for claim in _stamped(seen)}:
+            return _adopt(seen, spec.adopt)
+        return Stall(
+            IDENTITY_CONFLICT,
+            f"spec.bootstrap.identity wants cluster {hex_id(spec.adopt)} adopted, but no claim carries it; "
+            f"{_first(witnesses)}",
+        )
+    if (spec.bootstrap_identity == "New" or superseded_id(spec) is not None) and not own and not _runs(seen):
+        objection = _objection_to_new(spec, seen, ids)
+        return Stall(IDENTITY_CONFLICT, objection) if objection else _issue(seen, tuple(sorted(all_ids)))
+    if not ids:
+        return Stall(IDENTITY_CONFLICT, f"{_first(witnesses)}, which was given up for another: {_WAY_OUT}")
+    chosen = ids if len(ids) == 1 else own
+    if len(chosen) != 1:
+        return Stall(IDENTITY_CONFLICT, f"{_first(witnesses)}, and they do not agree on one cluster: {_WAY_OUT}")
+    why = _no_quorum(seen, chosen[0])
+    if why:
+        return Stall(IDENTITY_CONFLICT, f"{_first(witnesses)}, and {why}: {_WAY_OUT}")
+    return _adopt(seen, chosen[0])
+
+
+def _objection_to_new(spec: ClusterSpec, seen: Observed, current: list[int]) -> str:
+    """Returns the reason why a new cluster must not be created beside the retained claims. Empty if it may be."""
+    named, newest = superseded_id(spec), repeated_requests.newest(seen, current)
+    if named is None:
+        return repeated_requests.repeated_new(spec, seen, current)
+    if named == newest:
+        return ""
+    return (
+        f"spec.bootstrap.identity supersedes cluster {hex_id(named)}, but the most recent data on the kept claims "
+        f"belongs to cluster {hex_id(newest)}. {repeated_requests.choices(spec, seen, current)}"
+    )
+
+
+def _witnesses(seen: Observed) -> Iterable[tuple[str, int]]:
+    """Yields a description and the cluster ID of each claim, StatefulSet and running member that carries one."""
+    for claim in _stamped(seen):
+        yield f"claim {claim.name}", claim.cluster_id
+    for workload in seen.sets.values():
+        if workload.cluster_id:
+            yield f"StatefulSet {workload.name}", workload.cluster_id
+    for number, node in seen.nodes.items():
+        if node.cluster_id:
+            yield f"the node of number {number}", node.cluster_id
+
+
+def _stamped(seen: Observed) -> list[ClaimView]:
+    return [claim for claim in seen.claims.values() if claim.stamped]
+
+
+def _runs(seen: Observed) -> bool:
+    """Returns whether a StatefulSet or a running member carries a cluster ID.
+
+    A new cluster must not be created beside members that are running or could be started.
+    """
+    return any(workload.cluster_id for workload in seen.sets.values()) or any(
+        node.cluster_id for node in seen.nodes.values()
+    )
+
+
+def _first(witnesses: dict[str, int]) -> str:
+    witness, cluster_id = next(iter(witnesses.items()))
+    others = f" and {len(witnesses) - 1} more" if len(witnesses) > 1 else ""
+    return f"{witness}{others} carries the identity of cluster {hex_id(cluster_id)}"
+
+
+def _no_quorum(seen: Observed, cluster_id: int) -> str:
+    """Returns the reason why a cluster's claims do not prove that a quorum of its disks exists. Empty if they do."""
+    claims = [claim for claim in _stamped(seen) if claim.cluster_id == cluster_id and not claim.deleting]
+    noted = [claim.configuration for claim in claims if claim.configuration is not None]
+    if not noted:
+        return "no claim says how many members make a quorum"
+    voters = max(noted, key=lambda one: one.index).voters
+    here = len(voters & {claim.member_id for claim in claims})
+    needed = len(voters) // 2 + 1
+    return "" if here >= needed else f"only {here} of its {len(voters)} voters' disks are here, {needed} are needed"
+
+
+def _issue(seen: Observed, superseded: tuple[int, ...]) -> Action:
+    """Returns the action that issues a new cluster ID. Member numbers start above every observed number (M3)."""
+    cluster_id = next(one for one in seen.fresh_ids if one not in superseded)
+    latch = Latch(
+        cluster_id=cluster_id,
+        phase="Latched",
+        next_number=_highest(seen) + 1,
+        superseded=superseded,
+        defaults=seen.defaults,
+    )
+    return WriteLatch("IssueIdentity", latch, f"issuing cluster id {hex_id(cluster_id)}")
+
+
+def _adopt(seen: Observed, cluster_id: int) -> Action:
+    """Returns the action that rebuilds the cluster identity from the claims with this cluster ID.
+
+    The phase is ``Opened``, because the cluster may have served clients. A claim whose member is missing from the
+    newest recorded configuration is skipped. It is the retained claim of a removed member.
+    """
+    claims = [claim for claim in _stamped(seen) if claim.cluster_id == cluster_id]
+    noted = [claim.configuration for claim in claims if claim.configuration is not None]
+    newest = max(noted, key=lambda one: one.index, default=None)
+    members = tuple(
+        LatchedMember(claim.number, claim.member_id, claim.disk_uuid)
+        for claim in sorted(claims, key=lambda one: one.number)
+        if claim.configuration is None or newest is None or claim.member_id in newest.members
+    )
+    latch = Latch(
+        cluster_id=cluster_id,
+        phase="Opened",
+        next_number=_highest(seen) + 1,
+        members=members,
+        superseded=tuple(sorted({claim.cluster_id for claim in _stamped(seen)} - {cluster_id})),
+        declined=next((claim.declined for claim in claims if claim.declined), ""),
+        untried=True,
+        defaults=next((claim.defaults for claim in claims if claim.defaults), {}),
+    )
+    return WriteLatch("AdoptIdentity", latch, f"adopting cluster {hex_id(cluster_id)} with {len(members)} members")
+
+
+def _highest(seen: Observed) -> int:
+    noted = [claim.configuration.next_number - 1 for claim in _stamped(seen) if claim.configuration is not None]
+    return max([0, *seen.claims, *seen.sets, *seen.pods, *noted])

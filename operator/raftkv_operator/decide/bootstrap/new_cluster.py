@@ -1,0 +1,180 @@
+"""Rules that create a cluster: reserve member numbers, bind disks, bootstrap once, and open to clients (M1 to M3)."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from raftkv_operator.api import constants
+from raftkv_operator.api.quantities import quantity
+from raftkv_operator.api.types import LatchedMember, hex_id
+from raftkv_operator.decide.actions import Action, Bootstrap, Stall, StampClaim, Wait, WriteLatch
+from raftkv_operator.decide.bootstrap.from_backup import awaited, first_settings, founding
+from raftkv_operator.decide.bootstrap.restore_placement import member_limit
+from raftkv_operator.decide.cluster_view import Picture
+from raftkv_operator.decide.member_view import MemberView
+from raftkv_operator.decide.membership.evidence import host_lost
+from raftkv_operator.observe.state import ClaimView, NodePhase
+
+
+def numbers(picture: Picture) -> Action | Stall | None:
+    """Reserves numbers for missing members, and releases numbers that are not needed.
+
+    Only an unbound number can be released directly. It never had a member ID, so no removal must be committed.
+    """
+    latch = picture.latch
+    for member in picture.present:
+        workload = member.set
+        taken = member.number in picture.seen.taken_numbers or (
+            workload is not None and workload.owner_uid not in ("", picture.seen.uid)
+        )
+        if taken and not member.entry.bound:
+            return WriteLatch(
+                "ReleaseNumber",
+                latch.without(member.number),
+                f"skipping {member.name}: an object of that name belongs to another owner",
+                member.name,
+            )
+        if taken:
+            return Stall("NameConflict", f"an object of the name {member.name} belongs to another owner")
+    if latch.phase == "Opened" and picture.configuration is None:
+        return None  # the membership is unknown, and a new member could not join
+    allowed = member_limit(picture) - len(picture.counted)
+    missing = max(allowed, picture.spec.replicas - len(picture.counted))
+    if allowed > 0:
+        return _reserve(picture, allowed)
+    unbound = [m for m in picture.counted if not m.entry.bound]
+    useless = [m for m in unbound if _is_useless(picture, m)]
+    if useless or (missing < 0 and unbound):
+        spare = (useless or unbound)[-1]
+        words = f"giving up {spare.name}, which has no identity"
+        return WriteLatch("ReleaseNumber", latch.without(spare.number), words, spare.name)
+    return None
+
+
+def _is_useless(picture: Picture, member: MemberView) -> bool:
+    """Returns whether an unbound member will never get an identity.
+
+    That is the case if its claim is being deleted or its host has been lost for ``replaceAfter``. It is also the case
+    if its claim has no volume and no longer matches the spec, for example because it names a storage class that does
+    not exist.
+    """
+    claim, spec = member.claim, picture.spec
+    if claim is not None and claim.deleting:
+        return True
+    if claim is not None and not claim.volume and claim.size:
+        other_class = claim.class_named if spec.storage_class is None else claim.storage_class != spec.storage_class
+        if other_class or quantity(claim.size) != quantity(spec.storage_size):
+            return True
+    late = picture.seen.unready_for(member.number) >= picture.spec.replace_after
+    return late and host_lost(picture.seen, member) is not None
+
+
+def _reserve(picture: Picture, missing: int) -> Action:
+    latch = picture.latch
+    fresh = tuple(LatchedMember(latch.next_number + i) for i in range(missing))
+    wider = replace(latch, next_number=latch.next_number + missing, members=(*latch.members, *fresh))
+    words = f"reserving {', '.join(picture.names.member(entry.number) for entry in fresh)}"
+    if not picture.replaced or len(picture.sound) < picture.spec.replicas:
+        return WriteLatch("ReserveNumbers", wider, words)
+    number, why = next(iter(picture.replaced.items()))
+    old = picture.names.member(number)
+    return WriteLatch("ReplaceMember", wider, f"{words} to replace {old}: {why.words}", old, why.reason)
+
+
+def bind(picture: Picture) -> Action | None:
+    """Binds the disk of a waiting member to a member ID, and in a later pass records both on its claim (M1, M3)."""
+    for member in picture.sound:
+        node, claim = member.node, member.claim
+        if node is None or claim is None or claim.deleting or node.phase is not NodePhase.WAITING:
+            continue
+        if node.number != member.number:
+            continue
+        if not member.entry.bound:
+            return _bind(picture, member, node.disk_uuid)
+        if member.empty and not member.stamped:
+            return stamp_claim(picture, member, claim)
+    return None
+
+
+def stamp_claim(picture: Picture, member: MemberView, claim: ClaimView) -> Action:
+    """Returns the action that records a member's identity on its claim (M3)."""
+    latch, entry = picture.latch, member.entry
+    return StampClaim(
+        member.number,
+        member.name,
+        claim.uid,
+        latch.cluster_id,
+        entry.member_id,
+        entry.disk_uuid,
+        latch.superseded,
+    )
+
+
+def _bind(picture: Picture, member: MemberView, disk_uuid: str) -> Action:
+    latch = picture.latch
+    used = {entry.member_id for entry in latch.members}
+    if picture.configuration is not None:
+        used |= picture.configuration.removed | {m.member_id for m in picture.configuration.members}
+    member_id = next(i for i in picture.seen.fresh_ids if i not in used)
+    bound = latch.with_member(replace(member.entry, member_id=member_id, disk_uuid=disk_uuid))
+    if not bound.founder:
+        bound = replace(bound, founder=member.number)
+    return WriteLatch("BindMember", bound, f"binding {member.name} to member id {hex_id(member_id)}", member.name)
+
+
+def bootstrap(picture: Picture) -> Action | Wait | Stall | None:
+    """Bootstraps the first member.
+
+    This happens once, in phase ``Latched``, and only while no running member has an identity (M1, M2).
+    """
+    latch = picture.latch
+    if latch.phase != "Latched" or picture.configuration is not None:
+        return None
+    founder = next((m for m in picture.present if m.number == latch.founder), None)
+    if founder is None or not founder.entry.bound:
+        return awaited(picture) or Wait("Starting", "waiting for the first node to start")
+    pod = founder.pod
+    lost = (
+        founder.other_disk
+        or founder.claim is None
+        or (pod is not None and picture.seen.last_exit(pod) in (constants.EXIT_PROVEN_LOST, constants.EXIT_CORRUPT))
+    )
+    if lost:
+        again = "delete this cluster with its claims and create it again"
+        if latch.given_up:
+            again = f"set spec.recovery.clusterID to {hex_id(latch.cluster_id)}"
+        return Stall(
+            "BootstrapFailed",
+            f"the first member, {founder.name}, was lost before the cluster was opened; no write was ever accepted: "
+            f"{again}",
+        )
+    if any(m.carries_identity for m in picture.present):
+        return None
+    if not founder.empty or not founder.stamped:
+        return Wait("Starting", f"waiting for {founder.name} to start", founder.name)
+    if founding(picture, founder) is not None:
+        return None  # the pod's init container restores the backup and bootstraps the member
+    waits = awaited(picture)
+    if waits is not None:
+        return waits
+    if latch.given_up:
+        field = f"recovery.backTo of cluster {hex_id(latch.given_up)}" if latch.rewinding else "bootstrap.restore"
+        return Stall(
+            "RecoveryImpossible",
+            f"cluster {hex_id(latch.given_up)} was given up for a backup, and spec.{field} names none now",
+        )
+    settings = first_settings(picture.spec)
+    return Bootstrap(founder.number, founder.name, founder.address, picture.identity(founder), settings)
+
+
+def open_cluster(picture: Picture) -> Action | None:
+    """Opens the cluster to clients when it has the desired number of voters (M2). This is irreversible."""
+    conf, latch = picture.configuration, picture.latch
+    if latch.phase != "Latched" or conf is None or conf.changing:
+        return None
+    # A recovered cluster opens with one voter, because its clients are waiting and hosts may be lost.
+    wished = 1 if latch.given_up else picture.spec.wished_voters
+    if len(conf.voters) < wished or conf.live_voters < len(conf.voters):
+        return None
+    words = f"opening the cluster with {len(conf.voters)} voters"
+    return WriteLatch("OpenCluster", replace(latch, phase="Opened", rewinding=False), words)

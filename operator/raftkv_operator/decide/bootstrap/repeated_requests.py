@@ -1,0 +1,123 @@
+"""Detects a request in ``spec.bootstrap`` that was already carried out and is now applied again (M3).
+
+Such a request usually stays in Git. If the custom resource is deleted and applied again, its uid and status are new,
+and only the claims remember the request. Carrying it out again would serve old or no data, with revisions that were
+already served, while the newer data stays unused on the claims.
+
+Every claim therefore lists the requests that produced its data. A cluster inherits the list of the clusters that it
+supersedes, so the list survives a recovery and the deletion of older claims.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from raftkv_operator.api import constants
+from raftkv_operator.api.bootstrap_requests import MAX_REQUESTS, NEW, adopt_key, restore_key
+from raftkv_operator.api.types import ClusterSpec, hex_id
+from raftkv_operator.decide.actions import Action, RecordBootstrapRequests
+from raftkv_operator.decide.cluster_view import Picture
+from raftkv_operator.observe.state import ClaimView, Observed
+
+
+def record(picture: Picture) -> Action | None:
+    """Writes the requests on each member's claim. The rule runs before the cluster opens to clients."""
+    known = [key for claim in _claims(picture.seen) for key in claim.bootstrap_requests or ()]
+    new = [key for key in (*_before_recovery(picture), *_carried_out(picture)) if key not in known]
+    # The newest claim has the most recent order, so each key counts at its last position.
+    keys = tuple(reversed(dict.fromkeys(reversed([*known, *new]))))[-MAX_REQUESTS:]
+    if not keys and not picture.latch.given_up:
+        return None  # a recovered cluster records even an empty list, to differ from claims of release 0.2.0
+    for member in picture.present:
+        claim = member.claim
+        if claim is None or claim.deleting or not member.stamped:
+            continue
+        if claim.bootstrap_requests is None or set(claim.bootstrap_requests) != set(keys):
+            return RecordBootstrapRequests(member.number, member.name, claim.uid, keys)
+    return None
+
+
+def _before_recovery(picture: Picture) -> list[str]:
+    """Returns the request that presumably created a cluster which was recovered before any claim had a record.
+
+    A recovery replaces the origin in the status, so only the spec is left. A wrong guess costs one confirmation.
+    """
+    recorded = any(claim.bootstrap_requests is not None for claim in _claims(picture.seen))
+    if recorded or not picture.latch.given_up or picture.spec.bootstrap_identity != NEW:
+        return []
+    return [_new_key(picture.spec)]
+
+
+def _new_key(spec: ClusterSpec) -> str:
+    return restore_key(spec.restore.title) if spec.restore is not None else NEW
+
+
+def _carried_out(picture: Picture) -> list[str]:
+    """Returns the requests that created this cluster. The spec alone is no evidence, because it can be edited later."""
+    spec, latch = picture.spec, picture.latch
+    keys = [adopt_key(latch.cluster_id)] if spec.adopt == latch.cluster_id else []
+    if latch.origin:
+        from_bootstrap = not latch.given_up or (spec.restore is not None and spec.restore.title == latch.origin)
+        return [*keys, restore_key(latch.origin)] if from_bootstrap else keys
+    requested = bool(latch.superseded) or (latch.phase == "Latched" and spec.bootstrap_identity == NEW)
+    started = any(member.carries_identity for member in picture.present)
+    return [*keys, NEW] if requested and started and latch.founder and not latch.given_up else keys
+
+
+def repeated_new(spec: ClusterSpec, seen: Observed, current: Collection[int]) -> str:
+    """Returns the reason why ``identity: New`` is not carried out. Empty on its first use.
+
+    ``current`` holds the IDs of the kept clusters that no other cluster has superseded.
+    """
+    key = _new_key(spec)
+    earlier = [claim for claim in _claims(seen) if claim.issued_for]
+    if any(key in (claim.bootstrap_requests or ()) for claim in earlier):
+        certainty = "came"
+    elif any(one.cluster_id in current and one.supersedes and one.bootstrap_requests is None for one in earlier):
+        certainty = "may have come"  # release 0.2.0 recorded only that the cluster superseded another one
+    else:
+        return ""
+    request = "spec.bootstrap.identity: New" + (f" with {key}" if spec.restore is not None else "")
+    problem = f"the kept claims {certainty} from this same request ({request}) and may hold newer data"
+    return f"{problem}. {choices(spec, seen, current)}"
+
+
+def repeated_adopt(seen: Observed, cluster_id: int, current: Collection[int]) -> str:
+    """Returns the reason why ``identity: Adopt`` is not carried out.
+
+    The reason is empty unless the cluster was already adopted and another cluster replaced it afterwards.
+    """
+    successors = [
+        claim
+        for claim in _claims(seen)
+        if claim.cluster_id in current and adopt_key(cluster_id) in (claim.bootstrap_requests or ())
+    ]
+    if cluster_id in current or not successors:
+        return ""
+    old, new = hex_id(cluster_id), hex_id(successors[-1].cluster_id)
+    return (
+        f"spec.bootstrap.identity names cluster {old}, which was already adopted and then replaced by cluster {new}. "
+        f"Set it to 'Adopt {new}' to continue with the newer data. To return to {old}, remove the annotation "
+        f"{constants.ANNOTATION_BOOTSTRAP_REQUESTS} from the claims of {new}"
+    )
+
+
+def newest(seen: Observed, current: Collection[int]) -> int:
+    """Returns the ID of the most recent kept cluster, or 0 without claims. Member numbers only grow."""
+    claims = _claims(seen)
+    candidates = [claim for claim in claims if claim.cluster_id in current] or claims
+    return candidates[-1].cluster_id if candidates else 0
+
+
+def choices(spec: ClusterSpec, seen: Observed, current: Collection[int]) -> str:
+    """Returns a message with the two values of ``spec.bootstrap.identity`` that resolve the conflict."""
+    cluster_id = hex_id(newest(seen, current))
+    again = "restore the backup again" if spec.restore is not None else "create another cluster"
+    return (
+        f"Set spec.bootstrap.identity to 'Adopt {cluster_id}' to continue with the data on the claims, or to "
+        f"'Supersede {cluster_id}' to {again} and leave that data unused"
+    )
+
+
+def _claims(seen: Observed) -> list[ClaimView]:
+    return [claim for _, claim in sorted(seen.claims.items()) if claim.stamped]

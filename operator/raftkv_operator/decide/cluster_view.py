@@ -1,0 +1,236 @@
+"""Combines the spec and the observed state into the per-member views and member sets that the rules use."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from functools import cached_property
+
+from raftkv_operator.api import constants
+from raftkv_operator.api.types import ClusterSpec, Latch, Names
+from raftkv_operator.api.versions import older
+from raftkv_operator.decide.member_view import MemberView, configuration_of, join, keeps_up, votes
+from raftkv_operator.decide.membership.evidence import ELECTION, Ground, due, named, outgrown
+from raftkv_operator.decide.membership.removal import replaceable, surplus
+from raftkv_operator.observe.state import Configuration, NodeIdentity, Observed, Settings
+
+
+@dataclass(frozen=True)
+class Picture:
+    """The input of the rules: the spec, the observed state and the identity of a cluster that has one."""
+
+    spec: ClusterSpec
+    seen: Observed
+    latch: Latch
+
+    @cached_property
+    def names(self) -> Names:
+        """The names of the cluster's Kubernetes objects."""
+        return Names(self.seen.namespace, self.seen.name)
+
+    @cached_property
+    def configuration(self) -> Configuration | None:
+        """The committed Raft configuration. None if no leader responded or it belongs to another cluster."""
+        return configuration_of(self.seen, self.latch)
+
+    @cached_property
+    def members(self) -> tuple[MemberView, ...]:
+        """All members in the cluster identity, ordered by number."""
+        return join(self.seen, self.latch)
+
+    @cached_property
+    def present(self) -> tuple[MemberView, ...]:
+        """The members whose removal is not committed."""
+        return tuple(m for m in self.members if not m.removed)
+
+    @cached_property
+    def sound(self) -> tuple[MemberView, ...]:
+        """The members that are neither removed nor marked for replacement (``condemned``)."""
+        return tuple(m for m in self.present if not m.entry.condemned)
+
+    @cached_property
+    def doomed(self) -> Mapping[int, Ground]:
+        """The reasons, by member number, why unmarked members (``sound``) are due for replacement.
+
+        A listed member may still have to wait until another replacement has finished.
+        """
+        grounds = {m.number: due(self.spec, self.seen, m) for m in self.sound}
+        return {number: why for number, why in grounds.items() if why is not None}
+
+    @cached_property
+    def replaced(self) -> Mapping[int, Ground]:
+        """The reasons, by member number, for the replacements in progress of unmarked members (J5).
+
+        These members may still be running. A replacement is not a stored decision. It holds only while the cause
+        persists and the cluster has a leader. Voters are replaced one at a time, because each replacement needs a host.
+        Members that are not in contact with the leader come first.
+        """
+        if self.configuration is None:
+            return {}
+        found: dict[int, Ground] = {}
+        under_way = any(m.entry.condemned and votes(m) for m in self.present)
+        for member in sorted(self.sound, key=lambda m: m.active):
+            why = self.doomed.get(member.number)
+            if why is None or why.final or (under_way and votes(member)):
+                continue
+            under_way = under_way or votes(member)
+            found[member.number] = why
+        return found or self._renewed
+
+    @cached_property
+    def outgrown(self) -> Mapping[int, Ground]:
+        """The reasons, by member number, why unmarked members (``sound``) need another disk."""
+        grounds = {m.number: outgrown(self.spec, self.seen, m) for m in self.sound}
+        return {number: why for number, why in grounds.items() if why is not None}
+
+    @cached_property
+    def _renewed(self) -> Mapping[int, Ground]:
+        """The healthy member, if any, that is being replaced now to get another disk, with the reason.
+
+        The leader is replaced last. A replacement starts only while all members are healthy, to avoid unnecessary risk.
+        A member in ``spec.replaceMembers`` need not be healthy itself, and is replaced first if it is not (J12).
+        """
+        conf, under_way = self.configuration, len(self.sound) > self.spec.replicas
+        if conf is None or not self.outgrown or self.latch.phase != "Opened":
+            return {}
+        if any(m.entry.condemned for m in self.present) or not (under_way or self._all_well(conf)):
+            return {}
+        some = (m for m in self.sound if m.number in self.outgrown)
+        first = min(some, key=lambda m: (not self._ails(m), m.entry.member_id == conf.leader_id, m.number))
+        return {first.number: self.outgrown[first.number]}
+
+    def _all_well(self, conf: Configuration) -> bool:
+        return (
+            not conf.changing
+            and len(self.sound) == len(self.members) == self.spec.replicas
+            and all(keeps_up(m) or named(self.spec, m) for m in self.sound)
+        )
+
+    def _ails(self, member: MemberView) -> bool:
+        return named(self.spec, member) and not keeps_up(member)
+
+    @cached_property
+    def counted(self) -> tuple[MemberView, ...]:
+        """The members that count toward ``spec.replicas``."""
+        return tuple(m for m in self.sound if m.number not in self.replaced)
+
+    @cached_property
+    def leader(self) -> MemberView | None:
+        """The leader. None if the configuration is unknown, or the leader is not a managed member with an address."""
+        if self.configuration is None:
+            return None
+        wanted = self.configuration.leader_id
+        return next((m for m in self.members if m.entry.member_id == wanted and m.address), None)
+
+    @cached_property
+    def unled(self) -> bool:
+        """Whether the cluster is open to clients and has had no leader for longer than an election takes."""
+        since = self.seen.unled_since
+        opened = self.latch.phase == "Opened" and self.configuration is None
+        return opened and since is not None and self.seen.now - since > ELECTION
+
+    def may_vote(self, member: MemberView) -> bool:
+        """Returns whether a member is a voter, or may be one if there is no leader.
+
+        Without a leader, a member may be a voter if any member's log or the newest record on the claims lists it as one
+        (M3). If no member reports its voters, every member that has an identity is assumed to be a voter.
+        """
+        if self.configuration is not None:
+            return votes(member)
+        return member.entry.bound and (not self._voters or member.entry.member_id in self._voters)
+
+    @cached_property
+    def _voters(self) -> frozenset[int]:
+        claims = [c for c in self.seen.claims.values() if c.cluster_id == self.latch.cluster_id]
+        noted = max((c.configuration for c in claims if c.configuration), key=lambda one: one.index, default=None)
+        said = [node.voters for node in self.seen.nodes.values() if node.cluster_id == self.latch.cluster_id]
+        if not any(said):
+            # The claims alone may be stale, because the leader changes voters while no operator is running.
+            return frozenset()
+        return frozenset[int]().union(noted.voters if noted is not None else (), *said)
+
+    @cached_property
+    def leaving(self) -> tuple[MemberView, ...]:
+        """The members to remove now: surplus members, and members being replaced that are no longer needed."""
+        conf = self.configuration
+        if conf is None:
+            return ()
+        given_up = [m for m in self.present if m.entry.condemned or m.number in self.replaced]
+        going = (
+            *surplus(self.spec, conf, self.counted, self.doomed.keys(), self.outgrown.keys()),
+            *replaceable(self.spec, conf, self.counted, given_up),
+        )
+        return tuple(sorted(going, key=lambda m: m.number))
+
+    @cached_property
+    def staying(self) -> tuple[MemberView, ...]:
+        """The members that count toward ``spec.replicas`` and are not leaving."""
+        going = {m.number for m in self.leaving}
+        return tuple(m for m in self.counted if m.number not in going)
+
+    @cached_property
+    def settings(self) -> Settings | None:
+        """The settings that the Raft configuration should have now. None if the configuration is unknown.
+
+        A larger ``replicas`` is set only after all new members have been added, so that the leader fills vacancies with
+        members that exist. A smaller value is set immediately.
+        """
+        conf = self.configuration
+        if conf is None:
+            return None
+        replicas = self.spec.replicas
+        if replicas > conf.settings.replicas and any(m.state is None for m in self.staying):
+            replicas = conf.settings.replicas
+        return Settings(
+            replicas=replicas,
+            max_voters=self.spec.max_voters,
+            promote_after_milliseconds=self.spec.promote_after_milliseconds,
+            leaving=tuple(sorted(m.entry.member_id for m in self.leaving if m.state is not None)),
+            opened=self.latch.phase == "Opened",
+            leader_preference=self.spec.leader_preference,
+            zones=self._zones(conf),
+            finalize_after_seconds=self._finalize_after_seconds(conf),
+        )
+
+    def _zones(self, conf: Configuration) -> tuple[tuple[int, str], ...]:
+        """Returns sorted pairs of member ID and zone.
+
+        A member's zone is the zone of its pod's host. If that is unknown, the last known zone is kept.
+        """
+        found = {}
+        for member in self.present:
+            if member.state is None:
+                continue
+            host = member.pod.host if member.pod is not None else ""
+            zone = self.seen.zones.get(host) or conf.settings.zone(member.entry.member_id)
+            if zone:
+                found[member.entry.member_id] = zone
+        return tuple(sorted(found.items()))
+
+    def _finalize_after_seconds(self, conf: Configuration) -> int:
+        """Returns the delay after which the leader may finalize an upgrade, where 0 means never.
+
+        The delay is 0 while members are waiting to be rolled back, so that the rollback stays possible.
+
+        A leader of release 0.1.0 does not store this setting, so its current value is returned. Sending another value
+        would change the configuration in every pass, indefinitely.
+        """
+        node = self.leader.node if self.leader is not None else None
+        if node is None or not node.highest_feature_level:
+            return conf.settings.finalize_after_seconds
+        goes_back = any(older(self.spec.version, pod.version) for pod in self.seen.pods.values())
+        return 0 if goes_back else self.spec.finalize_after_seconds
+
+    def identity(self, member: MemberView) -> NodeIdentity:
+        """Returns the identity of a bound member. The result is the same in every pass."""
+        host = self.names.host(member.number)
+        return NodeIdentity(
+            cluster_id=self.latch.cluster_id,
+            member_id=member.entry.member_id,
+            number=member.number,
+            disk_uuid=member.entry.disk_uuid,
+            name=member.name,
+            peer_url=f"http://{host}:{constants.PEER_PORT}",
+            client_urls=(f"http://{host}:{constants.CLIENT_PORT}",),
+            # The zone is omitted because it can change. It is part of the settings.
+        )

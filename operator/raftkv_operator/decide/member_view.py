@@ -1,0 +1,128 @@
+"""The observed state of one member: its entry in the cluster identity, its objects, its process and its Raft role."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from raftkv_operator.api.types import Latch, LatchedMember, Names
+from raftkv_operator.observe.state import (
+    ClaimView,
+    Configuration,
+    MemberState,
+    NodePhase,
+    NodeView,
+    Observed,
+    PodView,
+    Role,
+    StatefulSetView,
+)
+
+
+@dataclass(frozen=True, slots=True)
+class MemberView:
+    """All observed state for one member number."""
+
+    entry: LatchedMember
+    name: str
+    claim: ClaimView | None
+    set: StatefulSetView | None
+    pod: PodView | None
+    node: NodeView | None
+    state: MemberState | None
+    removed: bool
+
+    @property
+    def number(self) -> int:
+        """The member's number."""
+        return self.entry.number
+
+    @property
+    def address(self) -> str:
+        """The address of the member's client port. Empty if the member has no pod or the pod has no IP address."""
+        return self.pod.client_address if self.pod is not None else ""
+
+    @property
+    def empty(self) -> bool:
+        """Whether the member process is waiting for its identity, on the disk that the member is bound to."""
+        node = self.node
+        return (
+            node is not None
+            and node.phase is NodePhase.WAITING
+            and self.entry.bound
+            and node.disk_uuid == self.entry.disk_uuid
+        )
+
+    @property
+    def other_disk(self) -> bool:
+        """Whether the member process is waiting on a disk other than the bound one, and so counts as absent (M1)."""
+        node = self.node
+        return (
+            node is not None
+            and node.phase is NodePhase.WAITING
+            and self.entry.bound
+            and node.disk_uuid != self.entry.disk_uuid
+        )
+
+    @property
+    def carries_identity(self) -> bool:
+        """Whether the member process is running with the member ID and disk UUID that were issued to it."""
+        node = self.node
+        return (
+            node is not None
+            and node.phase in (NodePhase.LATCHED, NodePhase.OPENED)
+            and node.member_id == self.entry.member_id
+            and node.disk_uuid == self.entry.disk_uuid
+        )
+
+    @property
+    def active(self) -> bool:
+        """Whether the leader has heard from the member within the last election timeout."""
+        return self.state is not None and self.state.recent_active
+
+    @property
+    def stamped(self) -> bool:
+        """Whether the member's claim is annotated with the member's identity (M3)."""
+        claim, entry = self.claim, self.entry
+        if claim is None or not entry.bound:
+            return False
+        return (claim.member_id, claim.disk_uuid) == (entry.member_id, entry.disk_uuid)
+
+
+def configuration_of(seen: Observed, latch: Latch) -> Configuration | None:
+    """Returns the committed Raft configuration, or None if no leader responded or it belongs to another cluster."""
+    conf = seen.configuration
+    return conf if conf is not None and conf.cluster_id == latch.cluster_id else None
+
+
+def join(seen: Observed, latch: Latch) -> tuple[MemberView, ...]:
+    """Returns a view of each member in the cluster identity, ordered by number."""
+    names, conf = Names(seen.namespace, seen.name), configuration_of(seen, latch)
+    return tuple(
+        MemberView(
+            entry=entry,
+            name=names.member(entry.number),
+            claim=seen.claims.get(entry.number),
+            set=seen.sets.get(entry.number),
+            pod=seen.pods.get(entry.number),
+            node=seen.nodes.get(entry.number),
+            state=conf.member(entry.member_id) if conf is not None and entry.bound else None,
+            removed=conf is not None and entry.bound and entry.member_id in conf.removed,
+        )
+        for entry in sorted(latch.members, key=lambda one: one.number)
+    )
+
+
+def votes(member: MemberView) -> bool:
+    """Returns whether a member is a voter in the committed configuration."""
+    return member.state is not None and member.state.role is Role.VOTER
+
+
+def keeps_up(member: MemberView) -> bool:
+    """Returns whether a member is in contact with the leader and is caught up."""
+    return member.active and member.state is not None and member.state.caught_up
+
+
+def may_lead(member: MemberView) -> bool:
+    """Returns whether a member could take over leadership now."""
+    state = member.state
+    return state is not None and state.role is Role.VOTER and state.recent_active and state.caught_up

@@ -1,0 +1,344 @@
+"""Recovery from a permanent loss of quorum, at the user's request (``spec.recovery``, M2).
+
+The old cluster is abandoned, and a new cluster continues with the data of one member or of a backup. This is the only
+way in which an opened cluster gets another identity, and it can lose acknowledged writes. Each step is therefore
+deliberately conservative:
+
+1. The cluster must have had no leader for longer than an election takes. If a leader responds, the request is declined,
+   and that is recorded. The request may remain in Git, and must not take effect during a brief loss of quorum much
+   later. The members of a newly adopted cluster must have run before the absence of a leader counts.
+2. Every member is stopped, and its pod is observed to be gone. Members behind a network partition could otherwise
+   continue to acknowledge writes. A pod that is stuck on an unresponsive host counts as stopped only if the user has
+   listed that host as switched off.
+3. A single write of the cluster identity (M2) issues a new cluster ID, member ID and disk UUID, and abandons the old
+   cluster. The old ID is recorded as superseded (M3), so its claims are never touched again. Those claims are marked as
+   abandoned before the new cluster opens.
+4. The new identity is recorded on the claim of the chosen disk (M3). An init container then creates the new cluster in
+   place from the data on that disk, before the member starts (`preparing`). All other members join with empty disks.
+   The new cluster does not accept members of the old one.
+
+The chosen disk may turn out to be unreadable only in step 4. Until the new cluster has been created, the same request
+may be changed to name another member of the abandoned cluster.
+
+A recovery from a backup bootstraps like any other restore (`founding`), but opens to clients as soon as its first
+member is the leader.
+
+A healthy cluster is abandoned with a separate field, ``spec.recovery.backTo``. In that case `rewinding` replaces step
+1.
+
+A disk that was copied under another cluster name also counts as a member of a lost cluster, because the member refuses
+to start under the new name.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+from typing import Final
+
+from raftkv_operator.api import constants
+from raftkv_operator.api.preparation import Preparation
+from raftkv_operator.api.recovery import Recovery
+from raftkv_operator.api.types import LatchedMember, hex_id
+from raftkv_operator.decide.actions import Action, Answer, NoteRecovery, Stall, UpdateStatefulSet, Wait, WriteLatch
+from raftkv_operator.decide.bootstrap.from_backup import next_steps
+from raftkv_operator.decide.bootstrap.new_cluster import stamp_claim
+from raftkv_operator.decide.cluster_view import Picture
+from raftkv_operator.decide.member_view import MemberView
+from raftkv_operator.decide.membership.evidence import ELECTION
+from raftkv_operator.decide.recovery import restore_in_place
+from raftkv_operator.decide.recovery.stuck_pods import hangs, is_off, way_on
+from raftkv_operator.observe.state import ClaimView, PodView
+
+_OTHER_PLACE: Final = "the data folder belongs to cluster "
+"""Text in the exit message of a member whose disk was copied under another cluster name."""
+
+
+def wanted(picture: Picture) -> bool:
+    """Returns whether ``spec.recovery`` requests that this cluster be abandoned now, and has not been declined."""
+    wish, latch = picture.spec.recovery, picture.latch
+    if wish is None or wish.origin == latch.declined or latch.untried:
+        return False
+    if wish.cluster_id != latch.cluster_id:
+        return _unfounded(picture) and wish.member not in ("", picture.names.member(latch.founder))
+    if restore_in_place.wished(picture) is not None:
+        return latch.rewinding
+    return latch.phase == "Opened" or bool(latch.given_up)  # A cluster that never opened has acknowledged no writes.
+
+
+def _unfounded(picture: Picture) -> bool:
+    """Returns whether the cluster in ``spec.recovery`` is abandoned, but its successor has not been created yet."""
+    wish, latch = picture.spec.recovery, picture.latch
+    given_up = wish is not None and wish.cluster_id == latch.given_up
+    return given_up and latch.phase == "Opened" and not latch.origin
+
+
+def decline(picture: Picture) -> Action | None:
+    """Records that ``spec.recovery`` is declined because the cluster has a leader."""
+    wish = picture.spec.recovery
+    if wish is None or wish.back_to is not None or picture.configuration is None:
+        return None
+    words = (
+        "spec.recovery is declined, since a leader answers: remove it, and write it again if the quorum is ever lost; "
+        "a cluster that is well goes back by spec.recovery.backTo"
+    )
+    return WriteLatch("DeclineRecovery", replace(picture.latch, declined=wish.origin), words)
+
+
+def _stands(picture: Picture) -> bool:
+    """Returns whether the declined recovery request is still in the spec."""
+    wish, latch = picture.spec.recovery, picture.latch
+    return bool(latch.declined) and wish is not None and wish.origin == latch.declined
+
+
+def note(picture: Picture) -> Action | None:
+    """Records the outcome of a recovery request on the claims, so that it survives the loss of the status.
+
+    A claim records that the request was declined, or that the claim's cluster was abandoned. This includes a cluster
+    that was abandoned because the user returned to the cluster that it had superseded. Without the mark, its disks
+    could be adopted as the current cluster, with stale data.
+    """
+    latch = picture.latch
+    declined = latch.declined if _stands(picture) else ""
+    for number, claim in sorted(picture.seen.claims.items()):
+        if claim.deleting or not claim.stamped:
+            continue
+        given_up = 0
+        if claim.cluster_id != latch.cluster_id:
+            gone = latch.given_up in (claim.cluster_id, *claim.supersedes) or latch.cluster_id in claim.supersedes
+            if latch.member(number) is not None or not gone:
+                continue
+            given_up = claim.cluster_id
+        wished = ("" if given_up else declined, bool(given_up))
+        if (claim.declined, claim.given_up) != wished:
+            return NoteRecovery(number, picture.names.member(number), claim.uid, wished[0], given_up)
+    return None
+
+
+def tried(picture: Picture) -> Action | None:
+    """Clears the ``untried`` flag once the members of an adopted cluster have run.
+
+    They have run if there is a leader, or if a member has been running without one for longer than an election takes.
+    Members that refuse to start on a copied disk never run, so they are not awaited.
+    """
+    if not picture.latch.untried:
+        return None
+    ran = picture.configuration is not None or (picture.unled and any(_ran(picture, one) for one in picture.members))
+    if not ran and not any(map(_is_copy, picture.members)):
+        return None
+    return WriteLatch("NoteTried", replace(picture.latch, untried=False), "the members that were adopted have run")
+
+
+def _ran(picture: Picture, member: MemberView) -> bool:
+    since = member.pod.started if member.pod is not None else None
+    return member.carries_identity and since is not None and picture.seen.now - since > ELECTION
+
+
+def _is_copy(member: MemberView) -> bool:
+    said = (member.pod.exit_message if member.pod is not None else "", member.set.halted if member.set else "")
+    return any(_OTHER_PLACE in one for one in said)
+
+
+def forget_declined(picture: Picture) -> Action | None:
+    """Clears the record of a declined request once it is removed from the spec, so that it can be made again.
+
+    ``note`` has already cleared the record on the claims by then.
+    """
+    latch = picture.latch
+    if not latch.declined or _stands(picture):
+        return None
+    return WriteLatch("ForgetDeclined", replace(latch, declined=""), "spec.recovery may be given anew")
+
+
+def give_up(picture: Picture) -> Iterator[Answer]:
+    """Yields the results of the first unfinished step in abandoning the cluster.
+
+    A step runs only when the previous step yields nothing. Otherwise its action would take precedence over a wait of
+    the previous step.
+    """
+    for step in (_doubt, _stop, _stopped, _begin):
+        found = list(step(picture))
+        if found:
+            yield from found
+            return
+
+
+def _stop(picture: Picture) -> Iterator[Answer]:
+    for number, workload in sorted(picture.seen.sets.items()):
+        if workload.replicas and workload.owner_uid == picture.seen.uid and not workload.deleting:
+            yield UpdateStatefulSet(
+                number,
+                picture.names.member(number),
+                workload.resource_version,
+                0,
+                workload.host,
+                workload.halted,
+                "giving the cluster up, stopping",
+                pinned=bool(workload.pinned_to),
+            )
+
+
+def _doubt(picture: Picture) -> Iterator[Answer]:
+    """Yields a result if the observed state does not allow the cluster to be abandoned now."""
+    wish = picture.spec.recovery
+    assert wish is not None
+    promised = picture.latch.phase == "Opened" and not _unfounded(picture)
+    if wish.back_to is not None and promised:
+        doubt = restore_in_place.doubt(picture, wish)
+        yield from (doubt,) if doubt is not None else ()
+        return
+    impossible = _impossible(picture, wish)
+    if impossible:
+        yield Stall("RecoveryImpossible", f"nothing was given up: {impossible}")
+        return
+    if not promised:
+        return
+    serving = next((m for m in picture.members if m.pod is not None and m.pod.ready), None)
+    if not picture.unled or serving is not None:
+        sure = f"{serving.name} says that it is served" if serving is not None else "it may only be electing one"
+        yield Wait("Recovery", f"waiting to be sure that the cluster has no leader: {sure}")
+
+
+def _impossible(picture: Picture, wish: Recovery) -> str:
+    """Returns the reason why the requested member or backup cannot be used for the recovery. Empty if it can."""
+    if wish.back_to is not None:
+        return restore_in_place.lacking(wish.back_to)
+    if not wish.member:
+        lacks = picture.spec.restore is None
+        return "spec.recovery names no member, and spec.bootstrap.restore no backup" if lacks else ""
+    claim = _chosen(picture)
+    if claim is None:
+        names = ", ".join(picture.names.member(one.number) for one in _disks(picture))
+        return f"spec.recovery names {wish.member}, and members whose disk is there are {names or 'none'}"
+    if claim.deleting:
+        return f"the claim of {wish.member} is being deleted, and its disk would go with its pod"
+    return ""
+
+
+def _disks(picture: Picture) -> list[ClaimView]:
+    """Returns the claims of the cluster named in ``spec.recovery``, without retained claims of its removed members."""
+    wish, latch = picture.spec.recovery, picture.latch
+    found = [one for _, one in sorted(picture.seen.claims.items()) if wish and one.cluster_id == wish.cluster_id]
+    members = {entry.member_id for entry in latch.members}
+    return [one for one in found if not one.lost and (one.member_id in members or one.cluster_id != latch.cluster_id)]
+
+
+def _chosen(picture: Picture) -> ClaimView | None:
+    wish = picture.spec.recovery
+    return next((one for one in _disks(picture) if wish and wish.member == picture.names.member(one.number)), None)
+
+
+def _stopped(picture: Picture) -> Iterator[Answer]:
+    """Waits until no member of the old cluster can run any more."""
+    wish = picture.spec.recovery
+    assert wish is not None
+    for number, pod in sorted(picture.seen.pods.items()):
+        name = picture.names.member(number)
+        is_chosen = name == wish.member
+        if not is_chosen and pod.deleting and is_off(picture, wish, pod):
+            continue
+        yield Wait("Recovery", f"waiting for {name} to stop{_way_on(picture, pod, is_chosen)}", name)
+    for workload in picture.seen.sets.values():
+        if not workload.heeded:
+            yield Wait("Recovery", f"waiting for Kubernetes to take note that {workload.name} is to have no pod")
+
+
+def _way_on(picture: Picture, pod: PodView, is_chosen: bool) -> str:
+    if not hangs(picture, pod):
+        return ""
+    if is_chosen:
+        return f": host {pod.host} does not answer; if it is switched off, kubectl delete pod {pod.name} --force"
+    return f": {way_on(pod)}"
+
+
+def _begin(picture: Picture) -> Iterator[Answer]:
+    """Yields the single write of the cluster identity that abandons the old cluster and issues the new IDs."""
+    latch, wish, chosen = picture.latch, picture.spec.recovery, _chosen(picture)
+    assert wish is not None
+    restore = wish.back_to or picture.spec.restore
+    saved = wish.back_to is not None or latch.phase == "Latched"  # a cluster that never opened has served nothing
+    known = {latch.cluster_id, *latch.superseded, *(m.entry.member_id for m in picture.members)}
+    cluster_id, member_id, *disk = [one for one in picture.seen.fresh_ids if one not in known][:4]
+    founder = (LatchedMember(chosen.number, member_id, "".join(map(hex_id, disk))),) if chosen is not None else ()
+    anew = replace(
+        latch,
+        cluster_id=cluster_id,
+        phase="Opened" if founder else "Latched",
+        founder=founder[0].number if founder else 0,
+        members=founder,
+        asleep=False,
+        origin="",
+        given_up=wish.cluster_id,
+        declined="",
+        rewinding=wish.back_to is not None,
+        last_backup=latch.last_backup if saved else "",
+        last_revision=latch.last_revision if saved else 0,
+        revision_steps=next_steps(latch),
+        clients=picture.spec.stage.clients if picture.spec.tls is not None else "",
+        superseded=(*latch.superseded, latch.cluster_id),
+    )
+    data = f"what {wish.member} has" if chosen is not None else restore.title if restore is not None else "nothing"
+    words = (
+        f"giving up cluster {hex_id(latch.cluster_id)}: {hex_id(cluster_id)} goes on with {data}, and all other disks "
+        "are kept"
+    )
+    if anew.last_backup:
+        words += f"; all that there was is in the last backup {anew.last_backup}"
+    yield WriteLatch("RecoverCluster", anew, words, wish.member)
+
+
+RULES: Final = (decline, give_up)
+
+
+def _founder(picture: Picture) -> MemberView | None:
+    """Returns the member from whose disk the recovered cluster is being created, or None if none is pending."""
+    latch = picture.latch
+    if not latch.given_up or latch.origin or latch.phase != "Opened":
+        return None
+    return next((m for m in picture.members if m.number == latch.founder), None)
+
+
+def stamp(picture: Picture) -> Action | None:
+    """Records the new identity on the chosen member's claim, before the disk receives it (M3)."""
+    founder = _founder(picture)
+    if founder is None or founder.claim is None or founder.stamped:
+        return None
+    return stamp_claim(picture, founder, founder.claim)
+
+
+def refounding(picture: Picture, member: MemberView) -> Preparation | None:
+    """Returns the preparation that creates the new cluster from the chosen disk. None for any other member.
+
+    It applies from the moment the new identity is written, so no pod can start on that disk without it.
+    """
+    founder, spec, latch = _founder(picture), picture.spec, picture.latch
+    if founder is None or member.number != founder.number or founder.carries_identity:
+        return None
+    issued = picture.identity(member)
+    ids = (
+        f"from={hex_id(latch.given_up)},cluster={hex_id(issued.cluster_id)},member={hex_id(issued.member_id)},"
+        f"disk={issued.disk_uuid}"
+    )
+    ring = (f"--adr-path={constants.RING_DIR}", f"--adr-size={spec.ring_size}") if spec.ring_host_path else ()
+    quota = (f"--quota-backend-bytes={spec.quota_bytes}",) if spec.quota_bytes else ()
+    return Preparation(
+        title=f"the data of cluster {hex_id(latch.given_up)}",
+        remedy="if that cannot be put right, name another member in spec.recovery",
+        arguments=(
+            "node",
+            "--operated",
+            f"--found-anew={ids}",
+            f"--name={issued.name}",
+            f"--number={issued.number}",
+            "--host-name=$(NODE_NAME)",
+            f"--namespace={picture.seen.namespace}",
+            f"--cluster-name={picture.seen.name}",
+            f"--data-dir={constants.DATA_DIR}",
+            f"--minimum-durability={spec.minimum_durability}",
+            f"--initial-advertise-peer-urls={issued.peer_url}",
+            f"--advertise-client-urls={','.join(issued.client_urls)}",
+            *ring,
+            *quota,
+        ),
+        environment=({"name": "NODE_NAME", "valueFrom": {"fieldRef": {"fieldPath": "spec.nodeName"}}},),
+    )

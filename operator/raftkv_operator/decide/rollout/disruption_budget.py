@@ -1,0 +1,59 @@
+"""Rules for the PodDisruptionBudget, which limits how many members a node drain may evict at a time.
+
+Kubernetes compares the pods that a budget selects with the replica counts of those pods' StatefulSets. Each member has
+its own StatefulSet, so a member without a pod appears in neither number, and ``maxUnavailable: 1`` would let a drain
+evict a second voter. The operator therefore sets the budget to 0 before it stops a voter, and back to 1 when the voter
+has a pod again. The budget is also 0 while a voter's claim is being deleted, because evicting the pod would delete the
+disk.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from datetime import timedelta
+from typing import Final
+
+from raftkv_operator.decide.actions import Action, AllowEvictions, Answer, UpdateStatefulSet
+from raftkv_operator.decide.cluster_view import Picture
+from raftkv_operator.decide.member_view import MemberView
+from raftkv_operator.decide.membership.evidence import vanishing
+
+RESTARTING: Final = timedelta(seconds=10)
+"""Time allowed for an evicted pod to be re-created. A member that has no pod for longer counts as stopped."""
+
+
+def voter_stopped(picture: Picture) -> bool:
+    """Returns whether a possible voter is stopped, or would lose its disk if its pod terminated (J8)."""
+    return any(_counts(picture, m) and (_stopped(picture, m) or vanishing(m)) for m in picture.present)
+
+
+def hold(picture: Picture) -> Action | None:
+    """Blocks evictions while a voter is stopped."""
+    return AllowEvictions(0) if picture.seen.evictions and voter_stopped(picture) else None
+
+
+def release(picture: Picture) -> Action | None:
+    """Allows one eviction at a time again when no voter is stopped.
+
+    This rule runs before the restart rules, because a restart requires an eviction.
+    """
+    return AllowEvictions(1) if picture.seen.evictions == 0 and not voter_stopped(picture) else None
+
+
+def first_hold(picture: Picture, answer: Answer) -> Iterator[Answer]:
+    """Yields ``answer``. If it stops a voter, first yields an action that blocks evictions."""
+    if isinstance(answer, UpdateStatefulSet) and not answer.replicas and picture.seen.evictions:
+        member = next((m for m in picture.present if m.number == answer.number), None)
+        if member is not None and member.set is not None and member.set.replicas and _counts(picture, member):
+            yield AllowEvictions(0)
+    yield answer
+
+
+def _counts(picture: Picture, member: MemberView) -> bool:
+    """Returns whether the cluster is open to clients and its quorum may depend on this member."""
+    return picture.latch.phase == "Opened" and picture.may_vote(member)
+
+
+def _stopped(picture: Picture, member: MemberView) -> bool:
+    wished = member.set is not None and member.set.replicas
+    return member.pod is None and (not wished or picture.seen.unready_for(member.number) > RESTARTING)

@@ -1,0 +1,42 @@
+"""Keeps the credential Secrets for as long as the disks that they give access to.
+
+Each credential Secret is owned by the custom resource, as its controller, and by every claim that carries an identity.
+The garbage collector deletes an object only after all of its owners are deleted. A Secret therefore survives the custom
+resource under ``whenDeleted: Retain``, even in a foreground deletion, and is deleted with the last claim. A cluster
+that is created again over the claims adopts the Secrets.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from raftkv_operator.decide.actions import Action, SetSecretOwners
+from raftkv_operator.decide.cluster_view import Picture
+from raftkv_operator.observe.state import Observed
+
+
+def adopt(picture: Picture) -> Iterator[Action]:
+    """Takes control of the Secrets that an earlier cluster of this name left with its claims."""
+    for secret in picture.seen.secrets.values():
+        if secret.inherited:
+            yield SetSecretOwners(secret, _claims(picture.seen), controlled=True)
+
+
+def retain(picture: Picture) -> Iterator[Action]:
+    """Adds new claims to the owners of each Secret."""
+    claims = _claims(picture.seen)
+    for secret in picture.seen.secrets.values():
+        if secret.controlled and not {uid for _, uid in claims} <= secret.claim_uids:
+            yield SetSecretOwners(secret, claims, controlled=True)
+
+
+def release(seen: Observed) -> Iterator[Action]:
+    """Hands the Secrets of a deleted cluster over to the claims that remain, if any do."""
+    claims = _claims(seen)
+    for secret in seen.secrets.values():
+        if secret.controlled and claims:
+            yield SetSecretOwners(secret, claims, controlled=False)
+
+
+def _claims(seen: Observed) -> tuple[tuple[str, str], ...]:
+    return tuple((one.name, one.uid) for _, one in sorted(seen.claims.items()) if one.stamped and not one.deleting)

@@ -1,0 +1,88 @@
+"""Rules for enabling and disabling TLS on a running cluster.
+
+Certificates are issued before any member is configured to present them, and the TLS mode changes one step at a time. A
+member in mode ``Off`` and a member in mode ``Required`` cannot communicate, so all members pass through mode ``Both``,
+which accepts connections with and without TLS.
+
+Progress is read from the template settings recorded on the pods. The next step starts only when no pod is two steps
+away from it. This holds for any operator instance, however often the operator restarts during the change. Members
+restart as for any other configuration change (M11).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from dataclasses import replace
+from typing import Final
+
+from raftkv_operator.api.tls import Mode, Stage
+from raftkv_operator.api.types import ClusterSpec
+from raftkv_operator.api.versions import older
+from raftkv_operator.decide.actions import Answer, AskForCertificate, Stall, Wait, WriteCertificate
+from raftkv_operator.decide.cluster_view import Picture
+from raftkv_operator.observe.state import Observed
+
+FIRST_VERSION: Final = "0.2.0"
+"""The first version whose members accept connections with and without TLS on the same port."""
+
+
+def staged(spec: ClusterSpec, seen: Observed) -> ClusterSpec:
+    """Returns the spec with ``stage`` set to the TLS modes that the members' ports should use now."""
+    pods = [Stage.read(pod.template.settings) for pod in seen.pods.values()]
+    coming = [one for number, one in seen.sets.items() if number not in seen.pods]
+    running = pods + [Stage.read(one.template.settings) for one in coming if one.replicas]
+    known = running + [Stage.read(one.template.settings) for one in coming if not one.replicas]
+    tls = spec.tls
+    ready = seen.certificates is not None and seen.certificates.ready
+    if tls is not None and not any(known) and ((known and not ready) or older(spec.version, FIRST_VERSION)):
+        return replace(spec, stage=Stage())  # stay without TLS until certificates and version allow it
+    if tls is None:
+        wished = Stage()
+    else:
+        new = ({one.clients for one in known} or _former_clients(seen)) <= {"Required"}
+        wished = Stage("Required", tls.clients or ("Required" if new else "Both"), tls.client_cert_auth)
+    return replace(
+        spec,
+        stage=replace(
+            wished,
+            peers=_next(wished.peers, {one.peers for one in running}),
+            clients=_next(wished.clients, {one.clients for one in running}),
+        ),
+    )
+
+
+def _former_clients(seen: Observed) -> set[str]:
+    """Returns the previous TLS modes of the client port, for use when no pod or StatefulSet records them.
+
+    The set is empty for a new cluster.
+    """
+    latch, claims = seen.latch, seen.member_claims
+    noted = {one.clients for one in claims if one.clients}
+    if noted or latch is None:
+        return noted
+    if latch.clients:
+        return {latch.clients}
+    # Release 0.1.0 records neither the mode nor the defaults, and has no TLS.
+    return {"Off"} if claims and not latch.defaults else set()
+
+
+def _next(wished: Mode, running: Collection[Mode]) -> Mode:
+    """Returns the desired mode, or ``Both`` while a running member is in the opposite mode."""
+    opposite = {"Required": "Off", "Off": "Required"}.get(wished)
+    return "Both" if opposite in running else wished
+
+
+def certificates(picture: Picture) -> Iterator[Answer]:
+    """Yields the certificate writes and cert-manager requests that are due, and reports what prevents TLS."""
+    found = picture.seen.certificates
+    if found is None:
+        return
+    for change in found.changes:
+        yield WriteCertificate(change.secret, change.why)
+    for role in found.requests:
+        yield AskForCertificate(role)
+    if found.problem and not found.ready:
+        yield Wait("Certificates", f"waiting for certificates: {found.problem}")
+    if older(picture.spec.version, FIRST_VERSION):
+        text = f"members of version {picture.spec.version} run without TLS: spec.tls needs version {FIRST_VERSION}"
+        yield Stall("VersionWithoutTLS", text)

@@ -1,0 +1,67 @@
+"""Chooses the access mode of members' claims, and protects claims from pruning.
+
+A claim binds only to a volume that offers its access mode, and the mode is immutable. A claim that has never been
+bound or used is therefore re-created if it asks for the wrong mode.
+
+With either mode a volume has one writer (D11). ``ReadWriteOnce`` confines it to one Kubernetes node, and there the
+member's ``flock`` on the data directory excludes a second process.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+
+from raftkv_operator.api.types import ClusterSpec
+from raftkv_operator.decide.actions import Action, MemberAction
+from raftkv_operator.decide.cluster_view import Picture
+from raftkv_operator.observe.state import Observed
+
+
+@dataclass(frozen=True, slots=True)
+class ProtectClaim(MemberAction):
+    """Adds the annotations that keep Argo CD from deleting a claim."""
+
+    uid: str
+    annotations: Mapping[str, str]
+
+    def describe(self) -> str:
+        """Returns the description for logs, Events and the status."""
+        return f"protecting the claim of {self.member} from pruning"
+
+
+@dataclass(frozen=True, slots=True)
+class DeleteUnboundClaim(MemberAction):
+    """Deletes a claim so that it is re-created with another access mode. Fails if the claim has changed since."""
+
+    uid: str
+    resource_version: str
+    access_mode: str
+
+    def describe(self) -> str:
+        """Returns the description for logs, Events and the status."""
+        return f"re-creating the unbound claim of {self.member} with access mode {self.access_mode}"
+
+
+def access_mode(spec: ClusterSpec, seen: Observed) -> str:
+    """Returns the access mode for new claims. Empty if nothing indicates a mode, in which case the default applies."""
+    used = [claim.access_mode for _, claim in sorted(seen.claims.items()) if claim.volume or claim.stamped]
+    return spec.access_mode or (used[-1] if used else seen.offered_access_mode)
+
+
+def correct_access_mode(picture: Picture) -> Iterator[Action]:
+    """Deletes unbound claims that ask for the wrong mode. ``workloads`` creates them again."""
+    mode = access_mode(picture.spec, picture.seen)
+    for member in picture.present:
+        claim = member.claim
+        if not mode or claim is None or claim.access_mode == mode or claim.deleting:
+            continue
+        if not claim.volume and not member.entry.bound and claim.unused_by(picture.seen.uid):
+            yield DeleteUnboundClaim(member.number, member.name, claim.uid, claim.resource_version, mode)
+
+
+def protect(picture: Picture) -> Iterator[Action]:
+    """Protects claims that an earlier release created, including the retained claims of former members."""
+    for number, claim in sorted(picture.seen.claims.items()):
+        if claim.missing_protection and not claim.deleting:
+            yield ProtectClaim(number, picture.names.member(number), claim.uid, claim.missing_protection)

@@ -1,0 +1,89 @@
+"""Rules for resizing the members' disks.
+
+Disks are expanded in place if their storage class allows it. If it does not, or if the spec names another storage
+class, the members are replaced one at a time (``Picture.replaced``).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+
+from raftkv_operator.api.quantities import quantity
+from raftkv_operator.api.types import ClusterSpec
+from raftkv_operator.decide.actions import GrowDisk, Stall, Wait
+from raftkv_operator.decide.cluster_view import Picture
+from raftkv_operator.observe.state import ClaimView, Observed
+
+
+def kept_size(spec: ClusterSpec, seen: Observed) -> tuple[ClusterSpec, str]:
+    """Returns the spec with the effective storage size, and the requested size if it was rejected (otherwise empty).
+
+    If ``storage.size`` is unset or smaller than the existing disks, the size of the smallest existing disk is used.
+    Otherwise a new member could get a disk that is too small for the data, and removing the field could expand disks
+    unintentionally.
+    """
+    least = min((one.granted for one in _holding(seen) if one.granted), key=quantity, default=spec.storage_size)
+    if "storage.size" in spec.left_open:
+        return replace(spec, storage_size=least), ""
+    if quantity(spec.storage_size) < quantity(least):
+        return replace(spec, storage_size=least), spec.storage_size
+    return spec, ""
+
+
+def _holding(seen: Observed) -> list[ClaimView]:
+    """Returns the claims whose sizes indicate how much space the data needs.
+
+    These are the members' claims. While a recovered cluster has none, they are the claims of the last members of the
+    cluster that it replaces. Retained claims of removed members are excluded, because they may predate an expansion.
+    """
+    if seen.member_claims or seen.latch is None or not seen.latch.given_up:
+        return seen.member_claims
+    former = [one for one in seen.claims.values() if one.cluster_id == seen.latch.given_up]
+    last = max((one.configuration for one in former if one.configuration), key=lambda one: one.index, default=None)
+    return [one for one in former if last is None or one.member_id in last.members]
+
+
+def grow(picture: Picture) -> Iterator[GrowDisk]:
+    """Yields an expansion for each claim that must request the size in the spec.
+
+    This also corrects an earlier request that was too large by mistake. An unbound claim cannot be changed, so it is
+    skipped and gets a volume of its original size.
+    """
+    wished = picture.spec.storage_size
+    for member in picture.present:
+        claim = member.claim
+        if claim is None or claim.deleting or not claim.volume or not claim.size or member.number in picture.outgrown:
+            continue
+        if claim.must_ask_for(wished):
+            yield GrowDisk(member.number, member.name, claim.uid, claim.granted or claim.size, wished)
+
+
+def shrinking(picture: Picture) -> Stall | None:
+    """Stalls if ``storage.size`` is smaller than the existing disks.
+
+    The API server cannot reject this itself if the field was previously unset. A cluster created by release 0.1.0 gets
+    only a remark in its status, because its claims may have been expanded manually, and it was healthy that way.
+    """
+    wished, size = picture.seen.refused_size, picture.spec.storage_size
+    if not wished or not picture.latch.defaults:
+        return None
+    name = picture.names.member(min(one.number for one in _holding(picture.seen) if one.granted == size))
+    text = f"storage.size says {wished}, and the disk of {name} has {size}: disks only grow, wish no less"
+    return Stall("DisksOnlyGrow", text)
+
+
+def growing(picture: Picture) -> Iterator[Wait]:
+    """Yields a wait for each disk that has not reached its requested size, with the claim's resize message.
+
+    A disk that already has the size in the spec is not awaited, even if its claim requests more.
+    """
+    for member in picture.present:
+        claim = member.claim
+        if claim is None or not claim.capacity or not claim.size:
+            continue
+        if quantity(claim.capacity) >= min(quantity(claim.size), quantity(picture.spec.storage_size)):
+            continue
+        said = f": {claim.resize}" if claim.resize else ""
+        text = f"waiting for the disk of {member.name} to grow from {claim.capacity} to {claim.size}{said}"
+        yield Wait("GrowDisk", text, member.name)

@@ -1,0 +1,98 @@
+"""Leader election among operator replicas. Only the holder of the Lease acts, and the others wait to take over.
+
+An operator that loses the Lease stops making changes immediately (``act.permission``), closes its watches and returns
+to waiting.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import random
+import time
+from collections.abc import Awaitable, Callable
+
+from raftkv_operator import handlers, metrics
+from raftkv_operator.clients.lease import RENEWAL_DEADLINE_SECONDS, RETRY_SECONDS, Lease
+from raftkv_operator.clients.write_guard import Permission
+from raftkv_operator.observe.interfaces import KubeError
+from raftkv_operator.watches import heed_signals, pass_on, unless
+
+log = logging.getLogger(__name__)
+
+Serve = Callable[[asyncio.Event], Awaitable[None]]
+"""The operator's main function. It runs until the event is set or a signal arrives."""
+
+
+async def lead(
+    serve: Serve, lease: Lease, permission: Permission, health: handlers.Health, stop: asyncio.Event
+) -> None:
+    """Runs `serve` whenever this operator holds the Lease, until `stop` is set or a signal arrives."""
+    permission.withdraw()
+    while True:
+        heed_signals(stop)
+        if not await unless(stop, _taken(lease, permission, health)):
+            return
+        log.info("leading: %s", lease)
+        metrics.LEADER.set(1)
+        ended = asyncio.Event()
+        helpers = [asyncio.create_task(one) for one in (_renew(lease, permission, ended), pass_on(stop, ended))]
+        try:
+            await serve(ended)
+        finally:
+            for helper in helpers:
+                helper.cancel()
+            metrics.LEADER.set(0)
+            kept = permission.holds()
+            permission.withdraw()
+            if kept:
+                await _give_back(lease)
+        if kept:  # the Lease was still held, so `serve` returned because of a shutdown request
+            return
+        metrics.forget_clusters()
+        log.warning("the Lease %s is lost: waiting for it", lease)
+
+
+async def _taken(lease: Lease, permission: Permission, health: handlers.Health) -> None:
+    """Waits until this operator acquires the Lease.
+
+    While waiting, the process reports itself as ready, unless its requests for the Lease fail.
+    """
+    while True:
+        began = time.monotonic()
+        try:
+            held, health.waiting = await lease.hold(), ""
+        except KubeError as error:
+            if str(error) != health.waiting:
+                log.warning("waiting for the Lease %s: %s", lease, error)
+            held, health.waiting = False, str(error)
+        health.standby = "" if held or health.waiting else f"standing by: {lease.leader or 'another one'} leads"
+        if held:
+            permission.extend(began + RENEWAL_DEADLINE_SECONDS)
+            return
+        await asyncio.sleep(RETRY_SECONDS * random.uniform(0.8, 1.0))
+
+
+async def _renew(lease: Lease, permission: Permission, ended: asyncio.Event) -> None:
+    """Renews the Lease periodically. Sets `ended` when the renewal deadline passes or another operator holds it."""
+    while permission.holds():
+        await asyncio.sleep(RETRY_SECONDS)
+        began = time.monotonic()
+        try:
+            async with asyncio.timeout(RENEWAL_DEADLINE_SECONDS / 2):
+                held = await lease.hold()
+        except (KubeError, TimeoutError) as error:
+            log.warning("the Lease %s is not renewed: %s", lease, str(error) or "no answer")
+            continue
+        if held:
+            permission.extend(began + RENEWAL_DEADLINE_SECONDS)
+        elif lease.is_anothers():
+            permission.withdraw()
+    ended.set()
+
+
+async def _give_back(lease: Lease) -> None:
+    try:
+        await lease.release()
+    except KubeError as error:
+        log.info("the Lease %s runs out by itself: %s", lease, error)

@@ -1,0 +1,78 @@
+"""Reads certificate Secrets by name: those that the operator writes, and the sources that it copies them from."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import dataclass, field, replace
+from datetime import datetime
+
+from raftkv_operator.api import constants
+from raftkv_operator.api.template import Template
+from raftkv_operator.api.tls import Stage, Tls
+from raftkv_operator.api.types import ClusterSpec, Names, Object
+from raftkv_operator.certificates import pem
+from raftkv_operator.certificates.plan import LEAVES, Certificates, Held, Role, Wish, look
+from raftkv_operator.certificates.secret_format import Stored
+from raftkv_operator.observe.interfaces import CERTIFICATES, SECRETS, Credentials, Kube
+
+
+@dataclass
+class Certified:
+    """One cluster's certificates as of the last read from the API server."""
+
+    kube: Kube
+    names: Names
+    _held: Held = field(default_factory=Held)
+
+    async def read(
+        self, spec: ClusterSpec, cluster: Object, pods: Iterable[Object], inherited: Collection[str] = ()
+    ) -> None:
+        """Reads the certificate Secrets if the cluster uses TLS.
+
+        Secrets named in ``inherited`` are treated as owned by this cluster even though it has not adopted them yet.
+        """
+        wish, uid = self._wish(spec, cluster), cluster["metadata"]["uid"]
+        if spec.tls is None and not any(map(_speaks_tls, pods)):
+            self._held = Held()
+            return
+        requests: dict[Role, Object] = {}
+        for role in LEAVES if wish.tls.issuer is not None else ():
+            found = await self.kube.get(CERTIFICATES, self.names.namespace, wish.secret(role))
+            if found is not None:
+                requests[role] = found
+        everything: tuple[Role, ...] = ("authority", *LEAVES)
+        ours = {role: await self._secret(wish.secret(role), uid) for role in everything}
+        given = {role: await self._secret(wish.given(role), "") for role in LEAVES if wish.given(role)}
+        own = {
+            role: replace(one, foreign=False) if one.name in inherited else one for role, one in _there(ours).items()
+        }
+        self._held = Held(own, _there(given), requests)
+
+    async def _secret(self, name: str, uid: str) -> Stored | None:
+        raw = await self.kube.get(SECRETS, self.names.namespace, name)
+        return Stored.read(raw, uid) if raw is not None else None
+
+    def _wish(self, spec: ClusterSpec, cluster: Object) -> Wish:
+        notes = cluster["metadata"].get("annotations") or {}
+        asked = (notes.get(name, "") for name in (constants.ANNOTATION_ROTATE, constants.ANNOTATION_RENEW))
+        return Wish(spec.tls or Tls(), self.names, *asked)
+
+    def look(self, spec: ClusterSpec, cluster: Object, now: datetime) -> Certificates | None:
+        """Returns the certificates' state and the changes that are due, or None if ``spec.tls`` is unset."""
+        return look(self._wish(spec, cluster), self._held, now) if spec.tls is not None else None
+
+    @property
+    def credentials(self) -> Credentials | None:
+        """The operator's client certificate and the CAs that verify members. None without a usable client Secret."""
+        found = self._held.ours.get("clients")
+        if found is None or found.foreign or not found.chain:
+            return None
+        return Credentials(pem.write(found.authorities), pem.write(found.chain), found.key, self.names.service_host)
+
+
+def _speaks_tls(pod: Object) -> bool:
+    return bool(Stage.read(Template.read(pod["metadata"].get("annotations") or {}).settings))
+
+
+def _there(found: Mapping[Role, Stored | None]) -> dict[Role, Stored]:
+    return {role: one for role, one in found.items() if one is not None}

@@ -1,0 +1,141 @@
+"""Finds the hosts that could take a member that must leave its own, before its pod is re-created for another host.
+
+A member must leave a host that is named in ``scheduling.leaveHosts``, or that is closed to the cluster's new pods. A
+host is closed if it is cordoned (as by ``kubectl drain``), is tainted, or lacks the labels that the spec now requires.
+
+The checks mirror the scheduler's: a destination must accept new pods, be able to use the member's disk, and have no
+other member. A host that cannot be checked is not a destination, so a running member is never stopped on a guess.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable
+from dataclasses import replace
+from datetime import datetime, timedelta
+from typing import Final
+
+from raftkv_operator.api.types import ClusterSpec, Object
+from raftkv_operator.observe.affinity import reaches
+from raftkv_operator.observe.hosts import FORBIDDEN, host_view
+from raftkv_operator.observe.interfaces import NODES, PERSISTENT_VOLUMES, Kube, KubeError
+from raftkv_operator.observe.spread import critical_host, voter_hosts
+from raftkv_operator.observe.state import Observed
+
+KEEP: Final = timedelta(seconds=30)
+"""How long the list of Nodes is cached. There may be thousands of them."""
+KEEP_FOR_SPREADING: Final = timedelta(minutes=2)
+"""How long the list is cached when it is needed only to spread voters. Voters may share a host for months, and nothing
+waits for the result. A change of the spec invalidates the list."""
+
+
+class Room:
+    """Finds the hosts that one cluster's members could move to."""
+
+    def __init__(self, kube: Kube, clock: Callable[[], datetime]) -> None:
+        self._kube = kube
+        self._clock = clock
+        self._volumes: dict[str, Object] = {}
+        self._hosts: list[Object] = []
+        self._read_for: tuple[datetime, int] | None = None
+        self._forbidden: tuple[KubeError, datetime] | None = None
+        """The latest permission error from listing Nodes, and its time. It is cached so that an operator that is
+        confined to namespaces does not repeat the request at every step."""
+
+    async def look(self, spec: ClusterSpec, seen: Observed) -> Observed:
+        """Returns ``seen`` with ``ways_out`` and ``can_spread`` filled in.
+
+        These are the destinations of members that must leave their hosts, and the voters that could leave a crowded
+        host.
+        """
+        crowded = critical_host(seen) if spec.ring_host_path else ""
+        leaving = [e.number for e in (seen.latch.members if seen.latch else ()) if _leaves(spec, seen, e.number)]
+        if not leaving and not crowded:
+            self._volumes.clear()
+            self._hosts, self._read_for = [], None
+            return seen
+        found: dict[int, frozenset[str]] = {}
+        for number in leaving:
+            try:
+                found[number] = await self._ways_out(spec, seen, number)
+            except KubeError:
+                continue
+        try:
+            can_spread = await self._can_spread(spec, seen, crowded) if crowded else frozenset()
+        except KubeError:
+            can_spread = frozenset()
+        return replace(seen, ways_out=found, can_spread=can_spread)
+
+    async def _can_spread(self, spec: ClusterSpec, seen: Observed, crowded: str) -> frozenset[int]:
+        """Returns the voters on the host ``crowded`` that could move to a host with at least two fewer members.
+
+        That host must accept the cluster's new pods and be able to use the voter's volume.
+        """
+        members = Counter(pod.host for pod in seen.pods.values())
+        hosts = await self._list(spec, seen, KEEP_FOR_SPREADING)
+        better = [one for one in hosts if members[one["metadata"]["name"]] < members[crowded] - 1]
+        better = [one for one in better if _is_open(spec, one)]
+        found = set()
+        for number, host in voter_hosts(seen).items():
+            claim = seen.claims.get(number) if better and host == crowded else None
+            volume = await self._volume(claim.volume) if claim is not None and claim.volume else None
+            if volume is not None and any(reaches(volume, one) for one in better):
+                found.add(number)
+        return frozenset(found)
+
+    async def _ways_out(self, spec: ClusterSpec, seen: Observed, number: int) -> frozenset[str]:
+        claim = seen.claims.get(number)
+        volume = await self._volume(claim.volume) if claim is not None and claim.volume else None
+        if volume is None:
+            return frozenset()
+        # A host in leaveHosts is left even for a host that has another member, if anti-affinity allows it. A drain may
+        # end soon, so it does not justify putting two members on one host.
+        shares = spec.anti_affinity != "Required" and _is_named(spec, seen, number)
+        taken = {pod.host for one, pod in seen.pods.items() if one != number and not shares}
+        hosts = await self._list(spec, seen, KEEP)
+        return frozenset(
+            host["metadata"]["name"]
+            for host in hosts
+            if host["metadata"]["name"] not in taken and _is_open(spec, host) and reaches(volume, host)
+        )
+
+    async def _volume(self, name: str) -> Object | None:
+        """Returns a PersistentVolume, or None if it is missing. It is cached because its node affinity is immutable."""
+        if name not in self._volumes:
+            found = await self._kube.get(PERSISTENT_VOLUMES, "", name)
+            if found is None:
+                return None
+            self._volumes[name] = found
+        return self._volumes[name]
+
+    async def _list(self, spec: ClusterSpec, seen: Observed, keep: timedelta) -> list[Object]:
+        now, read = self._clock(), self._read_for
+        if self._forbidden is not None and timedelta(0) <= now - self._forbidden[1] < keep:
+            raise self._forbidden[0].with_traceback(None)
+        if read is None or read[1] != seen.generation or not timedelta(0) <= now - read[0] < keep:
+            wished = ",".join(f"{key}={value}" for key, value in sorted(spec.node_selector.items()))
+            try:
+                self._hosts = await self._kube.select(NODES, "", wished)
+            except KubeError as error:
+                if error.code in FORBIDDEN:
+                    self._forbidden = error, now
+                raise
+            self._read_for = now, seen.generation
+        return self._hosts
+
+
+def _leaves(spec: ClusterSpec, seen: Observed, number: int) -> bool:
+    """Returns whether a member must leave its host. A member that runs on a closed host stays until it is drained."""
+    workload = seen.sets.get(number)
+    view = seen.hosts.get(workload.host) if workload is not None and number not in seen.nodes else None
+    return _is_named(spec, seen, number) or (view is not None and bool(view.closed(spec)))
+
+
+def _is_named(spec: ClusterSpec, seen: Observed, number: int) -> bool:
+    pod = seen.pods.get(number)
+    return pod is not None and pod.host in spec.leave_hosts
+
+
+def _is_open(spec: ClusterSpec, host: Object) -> bool:
+    view = host_view(host)
+    return view.usable and not view.closed(spec) and host["metadata"]["name"] not in spec.leave_hosts

@@ -1,0 +1,90 @@
+"""Reads failure causes that appear only in Events: why a StatefulSet has no pod, a pod no mount, or a claim no volume.
+
+If a policy or a quota forbids a pod, the only trace is a Warning Event on its StatefulSet. A failed mount leaves only
+Warning Events on the pod. Events are read only for members that have been unready for a while with no other known
+cause, and at most once per ``KEEP_SECONDS`` for each object. A healthy cluster therefore causes no requests.
+"""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Mapping
+from datetime import timedelta
+from typing import Final
+
+from raftkv_operator.api.types import Object
+from raftkv_operator.observe.interfaces import Kube, KubeError
+from raftkv_operator.observe.state import Observed, one_line
+
+ASKED_AFTER: Final = timedelta(seconds=10)
+"""How long a member must be unready before Events are read. Every starting member is briefly unready."""
+KEEP_SECONDS: Final = 60.0
+"""How long the result of a lookup is cached."""
+MAX_OBJECTS: Final = 1000
+"""Maximum number of cached results. At the limit, the cache is cleared."""
+
+
+class Complaints:
+    """Looks up and caches the latest Warning Events for the objects of members that cannot start."""
+
+    def __init__(self, kube: Kube, clock: Callable[[], float] = time.monotonic) -> None:
+        self._kube = kube
+        self._clock = clock
+        self._known: dict[str, tuple[str, float]] = {}
+
+    async def of(self, seen: Observed) -> Mapping[int, str]:
+        """Returns the latest Warning message for each member that has been unready for ``ASKED_AFTER``, by number."""
+        found = {}
+        for number in seen.sets:
+            uid = _to_ask(seen, number) if seen.unready_for(number) >= ASKED_AFTER else ""
+            words = await self._about(seen.namespace, uid) if uid else ""
+            if words:
+                found[number] = words
+        return found
+
+    async def _about(self, namespace: str, uid: str) -> str:
+        now = self._clock()
+        words, until = self._known.get(uid, ("", 0.0))
+        if now < until:
+            return words
+        try:
+            words = _latest(await self._kube.warnings(namespace, uid))
+        except KubeError:
+            words = ""  # Events are optional, and the operator may lack permission to read them.
+        if len(self._known) >= MAX_OBJECTS:
+            self._known.clear()
+        self._known[uid] = (words, now + KEEP_SECONDS)
+        return words
+
+
+def _to_ask(seen: Observed, number: int) -> str:
+    """Returns the UID of the member's StatefulSet, claim or pod whose Events may explain why it does not run.
+
+    Returns an empty string if Events would add nothing to the pod's status.
+    """
+    workload, pod, claim = seen.sets[number], seen.pods.get(number), seen.claims.get(number)
+    if pod is None:
+        return workload.uid if workload.replicas and not workload.deleting else ""
+    if pod.running or pod.deleting or pod.exit_code is not None:
+        return ""
+    if not pod.host:
+        return claim.uid if claim is not None and "PersistentVolumeClaim" in pod.held_up else ""
+    return "" if pod.held_up else pod.uid
+
+
+def _latest(events: list[Object]) -> str:
+    # The pod's status already has the scheduler's result. A FailedScheduling Event can be stale, for example while the
+    # image is being pulled.
+    newest = max((one for one in events if one.get("reason") != "FailedScheduling"), key=_when, default=None)
+    if newest is None:
+        return ""
+    # Keeps only the cause from a message such as:
+    # "create Pod demo-1-0 in StatefulSet demo-1 failed error: pods "demo-1-0" is forbidden: ..."
+    return one_line((newest.get("message") or newest.get("reason") or "").rpartition(" failed error: ")[2])
+
+
+def _when(event: Object) -> str:
+    series = event.get("series") or {}
+    meta = event["metadata"]
+    times = (series.get("lastObservedTime"), event.get("lastTimestamp"), event.get("eventTime"))
+    return max((one for one in times if one), default=meta.get("creationTimestamp") or "")

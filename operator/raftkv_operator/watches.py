@@ -1,0 +1,198 @@
+"""Runs kopf's watches while the API server serves the custom resource, and restarts them when it does so again.
+
+kopf discovers the available resources only once, at startup. It would never watch a resource that is not listed yet, or
+that is listed without the "patch" verb because its CRD is being deleted. kopf is therefore started only when all
+resources are available. kopf exits when a watch fails permanently, and this module then waits for the resources again.
+
+A CRD that is being deleted disappears only after its custom resources, whose finalizers wait for the operator to tear
+down their clusters. This module also performs that teardown, without a watch.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import signal
+import threading
+import time
+from collections.abc import Coroutine, Mapping, Sequence
+from typing import Any, Final
+
+import kopf
+
+from raftkv_operator import handlers
+from raftkv_operator.api import constants
+from raftkv_operator.backups.watches import Backups
+from raftkv_operator.clients.kube import KubeClient
+from raftkv_operator.loop import MembersFactory
+from raftkv_operator.observe.cache import CHILDREN, Key
+from raftkv_operator.observe.interfaces import CLUSTERS, KubeError
+
+log = logging.getLogger(__name__)
+
+RETRY_SECONDS: Final = 2.0
+"""Polling interval while waiting for the API server or for a resource."""
+COMPARE_SECONDS: Final = 60.0
+"""Interval at which the watch cache is compared with a fresh list of the clusters."""
+MAX_SHORT_LIVES: Final = 5
+"""The process exits after this many consecutive watch failures that each occur within ``COMPARE_SECONDS`` of
+starting."""
+
+
+class WatchesEndedError(Exception):
+    """The watches fail repeatedly, although the API server serves all required resources."""
+
+
+class Serving:
+    """Runs the watches and reconcile loops for the given namespaces, or for all namespaces if none is given."""
+
+    def __init__(
+        self, kube: KubeClient, members_for: MembersFactory, namespaces: Sequence[str], health: handlers.Health
+    ) -> None:
+        self._kube = kube
+        self._members_for = members_for
+        self._namespaces = namespaces
+        self._health = health
+
+    async def run(self, stop: asyncio.Event) -> None:
+        """Runs the watches, restarting them as needed, until `stop` is set or a signal arrives."""
+        short_lives = 0
+        while True:
+            clusters = handlers.Clusters(self._kube, self._members_for)
+            heed_signals(stop)
+            if not await unless(stop, self._until_served(clusters)):
+                return
+            started, ended, backups = time.monotonic(), asyncio.Event(), Backups(self._kube, self._namespaces)
+            await backups.look()
+            work = (self._compare(clusters, ended), pass_on(stop, ended), backups.run(ended))
+            helpers = [asyncio.create_task(one) for one in work]
+            try:
+                await self._watch(clusters, backups, ended)
+            except Exception as error:
+                if not handlers.from_outside(error):
+                    raise
+                short_lives = short_lives + 1 if time.monotonic() - started < COMPARE_SECONDS else 1
+                words = error.args[0] if error.args else type(error).__name__
+                log.warning("the watches have ended: %s", words)
+                if short_lives >= MAX_SHORT_LIVES:
+                    raise WatchesEndedError(f"the watches end again and again: {words}") from error
+                await asyncio.sleep(RETRY_SECONDS)
+                continue
+            finally:
+                for helper in helpers:
+                    helper.cancel()
+            if stop.is_set() or not ended.is_set():
+                return  # if `ended` is not set, kopf has exited because of a signal
+
+    async def _watch(self, clusters: handlers.Clusters, backups: Backups, ended: asyncio.Event) -> None:
+        registry = kopf.OperatorRegistry()
+        handlers.register(registry, clusters, handlers.configure)
+        backups.register(registry)
+        log.info("looking after %s", ", ".join(self._namespaces) if self._namespaces else "all namespaces")
+        async with handlers.logged_in(registry, self._kube.connection):
+            await kopf.operator(
+                registry=registry,
+                standalone=True,
+                clusterwide=not self._namespaces,
+                namespaces=self._namespaces,
+                stop_flag=ended,
+            )
+
+    async def _compare(self, clusters: handlers.Clusters, ended: asyncio.Event) -> None:
+        """Detects a stalled watch and sets `ended` to restart it.
+
+        A watch is stalled if the cache lacks the same version of a cluster in two consecutive comparisons. The liveness
+        probe then fails until a later comparison finds no stalled watch.
+        """
+        before: Mapping[Key, str] = {}
+        while True:
+            await asyncio.sleep(COMPARE_SECONDS)
+            try:
+                lists = [await self._kube.versions(CLUSTERS, one) for one in self._namespaces or ("",)]
+            except KubeError:
+                continue
+            there = {key: version for found in lists for key, version in found.items()}
+            unseen = {key: version for key, version in there.items() if clusters.cache.version(key) != version}
+            silent = sorted(key for key, version in unseen.items() if before.get(key) == version)
+            self._health.silent = f"the watch does not show {'/'.join(silent[0])} as it is" if silent else ""
+            if silent:
+                log.warning("%s: watching anew", self._health.silent)
+                ended.set()
+            before = unseen
+
+    # --- before the watches ---
+
+    async def _until_served(self, clusters: handlers.Clusters) -> None:
+        """Waits until the API server serves all watched resources. Logs the reason for waiting whenever it changes."""
+        while True:
+            words = await self._missing(clusters)
+            if words and words != self._health.waiting:
+                log.warning("waiting: %s", words)
+            self._health.waiting = words
+            if not words:
+                return
+            await asyncio.sleep(RETRY_SECONDS)
+
+    async def _missing(self, clusters: handlers.Clusters) -> str:
+        """Returns the reason why the watches cannot start, or an empty string if they can.
+
+        If the CRD is being deleted, it also tears down the remaining clusters.
+        """
+        try:
+            verbs = await self._kube.verbs(CLUSTERS)
+            if not verbs:
+                return "the custom resource definition is not installed"
+            if "patch" not in verbs:
+                await self._take_away(clusters)
+                return "the custom resource definition is being deleted"
+            for resource in (CLUSTERS, *CHILDREN):
+                for namespace in self._namespaces or ("",):
+                    await self._kube.versions(resource, namespace, limit=1)
+        except KubeError as error:
+            return str(error)
+        return ""
+
+    async def _take_away(self, clusters: handlers.Clusters) -> None:
+        """Tears down the clusters that are being deleted together with the CRD, and removes their finalizers."""
+        for namespace in self._namespaces or ("",):
+            for key in await self._kube.versions(CLUSTERS, namespace):
+                if not await self._goes(key) or not await clusters.delete(key):
+                    continue
+                meta = ((await self._kube.get(CLUSTERS, *key)) or {"metadata": {}})["metadata"]
+                rest = [one for one in meta.get("finalizers") or [] if one != constants.FINALIZER]
+                if meta:
+                    patch = {"metadata": {"resourceVersion": meta["resourceVersion"], "finalizers": rest}}
+                    await self._kube.merge(CLUSTERS, *key, patch)
+
+    async def _goes(self, key: Key) -> bool:
+        """Returns True if a cluster is being deleted and still has the operator's finalizer."""
+        meta = ((await self._kube.get(CLUSTERS, *key)) or {"metadata": {}})["metadata"]
+        return "deletionTimestamp" in meta and constants.FINALIZER in (meta.get("finalizers") or [])
+
+
+def heed_signals(stop: asyncio.Event) -> None:
+    """Installs SIGINT and SIGTERM handlers that set `stop`.
+
+    They are needed before kopf installs its own handlers, and again after kopf exits, when its handlers have no effect.
+    """
+    if threading.current_thread() is threading.main_thread():
+        for number in (signal.SIGINT, signal.SIGTERM):
+            asyncio.get_running_loop().add_signal_handler(number, stop.set)
+
+
+async def pass_on(stop: asyncio.Event, ended: asyncio.Event) -> None:
+    """Sets `ended` as soon as `stop` is set."""
+    await stop.wait()
+    ended.set()
+
+
+async def unless(stop: asyncio.Event, work: Coroutine[Any, Any, None]) -> bool:
+    """Runs `work` and cancels it if `stop` is set first. Returns True if the work completed."""
+    doing, stopping = asyncio.create_task(work), asyncio.create_task(stop.wait())
+    await asyncio.wait([doing, stopping], return_when=asyncio.FIRST_COMPLETED)
+    done = doing.done()
+    for task in (doing, stopping):
+        task.cancel()
+    await asyncio.gather(stopping, return_exceptions=True)
+    await asyncio.gather(doing, return_exceptions=not done)
+    return done

@@ -1,0 +1,258 @@
+"""An action that fails is told, steps aside for the others, and is tried again; what others rest on stops them."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from typing import Any
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+from raftkv_operator.act import backoff
+from raftkv_operator.observe.interfaces import CLAIMS, PODS, STATEFUL_SETS, KubeError, MemberError
+from raftkv_operator.status.events import transitions
+
+from tests.operator.test_properties import OPERATIONS, SETTINGS, Life
+from tests.support.operator.world import NAME, World, sample, settled
+
+QUANTITY = (
+    'StatefulSet in version "v1" cannot be handled as a StatefulSet: quantities must match the regular expression '
+    "'^([+-]?[0-9.]+)([eEinumkKMGTP]*[-+]?[0-9]*)$'"
+)
+REFUSED = KubeError(400, "BadRequest", QUANTITY)
+
+
+def _with_a_typo(world: World) -> None:
+    """``resources.requests.memory: 2GB``: the CRD takes it, the StatefulSet does not."""
+    world.apply({**world.cluster["spec"], "resources": {"requests": {"memory": "2GB"}}})
+    world.refused = {"replace StatefulSet": REFUSED, "create StatefulSet": REFUSED}
+
+
+def _steps(world: World, loop: Any, times: int) -> None:
+    for _ in range(times):
+        world.step(loop)
+
+
+def test_a_refused_stateful_set_keeps_no_other_from_being_cared_for() -> None:
+    world = settled(5)
+    loop = world.operator()
+    _with_a_typo(world)
+    _steps(world, loop, 20)
+    world.scale(3)
+    _steps(world, loop, 80)
+    (raft,) = world.clusters.values()
+    assert len(raft.members) == 3 and len(world.of(CLAIMS)) == 3, "scaled in"
+    pod = world.of(PODS)[0]
+    world.objects.pop(("pods", pod["metadata"]["name"]))
+    _steps(world, loop, 5)
+    assert len(world.of(PODS)) == 3
+    assert world.condition("Available")["status"] == "True"
+
+
+def test_what_is_refused_is_told_in_the_api_servers_words_until_it_succeeds() -> None:
+    world = settled(3)
+    loop = world.operator()
+    _with_a_typo(world)
+    _steps(world, loop, 60)
+    assert QUANTITY in world.status["message"]
+    assert QUANTITY in world.condition("Ready")["message"]
+    assert world.condition("Ready")["status"] == "False"
+    told = [event for event in world.events if QUANTITY in event["message"]]
+    assert [(event["reason"], event["type"]) for event in told] == [("ReconcileError", "Warning")]
+    world.refused = {}
+    world.apply(sample(3))
+    world.settle(loop)
+    world.check_settled()
+    assert QUANTITY not in str(world.status)
+
+
+def test_a_cause_is_not_told_again_when_the_member_that_it_was_told_of_has_left() -> None:
+    def status(member: str, cause: str) -> dict[str, Any]:
+        message = f'Updating {member}: Invalid (422): StatefulSet.apps "{member}" is invalid: {cause}'
+        ready = {"type": "Ready", "status": "False", "reason": "ReconcileError", "message": message}
+        return {"conditions": [ready], "members": [{"name": "demo-2"}]}
+
+    assert not list(transitions(status("demo-2", "above 1Gi"), status("demo-11", "above 1Gi")))
+    assert len(list(transitions(status("demo-2", "no class fast-2"), status("demo-2", "no class fast-1")))) == 1
+
+
+def test_what_is_refused_is_tried_ever_more_rarely_and_writes_nothing_in_between() -> None:
+    world = settled(3)
+    loop = world.operator()
+    _with_a_typo(world)
+    _steps(world, loop, 300)
+    world.writes.clear()
+    _steps(world, loop, 600)
+    minutes = 600 / backoff.LIMIT_SECONDS
+    assert 3 * (minutes - 1) <= len(world.writes) <= 3 * (minutes + 1)
+    assert all(write.startswith("replace StatefulSet") for write in world.writes)
+
+
+def test_an_edit_is_tried_at_once() -> None:
+    world = settled(3)
+    loop = world.operator()
+    _with_a_typo(world)
+    _steps(world, loop, 300)
+    world.refused = {}
+    world.apply({**sample(3), "version": "0.2.1"})
+    world.writes.clear()
+    world.step(loop)
+    world.step(loop)
+    assert any(write.startswith("replace StatefulSet") for write in world.writes)
+
+
+@pytest.mark.parametrize("failure", [REFUSED, KubeError(500, "InternalError", "x"), KubeError(409, "Conflict", "x")])
+@pytest.mark.parametrize("founding", ["latch", "merge PersistentVolumeClaim"])
+def test_what_others_rest_on_stops_them(founding: str, failure: KubeError) -> None:
+    """No claim, no pod and no member beyond what is written down: else a lost status could issue a number twice."""
+    world = settled(3)
+    loop = world.operator()
+    world.refused = {founding: failure}
+    world.scale(5)
+    _steps(world, loop, 40)
+    (raft,) = world.clusters.values()
+    assert len(raft.members) == len(world.of(CLAIMS)) == len(world.of(STATEFUL_SETS)) == 3
+    assert failure.message in world.status["message"]
+    world.refused = {}
+    world.settle(loop)
+    world.check_settled()
+
+
+def test_a_value_that_the_crd_does_not_allow_is_no_lost_race() -> None:
+    """Both are code 422. An older CRD than the operator's refuses a word that it does not know, for ever."""
+    world = settled(3)
+    loop = world.operator()
+    words = 'status.identity.phase: Unsupported value: "Opened"'
+    world.refused = {"latch": KubeError(422, "Invalid", words)}
+    world.scale(5)
+    before = world.side_effects
+    _steps(world, loop, 30)
+    assert words in world.status["message"]
+    assert world.side_effects - before < 15
+
+
+def test_a_mistake_in_one_action_is_told_and_keeps_no_other_from_being_done() -> None:
+    world = settled(3)
+    loop = world.operator()
+    world.refused = {f"create StatefulSet {NAME}-4": KeyError("spec")}  # type: ignore[dict-item]
+    world.scale(5)
+    _steps(world, loop, 60)
+    assert world.get(STATEFUL_SETS, f"{NAME}-5") is not None
+    assert "KeyError" in world.status["message"]
+
+
+def test_a_cluster_that_is_deleted_does_not_go_before_what_is_refused_is_done() -> None:
+    world = settled(3)
+    loop = world.operator()
+    world.refused = {f"delete PersistentVolumeClaim data-{NAME}-2": KubeError(403, "Forbidden", "denied by a webhook")}
+    world.delete_cluster()
+    _steps(world, loop, 60)
+    assert [claim["metadata"]["name"] for claim in world.of(CLAIMS)] == [f"data-{NAME}-2"]
+    assert "denied by a webhook" in world.status["message"]
+    world.refused = {}
+    world.now += timedelta(minutes=1)
+    world.settle(loop)
+    assert not world.of(CLAIMS)
+
+
+def test_a_removed_member_that_cannot_be_wiped_goes_without_whatever_else_fails() -> None:
+    """The patience with it must not begin anew whenever something else is under way."""
+    world = settled(5)
+    loop = world.operator()
+    _with_a_typo(world)
+    world.refused["retire"] = MemberError("INTERNAL", "input/output error")  # type: ignore[assignment]
+    world.scale(3)
+    _steps(world, loop, 150)
+    assert len(world.of(CLAIMS)) == 3
+
+
+def test_a_status_that_is_refused_keeps_nothing_from_being_done_and_is_not_written_again_and_again() -> None:
+    """An older CRD than the operator's may not allow a word in it."""
+    world = settled(3)
+    loop = world.operator()
+    world.refused = {"merge RaftKVCluster": KubeError(422, "Invalid", "status.phase: Unsupported value")}
+    world.scale(5)
+    _steps(world, loop, 60)
+    (raft,) = world.clusters.values()
+    assert len(raft.members) == 5
+    world.writes.clear()
+    _steps(world, loop, 60)
+    assert len(world.writes) <= 1
+    world.refused = {}
+    world.scale(3)
+    world.settle(loop)
+    world.check_settled()
+
+
+def test_what_may_not_even_be_read_is_told(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A role of an older version, say: nothing can be decided then, and the reason stood in the log alone."""
+    world = settled(3)
+    loop = world.operator()
+    words = 'pods is forbidden: User "system:serviceaccount:raftkv-system:raftkv-operator" cannot list resource "pods"'
+    listing = world.kube.select
+
+    async def forbidding(resource: Any, namespace: str, selector: str) -> list[Any]:
+        if resource is PODS:
+            raise KubeError(403, "Forbidden", words)
+        return await listing(resource, namespace, selector)
+
+    monkeypatch.setattr(world.kube, "select", forbidding)
+    _steps(world, loop, 10)
+    assert words in world.status["message"]
+    assert (world.condition("Ready")["status"], world.condition("Available")["status"]) == ("False", "True")
+    assert len([event for event in world.events if words in event["message"]]) == 1
+    monkeypatch.undo()
+    world.settle(loop)
+    world.check_settled()
+    assert words not in str(world.status)
+
+
+SIDE_EFFECTS = (
+    "create Service",
+    "create PodDisruptionBudget",
+    "create PersistentVolumeClaim",
+    "create StatefulSet",
+    "replace StatefulSet",
+    f"replace StatefulSet {NAME}-2",
+    "delete StatefulSet",
+    "delete PersistentVolumeClaim",
+    "delete Pod",
+    "merge PersistentVolumeClaim",
+    "merge PodDisruptionBudget",
+    "merge RaftKVCluster",
+    "latch",
+    "evict",
+    "ticket",
+    "join",
+    "add",
+    "remove",
+    "settings",
+    "move leader",
+    "retire",
+)
+FAILURES = (
+    REFUSED,
+    KubeError(500, "InternalError", "x"),
+    KubeError(409, "Conflict", "x"),
+    MemberError("INTERNAL", "x"),
+)
+
+
+@settings(max_examples=60, **SETTINGS)
+@given(
+    st.lists(OPERATIONS, max_size=20),
+    st.integers(1, 5),
+    st.dictionaries(st.sampled_from(SIDE_EFFECTS), st.sampled_from(FAILURES), min_size=1, max_size=3),
+)
+def test_no_rule_is_unsafe_while_actions_of_others_fail_for_ever(
+    operations: list[tuple[str, int]], replicas: int, refused: dict[str, Exception]
+) -> None:
+    """Safety rests on the conditions of the single rules: whatever is passed over, the world finds no violation."""
+    world = settled(replicas)
+    life = Life(world, world.operator())
+    world.refused = refused
+    for operation in operations:
+        life.do(operation)
+        life.do(("pass", 4))
+    world.refused = {}
+    life.leave_alone()

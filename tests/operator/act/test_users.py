@@ -1,0 +1,220 @@
+"""Users and roles as declared, on a real node."""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+from collections.abc import Iterator
+from dataclasses import replace
+from typing import Any, cast
+
+import grpc
+import pytest
+from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
+from raftkv_operator.act.users import TRIED_AGAIN, TRY_AGAIN_SECONDS, AccountKeeper
+from raftkv_operator.api.auth import Auth, Permission, Step
+from raftkv_operator.api.types import Names, Object
+from raftkv_operator.clients.members import Channels
+from raftkv_operator.decide.security.users import MARK, Accounts, steps
+from raftkv_operator.observe.interfaces import SECRETS, Members
+from raftkv_operator.resources.common import Owner
+
+from tests.support.operator.accounts import FakeAccounts
+from tests.support.operator.world import World, settled
+from tests.support.server.processes import Cluster, cluster
+
+OWNER = Owner(Names("default", "demo"), "uid", 1)
+SHOP: Object = {
+    "roles": [
+        {"name": "shop", "permissions": [{"prefix": "shop/"}, {"access": "Read", "key": "config"}]},
+    ],
+    "users": [{"name": "shop", "roles": ["shop"]}],
+}
+
+
+def declared(group: Object) -> Auth:
+    found = Auth.parse({"auth": group})
+    assert found is not None
+    return found
+
+
+@pytest.mark.parametrize(
+    ("group", "key", "end"),
+    [
+        ({"prefix": "shop/"}, b"shop/", b"shop0"),
+        ({"prefix": ""}, b"\0", b"\0"),
+        ({"key": "a"}, b"a", b""),
+        ({"key": "a", "rangeEnd": "c"}, b"a", b"c"),
+    ],
+)
+def test_permissions(group: Object, key: bytes, end: bytes) -> None:
+    assert Permission.parse(group) == Permission(key, end, "ReadWrite")
+
+
+def test_logging_in_is_asked_for_last_and_users_made_by_hand_stay() -> None:
+    by_hand = Accounts(False, {"old": frozenset({MARK}), "other": frozenset({"x"})}, {"x": frozenset()})
+    found = list(steps(declared(SHOP), by_hand))
+    assert found[-1] == Step("Enable")
+    assert Step("DeleteUser", "old") in found
+    assert not any(one.name in ("other", "x") for one in found)
+    assert list(steps(declared({"enabled": False}), Accounts(True)))[-1] == Step("Disable")
+
+
+@pytest.fixture(scope="module")
+def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    folder = tmp_path_factory.mktemp("accounts")
+    (folder / "token").write_text("admin")
+    with cluster(folder, 1, "disk", ("--admin-token-file", str(folder / "token"))) as made:
+        yield made
+
+
+def test_a_real_node_gets_them_and_the_secret_lets_an_application_in(node: Cluster) -> None:
+    world, address = World(), node.members[0].endpoint
+    keeper, said = AccountKeeper(world.kube), list[str]()
+
+    async def settle(group: Object) -> None:
+        channels = Channels()
+        members = channels.for_cluster("admin")
+        try:
+            for _ in range(40):
+                await keeper.look(declared(group), OWNER, members, address, by_tls=False)
+                if not keeper.due:
+                    return
+                said.append(keeper.due[0].kind)
+                await keeper.run(keeper.due[0], members, address)
+            raise AssertionError(f"never done: {said[-5:]}")
+        finally:
+            await channels.close()
+
+    asyncio.run(settle(SHOP))
+    assert (said[0], said[-1]) == ("WriteSecret", "Enable")
+    secret = world.get(SECRETS, "demo-user-shop")
+    assert secret is not None
+    data = {key: base64.b64decode(value).decode() for key, value in secret["data"].items()}
+    assert (data["type"], data["username"], data["host"], data["port"]) == ("etcd", "shop", "demo.default.svc", "2379")
+    with grpc.insecure_channel(address) as channel:
+        login = rpc_pb2.AuthenticateRequest(name=data["username"], password=data["password"])
+        token = rpc_pb2_grpc.AuthStub(channel).Authenticate(login).token
+        store: Any = rpc_pb2_grpc.KVStub(channel)
+        store.Put(rpc_pb2.PutRequest(key=b"shop/1", value=b"x"), metadata=[("token", token)])
+        with pytest.raises(grpc.RpcError, match="permission denied"):
+            store.Put(rpc_pb2.PutRequest(key=b"config", value=b"x"), metadata=[("token", token)])
+    said.clear()
+    # A password of the user's own, and a user less: the rest stays.
+    mine = {
+        "metadata": {"name": "mine", "namespace": "default"},
+        "data": {"password": base64.b64encode(b"abc").decode()},
+    }
+    world.store(SECRETS, mine)
+    asyncio.run(settle({**SHOP, "users": [{"name": "shop", "roles": ["shop"], "passwordSecretName": "mine"}]}))
+    assert said == ["WriteSecret", "SetPassword"]
+    said.clear()
+    asyncio.run(settle({**SHOP, "users": []}))
+    assert said == ["DeleteUser"]
+    said.clear()
+    world.objects.pop((SECRETS.plural, "demo-user-root"))  # nobody knows its password any more
+    asyncio.run(settle({**SHOP, "users": []}))
+    assert said == ["WriteSecret", "SetPassword"]
+    asyncio.run(settle({**SHOP, "users": [], "enabled": False}))
+    assert said[-1] == "Disable"
+
+
+def test_the_operator_does_it_once_and_rests() -> None:
+    world = settled(3)
+    spec, loop = world.cluster["spec"], world.operator()
+    world.apply({**spec, "auth": SHOP})
+    world.settle(loop)
+    world.check_settled()
+    accounts = world.accounts
+    assert accounts.enabled
+    assert set(accounts.users["shop"]) == {"shop", MARK}
+    assert accounts.passwords["shop"] not in str((world.cluster, world.events, world.writes))
+    world.writes.clear()
+    accounts.passwords["root"] = "changed by hand"
+    world.settle(world.operator())
+    assert [one for one in world.writes if one.startswith("auth")] == ["auth UserChangePassword"]
+    world.apply({**spec, "auth": {**SHOP, "rootPasswordSecretName": "missing"}})
+    for _ in range(5):
+        world.step(loop)
+    assert "aiting for Secret missing" in world.status["message"]
+
+
+def test_what_is_refused_keeps_nobody_else_waiting() -> None:
+    world = settled(3)
+    spec, loop, accounts = world.cluster["spec"], world.operator(), world.accounts
+    wrong = {"key": "z", "rangeEnd": "a"}
+    roles = [{"name": "shop", "permissions": [wrong, {"prefix": "shop/"}]}]
+    early = [{"name": "early", "roles": ["undeclared"]}, {"name": "later", "passwordSecretName": "missing"}]
+    world.apply({**spec, "auth": {"roles": roles, "users": [*early, *SHOP["users"]]}})
+    for _ in range(80):
+        world.step(loop)
+    assert accounts.roles["shop"] == {(b"shop/", b"shop0"): 2} and set(accounts.users["shop"]) == {"shop", MARK}
+    assert set(accounts.users["early"]) == {MARK} and "later" not in accounts.users
+    assert not accounts.enabled, "clients are asked to log in when all are there"
+    told = str(world.status["conditions"])
+    assert "permission is invalid" in told and "role name not found" in told
+    world.apply({**spec, "auth": SHOP})
+    world.settle(loop)
+    assert accounts.enabled
+    world.apply({**spec, "auth": {**SHOP, "users": [*early, *SHOP["users"]]}})
+    accounts.passwords["shop"] = "changed by hand"
+    loop = world.operator()
+    for _ in range(80):
+        world.step(loop)
+    assert accounts.passwords["shop"] != "changed by hand"
+
+
+def test_a_role_gets_new_keys_before_it_loses_old_ones() -> None:
+    old = Permission.parse({"prefix": "old/"})
+    found = [
+        one.kind for one in steps(declared(SHOP), Accounts(roles={"shop": frozenset({old})})) if one.name == "shop"
+    ]
+    assert found.index("Grant") < found.index("Revoke")
+
+
+class _Node:
+    """The Auth service alone; counts who logs in."""
+
+    def __init__(self) -> None:
+        self.accounts, self.logins = FakeAccounts(), list[str]()
+
+    async def auth(self, _address: str, rpc: str, request: Any, token: str) -> Any:
+        if rpc == "Authenticate" and request.name != "root":
+            self.logins.append(request.name)
+        return self.accounts.call(rpc, request, token)
+
+
+def test_a_password_that_somebody_has_changed_is_put_right() -> None:
+    world, node, now = World(), _Node(), [0.0]
+    keeper, members = AccountKeeper(world.kube, clock=lambda: now[0]), cast(Members, node)
+    names = [f"u{number:02}" for number in range(TRIED_AGAIN + 5)]
+    wish = declared({"users": [{"name": name} for name in names]})
+
+    def due(owner: Owner = OWNER) -> list[Step]:
+        asyncio.run(keeper.look(wish, owner, members, "", by_tls=False))
+        return list(keeper.due)
+
+    while found := due():
+        asyncio.run(keeper.run(found[0], members, ""))
+    node.logins.clear()
+    assert not due() and not node.logins, "to try one is dear"
+    node.accounts.passwords[names[-1]] = "another"
+    for _ in range(2):
+        now[0] += TRY_AGAIN_SECONDS
+        found = due()
+    assert found == [Step("SetPassword", names[-1])]
+    assert set(node.logins) == set(names) and len(node.logins) == 2 * TRIED_AGAIN
+    asyncio.run(keeper.run(found[0], members, ""))
+    assert not due()
+    # A cluster that goes on with an older backup has the passwords of that time.
+    node.accounts.passwords[names[0]] = "of old"
+    assert due(replace(OWNER, cluster_id=2)) == [Step("SetPassword", names[0])]
+
+
+def test_a_password_that_is_not_there_is_waited_for() -> None:
+    world, keeper = World(), None
+    keeper = AccountKeeper(world.kube)
+    group = {"rootPasswordSecretName": "missing"}
+    members = Channels().for_cluster("")
+    asyncio.run(keeper.look(declared(group), OWNER, members, "127.0.0.1:1", by_tls=False))
+    assert "Secret missing with the key password, for user root" in keeper.problem

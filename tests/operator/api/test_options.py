@@ -1,0 +1,239 @@
+"""Settings of the nodes: checked before anybody restarts, and what a new cluster gets by itself."""
+
+from __future__ import annotations
+
+import os
+import re
+from pathlib import Path
+from typing import Any
+
+import pytest
+from raftkv_node.config import FLAGS, MAX_REQUEST_BYTES, SETTINGS, ConfigError, Treatment, parse_arguments
+from raftkv_operator.api import options
+from raftkv_operator.api.cluster_defaults import complete, given
+from raftkv_operator.api.options import NodeOptions
+from raftkv_operator.api.types import ClusterSpec, Names, Object
+from raftkv_operator.observe.interfaces import CLAIMS, PODS
+from raftkv_operator.resources import member as member_objects
+from raftkv_operator.resources.common import Owner
+
+from tests.support.operator.world import World, settled
+
+
+def parsed(given: Object, version: str = options.RELEASE, **groups: Any) -> NodeOptions:
+    return NodeOptions.parse({"replicas": 3, "options": given, **groups}, version)
+
+
+GOOD = {
+    "auth-token": ["simple"],
+    "auth-token-ttl": ["300"],
+    "bcrypt-cost": ["4", "31"],
+    "cipher-suites": ["TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256,TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305"],
+    "compact-hash-check-enabled": ["true", "F"],
+    "compact-hash-check-time": ["1m30s"],
+    "corrupt-check-time": ["0", "0s", "1.5h"],
+    "feature-gates": ["InitialCorruptCheck=true", "CompactHashCheck=T,StopGRPCServiceOnDefrag=false"],
+    "enable-grpc-gateway": ["false"],
+    "grpc-keepalive-interval": ["0", "30s"],
+    "grpc-keepalive-min-time": ["1s"],
+    "grpc-keepalive-timeout": ["10s"],
+    "max-concurrent-streams": ["0", "1000", "4294967295"],
+    "tls-max-version": ["TLS1.2", "TLS1.3"],
+    "tls-min-version": ["TLS1.2", "TLS1.3"],
+    "initial-corrupt-check": ["TRUE", "0"],
+    "log-format": ["json"],
+    "max-learners": ["2"],
+    "metrics-prefixes": ["/registry/pods/", r"/a b/,\xff\x2c,\\", ",".join("x" * 250 + str(n) for n in range(50))],
+    "pre-vote": ["false"],
+    "strict-reconfig-check": ["1"],
+    "watch-progress-notify-interval": ["0", "500ms"],
+}
+
+
+WRONG = {
+    "cipher-suites": ["TLS_ECDHE_RSA_WITH_ROT13"],
+    "log-format": ["perhaps"],
+    "max-concurrent-streams": ["", "-1", "4294967296"],
+    "tls-max-version": ["TLS1.1", "1.3"],
+    "tls-min-version": ["TLS1.1", "1.3"],
+    "feature-gates": ["InitialCorruptCheck", "InitialCorruptCheck=perhaps"],
+    "metrics-prefixes": [r"/a\b", "x" * 257, ",".join(map(str, range(51)))],
+}
+"""Others: what no flag takes that is a number, a time or a word."""
+
+
+def test_a_node_takes_what_the_operator_lets_through_and_nothing_else() -> None:
+    assert GOOD.keys() == options.EXTRA.keys()
+    for name, values in GOOD.items():
+        for value in values:
+            assert parsed({"extraArgs": [f"--{name}={value}"]}).complaint == ""
+            parse_arguments([f"--{name}={value}"], {})
+        for value in WRONG.get(name, ["", "perhaps", "-1", "1 h"]):
+            assert parsed({"extraArgs": [f"--{name}={value}"]}).complaint
+            with pytest.raises(ConfigError):
+                parse_arguments([f"--{name}={value}"], {})
+
+
+def test_every_flag_with_a_field_is_one() -> None:
+    assert ClusterSpec.version == options.RELEASE
+    known = {flag.name: flag for flag in FLAGS}
+    assert options.FIELDS.keys() | options.EXTRA.keys() <= known.keys()
+    assert {name for name in options.EXTRA if known[name].switch} == options.SWITCHES
+
+
+def test_every_flag_of_a_node_is_taken_or_has_a_field_or_is_the_operators() -> None:
+    crd = (Path(__file__).parents[3] / "deploy" / "crd.yaml").read_text()
+    (own,) = re.findall(r"!self\.exists\(one, one\.matches\('(\^--.*)'\)\)", crd)
+    free = {flag.name for flag in FLAGS if not re.match(own, f"--{flag.name}")}
+    free = {name for name in free if not options.RESERVED.fullmatch(name)}
+    assert free == options.EXTRA.keys() | options.FIELDS.keys()
+
+
+def test_flags_are_taken_as_people_have_them_for_etcd() -> None:
+    for flag in FLAGS:
+        if flag.former and flag.name in GOOD:
+            value = GOOD[flag.name][0]
+            assert parsed({"extraArgs": [f"--{flag.former}={value}"]}) == NodeOptions({flag.name: value})
+
+
+def test_flags_without_effect_are_recorded_and_not_passed_to_members() -> None:
+    ignored = [flag for flag in SETTINGS if flag.treatment is Treatment.IGNORED and "." not in flag.name]
+    accepted = [flag for flag in ignored if not options.RESERVED.fullmatch(flag.name)]
+    assert {flag.name.removeprefix("experimental-") for flag in accepted} == options.WITHOUT_EFFECT
+    for name in (name for flag in accepted for name in flag.names):
+        found = parsed({"extraArgs": [f"--{name}=1"]})
+        assert (found.flags, found.complaint, found.ignored) == ({}, "", (name,))
+
+
+@pytest.mark.parametrize("version", ["0.1.0", "0.2.0", options.RELEASE, "99.0.0"])
+def test_settings_for_directories_identity_and_certificates_are_refused_for_every_version(version: str) -> None:
+    names = [name for flag in SETTINGS if flag.treatment is Treatment.REFUSED for name in flag.names]
+    names += ["wal-dir", "log-outputs", "log-output", "discovery-password", "listen-client-http-urls"]
+    names += ["auto-tls", "peer-auto-tls", "self-signed-cert-validity", "metrics-client-cert-auth"]
+    names += [f"{side}-cert-allowed-{kind}" for side in ("client", "peer") for kind in ("cn", "hostname")]
+    names += ["client-crl-file", "peer-crl-file", "client-cert-file", "peer-client-cert-file", "peer-client-key-file"]
+    for name in names:
+        assert "which the operator manages" in parsed({"extraArgs": [f"--{name}=x"]}, version).complaint, name
+
+
+@pytest.mark.parametrize(
+    ("given", "version", "words"),
+    [
+        (["--no-such-flag=1"], "0.2.0", "--no-such-flag is no flag that can be set here"),
+        (["--no-such-flag=1"], "0.4.0", ""),
+        (["--quota-backend-bytes=1"], "0.2.0", "--quota-backend-bytes is set by options.quotaBackendBytes"),
+        (["--corrupt-check-time=soon"], "0.2.0", "--corrupt-check-time takes a duration such as 1h, not soon"),
+        (["--corrupt-check-time"], "0.2.0", "not nothing"),
+        (["--corrupt-check-time=1h"], "0.1.0", "version 0.1.0 has no --corrupt-check-time"),
+        (["--pre-vote"], "0.1.0", ""),
+        (["--tls-min-version=TLS1.3"], "0.2.0", "version 0.2.0 has no --tls-min-version"),
+        (["--tls-min-version=TLS1.3", "--tls-max-version=TLS1.2"], "0.3.0", "higher than --tls-max-version"),
+        (["--auth-token=jwt,sign-method=EdDSA,priv-key=/k"], "0.2.0", "signed tokens need key files"),
+        (["--client-tls=url"], "0.2.0", "--client-tls is set by tls.clients"),
+        (["--peer-tls=both"], "0.4.0", "--peer-tls is set by tls"),
+    ],
+)
+def test_what_is_said_of_extra_arguments(given: list[str], version: str, words: str) -> None:
+    complaint = parsed({"extraArgs": given}, version).complaint
+    assert words in complaint
+    assert bool(words) == bool(complaint)
+
+
+def test_a_request_fits_into_the_log_buffer() -> None:
+    assert "three eighths of the log buffer (64Mi)" in parsed({"maxRequestBytes": "25Mi"}, "0.2.0").complaint
+    assert options.MAX_REQUEST_BYTES == MAX_REQUEST_BYTES
+    assert parsed({"maxRequestBytes": "48Mi"}).complaint == ""
+    assert "maximum of 48Mi" in parsed({"maxRequestBytes": "49Mi"}).complaint
+    ring = {"medium": "PersistentMemory", "source": {"hostPath": {"path": "/mnt"}}, "size": "8Mi"}
+    assert "(8Mi)" in parsed({"maxRequestBytes": "4Mi"}, logBuffer=ring).complaint
+    assert parsed({"maxRequestBytes": "3Mi"}, logBuffer=ring).complaint == ""
+
+
+def test_fields_reach_the_node() -> None:
+    given = {
+        "maxRequestBytes": "2Mi",
+        "maxTxnOperations": 500,
+        "logRetention": {"entries": 1000, "size": "1G"},
+        "logLevel": "debug",
+        "extraArgs": ["--pre-vote=false"],
+    }
+    spec = ClusterSpec.parse({"replicas": 3, "options": given})
+    body = member_objects.stateful_set(spec, Owner(Names("default", "demo"), "uid", 1), 1)
+    (container,) = body["spec"]["template"]["spec"]["containers"]
+    config = parse_arguments([], {one["name"]: one["value"] for one in container["env"] if "value" in one})
+    assert (config.max_request_bytes, config.max_txn_ops, config.log_level) == (2 << 20, 500, "debug")
+    assert (config.log_retention_entries, config.log_retention_bytes, config.pre_vote) == (1000, 10**9, False)
+
+
+def pods(world: World) -> set[str]:
+    return {pod["metadata"]["uid"] for pod in world.of(PODS)}
+
+
+def test_a_flag_that_no_node_knows_restarts_nobody_and_is_said() -> None:
+    world = settled(3)
+    loop, before = world.operator(), pods(world)
+    spec = world.cluster["spec"]
+    world.apply({**spec, "options": {"extraArgs": ["--no-such-flag=1"]}})
+    for _ in range(30):
+        world.step(loop)
+    assert pods(world) == before
+    stalled = world.condition("Stalled")
+    assert (stalled["status"], stalled["reason"]) == ("True", "InvalidOptions")
+    assert "--no-such-flag" in stalled["message"]
+    world.apply({**spec, "options": {"extraArgs": ["--pre-vote=false"]}})
+    world.settle(loop)
+    assert not pods(world) & before
+    world.check_settled()
+
+
+# --- what a new cluster gets ---
+
+
+@pytest.mark.parametrize(
+    ("spec", "size", "compaction"),
+    [
+        ({}, "5Gi", ("Periodic", "1h")),
+        (
+            {"options": {"quotaBackendBytes": "8Gi", "autoCompaction": {"mode": "Revision"}}},
+            "17Gi",
+            ("Revision", "10000"),
+        ),
+        ({"storage": {"size": "1Gi"}, "options": {"autoCompaction": {"retention": "0"}}}, "1Gi", ("Periodic", "0")),
+    ],
+)
+def test_what_a_new_cluster_has_where_its_user_says_nothing(
+    spec: Object, size: str, compaction: tuple[str, str]
+) -> None:
+    whole = ClusterSpec.parse(complete({"replicas": 3, **spec}, given(spec, "mirror/raftkv")))
+    assert (whole.storage_size, whole.compaction_mode, whole.compaction_retention) == (size, *compaction)
+    assert whole.image == "mirror/raftkv:0.3.0"
+    assert complete(spec, {}) == spec
+
+
+def test_it_holds_for_ever_whatever_a_later_operator_or_chart_gives(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(os.environ, "RAFTKV_NODE_IMAGE", "mirror/raftkv")
+    world = World({"replicas": 1})
+    loop = world.settle()
+    (claim,) = world.of(CLAIMS)
+    assert claim["spec"]["resources"]["requests"]["storage"] == "5Gi"
+    (pod,) = world.of(PODS)
+    assert pod["spec"]["containers"][0]["image"] == "mirror/raftkv:0.3.0"
+    before = pods(world)
+    monkeypatch.setitem(os.environ, "RAFTKV_NODE_IMAGE", "elsewhere/raftkv")
+    world.settle(loop)
+    world.settle(world.operator())
+    world.cluster.pop("status")  # a backup of the custom resource lacks it
+    world.settle(world.operator())
+    assert pods(world) == before
+
+
+def test_a_cluster_that_was_made_before_has_none_of_it() -> None:
+    world = World({"replicas": 1})
+    loop = world.settle()
+    del world.cluster["status"]["identity"]["defaults"]
+    for claim in world.of(CLAIMS):
+        del claim["metadata"]["annotations"]["raftkv.dev/defaults"]
+    world.touch(world.cluster)
+    world.settle(loop)
+    (pod,) = world.of(PODS)
+    assert not any("COMPACTION" in one["name"] for one in pod["spec"]["containers"][0]["env"])

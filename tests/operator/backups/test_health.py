@@ -1,0 +1,434 @@
+"""A schedule reports progress, and backups keep working or report why they do not."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+
+import pytest
+from raftkv_operator import metrics
+from raftkv_operator.backups.objects import ANNOTATION_CHECK, LABEL_TASK
+from raftkv_operator.backups.removal import TIME_LIMIT
+from raftkv_operator.observe.interfaces import BACKUPS, CLUSTERS, DEPLOYMENTS, EVENTS, PODS, SCHEDULES, SECRETS
+
+from tests.support.operator.backup_world import RESULT, BackupWorld
+
+HOUR = 3600
+S3 = {"s3": {"bucket": "prod", "secretName": "keys"}}
+
+
+def _condition(world, kind):
+    return world.condition(SCHEDULES, "nightly", kind)
+
+
+def _archive_pod(world):
+    return world.of(DEPLOYMENTS)["nightly-archive"]["spec"]["template"]
+
+
+def _args(pod):
+    return pod["spec"]["containers"][0]["args"]
+
+
+# --- failing backups ---
+
+
+def test_a_schedule_is_not_ready_from_a_failed_backup_until_one_completes():
+    world = BackupWorld()
+    world.fate = lambda _pod: "there is no bucket prod"
+    world.schedule(schedule="@hourly", immediate=True)
+    world.run(HOUR / 2)
+    failed = _condition(world, "Ready")
+    assert failed[:2] == ("False", "BackupFailed") and "there is no bucket prod" in failed[2]
+    world.remove(BACKUPS, "nightly-20261201-1200")
+    world.run(60)
+    assert _condition(world, "Ready") == failed
+    world.fate = lambda _pod: ""
+    world.run(HOUR)
+    assert _condition(world, "Ready")[:2] == ("True", "Scheduled")
+
+
+def test_failed_backups_no_longer_count_once_a_schedule_only_archives():
+    world = BackupWorld()
+    world.fate = lambda _pod: "there is no bucket prod"
+    schedule = world.schedule(immediate=True, archive={})
+    world.run(400)
+    assert _condition(world, "Ready")[1] == "BackupFailed"
+    del schedule["spec"]["schedule"]
+    world.run(30)
+    assert _condition(world, "Ready")[0] == "True"
+
+
+@pytest.mark.parametrize("cause", ["ImagePullBackOff", "exceeded quota"])
+def test_a_schedule_is_not_ready_while_its_backup_cannot_start(cause):
+    world = BackupWorld()
+    world.fate = lambda _pod: "unpullable"
+    world.rejected = {PODS.plural: cause} if "quota" in cause else {}
+    world.schedule(immediate=True)
+    world.run(400)
+    assert _condition(world, "Ready")[:2] == ("False", "BackupFailed") and cause in _condition(world, "Ready")[2]
+
+
+def test_a_rejected_deployment_is_reported_and_does_not_prevent_backups():
+    world = BackupWorld()
+    world.rejected = {DEPLOYMENTS.plural: "denied by policy"}
+    world.schedule(immediate=True, archive={})
+    world.run(120)
+    assert len(world.files) == 1 and "denied by policy" in _condition(world, "Ready")[2]
+
+
+@pytest.mark.parametrize(
+    ("fate", "rejected", "cause"),
+    [
+        ("there is no bucket prod", "", "there is no bucket prod"),
+        ("unpullable", "", "ImagePullBackOff"),
+        ("stay", "", "did not finish in time"),
+        ("", "exceeded quota", "exceeded quota"),
+        ("", "namespace default is being terminated", "the namespace is being deleted"),
+    ],
+)
+def test_deletion_ends_in_bounded_time_and_reports_the_file(fate, rejected, cause):
+    world = BackupWorld()
+    world.backup(deletionPolicy="Delete")
+    world.run(60)
+    place, counted = world.of(BACKUPS)["one"]["status"]["place"], metrics.BACKUP_FILES_LEFT._value.get()
+    world.fate, world.rejected = lambda _pod: fate, {PODS.plural: rejected} if rejected else {}
+    world.remove(BACKUPS, "one")
+    world.run(TIME_LIMIT.total_seconds() + 70)
+    (event,) = world.of(EVENTS).values()
+    assert not world.of(BACKUPS) and not world.of(PODS) and metrics.BACKUP_FILES_LEFT._value.get() == counted + 1
+    assert event["reason"] == "BackupFileLeft" and place in event["message"] and cause in event["message"]
+
+
+def test_a_file_is_still_deleted_after_the_operator_was_down():
+    world = BackupWorld()
+    world.backup(deletionPolicy="Delete")
+    world.run(60)
+    world.remove(BACKUPS, "one")
+    world.now += 10 * TIME_LIMIT
+    world.run(60)
+    assert not world.files and not world.of(EVENTS)
+
+
+# --- retention ---
+
+
+@pytest.mark.parametrize("by", ["name", "file", "backTo"])
+def test_retention_spares_a_backup_until_the_cluster_has_restored_it(by):
+    world = BackupWorld()
+    world.schedule(schedule="@hourly", retention={"maxCount": 1})
+    world.run(HOUR + 60)
+    ((oldest, body),) = world.of(BACKUPS).items()
+    file = {"volume": {"claimName": "backups", "path": body["status"]["place"].removeprefix("backups:")}}
+    status = {"identity": {"clusterID": "00000000000000aa", "phase": "Opened", "nextNumber": 4}}
+    spec = {
+        "name": {"bootstrap": {"restore": {"backup": oldest}}},
+        "file": {"bootstrap": {"restore": {"from": file}}},
+        "backTo": {"recovery": {"clusterID": "00000000000000aa", "backTo": {"backup": oldest}}},
+    }[by]
+    clone = world.put(CLUSTERS, "clone", {"spec": {"replicas": 3, **spec}, "status": status if by == "backTo" else {}})
+    world.run(3 * HOUR)
+    assert sorted(world.of(BACKUPS)) == [oldest, "nightly-20261201-1600"] and len(world.files) == 2
+    clone["status"] = {"identity": {**status["identity"], "clusterID": "00000000000000bb"}}
+    world.run(HOUR / 2)
+    assert list(world.of(BACKUPS)) == ["nightly-20261201-1600"]
+
+
+def test_a_pinned_backup_is_kept_and_not_counted():
+    world = BackupWorld()
+    world.schedule(schedule="@hourly", retention={"maxCount": 2})
+    world.run(2 * HOUR + 60)
+    world.of(BACKUPS)["nightly-20261201-1400"]["spec"]["pinned"] = True
+    world.run(HOUR)
+    assert len(world.files) == 3
+    world.run(3 * HOUR)
+    assert [name[-4:] for name in world.of(BACKUPS)] == ["1400", "1700", "1800"]
+
+
+def test_a_schedule_ignores_the_backups_that_an_earlier_one_of_its_name_took_of_another_cluster():
+    world = BackupWorld()
+    world.schedule(schedule="@hourly")
+    world.run(3 * HOUR + 60)
+    world.schedule(cluster="other", retention={"maxCount": 1})
+    world.run(HOUR)
+    assert len(world.files) == 3 and world.of(SCHEDULES)["nightly"]["status"]["backups"] == 0
+
+
+# --- images and pods ---
+
+
+@pytest.mark.parametrize("running", ["0.2.0", "0.3.0"])
+def test_backups_and_the_archive_keep_the_running_image_during_a_failed_upgrade(running):
+    world = BackupWorld()
+    world.of(CLUSTERS)["demo"]["spec"] |= {"version": "0.9.9", "image": {"repository": "typo"}}
+    world.unpullable = {"typo:0.9.9"}
+    world.run_members("typo:0.9.9", f"r:{running}", f"r:{running}")
+    world.schedule(archive={})
+    world.backup(deletionPolicy="Delete")
+    world.run(60)
+    assert len(world.files) == 1 and _condition(world, "Archiving")[0] == "True"
+    world.remove(BACKUPS, "one")
+    world.run(60)
+    assert not world.files
+    assert {one["spec"]["containers"][0]["image"] for one in (*world.executed, _archive_pod(world))} == {f"r:{running}"}
+
+
+def test_a_pod_that_cannot_be_pulled_is_replaced_when_another_image_is_known_to_run():
+    world = BackupWorld()
+    world.of(CLUSTERS)["demo"]["spec"] |= {"version": "0.9.9", "image": {"repository": "r"}}
+    world.unpullable = {"r:0.9.9"}
+    world.backup()
+    world.run(60)
+    world.run_members("r:0.3.0")
+    world.run(60)
+    assert world.of(BACKUPS)["one"]["status"]["phase"] == "Completed"
+
+
+def test_a_sidecar_blocks_neither_saving_nor_retrying_nor_deleting():
+    world = BackupWorld()
+    fates = iter(["nobody answers"])
+    world.sidecar, world.fate = True, lambda _pod: next(fates, "")
+    world.backup(deletionPolicy="Delete")
+    world.run(60)
+    assert world.of(BACKUPS)["one"]["status"]["phase"] == "Completed" and not world.of(PODS)
+    world.remove(BACKUPS, "one")
+    world.run(30)
+    assert not world.files and not world.of(BACKUPS)
+
+
+def test_helper_pod_settings_reach_every_pod_and_can_be_removed():
+    world = BackupWorld()
+    cluster = world.of(CLUSTERS)["demo"]
+    cluster["spec"]["helperPods"] = {"serviceAccountName": "s3", "labels": {"a": "b"}}
+    world.schedule(archive={})
+    world.backup(deletionPolicy="Delete")
+    world.run(30)
+    world.reapply(BACKUPS, "one")
+    world.run(30)
+    archive = _archive_pod(world)
+    del cluster["spec"]["helperPods"]
+    world.run(60)
+    assert "a" not in _archive_pod(world)["metadata"]["labels"]
+    del world.objects[CLUSTERS.plural, "demo"]
+    world.remove(BACKUPS, "one")
+    world.run(30)
+    assert [one["metadata"]["labels"][LABEL_TASK] for one in world.executed] == ["save", "verify", "delete"]
+    for pod in (*world.executed, archive):
+        assert (pod["spec"]["serviceAccountName"], pod["metadata"]["labels"]["a"]) == ("s3", "b")
+
+
+def test_a_cluster_with_auth_is_backed_up_without_the_root_secret():
+    """A replica cluster has its source's users, so the operator writes no Secret for root."""
+    world = BackupWorld()
+    follow = {"follow": {"endpoints": ["http://etcd:2379"]}}
+    world.of(CLUSTERS)["demo"]["spec"] |= {"auth": {}, "bootstrap": follow}
+    world.schedule(immediate=True, archive={})
+    world.run(60)
+    for pod in (world.executed[0], _archive_pod(world)):
+        assert [one["secret"]["secretName"] for one in pod["spec"]["volumes"] if "secret" in one] == ["demo-admin"]
+        assert not any(one.startswith("--user") for one in _args(pod))
+
+
+# --- without a quorum ---
+
+
+def test_a_backup_without_a_quorum_must_be_allowed_and_is_marked():
+    world = BackupWorld()
+    for member in world.of(CLUSTERS)["demo"]["status"]["members"]:
+        member["ready"] = False
+    world.result = {**RESULT, "quorum": False}
+    backup = world.backup()
+    world.run(60)
+    assert "set spec.allowIncomplete" in backup["status"]["message"] and not world.files
+    backup["spec"]["allowIncomplete"] = True
+    world.run(60)
+    assert all(f"demo-{number}-0.demo-peers" in str(_args(world.executed[0])) for number in (1, 2, 3))
+    assert backup["status"]["possiblyIncomplete"] and "possibly incomplete" in backup["status"]["message"]
+    backup = world.reapply(BACKUPS, "one")
+    world.run(60)
+    assert backup["status"]["possiblyIncomplete"]
+
+
+def test_a_possibly_incomplete_backup_does_not_expire_the_last_complete_one():
+    world = BackupWorld()
+    world.schedule(schedule="@hourly", retention={"maxCount": 1})
+    world.run(HOUR + 60)
+    world.result = {**RESULT, "quorum": False}
+    world.run(3 * HOUR)
+    assert [name[-4:] for name in world.of(BACKUPS)] == ["1300", "1600"]
+
+
+# --- the archive ---
+
+
+@pytest.mark.parametrize(
+    ("fault", "value", "expected", "cause"),
+    [
+        (
+            "error",
+            "cluster: no member answers",
+            ("False", "Behind"),
+            "51847, is more than 70 s old: cluster: no member",
+        ),
+        ("restorable", False, ("False", "NothingRestorable"), "nothing can be restored"),
+        ("unreachable", True, ("Unknown", "Unreachable"), "timed out"),
+    ],
+)
+def test_archiving_reports_progress_and_not_a_running_pod(fault, value, expected, cause):
+    world = BackupWorld()
+    world.schedule(archive={})
+    world.run(60)
+    writes, healthy = world.writes, getattr(world.archivers, fault)
+    world.run(600)
+    assert _condition(world, "Archiving")[0] == _condition(world, "Ready")[0] == "True" and world.writes == writes
+    setattr(world.archivers, fault, value)
+    world.run(120)
+    assert _condition(world, "Archiving")[:2] == expected and cause in _condition(world, "Archiving")[2]
+    assert _condition(world, "Ready")[:2] == ("False", "NotArchiving")
+    setattr(world.archivers, fault, healthy)
+    world.run(30)
+    assert _condition(world, "Archiving")[0] == _condition(world, "Ready")[0] == "True"
+
+
+def test_archiving_quotes_an_archiver_that_exits():
+    world = BackupWorld()
+    world.schedule(archive={})
+    world.run(60)
+    (state,) = world.of(PODS)["nightly-archive-pod"]["status"]["containerStatuses"]
+    state["state"] = {"waiting": {"reason": "CrashLoopBackOff"}}
+    state["lastState"] = {"terminated": {"exitCode": 70, "message": "there is no bucket prod"}}
+    world.run(60)
+    assert _condition(world, "Archiving") == (
+        "False",
+        "NotRunning",
+        "the archiver is not running: there is no bucket prod",
+    )
+
+
+def test_the_archive_of_an_earlier_cluster_id_does_not_count():
+    world = BackupWorld()
+    world.schedule(archive={"drillEvery": "1d"})
+    world.run(60)
+    world.of(CLUSTERS)["demo"]["status"] |= {"clusterID": "00000000cafe0000", "members": []}
+    world.run(30)
+    assert _condition(world, "Archiving")[0] == "False"
+    assert "restoreDrill" not in world.of(SCHEDULES)["nightly"]["status"]
+
+
+@pytest.mark.parametrize(("version", "starts"), [("0.2.0", 2), ("0.3.0", 1)])
+def test_the_archiver_picks_up_rotated_keys(version, starts):
+    world = BackupWorld()
+    world.run_members(f"r:{version}")
+    world.put(SECRETS, "demo-admin", {"data": {"token": "t"}})
+    world.archivers.rotate_key("first")
+    world.schedule(to=S3, archive={})
+    world.run(60)
+    world.archivers.rotate_key("second")
+    world.run(300)
+    assert _condition(world, "Archiving")[0] == "True" and world.archivers.starts == starts
+    del world.objects[SECRETS.plural, "keys"]
+    world.run(300)
+    assert world.archivers.starts == starts, "a new pod could not start without the Secret"
+
+
+@pytest.mark.parametrize("owners", [[], [{"uid": "other", "controller": True}]])
+def test_an_ownerless_deployment_is_adopted_and_a_foreign_one_is_reported(owners):
+    world = BackupWorld()
+    schedule = world.schedule(archive={})
+    world.run(60)
+    meta = world.of(DEPLOYMENTS)["nightly-archive"]["metadata"]
+    meta["ownerReferences"] = owners
+    world.run(60)
+    assert meta["ownerReferences"][0]["uid"] == ("other" if owners else schedule["metadata"]["uid"])
+    assert ("has another owner" in _condition(world, "Archiving")[2]) == bool(owners)
+
+
+def test_the_archiver_listens_on_its_own_address():
+    """Pods of the playground share one network namespace."""
+    world = BackupWorld()
+    world.schedule(archive={})
+    world.run(10)
+    (container,) = _archive_pod(world)["spec"]["containers"]
+    assert "--listen=$(POD_IP):9180" in container["args"] and "POD_IP" in [one["name"] for one in container["env"]]
+
+
+# --- the restore drill ---
+
+
+def test_the_status_keeps_the_last_successful_drill_and_reports_a_failure():
+    world = BackupWorld()
+    schedule = world.schedule(archive={"drillEvery": "6h"})
+    world.run(60)
+    assert "--drill-every=6h" in _args(_archive_pod(world)) and _condition(world, "RestoreVerified")[0] == "True"
+    success = dict(schedule["status"]["restoreDrill"])
+    assert success["revision"] == 51847
+    world.archivers.drill_error = "the hash differs"
+    world.run(60)
+    assert _condition(world, "Ready") == ("False", "RestoreNotVerified", "the restore drill failed: the hash differs")
+    world.archivers.unreachable = True
+    world.run(60)
+    assert _condition(world, "RestoreVerified")[0] == "Unknown" and schedule["status"]["restoreDrill"] == success
+
+
+def test_a_drill_that_stops_running_becomes_overdue():
+    world = BackupWorld()
+    world.schedule(archive={"drillEvery": "1m"})
+    world.run(60)
+    world.archivers.drills_hang = True
+    world.run(HOUR + 180)
+    assert _condition(world, "RestoreVerified")[:2] == ("False", "DrillOverdue")
+
+
+def test_a_first_drill_that_never_finishes_becomes_overdue():
+    world = BackupWorld()
+    world.archivers.drills_hang = True
+    world.schedule(archive={"drillEvery": "1m"})
+    world.run(60)
+    world.now += timedelta(hours=1)
+    world.run(30)
+    assert _condition(world, "RestoreVerified")[1] == "DrillPending" and _condition(world, "Ready")[0] == "True"
+    world.run(120)
+    assert _condition(world, "Ready")[:2] == ("False", "RestoreNotVerified")
+    for unreachable in (True, False):
+        world.archivers.unreachable = unreachable
+        world.run(60)
+        assert _condition(world, "RestoreVerified")[:2] == ("False", "DrillOverdue")
+    world.archivers.drills_hang = False
+    world.run(60)
+    assert _condition(world, "RestoreVerified")[0] == _condition(world, "Ready")[0] == "True"
+
+
+def test_a_drill_that_the_members_cannot_run_is_reported():
+    world = BackupWorld()
+    world.run_members("r:0.3.0", "r:0.2.0")
+    world.schedule(archive={"drillEvery": "1d"})
+    world.run(60)
+    assert not any("drill" in one for one in _args(_archive_pod(world)))
+    assert _condition(world, "Archiving")[0] == "True" and _condition(world, "RestoreVerified")[1] == "VersionTooOld"
+
+
+def test_a_schedule_with_drills_notices_a_lost_backup_file():
+    world = BackupWorld()
+    schedule = world.schedule(immediate=True, archive={"drillEvery": "5m"})
+    world.run(400)
+    (backup,) = world.of(BACKUPS).values()
+    assert "fileSeenAt" in backup["status"]
+    world.fate = lambda _pod: "the storage does not answer"
+    world.files.clear()
+    world.run(400)
+    assert backup["status"]["phase"] == "Completed", "an outage is no evidence"
+    world.fate = lambda _pod: ""
+    world.run(400)
+    assert backup["status"]["phase"] == "Failed" and schedule["status"]["backups"] == 0
+    assert "no longer exists" in _condition(world, "Ready")[2]
+
+
+def test_a_check_request_without_a_time_zone_does_not_freeze_the_status():
+    world = BackupWorld()
+    world.schedule(schedule="@hourly", immediate=True, archive={"drillEvery": "1d"})
+    world.run(60)
+    (backup,) = world.of(BACKUPS).values()
+    backup["metadata"]["annotations"][ANNOTATION_CHECK] = "2026-12-01"
+    world.run(120)
+    assert "fileSeenAt" in backup["status"]
+    world.archivers.error = "storage: unreachable"
+    world.run(300)
+    assert _condition(world, "Archiving")[:2] == ("False", "Behind")

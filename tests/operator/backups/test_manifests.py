@@ -1,0 +1,156 @@
+"""The custom resources of backups: what the API server takes, and what the operator writes, fit each other."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Any
+
+import cel
+import jsonschema_rs
+import pytest
+import yaml
+from raftkv_operator.api.location import SCHEMA
+from raftkv_operator.backups.spec import BackupSpec, ScheduleSpec
+from raftkv_operator.observe.interfaces import BACKUPS, CLUSTERS, DEPLOYMENTS, PODS, SCHEDULES, Resource
+
+from tests.operator.test_manifests import _broken_rules, _defaulted, _json_schema, _nodes
+from tests.support.operator.backup_world import TO, BackupWorld
+
+ROOT = Path(__file__).parents[3]
+CRDS = {
+    one["spec"]["names"]["plural"]: one for one in yaml.safe_load_all((ROOT / "deploy/crd-backups.yaml").read_text())
+}
+DAY = 86400
+
+
+def _schema(resource: Resource) -> dict[str, Any]:
+    found: dict[str, Any] = CRDS[resource.plural]["spec"]["versions"][0]["schema"]["openAPIV3Schema"]
+    return found
+
+
+def _said(resource: Resource, spec: dict[str, Any], old: dict[str, Any] | None = None) -> str:
+    """What an API server says to it; empty if it takes it."""
+    schema = _schema(resource)["properties"]["spec"]
+    errors = [str(one) for one in jsonschema_rs.validator_for(_json_schema(schema)).iter_errors(spec)]
+    return "; ".join(errors or _broken_rules(schema, spec, old))
+
+
+@pytest.mark.parametrize("resource", [BACKUPS, SCHEDULES], ids=lambda one: one.plural)
+def test_schemas_are_bounded_and_their_rules_compile(resource: Resource) -> None:
+    for path, schema in _nodes(_schema(resource)):
+        assert "type" in schema or schema.get("x-kubernetes-int-or-string"), path
+        if path.startswith(".spec") and schema.get("type") == "string":
+            assert "enum" in schema or "maxLength" in schema, path
+        for rule in schema.get("x-kubernetes-validations", ()):
+            cel.compile(rule["rule"])
+    columns = [one["jsonPath"] for one in CRDS[resource.plural]["spec"]["versions"][0]["additionalPrinterColumns"]]
+    assert {one.partition("[?")[0] for one in columns} <= {path for path, _ in _nodes(_schema(resource))} | {
+        ".metadata.creationTimestamp"
+    }
+
+
+@pytest.mark.parametrize("resource", [BACKUPS, SCHEDULES], ids=lambda one: one.plural)
+def test_a_place_is_described_as_everywhere(resource: Resource) -> None:
+    found = dict(_schema(resource)["properties"]["spec"]["properties"]["to"])
+    assert found.pop("description")
+    found["x-kubernetes-validations"] = found["x-kubernetes-validations"][:1]
+    assert found == SCHEMA
+
+
+def test_an_object_without_defaults_means_what_one_with_them_does() -> None:
+    backup, schedule = {"cluster": "demo", "to": TO}, {"cluster": "demo", "to": TO, "schedule": "@daily"}
+    whole = _defaulted(_schema(BACKUPS)["properties"]["spec"], dict(backup))
+    assert whole.keys() > backup.keys() and BackupSpec.parse(whole) == BackupSpec.parse(backup)
+    whole = _defaulted(_schema(SCHEDULES)["properties"]["spec"], {**schedule, "archive": {}})
+    assert whole["retention"] == {"maxCount": 14} and whole["archive"]["every"] == "5s"
+    found, plain = ScheduleSpec.parse(whole), ScheduleSpec.parse({**schedule, "archive": {}})
+    assert (found.archive, found.max_count, found.time_zone) == (plain.archive, plain.max_count, plain.time_zone)
+
+
+def test_what_makes_no_sense_is_refused_with_a_sentence() -> None:
+    spec = {"cluster": "demo", "to": TO}
+    assert _said(BACKUPS, spec) == "" == _said(SCHEDULES, {**spec, "schedule": "*/5 0-4 * * MON"})
+    assert "say what is to be done" in _said(SCHEDULES, spec)
+    assert "name exactly one place" in _said(BACKUPS, {**spec, "to": {}})
+    assert "to cannot be changed" in _said(BACKUPS, {**spec, "to": {"volume": {"claimName": "other"}}}, spec)
+    assert "cluster cannot be changed" in _said(SCHEDULES, {**spec, "cluster": "b", "schedule": "@daily"}, spec)
+    assert _said(SCHEDULES, {**spec, "schedule": "every day"})
+    assert _said(BACKUPS, {**spec, "deadline": "tomorrow"})
+
+
+def test_what_the_operator_writes_is_in_the_schemas() -> None:
+    world = BackupWorld()
+    world.schedule(immediate=True, archive={"drillEvery": "30s"})
+    world.result = {**world.result, "quorum": False}
+    fates = iter(["nobody answers"])
+    world.fate = lambda _pod: next(fates, "")
+    validators = {one: jsonschema_rs.validator_for(_json_schema(_schema(one))) for one in (BACKUPS, SCHEDULES)}
+    for _ in range(60):
+        world.run(2)
+        for resource, validator in validators.items():
+            for body in world.of(resource).values():
+                status = {key: value for key, value in body.get("status", {}).items() if value is not None}
+                validator.validate({"spec": body["spec"], "status": status})
+                assert status.keys() <= _schema(resource)["properties"]["status"]["properties"].keys()
+    assert world.of(BACKUPS) and world.of(DEPLOYMENTS)
+
+
+def test_the_pods_show_no_secret_and_are_no_members() -> None:
+    world = BackupWorld()
+    world.fate = lambda _pod: "stay"
+    world.backup(to={"s3": {"bucket": "prod", "secretName": "keys"}})
+    world.run(5)
+    (pod,) = world.of(PODS).values()
+    assert "raftkv.dev/cluster" not in pod["metadata"]["labels"], "its Service would send clients there"
+    (container,) = pod["spec"]["containers"]
+    assert "s3://prod/demo/one." in container["args"][2] and "keys" not in str(container["args"])
+    assert pod["spec"]["securityContext"]["runAsNonRoot"] and container["securityContext"]["readOnlyRootFilesystem"]
+
+
+def test_pods_are_pulled_as_the_members_are() -> None:
+    """A private registry: its name is the operator's, noted when the cluster was made, and the spec has the Secret."""
+    world = BackupWorld()
+    cluster = world.of(CLUSTERS)["demo"]
+    defaults = {
+        "image": "registry.local/raftkv",
+        "storageSize": "5Gi",
+        "retentionTime": "1h",
+        "retentionRevisions": "1",
+    }
+    latch = {"clusterID": "00000000deadbeef", "phase": "Opened", "nextNumber": 4, "defaults": defaults}
+    cluster["status"]["identity"] = latch
+    cluster["spec"]["image"] = {"pullSecrets": [{"name": "registry"}]}
+    started: list[Any] = []
+    world.fate = lambda pod: started.append(pod["spec"]) or ""
+    world.schedule(archive={})
+    world.backup(deletionPolicy="Delete")
+    world.run(60)
+    del world.objects[CLUSTERS.plural, "demo"]
+    world.remove(BACKUPS, "one")
+    world.run(60)
+    assert not world.of(BACKUPS) and len(started) == 2, "one has saved, one has deleted"
+    for spec in (*started, world.of(DEPLOYMENTS)["nightly-archive"]["spec"]["template"]["spec"]):
+        assert spec["containers"][0]["image"].startswith("registry.local/raftkv:")
+        assert spec["imagePullSecrets"] == [{"name": "registry"}]
+
+
+def test_the_chart_has_them_too() -> None:
+    template = (ROOT / "charts/raftkv-operator/templates/crd-backups.yaml").read_text()
+    documents = yaml.safe_load_all("\n".join(line for line in template.splitlines() if not line.startswith("{{")))
+    for one in documents:
+        assert one["metadata"].pop("annotations") == {"helm.sh/resource-policy": "keep"}
+        assert one == CRDS[one["spec"]["names"]["plural"]]
+
+
+def test_the_operator_may_do_what_backups_need() -> None:
+    documents = yaml.safe_load_all((ROOT / "deploy/rbac.yaml").read_text())
+    rules = next(one for one in documents if one["kind"] == "ClusterRole")["rules"]
+    granted = {(name, verb) for rule in rules for name in rule["resources"] for verb in rule["verbs"]}
+    for resource, verbs in {
+        BACKUPS: "get list watch create patch delete",
+        SCHEDULES: "get list watch",
+        PODS: "get list watch create delete",
+        DEPLOYMENTS: "get create update delete",
+    }.items():
+        assert {(resource.plural, verb) for verb in verbs.split()} <= granted
+    assert {(f"{one.plural}/status", "patch") for one in (BACKUPS, SCHEDULES)} <= granted

@@ -1,0 +1,239 @@
+"""A RaftKVBackup that is applied again finds its original file or fails. It is never taken again."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+from raftkv_operator.backups.backup import MAX_VERIFY_PODS
+from raftkv_operator.backups.objects import ANNOTATION_DUE, LABEL_TASK
+from raftkv_operator.backups.record import ANNOTATION_FILE, ANNOTATION_RESULT
+from raftkv_operator.observe.interfaces import BACKUPS, CLUSTERS, EVENTS, PODS, SCHEDULES
+
+from tests.support.operator.backup_world import RESULT, TO, BackupWorld
+
+HOUR, DAY = 3600, 86400
+IDENTITY = ("place", "revision", "hash", "sizeBytes", "completedAt", "clusterID")
+
+
+def _status(world, name="one"):
+    return world.of(BACKUPS)[name]["status"]
+
+
+def _with_old_backup(**spec):
+    """A world a day after the backup ``one``, in which the cluster has moved on, and that backup's status."""
+    world = BackupWorld()
+    world.backup(**spec)
+    world.run(DAY)
+    world.result = {**RESULT, "revision": 99999, "hash": 8}
+    return world, dict(_status(world))
+
+
+def _recreate_cluster_from_backup(world, name="demo"):
+    del world.objects[CLUSTERS.plural, "demo"]
+    world.put(CLUSTERS, name, {"spec": {"replicas": 3, "bootstrap": {"restore": {"backup": "one"}}}})
+
+
+@pytest.mark.parametrize("cluster", ["running", "deleted", "restoring"])
+@pytest.mark.parametrize("new_uid", [True, False])
+def test_a_backup_without_its_status_finds_its_file(cluster, new_uid):
+    world, original = _with_old_backup()
+    if cluster == "deleted":
+        del world.objects[CLUSTERS.plural, "demo"]
+    elif cluster == "restoring":
+        _recreate_cluster_from_backup(world)
+    if new_uid:
+        world.reapply(BACKUPS, "one")
+    else:
+        del world.of(BACKUPS)["one"]["status"]
+    world.run(60)
+    assert _status(world)["phase"] == "Completed" and len(world.files) == 1 and not world.of(PODS)
+    assert [_status(world)[key] for key in IDENTITY] == [original[key] for key in IDENTITY]
+
+
+@pytest.mark.parametrize(("damage", "reason"), [("deleted", "FileMissing"), ("replaced", "FileChanged")])
+def test_it_fails_if_its_file_is_gone_or_has_other_contents(damage, reason):
+    world, original = _with_old_backup()
+    world.files = {} if damage == "deleted" else dict.fromkeys(world.files, world.result)
+    before = dict(world.files)
+    world.reapply(BACKUPS, "one")
+    world.run(60)
+    assert world.condition(BACKUPS, "one", "Failed")[:2] == ("True", reason)
+    assert original["place"] in _status(world)["message"] and world.files == before
+
+
+def test_a_backup_that_had_failed_is_not_taken_when_it_is_applied_again():
+    world = BackupWorld()
+    world.fate = lambda _pod: "the storage is full"
+    world.backup()
+    world.run(DAY)
+    world.fate = lambda _pod: ""
+    world.reapply(BACKUPS, "one")
+    world.run(60)
+    assert _status(world)["phase"] == "Failed" and not world.files
+
+
+def test_a_backup_of_release_0_2_0_gets_its_record_from_the_status():
+    world, original = _with_old_backup()
+    del world.of(BACKUPS)["one"]["metadata"]["annotations"], _status(world)["hash"]
+    world.run(10)
+    world.reapply(BACKUPS, "one")
+    world.run(60)
+    assert (_status(world)["phase"], _status(world)["place"]) == ("Completed", original["place"])
+
+
+@pytest.mark.parametrize("lost", [False, True])
+def test_a_velero_copy_without_a_record_is_searched_for_by_name(lost):
+    world, original = _with_old_backup()
+    if lost:
+        world.files.clear()
+    world.reapply(BACKUPS, "one", annotations=False)["metadata"]["labels"] = {"velero.io/restore-name": "r"}
+    world.run(60)
+    assert _status(world)["phase"] == ("Failed" if lost else "Completed") and len(world.files) == (not lost)
+    assert lost or _status(world)["revision"] == original["revision"]
+
+
+@pytest.mark.parametrize("name", ["demo", "clone"])
+def test_a_cluster_and_its_backup_from_git_do_not_wait_for_each_other(name):
+    world, original = _with_old_backup()
+    _recreate_cluster_from_backup(world, name)
+    world.reapply(BACKUPS, "one", annotations=False)
+    world.run(60)
+    assert (_status(world)["phase"], _status(world)["place"]) == ("Completed", original["place"])
+
+
+def test_a_backup_that_its_own_cluster_waits_for_fails_at_once_without_a_file():
+    world = BackupWorld()
+    _recreate_cluster_from_backup(world)
+    world.backup()
+    world.run(30)
+    assert world.condition(BACKUPS, "one", "Failed")[:2] == ("True", "FileMissing")
+
+
+def test_a_new_backup_that_a_clone_waits_for_is_taken_when_its_cluster_arrives():
+    world = BackupWorld()
+    source = world.of(CLUSTERS)["demo"]
+    _recreate_cluster_from_backup(world, "clone")
+    world.backup()
+    world.run(60)
+    world.objects[CLUSTERS.plural, "demo"] = source
+    world.run(60)
+    assert [one["metadata"]["labels"][LABEL_TASK] for one in world.executed] == ["search", "save"]
+    assert _status(world)["phase"] == "Completed"
+
+
+def test_a_reused_name_fails_until_the_user_chooses_a_file_or_a_new_backup():
+    world, original = _with_old_backup()
+    file = original["place"].rpartition("/")[2]
+    world.reapply(BACKUPS, "one", annotations=False)
+    world.run(60)
+    assert world.condition(BACKUPS, "one", "Failed")[:2] == ("True", "NameInUse")
+    assert file in _status(world)["message"] and len(world.files) == 1
+    world.reapply(BACKUPS, "one", annotations=False)["spec"]["reuseName"] = True
+    world.run(60)
+    assert _status(world)["revision"] == 99999 and len(world.files) == 2
+    world.reapply(BACKUPS, "one", annotations=False)["metadata"]["annotations"] = {ANNOTATION_FILE: file}
+    world.run(60)
+    assert _status(world)["revision"] == original["revision"]
+
+
+def test_a_file_is_not_overwritten_when_status_and_annotations_are_both_lost():
+    world = BackupWorld()
+    backup = world.backup(reuseName=True)
+    world.run(60)
+    world.result = {**RESULT, "revision": 99999}
+    del backup["status"], backup["metadata"]["annotations"]
+    world.run(60)
+    assert _status(world)["revision"] == RESULT["revision"] and len(world.files) == 1
+
+
+@pytest.mark.parametrize("file", ["other.00000002.db", "../one.00000002.db"])
+def test_annotations_cannot_select_the_file_of_another_name(file):
+    world = BackupWorld()
+    notes = {ANNOTATION_FILE: file, ANNOTATION_RESULT: json.dumps({"file": file})}
+    world.put(BACKUPS, "one", {"metadata": {"annotations": notes}, "spec": {"cluster": "demo", "to": TO}})
+    world.run(60)
+    assert _status(world)["place"] == "backups:demo/one.00000002.db"
+
+
+def test_a_reapplied_backup_deletes_its_original_file():
+    world, _ = _with_old_backup(deletionPolicy="Delete")
+    world.reapply(BACKUPS, "one")
+    world.run(60)
+    world.remove(BACKUPS, "one")
+    world.run(60)
+    assert not world.files and not world.of(BACKUPS) and not world.of(EVENTS)
+
+
+def test_a_copy_in_another_namespace_does_not_delete_the_shared_file():
+    world, _ = _with_old_backup(deletionPolicy="Delete", to={"s3": {"bucket": "prod"}})
+    world.reapply(BACKUPS, "one")["metadata"]["namespace"] = "staging"
+    world.run(60)
+    world.remove(BACKUPS, "one")
+    world.run(60)
+    (event,) = world.of(EVENTS).values()
+    assert len(world.files) == 1 and not world.of(BACKUPS) and "namespace default" in event["message"]
+
+
+def test_a_file_that_was_found_by_its_name_in_a_shared_bucket_is_not_deleted():
+    world, original = _with_old_backup(deletionPolicy="Delete", to={"s3": {"bucket": "prod"}})
+    copy = world.reapply(BACKUPS, "one", annotations=False)
+    copy["metadata"] |= {"namespace": "staging", "labels": {"velero.io/restore-name": "r"}}
+    world.run(60)
+    assert _status(world)["phase"] == "Completed"
+    world.remove(BACKUPS, "one")
+    world.run(60)
+    assert list(world.files) == [original["place"]] and not world.of(BACKUPS)
+    (event,) = world.of(EVENTS).values()
+    assert "may belong to a backup in another namespace" in event["message"]
+
+
+def test_a_late_run_that_release_0_2_0_began_is_not_mistaken_for_a_copy():
+    world = BackupWorld()
+    backup = world.backup()
+    backup["metadata"]["annotations"] = {ANNOTATION_DUE: "2026-12-01T02:00:00Z"}
+    backup["status"] = {"phase": "Pending", "failures": 1, "runsAs": {"image": "raftkv:0.2.0"}}
+    world.run(60)
+    assert _status(world)["phase"] == "Completed"
+
+
+def test_an_ownerless_copy_of_its_pod_is_replaced():
+    world, _ = _with_old_backup()
+    world.reapply(BACKUPS, "one")
+    labels = world.executed[0]["metadata"]["labels"]
+    world.put(PODS, "one-backup", {"metadata": {"labels": labels}, "spec": {}, "status": {"phase": "Failed"}})
+    world.run(60)
+    assert _status(world)["phase"] == "Completed"
+
+
+def _restored_namespace():
+    world = BackupWorld()
+    world.schedule(schedule="@hourly", retention={"maxCount": 6})
+    world.run(6 * HOUR)
+    world.run(HOUR / 2)
+    for name in world.of(BACKUPS):
+        world.reapply(BACKUPS, name)
+    world.reapply(SCHEDULES, "nightly")
+    return world
+
+
+def test_reapplied_backups_are_verified_a_few_at_a_time_and_do_not_delay_the_schedule():
+    world = _restored_namespace()
+    world.fate = lambda pod: "stay" if pod["metadata"]["labels"][LABEL_TASK] == "verify" else ""
+    world.run(HOUR)
+    assert len(world.of(PODS)) == MAX_VERIFY_PODS and len(world.files) == 7
+    world.fate = lambda _pod: ""
+    world.run(120)
+    assert world.of(SCHEDULES)["nightly"]["status"]["backups"] == 6 == len(world.files)
+    assert "nightly-20261201-1300" not in world.of(BACKUPS), "the oldest expires, by its original completion time"
+
+
+def test_retention_keeps_backups_that_could_not_be_verified():
+    world = _restored_namespace()
+    world.of(SCHEDULES)["nightly"]["spec"]["suspend"] = True
+    for one in world.of(BACKUPS).values():
+        one["spec"]["deadline"] = "1m"
+    world.fate = lambda pod: "access denied" if pod["metadata"]["labels"][LABEL_TASK] == "verify" else ""
+    world.run(HOUR)
+    assert [one["status"]["phase"] for one in world.of(BACKUPS).values()] == ["Failed"] * 6
+    assert len(world.files) == 6

@@ -1,0 +1,38 @@
+"""The operator's process watches backups, on a real API."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from raftkv_operator.observe.interfaces import BACKUPS, SCHEDULES, Resource
+from raftkv_playground.apply import apply, documents
+from raftkv_playground.client import Resource as ApiResource
+
+from tests.operator.test_process import ROOT, Api, Operator, api, start, until
+from tests.support.operator.backup_world import TO
+
+__all__ = ["api", "start"]
+
+
+def test_backups_are_looked_after_on_an_api_server(api: Api, start: Callable[..., Operator]) -> None:
+    api.install()
+    for item in documents([ROOT / "deploy" / "crd-backups.yaml"]):
+        api.ask(lambda client, item=item: apply(client, item))
+
+    def resource(one: Resource) -> ApiResource:
+        return ApiResource(one.group, one.version, one.plural, one.kind, True)
+
+    def status(one: Resource) -> dict[str, Any]:
+        found: dict[str, Any] = api.ask(lambda client: client.get(resource(one), "nightly", "default"))
+        return found.get("status") or {}
+
+    operator = start(api.config)
+    for one, more in ((BACKUPS, {"deletionPolicy": "Delete"}), (SCHEDULES, {"schedule": "@daily"})):
+        body = {"metadata": {"name": "nightly"}, "spec": {"cluster": "demo", "to": TO, **more}}
+        api.ask(lambda client, one=one, body=body: client.create(resource(one), body, "default"))
+        until(f"a word on {one.plural}", lambda one=one: "no RaftKVCluster demo" in status(one).get("message", ""))
+    api.ask(lambda client: client.delete(resource(BACKUPS), "nightly", "default"))
+    until("it goes", lambda: not api.ask(lambda client: client.list(resource(BACKUPS), "default"))[0])
+    assert operator.stop() == 0
+    assert "Traceback" not in operator.log.read_text()

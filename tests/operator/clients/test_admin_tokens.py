@@ -1,0 +1,141 @@
+"""A deleted or renewed Secret with the administration token, while each member reads the new one in its own time."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from raftkv_operator import metrics
+from raftkv_operator.clients.admin_tokens import Tokens
+from raftkv_operator.loop import ClusterLoop
+from raftkv_operator.observe.interfaces import PODS, SECRETS, MemberError
+from raftkv_operator.resources.shared import read_token
+
+from tests.support.operator.fakes import FakeMembers
+from tests.support.operator.world import NAMESPACE, World, settled
+
+NEW = "bmV3"  # "new"
+
+
+class Guarded:
+    """The world's members, each of which asks for the token that it has read last."""
+
+    def __init__(self, world: World, token: str, known: dict[str, str]) -> None:
+        self._members, self._token, self._known = FakeMembers(world), token, known
+
+    def __getattr__(self, name: str) -> Any:
+        async def call(address: str, *arguments: Any) -> Any:
+            if self._known[address] != self._token:
+                raise MemberError("UNAUTHENTICATED", "the admin service asks for the bearer token")
+            return await getattr(self._members, name)(address, *arguments)
+
+        return call
+
+
+def operator(world: World, known: dict[str, str]) -> ClusterLoop:
+    """One that has just started."""
+    return ClusterLoop(
+        (NAMESPACE, "demo"), world.kube, lambda one, *_: Guarded(world, one, known), clock=lambda: world.now
+    )
+
+
+@pytest.fixture
+def guarded() -> tuple[World, ClusterLoop, dict[str, str]]:
+    """A cluster of three at rest, its operator, and the token that each member knows."""
+    world = settled(3)
+    token = read_token(world.of(SECRETS)[0])
+    known = {f"{pod['status']['podIP']}:2379": token for pod in world.of(PODS)}
+    loop = operator(world, known)
+    world.settle(loop)
+    return world, loop, known
+
+
+def test_a_deleted_secret_is_made_again_with_the_token_that_the_members_know(
+    guarded: tuple[World, ClusterLoop, dict[str, str]],
+) -> None:
+    world, loop, known = guarded
+    (secret,) = world.of(SECRETS)
+    world.objects.pop((SECRETS.plural, secret["metadata"]["name"]))
+    world.settle(loop)
+    assert read_token(world.of(SECRETS)[0]) in known.values()
+
+
+def test_a_renewed_token_is_no_lost_quorum(guarded: tuple[World, ClusterLoop, dict[str, str]]) -> None:
+    world, loop, known = guarded
+    (secret,) = world.of(SECRETS)
+    secret["data"]["token"] = NEW
+    for address in [None, *known]:
+        if address is not None:
+            known[address] = "new"
+        for _ in range(5):
+            world.step(loop)
+            assert world.condition("Available")["status"] == "True"
+            assert world.status["quorum"] == "Safe"
+    world.scale(5)
+    for _ in range(60):
+        world.step(loop)
+        for pod in world.of(PODS):
+            known.setdefault(f"{pod['status'].get('podIP')}:2379", "new")
+    assert world.status["readyReplicas"] == 5
+
+
+@pytest.mark.parametrize("leader_first", [False, True])
+@pytest.mark.parametrize("deleted", [False, True], ids=["renewed", "deleted"])
+def test_an_operator_that_never_knew_the_old_token_says_who_has_yet_to_read_the_new_one(
+    guarded: tuple[World, ClusterLoop, dict[str, str]], deleted: bool, leader_first: bool
+) -> None:
+    world, _, known = guarded
+    (secret,) = world.of(SECRETS)
+    secret["data"]["token"] = NEW
+    if deleted:
+        world.objects.pop((SECRETS.plural, secret["metadata"]["name"]))
+    loop, told, pods = operator(world, known), len(world.events), [pod["metadata"]["uid"] for pod in world.of(PODS)]
+    assert world.status["leader"] == "demo-1"
+    for number, address in sorted(enumerate(known, 1), reverse=not leader_first):
+        for _ in range(70):
+            world.step(loop)
+            assert world.condition("Available")["status"] != "False"
+            assert (world.status["phase"], world.status.get("recovery")) == ("Running", None)
+            assert world.status["quorum"] != "Lost"
+        assert "yet to read the token in Secret demo-admin" in world.status["message"]
+        assert f"demo-{number}" in world.status["message"]
+        labels = {"namespace": NAMESPACE, "cluster": "demo"}
+        margin = metrics.REGISTRY.get_sample_value("raftkv_operator_cluster_quorum_margin", labels)
+        assert margin is not None
+        assert margin == 1 or math.isnan(margin)
+        known[address] = read_token(world.of(SECRETS)[0])
+    world.settle(loop)
+    world.check_settled()
+    assert not [event for event in world.events[told:] if event["type"] == "Warning"]
+    assert [pod["metadata"]["uid"] for pod in world.of(PODS)] == pods
+
+
+def test_a_quorum_that_is_lost_meanwhile_is_told(guarded: tuple[World, ClusterLoop, dict[str, str]]) -> None:
+    world, _, known = guarded
+    world.of(SECRETS)[0]["data"]["token"] = NEW
+    world.dead_hosts |= {world.host_of("demo-2"), world.host_of("demo-3")}
+    for address in list(known)[1:]:
+        known[address] = "new"  # the dead refuse nobody
+    loop = operator(world, known)
+    for _ in range(5):
+        world.step(loop)
+    assert (world.status["quorum"], world.condition("Available")["reason"]) == ("Lost", "QuorumLost")
+
+
+@pytest.mark.parametrize("known", ["old", "new"])
+def test_keyword_arguments_reach_a_member_after_the_token_has_changed(known: str) -> None:
+    """An in-place restore blocks and unblocks writes with a keyword argument."""
+
+    def client(token: str) -> Any:
+        async def stop_writes(address: str, *, stopped: bool) -> tuple[str, bool]:
+            if token != known:
+                raise MemberError("UNAUTHENTICATED", "the admin service asks for the bearer token")
+            return address, stopped
+
+        return SimpleNamespace(stop_writes=stop_writes)
+
+    members: Any = Tokens("new", "old").members(client)
+    assert asyncio.run(members.stop_writes("pod", stopped=True)) == ("pod", True)

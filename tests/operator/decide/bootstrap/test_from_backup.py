@@ -1,0 +1,245 @@
+"""New clusters that begin with a backup, on the world in memory: one disk gets it, once, under the ids issued."""
+
+from __future__ import annotations
+
+import random
+from typing import Any
+
+import pytest
+from google.protobuf import json_format
+from raftkv_node.pb import admin_pb2
+from raftkv_operator.api.location import BackupLocation
+from raftkv_operator.api.restore import Restore
+from raftkv_operator.api.types import Object
+from raftkv_operator.clients import members
+from raftkv_operator.decide import Stall
+from raftkv_operator.decide.bootstrap.from_backup import bootstrap_request
+from raftkv_operator.loop import ClusterLoop
+from raftkv_operator.observe.interfaces import BACKUPS, PODS, STATEFUL_SETS, KubeError
+from raftkv_operator.observe.state import NodeIdentity, Settings
+
+from tests.support.operator.world import NAME, OperatorCrash, World, sample
+
+PLACE = "s3://backups/demo.db"
+
+
+def wish(path: str = "demo.db", replicas: int = 3, **more: Any) -> Object:
+    """A spec that wants a cluster with what lies there."""
+    restore = {"from": {"s3": {"bucket": "backups", "path": path, "secretName": "keys"}}, **more}
+    return {**sample(replicas), "bootstrap": {"restore": restore}}
+
+
+def restorable(spec: Object) -> World:
+    world = World(spec)
+    world.backups.places.add(PLACE)
+    return world
+
+
+def check(world: World) -> None:
+    """All is as wished, the founder alone was made of the backup, and nothing of that is left in a StatefulSet."""
+    world.check_settled()
+    assert list(world.backups.made_of.values()) == [PLACE]
+    assert world.status["identity"]["origin"].startswith(PLACE)
+    for workload in world.of(STATEFUL_SETS):
+        assert "initContainers" not in workload["spec"]["template"]["spec"], "a later restart has nothing to prepare"
+    assert "bootstrap" not in world.writes
+
+
+@pytest.mark.parametrize("replicas", [1, 3, 4])
+def test_a_cluster_begins_with_a_backup(replicas: int) -> None:
+    world = restorable(wish(replicas=replicas))
+    world.settle()
+    check(world)
+    told = [event["message"] for event in world.events if event["reason"] == "ClusterBootstrapped"]
+    assert len(told) == 1 and PLACE in told[0]
+    restarts = [words for words in world.writes if words.startswith("delete Pod")]
+    assert restarts == [f"delete Pod {NAME}-{world.status['identity']['founder']}-0"], "nobody restarts afterwards"
+
+
+@pytest.mark.parametrize("moment", ["before", "after"])
+def test_a_crash_at_any_side_effect_founds_one_cluster(moment: str) -> None:
+    whole = restorable(wish(replicas=1))
+    whole.settle()
+    for number in range(1, whole.side_effects + 1):
+        world = restorable(wish(replicas=1))
+        world.crash_at = (number, moment)
+        world.settle()
+        check(world)
+
+
+def stuck(world: World, loop: ClusterLoop | None = None) -> ClusterLoop:
+    """Steps until the operator can only ask a person."""
+    loop = loop or world.operator()
+    for _ in range(60):
+        if isinstance(world.step(loop).decision, Stall):
+            return loop
+    raise AssertionError(f"it does not stall: {world.status}")
+
+
+def test_what_is_wrong_is_told_and_mended_by_an_edit() -> None:
+    world = restorable(wish("dmeo.db"))
+    loop = stuck(world)
+    stalled = world.condition("Stalled")
+    assert stalled["reason"] == "PreparationFailed"
+    assert "s3://backups/dmeo.db is not there" in stalled["message"]
+    assert "correct spec.bootstrap.restore" in stalled["message"]
+    assert world.status["phase"] == "Stalled"
+    assert [event["reason"] for event in world.events].count("PreparationFailed") == 1
+    world.apply(wish())
+    world.settle(loop)
+    check(world)
+
+
+def test_the_volume_of_a_backup_is_given_back_before_the_cluster_is_opened() -> None:
+    """Nobody else could use it until the next restart, and a claim that is deleted would stay."""
+    place = {"volume": {"claimName": "backups", "path": "demo.db"}}
+    world = World({**sample(3), "bootstrap": {"restore": {"from": place}}})
+    world.backups.places.add("/backups/demo.db")
+    world.settle()
+    world.check_settled()
+    assert world.backups.tries == 1
+    for pod in world.of(PODS):
+        assert [one["persistentVolumeClaim"] for one in pod["spec"]["volumes"] if "persistentVolumeClaim" in one] == [
+            {"claimName": f"data-{pod['metadata']['name'].removesuffix('-0')}"}
+        ]
+    ended = [number for number, words in enumerate(world.writes) if words.startswith("delete Pod")]
+    assert len(ended) == 2
+    assert ended[-1] < next(number for number, words in enumerate(world.writes) if words.startswith("add "))
+
+
+def test_a_wish_that_is_taken_back_leaves_an_empty_cluster() -> None:
+    world = World(wish("dmeo.db"))
+    loop = stuck(world)
+    world.apply(sample(3))
+    world.settle(loop)
+    world.check_settled()
+    assert not world.backups.made_of
+    assert "origin" not in world.status["identity"]
+
+
+def test_it_is_read_once_and_may_stay_or_go() -> None:
+    world = restorable(wish())
+    loop = world.settle()
+    before = list(world.writes)
+    for later in (wish("other.db"), sample(3), wish()):
+        world.apply(later)
+        world.settle(loop)
+        told = "spec.bootstrap.restore is without effect" in world.status["message"]
+        assert told == (later == wish("other.db"))
+        check(world)
+    assert not [
+        words for words in world.writes[len(before) :] if not words.startswith(("merge RaftKV", "create Event"))
+    ]
+    assert [event["reason"] for event in world.events].count("BootstrapIgnored") == 1
+
+
+def test_an_adopted_cluster_says_nothing_of_what_it_began_with() -> None:
+    world = restorable(wish())
+    loop = world.settle()
+    world.cluster.pop("status")
+    world.settle(loop)
+    assert "origin" not in world.status["identity"]
+    assert "without effect" not in world.status["message"], "nobody knows any more"
+    assert world.backups.tries == 1
+
+
+def test_a_cluster_made_again_over_old_disks_says_that_it_has_no_backup_in_it() -> None:
+    """Its name and its disks are those of one that was deleted with policy Retain."""
+    world = World(sample(3, whenDeleted="Retain"))
+    world.settle()
+    world.delete_cluster()
+    world.settle()
+    world.objects.pop(("raftkvclusters", NAME))
+    world.apply(wish(replicas=3))
+    loop = world.settle()
+    message = world.status["message"]
+    assert "without effect: this cluster goes on with the disks that an earlier one of its name has left" in message
+    assert "spec.bootstrap.identity: New" in message
+    assert [event["reason"] for event in world.events].count("BootstrapIgnored") == 1
+    world.apply(sample(3))
+    world.settle(loop)
+    assert "without effect" not in world.status["message"]
+
+
+def test_a_cluster_that_began_without_data_is_not_made_of_a_backup_later() -> None:
+    world = World(sample(1))
+    loop = world.settle()
+    world.backups.places.add(PLACE)
+    world.apply(wish(replicas=1))
+    world.settle(loop)
+    assert not world.backups.tries
+    assert "without effect" in world.status["message"]
+
+
+@pytest.mark.parametrize(
+    "to", [{"s3": {"bucket": "b", "path": "prod", "region": "eu-1"}}, {"volume": {"claimName": "c"}}]
+)
+def test_the_file_of_a_backup_is_found_where_its_status_says(to: Object) -> None:
+    saved = BackupLocation.parse(to)
+    status = {"phase": "Completed", "place": saved.shown("demo/nightly.db")}
+    restore = Restore(backup="nightly").located({"spec": {"to": to}, "status": status})
+    assert restore.location is not None
+    assert restore.location.place() == saved.place("demo/nightly.db")
+
+
+def test_a_cluster_waits_for_the_backup_that_it_is_to_begin_with() -> None:
+    world = restorable({**sample(3), "bootstrap": {"restore": {"backup": "nightly"}}})
+    loop = world.operator()
+    for _ in range(30):
+        world.step(loop)
+    assert "Waiting for the RaftKVBackup nightly" in world.status["message"]
+    assert not world.clusters, "it does not begin without data"
+    made = {"metadata": {"name": "nightly"}, "spec": {"to": {"s3": {"bucket": "backups"}}}}
+    backup = world.store(BACKUPS, {**made, "status": {"phase": "Running"}})
+    for _ in range(10):
+        world.step(loop)
+    assert not world.backups.tries
+    backup["status"] = {"phase": "Completed", "place": PLACE}
+    world.settle(loop)
+    world.check_settled()
+    assert list(world.backups.made_of.values()) == [PLACE]
+    world.objects.pop((BACKUPS.plural, "nightly"))
+    world.scale(5)
+    world.settle(loop)
+    assert "without effect" not in world.status["message"]
+
+
+@pytest.mark.parametrize("seed", range(12))
+def test_however_a_cluster_begins_it_has_one_origin(seed: int) -> None:
+    """Edits, crashes, failing requests and lost pods while it begins: what it says it was made of is what it has."""
+    chance = random.Random(seed)
+    wishes = [wish(), wish("other.db"), wish("missing.db"), sample(3)]
+    world = restorable(chance.choice(wishes))
+    world.backups.places.add("s3://backups/other.db")
+    loop = world.operator()
+    for _ in range(60):
+        match chance.randrange(12):
+            case 0:
+                world.apply(chance.choice(wishes))
+            case 1:
+                world.crash_at = (world.side_effects + chance.randint(1, 4), chance.choice(("before", "after")))
+            case 2:
+                world.fail_next = [KubeError(500, "InternalError", "x")] * chance.randint(1, 4)
+            case 3 if world.of(PODS):
+                world.end_pod(chance.choice(world.of(PODS)))
+        try:
+            world.step(loop)
+        except OperatorCrash:
+            world.crash_at, loop = None, world.operator()
+    world.crash_at, world.fail_next = None, []
+    made = list(world.backups.made_of.values())
+    world.apply(wish(made[0].rpartition("/")[2]) if made else sample(3))
+    world.settle(loop)
+    world.check_settled()
+    assert list(world.backups.made_of.values()) == made
+    origin = world.status["identity"].get("origin", "")
+    assert origin.partition(",")[0] == "".join(made)
+
+
+def test_the_request_is_the_one_that_bootstrap_would_have_had() -> None:
+    identity = NodeIdentity(1 << 63, (1 << 64) - 1, 1, "00ff" * 8, "demo-1", "http://a:2380", ("http://a:2379",))
+    settings = Settings(3, 5, 30_000, finalize_after_seconds=86_400)
+    made = json_format.Parse(bootstrap_request(identity, settings), admin_pb2.BootstrapRequest())
+    assert made == admin_pb2.BootstrapRequest(
+        identity=members._identity(identity), settings=members._settings(settings)
+    )

@@ -1,0 +1,303 @@
+"""A new cluster follows a living one and takes its place, by edits of its custom resource alone."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from functools import cache
+from pathlib import Path
+from typing import Any
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+from raftkv_node.pb import admin_pb2, admin_pb2_grpc
+from raftkv_operator.api.follow import Follow, FollowerPlan
+from raftkv_operator.api.types import ClusterSpec, Names
+from raftkv_operator.clients.members import Channels
+from raftkv_operator.loop import ClusterLoop
+from raftkv_operator.observe.interfaces import DEPLOYMENTS, STATEFUL_SETS
+from raftkv_operator.observe.replication import TRIES, FollowPhase, FollowState
+from raftkv_operator.resources.common import Owner
+from raftkv_operator.resources.follower import follower
+
+from tests.support.operator.move import SOURCE
+from tests.support.operator.world import OperatorCrash, World, sample, settled
+from tests.support.server.processes import cluster
+
+STEPS = 300
+
+
+def moving(replicas: int = 3, **follow: Any) -> dict[str, Any]:
+    """A spec with somebody to follow."""
+    return {**sample(replicas), "bootstrap": {"follow": {"endpoints": [SOURCE], **follow}}}
+
+
+def until(world: World, loop: ClusterLoop, what: Callable[[], bool]) -> None:
+    """Passes until something is so."""
+    for _ in range(STEPS):
+        if what():
+            return
+        world.step(loop)
+    raise AssertionError(f"never: {world.status}")
+
+
+def word(world: World) -> str:
+    return str((world.status.get("follow") or {}).get("phase", ""))
+
+
+def test_a_living_cluster_is_followed_and_replaced() -> None:
+    world = World(moving())
+    loop = world.settle()
+    follow = world.status["follow"]
+    assert (word(world), follow["sourceRevision"], follow["behind"]) == ("Following", 100, 0)
+    assert world.status["phase"] == "Following"
+    assert world.condition("Ready")["status"] == "True"
+    assert "set spec.bootstrap.follow.cutover to true" in world.status["message"]
+    world.apply(moving(cutover=True))
+    until(world, loop, lambda: word(world) == "TakingOver")
+    assert world.status["phase"] == "TakingOver"
+    assert "close the client ports" in world.status["message"]
+    assert world.condition("Ready")["status"] == "False", "a person has something to do"
+    world.apply(moving(cutover=False))
+    for _ in range(20):
+        world.step(loop)
+    world.move.closed = True
+    until(world, loop, lambda: word(world) == "Done")
+    world.settle(loop)
+    world.check_settled()
+    assert world.get(DEPLOYMENTS, "demo-follow") is None
+    reasons = [event["reason"] for event in world.events]
+    for reason in ("SourceFollowed", "SourceRefusesWrites", "CutoverDone"):
+        assert reasons.count(reason) == 1
+
+
+def test_the_field_may_stay_for_ever() -> None:
+    world = World(moving(cutover=True))
+    world.move.closed = True
+    loop = world.settle()
+    assert word(world) == "Done"
+    before = len(world.writes)
+    for _ in range(20):
+        world.step(loop)
+    assert len(world.writes) == before
+    world.cluster.pop("status")  # as of an object that was restored
+    world.touch(world.cluster)
+    world.settle(world.operator())
+    world.scale(5)
+    world.settle(world.operator())
+    assert (word(world), world.move.cutovers) == ("Done", 1)
+    assert not any("Deployment" in one for one in world.writes[before:])
+
+
+def test_members_that_take_a_snapshot_in_are_left_alone() -> None:
+    world = World(moving())
+    world.move.slow = True
+    loop = world.operator()
+    until(world, loop, lambda: word(world) == "Loading")
+    before = {one["metadata"]["name"]: one["metadata"]["uid"] for one in world.of(STATEFUL_SETS)}
+    writes = len(world.writes)
+    for _ in range(60):
+        world.step(loop)
+        world.now += world.spec.replace_after / 10
+    assert {one["metadata"]["name"]: one["metadata"]["uid"] for one in world.of(STATEFUL_SETS)} == before
+    assert not any(one.startswith(("evict", "delete", "replace")) for one in world.writes[writes:])
+    assert world.condition("Available")["reason"] == "Loading"
+    assert world.condition("Degraded")["status"] == "False"
+    assert world.status["phase"] == "Following"
+    world.scale(5)
+    until(world, loop, lambda: len(next(iter(world.clusters.values())).members) == 5)
+    world.move.slow = False
+    world.settle(loop)
+    world.check_settled()
+
+
+def test_a_cutover_that_fails_is_tried_three_times_and_again_when_asked() -> None:
+    world = World(moving(cutover=True))
+    world.move.fails = "the source has 3 members"
+    loop = world.operator()
+    until(world, loop, lambda: word(world) == "CutoverFailed")
+    assert world.condition("Stalled")["reason"] == "CutoverFailed"
+    assert "the source has 3 members" in world.status["message"]
+    for _ in range(20):
+        world.step(loop)
+    claims = world.move.claims
+    assert claims >= TRIES
+    for _ in range(20):
+        world.step(loop)
+    assert world.move.claims == claims, "nobody looks at it any more"
+    world.move.fails = ""
+    world.apply(moving())
+    world.settle(loop)
+    assert word(world) == "Following"
+    world.apply(moving(cutover=True))
+    until(world, loop, lambda: word(world) == "TakingOver")
+
+
+def test_a_cluster_with_data_of_its_own_follows_nobody() -> None:
+    world = settled(3)
+    world.move.revision = 7
+    world.apply(moving())
+    world.settle()
+    world.check_settled()
+    assert world.status["phase"] == "Running"
+    assert "only an empty cluster can follow" in world.status["message"]
+    assert world.get(DEPLOYMENTS, "demo-follow") is None
+
+
+def test_without_the_field_it_says_why_it_refuses_writes() -> None:
+    world = World(moving())
+    loop = world.settle()
+    world.apply(sample())
+    world.settle(loop)
+    assert world.get(DEPLOYMENTS, "demo-follow") is None
+    assert "put spec.bootstrap.follow back" in world.status["message"]
+    world.apply(moving())
+    world.settle(loop)
+    assert world.get(DEPLOYMENTS, "demo-follow") is not None
+
+
+def test_no_follower_runs_beside_a_cluster_that_sleeps() -> None:
+    world = World(moving())
+    loop = world.settle()
+    world.apply(moving(0))
+    world.settle(loop)
+    assert world.get(DEPLOYMENTS, "demo-follow") is None
+    world.apply(moving(3))
+    world.settle(loop)
+    assert world.get(DEPLOYMENTS, "demo-follow") is not None
+
+
+def test_a_deployment_of_another_owner_is_left_alone_and_said() -> None:
+    world = World(moving())
+    other = {"metadata": {"name": "demo-follow", "ownerReferences": [{"uid": "x", "controller": True}]}, "spec": {}}
+    world.store(DEPLOYMENTS, other)
+    loop = world.operator()
+    until(world, loop, lambda: "demo-follow exists and belongs to another owner" in world.status.get("message", ""))
+    assert world.status["readyReplicas"] == 3
+
+
+@pytest.mark.parametrize("after", ["before", "after"])
+def test_an_operator_that_dies_anywhere_goes_on(after: str) -> None:
+    begun = World(moving())
+    begun.settle()
+    begun.apply(moving(cutover=True))
+    begun.move.closed = True
+    for number in range(1, 20):
+        world = begun.fork()
+        world.crash_at = (world.side_effects + number, after)
+        loop = world.settle()
+        world.settle(loop)
+        assert (word(world), world.move.cutovers, world.get(DEPLOYMENTS, "demo-follow")) == ("Done", 1, None)
+        if world.crash_at is not None:
+            return
+    raise AssertionError("it goes on writing")
+
+
+OPERATIONS = st.one_of(
+    st.tuples(st.just("cutover"), st.booleans()),
+    st.tuples(st.just("field"), st.booleans()),
+    st.tuples(st.just("scale"), st.sampled_from([1, 3, 5])),
+    st.tuples(st.just("fails"), st.booleans()),
+    st.tuples(st.just("silent"), st.booleans()),
+    st.tuples(st.just("crash"), st.integers(1, 4)),
+    st.tuples(st.just("lose status"), st.just(0)),
+    st.tuples(st.just("pass"), st.integers(1, 15)),
+)
+
+
+@cache
+def _following() -> World:
+    world = World(moving())
+    world.settle()
+    return world
+
+
+@settings(max_examples=12, deadline=None)
+@given(st.lists(OPERATIONS, max_size=12))
+def test_whatever_is_wished_on_the_way_it_gets_there_once(operations: list[tuple[str, int]]) -> None:
+    """The world raises at each step that nobody has asked for, and at a follower that goes too early."""
+    world = _following().fork()
+    loop, wish, has_field = world.operator(), {"cutover": False}, True
+    for name, value in [*operations, ("pass", 3)]:
+        if name == "cutover":
+            wish["cutover"] = bool(value)
+        elif name == "field":
+            has_field = bool(value)
+        elif name == "fails":
+            world.move.fails = "it is too late" if value else ""
+        elif name == "silent":
+            world.move.silent_seconds = 60 * value
+        elif name == "crash":
+            world.crash_at = (world.side_effects + value, "after")
+        elif name == "lose status" and world.status.get("identity", {}).get("phase") == "Opened":
+            world.cluster.pop("status")
+            world.touch(world.cluster)
+        replicas = value if name == "scale" else world.cluster["spec"]["replicas"]
+        world.apply(moving(replicas, **wish) if has_field else sample(replicas))
+        for _ in range(value if name == "pass" else 1):
+            try:
+                world.step(loop)
+            except OperatorCrash:
+                world.crash_at, loop = None, world.operator()
+    world.crash_at, world.move.fails, world.move.closed, world.move.silent_seconds = None, "", True, 0
+    for cutover in (False, True):  # a person who asks for another try
+        world.apply(moving(3, cutover=cutover))
+        for _ in range(8):
+            world.step(loop)
+    world.settle(loop)
+    world.check_settled()
+    assert (world.move.phase, world.move.cutovers) == (FollowPhase.OPENED, 1)
+    assert world.get(DEPLOYMENTS, "demo-follow") is None
+
+
+def test_the_pod_reaches_both_clusters_and_may_do_nothing_else() -> None:
+    wish = Follow(("https://a:2379", "https://b:2379"), "ca", "client", "user", 50, cutover=True, source_is_closed=True)
+    owner = Owner(Names("shop", "demo"), "uid", 1)
+    body = follower(ClusterSpec(), wish, owner, FollowerPlan(True, (1, 3)), by_tls=True)
+    pod = body["spec"]["template"]["spec"]
+    (container,) = pod["containers"]
+    words = container["args"]
+    assert words[0] == "follow"
+    assert {"--cutover", "--source-is-closed", "--rate=50", "--source=https://a:2379,https://b:2379"} <= set(words)
+    hosts = [f"https://demo-{number}-0.demo-peers.shop.svc:2379" for number in (1, 3)]
+    assert f"--endpoints={','.join(hosts)}" in words
+    from raftkv_node.backup.follow.cli import parser
+
+    known = parser().parse_args(words[1:])
+    mounted = {one["mountPath"] for one in container["volumeMounts"]}
+    files = (known.source_cacert, known.source_cert, known.source_key, known.cacert, known.cert, known.key)
+    for path in (*files, known.password_file, known.source_password_file, known.admin_token_file):
+        assert str(path.parent) in mounted, path
+    assert {one["secret"]["secretName"] for one in pod["volumes"] if "secret" in one} == {
+        *("demo-admin", "demo-tls-client", "ca", "client", "user"),
+    }
+    assert pod["automountServiceAccountToken"] is False
+    assert container["securityContext"]["readOnlyRootFilesystem"]
+    assert "raftkv.dev/cluster" not in body["spec"]["template"]["metadata"]["labels"], "it is no member"
+
+
+def test_a_real_node_says_how_far_it_is_and_is_alive_but_not_ready_meanwhile(tmp_path: Path) -> None:
+    (tmp_path / "token").write_text("admin")
+    with cluster(tmp_path, 1, "disk", ("--admin-token-file", str(tmp_path / "token"))) as made:
+        (node,) = made.members
+
+        async def ask(*steps: admin_pb2.FollowStep) -> FollowState:
+            channels = Channels()
+            try:
+                for step in steps:
+                    stub: Any = admin_pb2_grpc.AdminStub((await channels._channel(node.endpoint, None)).channel)
+                    await stub.Follow(step, metadata=[("authorization", "Bearer admin")])
+                members = channels.for_cluster("admin")
+                assert (await members.configuration(node.endpoint)).leader_id, "it can be cared for at any time"
+                return await members.follow_state(node.endpoint)
+            finally:
+                await channels.close()
+
+        found = asyncio.run(ask())
+        assert (found.phase, found.revision, found.own_data) == (FollowPhase.NONE, 1, False)
+        loading = admin_pb2.FollowStep(source_cluster_id=7, phase="FOLLOW_PHASE_LOADING", after=bytes(12))
+        loading.source_revision = 9
+        found = asyncio.run(ask(loading))
+        assert (found.phase, found.source_revision) == (FollowPhase.LOADING, 9)
+        assert [node.get(probe)[0] for probe in ("/livez", "/readyz")] == [200, 503]

@@ -1,0 +1,192 @@
+"""Promotion of a replica cluster, the end of a cutover, and changes to the follower's pod."""
+
+from __future__ import annotations
+
+import base64
+from copy import deepcopy
+from functools import cache
+
+import pytest
+from raftkv_node.backup.follow.cli import parser
+from raftkv_operator.api.constants import ANNOTATION_POD
+from raftkv_operator.observe.interfaces import DEPLOYMENTS, SECRETS
+from raftkv_operator.observe.replication import FollowPhase
+
+from tests.support.operator.move import SOURCE
+from tests.support.operator.world import World, sample
+
+
+def replica(**follow):
+    return {**sample(1), "bootstrap": {"follow": {"endpoints": [SOURCE], "userSecretName": "source", **follow}}}
+
+
+def set_password(world, password):
+    secret = world.get(SECRETS, "source") or world.store(SECRETS, {"metadata": {"name": "source"}})
+    secret["data"] = {"username": "cm9vdA==", "password": base64.b64encode(password).decode()}
+    world.touch(secret)
+
+
+@cache
+def _following():
+    world = World(replica())
+    set_password(world, b"first")
+    world.settle()
+    return world
+
+
+@pytest.fixture
+def world():
+    return _following().fork()
+
+
+def run(world, passes=12):
+    loop = world.operator()
+    for _ in range(passes):
+        world.step(loop)
+    return world.status["follow"]["phase"]
+
+
+def template(world):
+    return world.get(DEPLOYMENTS, "demo-follow")["spec"]["template"]
+
+
+@pytest.mark.parametrize("cutover", [False, True])
+def test_the_status_names_promote_when_the_source_is_unreachable(world, cutover):
+    world.move.silent_seconds = 60
+    world.apply(replica(cutover=cutover))
+    run(world, passes=1)
+    assert "spec.bootstrap.follow.promote" in world.status["follow"]["message"]
+
+
+def test_promote_opens_the_replica_without_a_cutover(world):
+    world.move.silent_seconds = 60
+    world.apply(replica(promote=True, cutover=True))
+    assert run(world, passes=1) == "Promoting"
+    arguments = [one.replace("$(POD_IP)", "10.0.0.1") for one in template(world)["spec"]["containers"][0]["args"]]
+    options = parser().parse_args(arguments[1:])
+    assert options.promote and not options.cutover
+    world.settle()
+    assert (world.status["follow"]["phase"], world.move.cutovers) == ("Done", 0)
+    assert world.get(DEPLOYMENTS, "demo-follow") is None
+    assert [event["reason"] for event in world.events].count("PromotionBegun") == 1
+
+
+def test_a_refused_promotion_stalls_with_the_cause(world):
+    world.move.fails = "the replica has diverged"
+    world.apply(replica(promote=True))
+    run(world)
+    stalled = world.condition("Stalled")
+    assert stalled["reason"] == "PromotionFailed" and "the replica has diverged" in stalled["message"]
+
+
+def test_promote_left_in_a_manifest_never_copies_a_live_source():
+    world = World(replica(promote=True))
+    assert run(world, passes=30) == "PromotionFailed"
+    assert world.move.phase is FollowPhase.NONE
+    assert world.get(DEPLOYMENTS, "demo-follow") is None
+
+
+def test_a_promotion_keeps_the_pod_that_is_loading_a_snapshot(world):
+    world.move.phase, world.move.slow = FollowPhase.LOADING, True
+    before = template(world)
+    world.apply(replica(promote=True))
+    assert run(world) == "Loading"
+    assert template(world) == before
+    world.move.slow = False
+    assert run(world) == "Done"
+
+
+def test_a_cutover_without_proof_waits_and_asks_for_source_is_closed(world):
+    world.apply(replica(cutover=True))
+    assert run(world) == "TakingOver"
+    assert "set spec.bootstrap.follow.sourceIsClosed to true" in world.status["message"]
+    world.apply(replica(cutover=True, promote=True))
+    assert run(world) == "TakingOver"
+    assert "follow.promote is ignored" in world.status["message"]
+    world.apply(replica(cutover=True, sourceIsClosed=True))
+    assert run(world) == "Done"
+
+
+def test_a_changed_password_replaces_the_pod_and_a_missing_secret_does_not(world):
+    first = template(world)
+    run(world, passes=3)
+    assert template(world) == first
+    set_password(world, b"second")
+    run(world, passes=3)
+    second = template(world)
+    assert second != first
+    world.objects.pop((SECRETS.plural, "source"))
+    run(world, passes=3)
+    assert template(world) == second
+
+
+def test_a_changed_password_interrupts_a_cutover_only_if_the_pod_fails(world):
+    world.apply(replica(cutover=True))
+    run(world)
+    before = template(world)
+    set_password(world, b"second")
+    run(world, passes=3)
+    assert template(world) == before
+    world.move.fails, world.move.refusals = "authentication failed", 1
+    run(world, passes=3)
+    assert template(world) != before
+
+
+def test_the_follower_keeps_its_image_when_an_upgrade_cannot_be_pulled(world):
+    world.scale(3)
+    world.settle()
+    image = template(world)["spec"]["containers"][0]["image"]
+    world.bad_versions.add("9.9.9")
+    world.apply({**world.cluster["spec"], "version": "9.9.9"})
+    run(world, passes=20)
+    assert template(world)["spec"]["containers"][0]["image"] == image
+
+
+def _on_old_members(**follow):
+    world = World({**replica(), "version": "0.2.0"})
+    set_password(world, b"first")
+    world.settle()
+    world.apply({**replica(**follow), "version": "0.2.0"})
+    run(world)
+    return world
+
+
+def _version(world):
+    return template(world)["spec"]["containers"][0]["image"].rpartition(":")[2]
+
+
+def test_the_follower_is_upgraded_with_the_members_and_not_with_the_operator():
+    world = _on_old_members()
+    assert _version(world) == "0.2.0"
+    world.apply({**replica(), "version": "0.3.0"})
+    world.settle()
+    assert _version(world) == "0.3.0"
+
+
+def test_an_upgrade_of_the_members_does_not_interrupt_a_cutover():
+    world = _on_old_members(cutover=True)
+    before = template(world)
+    world.apply({**replica(cutover=True), "version": "0.3.0"})
+    run(world, passes=25)
+    assert world.status["version"] == "0.3.0" and template(world) == before
+
+
+def test_an_upgrade_of_the_operator_does_not_interrupt_a_cutover():
+    world = _on_old_members(cutover=True)
+    # Release 0.2.0 wrote the same flags but for --listen, and no pod annotations.
+    world.get(DEPLOYMENTS, "demo-follow")["metadata"]["annotations"][ANNOTATION_POD] = "older"
+    del template(world)["metadata"]["annotations"]
+    (container,) = template(world)["spec"]["containers"]
+    container["args"] = [one.replace("$(POD_IP)", "") for one in container["args"]]
+    before = deepcopy(template(world))
+    assert run(world) == "TakingOver" and template(world) == before
+    world.apply({**replica(cutover=True, sourceIsClosed=True), "version": "0.2.0"})
+    assert run(world) == "Done"
+
+
+def test_helper_pod_settings_reach_the_follower(world):
+    settings = {"serviceAccountName": "mover", "annotations": {"sidecar.istio.io/inject": "false"}}
+    world.apply({**replica(), "helperPods": settings})
+    world.settle()
+    assert template(world)["spec"]["serviceAccountName"] == "mover"
+    assert template(world)["metadata"]["annotations"]["sidecar.istio.io/inject"] == "false"

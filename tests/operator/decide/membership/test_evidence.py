@@ -1,0 +1,82 @@
+"""What counts against a member, looked at one by one: pictures that a world cannot be brought into."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import replace
+
+import pytest
+from raftkv_operator.api import constants
+from raftkv_operator.api.types import ClusterSpec
+from raftkv_operator.decide.cluster_view import Picture
+from raftkv_operator.decide.member_view import MemberView
+from raftkv_operator.decide.membership.evidence import ground, vanishing
+from raftkv_operator.decide.membership.stop_safety import objection
+from raftkv_operator.observe.interfaces import DISRUPTION_BUDGETS
+from raftkv_operator.observe.state import Observed
+
+from tests.support.operator.world import World, sample, settled
+
+
+def picture(world: World) -> Picture:
+    """What an operator sees that has just started."""
+    loop = world.operator()
+
+    async def look() -> tuple[ClusterSpec | None, Observed]:
+        objects = await loop._fresh_objects()
+        assert objects is not None
+        await loop._observe(objects, fresh=True)
+        return await loop._observe(objects, fresh=True)  # with the token that the first look has found
+
+    spec, seen = asyncio.run(look())
+    assert spec is not None and seen.latch is not None
+    return Picture(spec, seen, seen.latch)
+
+
+def member(found: Picture, number: int) -> MemberView:
+    return next(m for m in found.present if m.number == number)
+
+
+@pytest.mark.parametrize("code", [constants.EXIT_PROVEN_LOST, constants.EXIT_CORRUPT])
+def test_j4_the_earlier_word_of_a_node_that_runs_again_is_no_ground(code: int) -> None:
+    """Its files were repaired, and it recovers: what is final must not rest on how the process before it ended."""
+    found = picture(settled(3))
+    one = member(found, 3)
+    assert one.pod is not None
+    ended = replace(one.pod, ready=False, running=False, exit_code=code)
+    silent = replace(one, node=None, state=None)
+    told = ground(found.seen, replace(silent, pod=ended))
+    assert told is not None and told.final
+    assert ground(found.seen, replace(silent, pod=replace(ended, running=True))) is None
+
+
+@pytest.mark.parametrize("way", ["no claim", "no volume"])
+def test_j8_a_disk_whose_claim_or_volume_is_gone_is_there_as_long_as_its_pod(way: str) -> None:
+    found = picture(settled(1))
+    one = member(found, 1)
+    assert one.claim is not None and not vanishing(one) and not objection(found, one, pause=True)
+    gone = replace(one, claim=None if way == "no claim" else replace(one.claim, lost=True))
+    assert objection(found, gone, pause=True), "a restart, or sleep, would cost the data"
+    why = ground(found.seen, gone)
+    assert why is not None and why.urgent
+    assert not vanishing(replace(gone, node=None)), "without its node there is nothing left to keep"
+
+
+def test_j7_without_a_leader_and_a_node_that_tells_who_votes_everybody_may() -> None:
+    """The leader moves votes while no operator looks, so that claims may name a voter of yesterday."""
+    found = picture(settled(3))
+    nodes = {number: replace(node, voters=frozenset()) for number, node in found.seen.nodes.items()}
+    blind = Picture(found.spec, replace(found.seen, configuration=None, nodes=nodes), found.latch)
+    assert all(blind.may_vote(m) for m in blind.present)
+
+
+def test_members_are_restarted_although_an_earlier_operator_has_left_no_eviction_allowed() -> None:
+    world = settled(3)
+    (budget,) = world.of(DISRUPTION_BUDGETS)
+    budget["spec"]["maxUnavailable"] = 0
+    world.touch(budget)
+    world.apply({**sample(3), "consensus": {"heartbeatInterval": "200ms", "electionTimeout": "2s"}})
+    world.settle()
+    world.check_settled()
+    (budget,) = world.of(DISRUPTION_BUDGETS)
+    assert budget["spec"]["maxUnavailable"] == 1

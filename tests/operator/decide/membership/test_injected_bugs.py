@@ -1,0 +1,192 @@
+"""Planted mistakes against J1 to J11: each breaks one rule in the production code, and the world must find it."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from dataclasses import replace
+from datetime import timedelta
+from typing import Any
+
+import pytest
+from raftkv_operator.api import constants
+from raftkv_operator.api.types import LatchedMember, Names
+from raftkv_operator.decide import actions, cluster_view
+from raftkv_operator.decide.member_view import MemberView
+from raftkv_operator.decide.membership import evidence, removal, replacement, stop_safety
+from raftkv_operator.decide.membership.evidence import Ground
+from raftkv_operator.decide.rollout import restarts
+from raftkv_operator.observe.interfaces import CLAIMS, STATEFUL_SETS
+from raftkv_operator.observe.state import Observed
+from raftkv_operator.resources.common import Owner
+from raftkv_operator.resources.member import stateful_set
+
+from tests.support.operator.hosts import HOSTS
+from tests.support.operator.world import NAME, ViolationError, World, sample, settled
+
+Scenario = Callable[[], World]
+
+
+def claim_uid(world: World, number: int) -> str:
+    claim = world.get(CLAIMS, f"data-{NAME}-{number}")
+    assert claim is not None
+    return str(claim["metadata"]["uid"])
+
+
+def drained() -> World:
+    """A host is drained and stays cordoned, and there is no other."""
+    world = settled(3)
+    world.keep_hosts(*HOSTS[:3])
+    world.drain(world.host_of(f"{NAME}-2"))
+    return world
+
+
+def refusing(code: int, *numbers: int, hosts: int = len(HOSTS)) -> World:
+    """Nodes that refuse to start, in a world of so many hosts."""
+    world = settled(3)
+    for host in HOSTS[hosts:]:
+        world.remove_host(host)
+    world.dead_hosts.clear()
+    for number in numbers:
+        world.refusals[claim_uid(world, number)] = (code, "raftkv: no")
+    return world
+
+
+def host_lost() -> World:
+    """A host is gone for good, and with it the disk that lay there."""
+    world = World({"replicas": 3, "storage": sample()["storage"]})
+    world.local_disks = True
+    world.settle()
+    world.remove_host(world.host_of(f"{NAME}-2"))
+    return world
+
+
+def two_refuse_one_after_the_other() -> World:
+    world = refusing(constants.EXIT_DURABILITY, 2)
+    loop = world.operator()
+    for _ in range(20):
+        world.step(loop)
+    world.refusals[claim_uid(world, 3)] = (constants.EXIT_DURABILITY, "raftkv: no")
+    return world
+
+
+def vanishing(replicas: int) -> World:
+    """All claims are being deleted, and the members get another configuration."""
+    world = settled(replicas)
+    for claim in world.of(CLAIMS):
+        world.end_claim(claim)
+    world.apply({**sample(replicas), "version": "0.2.1"})
+    return world
+
+
+def vanishing_and_scaled() -> World:
+    """All claims are being deleted; the cluster is scaled out, and in again."""
+    world = settled(3)
+    loop = world.operator()
+    for claim in world.of(CLAIMS):
+        world.end_claim(claim)
+    world.scale(5)
+    (raft,) = world.clusters.values()
+    while 5 not in {identity.number for identity, _ in raft.members.values()}:
+        world.step(loop)
+    world.scale(3)
+    return world
+
+
+def kept_out() -> World:
+    """A member finds no host beside others that must not share theirs yet."""
+    world = refusing(0, hosts=2)
+    for disk in world.disks.values():
+        disk.ring = "" if disk.ring == HOSTS[2] else disk.ring
+    world.apply({**sample(3), "scheduling": {"antiAffinity": "Preferred"}})
+    return world
+
+
+def put_back() -> World:
+    """An older operator has started a member with a release that cannot read the cluster's files any more."""
+    world = settled(3)
+    workload = world.get(STATEFUL_SETS, f"{NAME}-2")
+    assert workload is not None
+    owner = Owner(Names("default", NAME), world.cluster["metadata"]["uid"], next(iter(world.clusters)))
+    old = stateful_set(replace(world.spec, version="0.1.0"), owner, 2)
+    workload["metadata"]["annotations"].update(old["metadata"]["annotations"])
+    workload["spec"]["template"] = old["spec"]["template"]
+    world.end_pod(world.pod_of(2))
+    world.tick()
+    world.tick()
+    return world
+
+
+def its_pod_does_not_run(seen: Observed, member: MemberView) -> Ground | None:
+    return None if member.pod is not None and member.pod.running else Ground("Gone", "its pod does not run")
+
+
+def no_word_of_the_node(right: Any) -> Any:
+    def deaf(seen: Observed, member: MemberView) -> Ground | None:
+        found = right(seen, member)
+        return None if found is not None and found.reason == "Absent" else found
+
+    return deaf
+
+
+def eager_restart(_: object, old: list[MemberView]) -> actions.Action | None:
+    pods = [m for m in old if m.pod is not None]
+    return actions.RestartMember(pods[0].number, pods[0].name, pods[0].pod.uid, "it blocks", pauses=True)
+
+
+Plant = tuple[object, str, object]
+MISTAKES: dict[str, tuple[Scenario, list[Plant]]] = {
+    "J1": (drained, [(evidence, "host_lost", its_pod_does_not_run)]),
+    "J2": (host_lost, [(evidence, "host_lost", lambda *_: None)]),
+    "J3": (lambda: refusing(65, 2), [(evidence, "ground", no_word_of_the_node(evidence.ground))]),
+    "J4": (
+        lambda: refusing(66, 2),
+        [
+            (LatchedMember, "final", property(lambda _: False)),
+            (replacement, "_pardon", lambda *_: "its host is there"),
+        ],
+    ),
+    "J5": (lambda: refusing(65, 2), [(replacement, "_in_the_way", lambda *_: True)]),
+    "J6": (lambda: refusing(65, 2), [(cluster_view, "due", lambda _, seen, member: evidence.ground(seen, member))]),
+    "J7": (two_refuse_one_after_the_other, [(stop_safety, "objection", lambda *_, **__: "")]),
+    "J8": (
+        lambda: vanishing(1),
+        [(evidence, "vanishing", lambda _: False), (stop_safety, "vanishing", lambda _: False)],
+    ),
+    "J9": (
+        vanishing_and_scaled,
+        [(cluster_view, "surplus", lambda spec, conf, counted, *_: removal.surplus(spec, conf, counted, frozenset()))],
+    ),
+    "J10": (kept_out, [(restarts, "_by_request", eager_restart)]),
+    "J11": (put_back, [(Observed, "last_exit", lambda _, pod: pod.exit_code)]),
+}
+
+
+def live(world: World) -> None:
+    """An hour, with an operator that looks all the while; then rest."""
+    loop = world.operator()
+    for _ in range(60):
+        world.now += timedelta(minutes=1)
+        world.step(loop)
+    world.settle(loop, passes=60)
+
+
+@pytest.mark.parametrize("rule", MISTAKES)
+def test_a_planted_mistake_is_found(rule: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    scenario, plants = MISTAKES[rule]
+    world = scenario()
+    for owner, name, mistake in plants:
+        monkeypatch.setattr(owner, name, mistake)
+    with pytest.raises(ViolationError, match=f"^{rule}: "):
+        live(world)
+
+
+@pytest.mark.parametrize("rule", MISTAKES)
+def test_without_the_mistake_nothing_is_found(rule: str) -> None:
+    world = MISTAKES[rule][0]()
+    try:
+        live(world)
+    except AssertionError as error:
+        # Some of these worlds cannot come to rest without a person: that is no violation.
+        assert "not at rest" in str(error)
+    assert sys.exc_info() == (None, None, None)

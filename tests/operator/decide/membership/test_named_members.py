@@ -1,0 +1,207 @@
+"""A person names a member, to be replaced or to lead: by its id, so that a wish that stays in Git does nothing more."""
+
+from __future__ import annotations
+
+from copy import deepcopy
+
+import pytest
+from raftkv_operator.api.types import Object
+from raftkv_operator.kubectl import edits
+from raftkv_operator.loop import ClusterLoop
+from raftkv_operator.observe.interfaces import CLAIMS, PODS
+
+from tests.support.operator.world import NAME, World, raft_voters, settled
+
+
+def ids(world: World) -> dict[str, str]:
+    return {one["name"]: one.get("id", "") for one in world.status["members"]}
+
+
+def follower(world: World) -> str:
+    return next(str(one["name"]) for one in world.status["members"] if one["role"] == "Voter")
+
+
+def edit(world: World, made: edits.Edit) -> None:
+    spec = deepcopy(world.cluster["spec"])
+    for name, value in made.patch["spec"].items():
+        spec[name] = {**spec.get(name, {}), **value} if isinstance(value, dict) else value
+    world.apply(spec)
+
+
+def steps(world: World, loop: ClusterLoop, count: int) -> None:
+    for _ in range(count):
+        world.step(loop)
+
+
+def crashes(world: World, name: str) -> None:
+    """Its node ends again and again, which is no ground to give it up."""
+    claim: Object = world.get(CLAIMS, f"data-{name}") or pytest.fail()
+    world.refusals[claim["metadata"]["uid"]] = (70, "an internal error")
+    world.objects.pop((PODS.plural, f"{name}-0"))
+
+
+@pytest.mark.parametrize(("size", "leads"), [(1, True), (3, True), (3, False), (5, False)])
+def test_a_running_member_is_replaced_and_no_vote_is_missing_meanwhile(size: int, leads: bool) -> None:
+    world = settled(size)
+    name, before = world.status["leader"] if leads else follower(world), ids(world)
+    edit(world, edits.replace_members(world.cluster, [name]))
+    loop, (raft,) = world.operator(), world.clusters.values()
+    said = set()
+    for _ in range(80):
+        world.step(loop)
+        said.add(world.status["phase"])
+        assert len(raft_voters(raft)) == len(world.live_voters(raft)) == size
+    world.settle(loop)
+    world.check_settled()
+    assert {*ids(world)} == {*before, f"{NAME}-{size + 1}"} - {name}, "and the id that stays in the spec names nobody"
+    (told,) = [event["message"] for event in world.events if event["reason"] == "ReplacingMember"]
+    assert f"{name}: spec.replaceMembers names it" in told and "Updating" in said
+
+
+def test_all_are_replaced_one_after_the_other() -> None:
+    world = settled(3)
+    edit(world, edits.replace_members(world.cluster, ["1", "2", "3"]))
+    loop, (raft,) = world.operator(), world.clusters.values()
+    for _ in range(200):
+        world.step(loop)
+        assert len(world.live_voters(raft)) == 3 and len(raft.members) <= 4
+    assert {*ids(world)} == {f"{NAME}-{number}" for number in (4, 5, 6)}
+
+
+def test_one_that_does_not_run_is_replaced_first_and_without_patience() -> None:
+    world = settled(3)
+    loop = world.operator()
+    crashes(world, f"{NAME}-3")
+    steps(world, loop, 5)
+    edit(world, edits.replace_members(world.cluster, ["2", "3"]))
+    world.settle(loop)
+    told = [event["message"] for event in world.events if event["reason"] == "ReplacingMember"]
+    assert [f"replace {NAME}-3" in text for text in told] == [True, False]
+    assert {*ids(world)} == {f"{NAME}-{number}" for number in (1, 4, 5)}
+
+
+def test_nobody_is_replaced_by_a_word_while_another_member_is_down() -> None:
+    world = settled(3)
+    loop, before = world.operator(), ids(world)
+    down = world.host_of(f"{NAME}-3")
+    world.dead_hosts.add(down)
+    steps(world, loop, 5)
+    edit(world, edits.replace_members(world.cluster, ["2"]))
+    steps(world, loop, 20)
+    assert ids(world) == before
+    assert f"Waiting for {NAME}-3: host {down} is not ready" in world.status["message"]
+    world.dead_hosts.remove(down)
+    world.settle(loop)
+    assert f"{NAME}-2" not in ids(world)
+
+
+def test_the_status_says_that_a_replacement_waits_for_the_others() -> None:
+    world = settled(3)
+    loop = world.operator()
+    world.bad_versions.add(world.spec.version)  # its image cannot be pulled any more
+    world.objects.pop((PODS.plural, f"{follower(world)}-0"))
+    steps(world, loop, 3)
+    edit(world, edits.replace_members(world.cluster, [world.status["leader"]]))
+    steps(world, loop, 5)
+    assert f"until all other members are well to replace {world.status['leader']}" in world.status["message"]
+
+
+def test_a_word_that_is_taken_back_keeps_the_member() -> None:
+    world = settled(3)
+    loop, before = world.operator(), ids(world)
+    edit(world, edits.replace_members(world.cluster, ["2"]))
+    while world.get(CLAIMS, f"data-{NAME}-4") is None:
+        world.step(loop)
+    edit(world, edits.replace_members(world.cluster, [], ["2"]))
+    world.settle(loop)
+    world.check_settled()
+    assert ids(world) == before
+
+
+def test_wishes_that_stay_in_git_mean_nobody_of_a_cluster_that_is_made_anew() -> None:
+    world = settled(3)
+    world.cluster["spec"]["storage"]["retentionPolicy"]["whenDeleted"] = "Delete"
+    edit(world, edits.replace_members(world.cluster, ["2"]))
+    edit(world, edits.move_leader(world.cluster, [f"{NAME}-3"], {}))
+    spec = world.cluster["spec"]
+    world.delete_cluster()
+    world.settle()
+    world.objects.pop(("raftkvclusters", NAME))
+    world.clusters.clear()
+    world.apply(spec)
+    world.settle()
+    assert {*ids(world)} == {f"{NAME}-{number}" for number in (1, 2, 3)}
+    assert not [event for event in world.events if event["reason"] in ("ReplacingMember", "LeaderMoved")]
+
+
+def test_the_edit_keeps_who_was_named_before_and_drops_who_is_gone() -> None:
+    cluster = deepcopy(settled(3).cluster)
+    first, second, _ = (one["id"] for one in cluster["status"]["members"])
+    cluster["spec"]["replaceMembers"] = ["0123456789abcdef", first]
+    made = edits.replace_members(cluster, [f"{NAME}-2-0"])
+    assert made.patch == {"spec": {"replaceMembers": sorted([first, second])}}
+    assert made.outlook.endswith(f"\nkubectl raftkv replace {NAME} -n default --keep={NAME}-2")
+    for members, kept, why in (
+        (["1"], [], "already"),
+        ([], ["2"], "already"),
+        (["9"], [], "no member"),
+        (["x"], [], "no member"),
+    ):
+        with pytest.raises(edits.NoEditError, match=why):
+            edits.replace_members(cluster, members, kept)
+
+
+def test_the_lead_moves_to_a_member_once() -> None:
+    world = settled(3)
+    first, name, (raft,) = world.status["leader"], follower(world), world.clusters.values()
+    edit(world, edits.move_leader(world.cluster, [name], {}))
+    loop = world.settle()
+    assert world.status["leader"] == name
+    raft.leader, raft.term = int(ids(world)[first], 16), raft.term + 1
+    world.settle(loop)
+    assert world.status["leader"] == first, "whoever has lost the lead may have had a reason"
+    assert len([event for event in world.events if event["reason"] == "LeaderMoved"]) == 1
+
+
+def test_the_lead_waits_for_a_member_that_is_down() -> None:
+    world = settled(3)
+    first, name, loop = world.status["leader"], follower(world), world.operator()
+    made, down = edits.move_leader(world.cluster, [name], {}), world.host_of(name)
+    world.dead_hosts.add(down)
+    steps(world, loop, 5)
+    edit(world, made)
+    steps(world, loop, 5)
+    assert world.status["leader"] == first and f"waiting for {name}" in world.status["message"].lower()
+    world.dead_hosts.remove(down)
+    world.settle(loop)
+    assert world.status["leader"] == name
+
+
+def test_the_lead_does_not_move_to_a_member_that_is_to_go() -> None:
+    world = settled(3)
+    name = follower(world)
+    edit(world, edits.move_leader(world.cluster, [name], {}))
+    edit(world, edits.replace_members(world.cluster, [name]))
+    world.settle()
+    assert not [event for event in world.events if event["reason"] == "LeaderMoved"]
+
+
+def test_who_cannot_take_the_lead_is_refused_with_the_reason() -> None:
+    cluster = deepcopy(settled(3).cluster)
+    cluster["status"]["members"].append({"name": f"{NAME}-4", "id": "0123456789abcdef", "role": "Standby"})
+    by_role = {one["role"]: one["name"] for one in cluster["status"]["members"]}
+    for places, why in (
+        ([by_role["Leader"]], "leads already"),
+        ([by_role["Standby"]], "has no vote"),
+        ([by_role["Voter"], "zone-a"], "a member stands alone"),
+    ):
+        with pytest.raises(edits.NoEditError, match=why):
+            edits.move_leader(cluster, places, {})
+    cluster["spec"]["consensus"] = {"leaderPreference": ["zone-a"]}
+    assert "may move it on" in edits.move_leader(cluster, [by_role["Voter"]], {}).outlook
+    cluster["spec"]["replaceMembers"] = [one["id"] for one in cluster["status"]["members"]]
+    with pytest.raises(edits.NoEditError, match="is to be replaced"):
+        edits.move_leader(cluster, [by_role["Voter"]], {})
+    cluster["status"]["leader"] = ""
+    with pytest.raises(edits.NoEditError, match="no leader answers"):
+        edits.move_leader(cluster, [by_role["Voter"]], {})

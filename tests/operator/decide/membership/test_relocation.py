@@ -1,0 +1,274 @@
+"""Members leave hosts: with their disks where those can go, and never without what their log buffers hold."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from typing import Any
+
+import pytest
+from raftkv_operator.api.types import ClusterSpec, Object
+from raftkv_operator.loop import ClusterLoop
+from raftkv_operator.observe.affinity import reaches
+from raftkv_operator.observe.host_view import HostView
+from raftkv_operator.observe.interfaces import CLAIMS, PERSISTENT_VOLUMES, PODS, KubeError, Resource
+
+from tests.support.operator.fakes import FakeKube
+from tests.support.operator.hosts import HOSTS
+from tests.support.operator.world import NAME, World, sample, settled
+
+
+def live(world: World, loop: ClusterLoop, duration: timedelta = timedelta(hours=1), passes: int = 60) -> None:
+    """So much time passes, and the operator looks all the while."""
+    for _ in range(passes):
+        world.now += duration / passes
+        world.step(loop)
+
+
+def disks(world: World) -> dict[str, str]:
+    """The claims, and what lies on them."""
+    return {claim["metadata"]["name"]: world.disks[claim["metadata"]["uid"]].uuid for claim in world.of(CLAIMS)}
+
+
+def leave(world: World, *hosts: str) -> None:
+    """An edit of ``scheduling.leaveHosts``."""
+    spec = world.cluster["spec"]
+    world.apply({**spec, "scheduling": {**spec.get("scheduling", {}), "leaveHosts": list(hosts)}})
+
+
+def pods(world: World) -> dict[str, str]:
+    return {pod["metadata"]["name"]: pod["metadata"]["uid"] for pod in world.of(PODS)}
+
+
+def test_a_member_of_a_drained_host_goes_on_elsewhere_with_its_disk() -> None:
+    world = settled(3)
+    loop, before, home = world.operator(), disks(world), world.host_of(f"{NAME}-2")
+    world.drain(home)
+    world.settle(loop)
+    world.check_settled()
+    assert world.host_of(f"{NAME}-2") not in ("", home)
+    assert disks(world) == before
+    there = world.host_of(f"{NAME}-2")
+    world.cordon(home, unschedulable=False)
+    live(world, loop)
+    assert world.host_of(f"{NAME}-2") == there, "nobody moves back for nothing"
+
+
+def test_a_member_that_was_killed_waits_for_the_host_of_its_buffer() -> None:
+    """The drain did not wait for its end: the disk lacks what only the buffer has."""
+    world = settled(3)
+    loop, before, home = world.operator(), disks(world), world.host_of(f"{NAME}-2")
+    world.cordon(home)
+    (pod,) = world.pods_on(home)
+    world.end_pod(pod, clean=False)
+    live(world, loop)
+    assert disks(world) == before, "nobody is given up"
+    assert f"kubectl uncordon {home} lets it go back" in world.status["message"]
+    moves = [words for words in world.writes if words.startswith("delete Pod")]
+    assert len(moves) == 1, "it tries once, not for ever"
+    world.cordon(home, unschedulable=False)
+    world.settle(loop)
+    world.check_settled()
+    assert world.host_of(f"{NAME}-2") == home and disks(world) == before
+
+
+def test_a_member_whose_buffer_is_lost_is_replaced_by_the_command_that_the_status_names() -> None:
+    world = settled(3)
+    loop, home = world.operator(), world.host_of(f"{NAME}-2")
+    world.cordon(home)
+    (pod,) = world.pods_on(home)
+    world.end_pod(pod, clean=False)
+    live(world, loop)
+    claim = world.get(CLAIMS, f"data-{NAME}-2")
+    assert claim is not None and f"kubectl delete pvc data-{NAME}-2" in world.status["message"]
+    world.end_claim(claim)
+    world.settle(loop)
+    world.check_settled()
+    assert f"data-{NAME}-4" in disks(world)
+
+
+@pytest.mark.parametrize("local_disks", [False, True])
+def test_without_a_leader_nobody_is_told_to_give_up_a_disk(local_disks: bool) -> None:
+    """Nobody could take its place, and the quorum needs it."""
+    world = settled(3, local_disks)
+    loop, before = world.operator(), disks(world)
+    for number in (1, 2):
+        home = world.host_of(f"{NAME}-{number}")
+        world.cordon(home)
+        world.end_pod(world.pod_of(number), clean=False)
+    live(world, loop)
+    assert world.status["quorum"] == "Lost" and "lets it go back" in world.status["message"]
+    told = [world.status["message"], *(event["message"] for event in world.events)]
+    assert not [text for text in told if "take its place" in text]
+    for host in HOSTS:
+        world.cordon(host, unschedulable=False)
+    world.settle(loop)
+    world.check_settled()
+    assert disks(world) == before
+
+
+def test_a_drain_puts_no_two_members_on_one_host() -> None:
+    """Where they may share one, too: a drain is over soon, and nobody would move back."""
+    world = World({**sample(3), "scheduling": {"antiAffinity": "Preferred"}})
+    loop = world.settle()
+    world.keep_hosts(*HOSTS[:3])
+    home = world.host_of(f"{NAME}-2")
+    world.drain(home)
+    live(world, loop)
+    assert not world.host_of(f"{NAME}-2")
+    assert f"Waiting for host {home}, which is cordoned" in world.status["message"]
+    world.cordon(home, unschedulable=False)
+    world.settle(loop)
+    assert world.host_of(f"{NAME}-2") == home
+
+
+def test_a_named_host_is_left_by_one_restart_and_with_the_same_disk() -> None:
+    world = settled(3)
+    loop, before, home, running = world.operator(), disks(world), world.host_of(f"{NAME}-1"), pods(world)
+    leave(world, home)
+    world.settle(loop)
+    world.check_settled()
+    assert world.host_of(f"{NAME}-1") not in ("", home)
+    assert disks(world) == before
+    assert {name for name, uid in pods(world).items() if uid == running[name]} == {f"{NAME}-2-0", f"{NAME}-3-0"}
+    (told,) = [event["message"] for event in world.events if event["reason"] == "MemberRestarted"]
+    assert f"it moves from host {home}" in told
+    world.scale(5)
+    world.settle(loop)
+    assert not world.pods_on(home), "nor does a new one go there"
+
+
+def test_a_cluster_goes_to_other_hosts_by_their_label() -> None:
+    world = settled(3)
+    loop, before = world.operator(), disks(world)
+    for host in ("m1", "m2", "m3"):
+        world.add_host(host, {"pool": "new"})
+    world.apply({**sample(3), "scheduling": {"nodeSelector": {"pool": "new"}}})
+    world.settle(loop)
+    world.check_settled()
+    assert {world.host_of(f"{NAME}-{n}") for n in (1, 2, 3)} == {"m1", "m2", "m3"}
+    assert disks(world) == before
+
+
+def test_of_several_named_hosts_one_is_left_at_a_time() -> None:
+    world = settled(3)
+    loop, before, homes = world.operator(), disks(world), [world.host_of(f"{NAME}-{n}") for n in (1, 2, 3)]
+    leave(world, *homes)
+    for _ in range(200):
+        world.step(loop)
+        (raft,) = world.clusters.values()
+        assert len(world.live_voters(raft)) >= 2
+    world.settle(loop)
+    world.check_settled()
+    assert disks(world) == before
+    assert not any(world.pods_on(home) for home in homes)
+
+
+def test_nobody_is_stopped_for_a_host_that_is_not_there() -> None:
+    world = settled(3)
+    world.keep_hosts(*HOSTS[:3])
+    loop, running = world.operator(), pods(world)
+    leave(world, HOSTS[1])
+    live(world, loop)
+    assert pods(world) == running
+    assert f"A host is needed for {NAME}-2, which is to leave host {HOSTS[1]}" in world.status["message"]
+    world.add_host("n11", {})
+    world.settle(loop)
+    assert world.host_of(f"{NAME}-2") == "n11"
+
+
+def test_who_may_not_read_volumes_moves_nobody(monkeypatch: pytest.MonkeyPatch) -> None:
+    right = FakeKube.get
+
+    async def forbidding(self: FakeKube, resource: Resource, namespace: str, name: str) -> Object | None:
+        if resource is PERSISTENT_VOLUMES:
+            raise KubeError(403, "Forbidden", name)
+        return await right(self, resource, namespace, name)
+
+    monkeypatch.setattr(FakeKube, "get", forbidding)
+    world = settled(3)
+    loop, running = world.operator(), pods(world)
+    leave(world, HOSTS[1])
+    live(world, loop)
+    assert pods(world) == running
+    assert "the operator may not read Nodes and volumes" in world.status["message"]
+    leave(world)
+    world.settle(loop)
+
+
+@pytest.mark.parametrize("drained", [False, True])
+def test_a_member_whose_disk_lies_on_the_host_is_replaced(drained: bool) -> None:
+    world = settled(3, local_disks=True)
+    loop, before, home = world.operator(), disks(world), world.host_of(f"{NAME}-2")
+    if drained:
+        world.drain(home)
+        live(world, loop)
+        assert disks(world) == before
+        assert f"{home} in scheduling.leaveHosts has another member take its place" in world.status["message"]
+    leave(world, home)
+    world.settle(loop)
+    world.check_settled()
+    assert {*before} - {*disks(world)} == {f"data-{NAME}-2"}
+    assert not world.pods_on(home)
+
+
+def test_a_member_that_does_not_end_cleanly_goes_back_for_what_its_buffer_has(monkeypatch: pytest.MonkeyPatch) -> None:
+    world = settled(3)
+    loop, before, home = world.operator(), disks(world), world.host_of(f"{NAME}-2")
+    right, hosts = World.end_pod, []
+
+    def killing(self: World, pod: Object, clean: bool = True) -> None:
+        hosts.append(pod["spec"].get("nodeName"))
+        right(self, pod, clean=clean and hosts.count(home) != 1)
+
+    monkeypatch.setattr(World, "end_pod", killing)
+    leave(world, home)
+    world.settle(loop)
+    world.check_settled()
+    assert hosts.count(home) == 2, "once in vain"
+    assert disks(world) == before and world.host_of(f"{NAME}-2") != home
+
+
+def test_a_wish_that_is_taken_back_lets_a_waiting_member_go_home() -> None:
+    world = World({"replicas": 3, "storage": sample()["storage"]})
+    loop = world.settle()
+    home = world.host_of(f"{NAME}-2")
+    world.keep_hosts(*HOSTS[:3])
+    leave(world, home)
+    live(world, loop, timedelta(minutes=1))
+    world.end_pod(world.pod_of(2))
+    live(world, loop, timedelta(minutes=5))
+    assert not world.host_of(f"{NAME}-2")
+    leave(world)
+    world.settle(loop)
+    assert world.host_of(f"{NAME}-2") == home
+
+
+@pytest.mark.parametrize(
+    ("toleration", "closed"),
+    [
+        (None, "has the taint pool"),
+        ({"key": "pool", "value": "old"}, "has the taint pool"),
+        ({"key": "pool", "value": "db"}, ""),
+        ({"key": "pool", "value": "db", "effect": "NoExecute"}, "has the taint pool"),
+        ({"operator": "Exists"}, ""),
+    ],
+)
+def test_a_taint_closes_a_host_to_who_does_not_bear_it(toleration: Object | None, closed: str) -> None:
+    host = HostView(taints=({"key": "pool", "value": "db", "effect": "NoSchedule"},))
+    assert host.closed(ClusterSpec(tolerations=(toleration,) if toleration else ())) == closed
+
+
+@pytest.mark.parametrize(
+    ("affinity", "reached"),
+    [
+        (None, True),
+        ([{"key": "zone", "operator": "In", "values": ["a", "b"]}], True),
+        ([{"key": "zone", "operator": "In", "values": ["b"]}], False),
+        ([{"key": "zone", "operator": "Exists"}], True),
+        ([], False),
+    ],
+)
+def test_a_disk_reaches_the_hosts_of_its_node_affinity(affinity: list[Any] | None, reached: bool) -> None:
+    terms = {"required": {"nodeSelectorTerms": [{"matchExpressions": affinity}]}} if affinity is not None else None
+    host = {"metadata": {"name": "n1", "labels": {"zone": "a"}}}
+    assert reaches({"spec": {"nodeAffinity": terms}}, host) == reached

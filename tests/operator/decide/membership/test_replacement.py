@@ -1,0 +1,465 @@
+"""J1 to J11: a member is given up last, only for what is known of its disk or its host, and not for ever."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from typing import Any
+
+import pytest
+from raftkv_operator.api import constants
+from raftkv_operator.api.types import Object
+from raftkv_operator.loop import ClusterLoop
+from raftkv_operator.observe.interfaces import (
+    CLAIMS,
+    CLUSTERS,
+    DISRUPTION_BUDGETS,
+    NODES,
+    PERSISTENT_VOLUMES,
+    PODS,
+    STATEFUL_SETS,
+    KubeError,
+    Resource,
+)
+
+from tests.support.operator.fakes import FakeKube
+from tests.support.operator.hosts import HOSTS
+from tests.support.operator.world import NAME, World, copy_of, raft_voters, sample, settled
+
+HOUR = timedelta(hours=1)
+
+
+def numbers(world: World) -> list[int]:
+    """The numbers in use."""
+    return [member["number"] for member in world.status["identity"]["members"]]
+
+
+def live(world: World, loop: ClusterLoop, duration: timedelta, passes: int = 30) -> None:
+    """So much time passes, and the operator looks all the while."""
+    for _ in range(passes):
+        world.now += duration / passes
+        world.step(loop)
+
+
+def disk_uuids(world: World) -> dict[str, str]:
+    """The claims of the cluster, and what lies on them."""
+    return {claim["metadata"]["name"]: world.disks[claim["metadata"]["uid"]].uuid for claim in world.of(CLAIMS)}
+
+
+def start_slowly(world: World, loop: ClusterLoop) -> None:
+    """Pods that are made now find their hosts half a minute later; then the cluster comes to rest."""
+    for host in HOSTS:
+        world.cordon(host)
+    for _ in range(30):
+        world.step(loop)
+    for host in HOSTS:
+        world.cordon(host, unschedulable=False)
+    world.settle(loop)
+    world.check_settled()
+
+
+@pytest.mark.parametrize("medium", ["PersistentMemory", "Disk"])
+def test_j1_a_member_whose_host_is_cordoned_waits_for_it(medium: str) -> None:
+    world = World({**sample(3), "logBuffer": {**sample()["logBuffer"], "medium": medium}})
+    if medium == "Disk":
+        world.cluster["spec"]["logBuffer"].pop("source")
+        world.local_disks = True
+    loop = world.settle()
+    world.keep_hosts(*HOSTS[:3])
+    before, host = disk_uuids(world), world.host_of(f"{NAME}-2")
+    world.drain(host)
+    live(world, loop, HOUR)
+    assert numbers(world) == [1, 2, 3]
+    assert "1 node(s) were unschedulable" in world.status["message"]
+    world.cordon(host, unschedulable=False)
+    world.settle(loop)
+    world.check_settled()
+    assert disk_uuids(world) == before
+
+
+def test_j1_an_image_that_cannot_be_pulled_is_no_fault_of_the_disk() -> None:
+    world = settled(3)
+    loop, before = world.operator(), disk_uuids(world)
+    world.bad_versions.add("0.2.9")
+    world.apply({**sample(3), "version": "0.2.9"})
+    live(world, loop, HOUR)
+    assert numbers(world) == [1, 2, 3]
+    world.apply({**sample(3), "version": "0.2.2"})
+    world.settle(loop)
+    world.check_settled()
+    assert disk_uuids(world) == before
+
+
+def test_j1_a_member_that_was_halted_is_kept_when_the_setting_is_put_right() -> None:
+    world = settled(3)
+    loop, before = world.operator(), disk_uuids(world)
+    claim = world.get(CLAIMS, f"data-{NAME}-2")
+    assert claim is not None
+    world.refusals[claim["metadata"]["uid"]] = (constants.EXIT_DURABILITY, "raftkv: found level process")
+    live(world, loop, HOUR)
+    workload = world.get(STATEFUL_SETS, f"{NAME}-2")
+    assert workload is not None and workload["spec"]["replicas"] == 0
+    world.refusals.clear()
+    world.apply({**sample(3), "version": "0.2.1"})
+    start_slowly(world, loop)
+    assert disk_uuids(world) == before
+
+
+def test_j6_maintenance_under_pause_costs_no_disk() -> None:
+    world = settled(3)
+    loop, before = world.operator(), disk_uuids(world)
+    world.apply({**sample(3), "paused": True})
+    workload = world.get(STATEFUL_SETS, f"{NAME}-2")
+    assert workload is not None
+    workload["spec"]["replicas"] = 0
+    world.touch(workload)
+    live(world, loop, HOUR)
+    world.apply(sample(3))
+    start_slowly(world, loop)
+    assert disk_uuids(world) == before
+
+
+@pytest.mark.parametrize("way", ["not ready", "removed"])
+def test_j2_a_disk_on_a_host_that_is_lost_is_replaced_after_the_patience(way: str) -> None:
+    world = World({"replicas": 3, "storage": sample()["storage"]})
+    world.local_disks = True
+    loop = world.settle()
+    host = world.host_of(f"{NAME}-2")
+    if way == "removed":
+        world.remove_host(host)
+    else:
+        world.dead_hosts.add(host)
+    live(world, loop, timedelta(minutes=9))
+    assert numbers(world) == [1, 2, 3]
+    live(world, loop, timedelta(minutes=3))
+    assert 4 in numbers(world)
+
+
+def test_j2_what_the_operator_may_not_read_is_no_evidence(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A Role for one namespace reads no Node: then only a pod that hangs says that its host is lost."""
+    right = FakeKube.get
+
+    async def forbidding(self: FakeKube, resource: Resource, namespace: str, name: str) -> Object | None:
+        if resource in (NODES, PERSISTENT_VOLUMES):
+            raise KubeError(403, "Forbidden", name)
+        return await right(self, resource, namespace, name)
+
+    monkeypatch.setattr(FakeKube, "get", forbidding)
+    world = settled(3)
+    loop, host = world.operator(), world.host_of(f"{NAME}-2")
+    world.dead_hosts.add(host)
+    world.objects.pop(("pods", f"{NAME}-2-0"))  # somebody has deleted it by force
+    live(world, loop, HOUR)
+    assert numbers(world) == [1, 2, 3]
+    world.dead_hosts.clear()
+    world.settle(loop)
+    world.dead_hosts.add(host)
+    live(world, loop, HOUR)
+    assert 4 in numbers(world)
+
+
+def test_j6_a_blink_of_a_host_costs_no_disk_however_short_the_patience() -> None:
+    world = World({**sample(3), "nodeLossPolicy": {"replaceAfter": "0s"}})
+    loop = world.settle()
+    world.dead_hosts.add(world.host_of(f"{NAME}-2"))
+    live(world, loop, timedelta(seconds=20))
+    assert "missingSince" in world.status["members"][1]
+    world.dead_hosts.clear()
+    world.settle(loop)
+    world.check_settled()
+    assert numbers(world) == [1, 2, 3]
+
+
+@pytest.mark.parametrize("early", [False, True])
+def test_j6_patience_begins_when_there_is_a_quorum_again(early: bool) -> None:
+    """All hosts are off for the night, the operator's too. In the morning two members lead before the third is back,
+    and the operator looks only then, or before there is a leader."""
+    world = settled(3)
+    loop, hosts = world.operator(), [world.host_of(f"{NAME}-{number}") for number in (2, 1, 3)]
+    world.dead_hosts.add(hosts[0])
+    live(world, loop, timedelta(minutes=5))
+    world.dead_hosts.update(hosts)
+    world.tick()
+    world.now += 10 * HOUR
+    world.dead_hosts = {hosts[0]}
+    loop = world.operator()
+    if early:
+        world.step(loop)
+        assert world.condition("Available")["status"] == "False"
+    world.tick()
+    live(world, loop, timedelta(minutes=5))
+    assert numbers(world) == [1, 2, 3]
+    world.dead_hosts.clear()
+    world.settle(loop)
+    world.check_settled()
+
+
+def test_j6_an_older_crd_that_prunes_the_patience_is_not_written_to_for_ever(monkeypatch: pytest.MonkeyPatch) -> None:
+    right = FakeKube.merge
+
+    async def pruning(self: FakeKube, resource: Resource, namespace: str, name: str, *rest: Any) -> Object:
+        await right(self, resource, namespace, name, *rest)
+        for member in self.world.status.get("members", ()) if resource is CLUSTERS else ():
+            member.pop("missingSince", None)
+        return copy_of(self.world.get(resource, name))
+
+    monkeypatch.setattr(FakeKube, "merge", pruning)
+    world = settled(3)
+    loop = world.operator()
+    world.dead_hosts.add(world.host_of(f"{NAME}-2"))
+    live(world, loop, timedelta(minutes=8))
+    world.writes.clear()
+    for _ in range(20):
+        world.step(loop)
+    assert world.writes == []
+    live(world, loop, timedelta(minutes=4))
+    assert 4 in numbers(world), "and patience comes to its end"
+
+
+def three_hosts() -> World:
+    """Three members on the only three hosts."""
+    world = settled(3)
+    for host in HOSTS[3:]:
+        world.remove_host(host)
+    world.dead_hosts.clear()
+    assert [world.host_of(f"{NAME}-{number}") for number in (1, 2, 3)] == list(HOSTS[:3])
+    return world
+
+
+def condemned_by_an_older_operator(world: World, number: int, word: str) -> None:
+    """What 0.1.0 wrote when a pod had not run for long: the latch, a StatefulSet at 0, and a number for another
+    member."""
+    identity = world.status["identity"]
+    next(m for m in identity["members"] if m["number"] == number)["condemned"] = word
+    workload = world.get(STATEFUL_SETS, f"{NAME}-{number}")
+    assert workload is not None
+    workload["spec"]["replicas"] = 0
+    world.touch(workload)
+    identity["members"].append({"number": identity["nextNumber"]})
+    identity["nextNumber"] += 1
+    world.touch(world.cluster)
+
+
+def test_j5_a_host_that_comes_back_gives_the_quorum_back_whatever_was_decided() -> None:
+    """One member was condemned while its host was away, then a second host is lost for good, then the first is back:
+    two of three healthy disks are there. The empty replacement that competes for the host gives way."""
+    world = three_hosts()
+    loop, before = world.operator(), disk_uuids(world)
+    world.dead_hosts.add(HOSTS[1])
+    live(world, loop, timedelta(minutes=6))
+    condemned_by_an_older_operator(world, 2, "Gone")
+    live(world, loop, timedelta(minutes=6))
+    world.remove_host(HOSTS[2])
+    live(world, loop, timedelta(minutes=6))
+    assert world.status["quorum"] == "Lost"
+    world.dead_hosts.discard(HOSTS[1])
+    live(world, loop, timedelta(minutes=6))
+    assert world.status["quorum"] == "Critical"
+    assert disk_uuids(world)[f"data-{NAME}-2"] == before[f"data-{NAME}-2"]
+    assert "host" in world.status["message"]
+    world.dead_hosts.discard(HOSTS[3])
+    world.add_host(HOSTS[3], {})
+    world.settle(loop)
+    assert 2 in numbers(world) and 3 not in numbers(world)
+
+
+@pytest.mark.parametrize("word", ["Gone", "Absent"])
+def test_j7_a_voter_that_was_started_by_hand_is_not_stopped_again(word: str) -> None:
+    world = three_hosts()
+    loop = world.operator()
+    condemned_by_an_older_operator(world, 2, word)
+    world.apply({**sample(3), "paused": True})
+    workload = world.get(STATEFUL_SETS, f"{NAME}-2")
+    assert workload is not None
+    workload["spec"]["replicas"] = 1
+    world.remove_host(HOSTS[2])
+    live(world, loop, HOUR)
+    assert world.status["quorum"] == "Critical"
+    world.apply(sample(3))
+    for _ in range(60):
+        world.step(loop)
+        assert world.host_of(f"{NAME}-2") == HOSTS[1]
+    assert world.status["quorum"] == "Critical"
+
+
+def test_j5_a_member_runs_until_another_has_its_vote() -> None:
+    world = settled(3)
+    loop = world.operator()
+    claim = world.get(CLAIMS, f"data-{NAME}-2")
+    assert claim is not None
+    world.refusals[claim["metadata"]["uid"]] = (constants.EXIT_ABSENT, "raftkv: the log buffer is missing")
+    (raft,) = world.clusters.values()
+    live(world, loop, timedelta(minutes=11), passes=60)
+    assert len(raft_voters(raft)) == 3
+    world.settle(loop)
+    world.check_settled()
+    assert numbers(world) == [1, 3, 4]
+    assert any(e["reason"] == "ReplacingMember" and e["type"] == "Warning" for e in world.events)
+
+
+def test_j5_a_member_gives_way_to_its_replacement_where_there_is_no_other_host() -> None:
+    world = three_hosts()
+    loop = world.operator()
+    claim = world.get(CLAIMS, f"data-{NAME}-2")
+    assert claim is not None
+    world.refusals[claim["metadata"]["uid"]] = (constants.EXIT_ABSENT, "raftkv: the log buffer is missing")
+    world.settle(loop)
+    world.check_settled()
+    assert numbers(world) == [1, 3, 4]
+
+
+def test_j5_a_member_that_comes_back_stays_and_its_replacement_leaves() -> None:
+    world = three_hosts()
+    loop, before = world.operator(), disk_uuids(world)
+    world.dead_hosts.add(HOSTS[1])
+    live(world, loop, timedelta(minutes=12))
+    live(world, loop, timedelta(seconds=10))
+    assert numbers(world) == [1, 2, 3, 4]
+    assert f"A host is needed for {NAME}-4" in world.status["message"]
+    world.dead_hosts.clear()
+    world.settle(loop)
+    world.check_settled()
+    assert disk_uuids(world) == before
+
+
+def test_j2_a_drained_ring_lets_its_member_run_elsewhere_when_the_host_is_gone() -> None:
+    world = settled(3)
+    loop, before, host = world.operator(), disk_uuids(world), world.host_of(f"{NAME}-2")
+    world.drain(host)
+    live(world, loop, timedelta(minutes=2))
+    world.remove_host(host)
+    world.settle(loop)
+    world.check_settled()
+    assert disk_uuids(world) == before
+    assert world.host_of(f"{NAME}-2") not in ("", host)
+
+
+def test_j3_a_ring_that_was_not_drained_makes_the_node_say_so_and_is_waited_for() -> None:
+    world = settled(3)
+    loop, before, host = world.operator(), disk_uuids(world), world.host_of(f"{NAME}-2")
+    world.remove_host(host)
+    live(world, loop, timedelta(minutes=5))
+    assert world.condition("LogBufferReady")["reason"] == "LogBufferAbsent"
+    world.dead_hosts.clear()
+    world.add_host(host, {})
+    world.settle(loop)
+    world.check_settled()
+    assert disk_uuids(world) == before and world.host_of(f"{NAME}-2") == host
+
+
+# --- a disk that goes when its pod stops ---
+
+
+def delete_claim(world: World, number: int) -> None:
+    """``kubectl delete pvc``: it stays, terminating, while the pod runs."""
+    claim = world.get(CLAIMS, f"data-{NAME}-{number}")
+    assert claim is not None
+    world.end_claim(claim)
+
+
+def test_j8_the_only_member_is_not_restarted_while_its_claim_is_being_deleted() -> None:
+    world = settled(1)
+    loop = world.operator()
+    delete_claim(world, 1)
+    world.apply({**sample(1), "version": "0.2.1"})
+    world.step(loop)
+    world.settle(loop)
+    world.check_settled()
+    assert numbers(world) == [2], "another one took its vote, and its data with it"
+    (event,) = [e for e in world.events if e["reason"] == "ReplacingMember"]
+    assert "the claim of its disk is being deleted" in event["message"]
+
+
+def test_j8_no_drain_takes_a_pod_whose_claim_is_being_deleted() -> None:
+    world = three_hosts()
+    loop = world.operator()
+    delete_claim(world, 2)
+    live(world, loop, timedelta(minutes=1))
+    (budget,) = world.of(DISRUPTION_BUDGETS)
+    assert budget["spec"]["maxUnavailable"] == 0
+    assert f"A host is needed for {NAME}-4" in world.status["message"]
+
+
+def test_j8_a_member_is_not_put_to_sleep_while_its_claim_is_being_deleted() -> None:
+    world = settled(1)
+    loop = world.operator()
+    delete_claim(world, 1)
+    world.scale(0)
+    for _ in range(20):
+        world.step(loop)
+    assert world.host_of(f"{NAME}-1")
+    assert "set spec.replicas again" in world.status["message"]
+    world.scale(1)
+    world.settle(loop)
+    world.check_settled()
+
+
+def test_j8_a_member_is_not_halted_while_its_claim_is_being_deleted() -> None:
+    world = settled(3)
+    loop = world.operator()
+    claim = world.get(CLAIMS, f"data-{NAME}-2")
+    assert claim is not None
+    world.refusals[claim["metadata"]["uid"]] = (constants.EXIT_USAGE, "raftkv: unknown flag")
+    delete_claim(world, 2)
+    world.settle(loop)
+    assert numbers(world) == [1, 3, 4]
+
+
+@pytest.mark.parametrize("joined", [False, True])
+def test_j9_members_whose_disks_are_about_to_vanish_go_first(joined: bool) -> None:
+    world = settled(3)
+    loop = world.operator()
+    for number in (1, 2, 3):
+        delete_claim(world, number)
+    world.scale(5)
+    (raft,) = world.clusters.values()
+    while (5 not in {i.number for i, _ in raft.members.values()}) if joined else (len(world.of(CLAIMS)) < 6):
+        world.step(loop)
+    world.scale(3)
+    world.settle(loop)
+    world.check_settled()
+    assert not {1, 2, 3} & set(numbers(world))
+
+
+# --- a person's word ---
+
+
+def blocked() -> World:
+    """Two hosts for three members that must not share one; then they may, and two that must not keep the third out."""
+    world = three_hosts()
+    world.remove_host(HOSTS[2])
+    world.dead_hosts.clear()
+    disk = next(d for d in world.disks.values() if d.ring == HOSTS[2])
+    disk.ring = ""
+    world.apply({**sample(3), "scheduling": {"antiAffinity": "Preferred"}})
+    return world
+
+
+def test_j10_a_member_that_blocks_another_is_named_and_restarted_when_a_person_asks() -> None:
+    world = blocked()
+    loop = world.operator()
+    live(world, loop, timedelta(minutes=2))
+    message = world.status["message"]
+    assert "kubectl annotate --overwrite" in message and "raftkv.dev/restart=" in message, message
+    word = message.partition("raftkv.dev/restart=")[2].split()[0]
+    member = word.rpartition("-")[0]
+    assert len(world.of(PODS)) == 3 and not world.host_of(f"{NAME}-3")
+    world.cluster["metadata"]["annotations"] = {"raftkv.dev/restart": word}
+    world.touch(world.cluster)
+    world.settle(loop)
+    world.check_settled()
+    reasons = [event["reason"] for event in world.events if member in event["message"]]
+    assert reasons.index("ClusterPauses") < reasons.index("MemberRestarted")
+    # The word stays in the manifest, as under GitOps, and restarts nothing later.
+    world.events.clear()
+    world.apply({**world.cluster["spec"], "version": "0.2.1"})
+    world.settle(loop)
+    assert not any(event["reason"] == "ClusterPauses" for event in world.events)
+
+
+@pytest.mark.parametrize("word", ["demo-2-0000000000000000", "demo-2", "2", ""])
+def test_j10_any_other_word_restarts_nothing(word: str) -> None:
+    world = blocked()
+    world.cluster["metadata"]["annotations"] = {"raftkv.dev/restart": word}
+    loop, pods = world.operator(), {world.get(PODS, f"{NAME}-{n}-0")["metadata"]["uid"] for n in (1, 2)}
+    live(world, loop, HOUR)
+    assert pods <= {pod["metadata"]["uid"] for pod in world.of(PODS)}

@@ -1,0 +1,150 @@
+"""``antiAffinity: Preferred``: switching to it while members wait for hosts, and spreading voters afterwards."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+import pytest
+from raftkv_operator.decide.membership.stop_safety import RESTART_TIMEOUT
+from raftkv_operator.observe.interfaces import PODS
+
+from tests.support.operator.hosts import HOSTS
+from tests.support.operator.world import World, sample
+
+PREFERRED = {"scheduling": {"antiAffinity": "Preferred"}}
+
+
+def _run(world, passes):
+    """Runs the operator, and returns the reasons for which the cluster stalled."""
+    loop, stalls = world.operator(), set()
+    for _ in range(passes):
+        world.step(loop)
+        stalls |= {world.condition("Stalled")["reason"]} - {"None"}
+    return stalls
+
+
+def _on_hosts(spec, hosts, local_disks=False):
+    """A cluster that was created while only so many hosts took pods."""
+    world = World(spec)
+    world.local_disks, world.parks_pods = local_disks, True
+    for host in HOSTS[hosts:]:
+        world.cordon(host)
+    world.settle()
+    return world
+
+
+def _per_host(world):
+    return sorted(Counter(pod["spec"].get("nodeName") for pod in world.of(PODS)).values())
+
+
+def _reasons(world, kind=None):
+    return [one["reason"] for one in world.events if kind in (None, one["type"])]
+
+
+@pytest.mark.parametrize("local_disks", [False, True])
+@pytest.mark.parametrize("spec", [sample(), {"replicas": 3}], ids=["log buffer", "disk only"])
+def test_a_scale_out_that_lacks_hosts_completes_once_hosts_may_be_shared(spec, local_disks):
+    world = _on_hosts(spec, 3, local_disks)
+    world.scale(5)
+    _run(world, 30)
+    assert not world.host_of("demo-4") and not world.host_of("demo-5")
+    world.apply({**world.cluster["spec"], **PREFERRED})
+    assert _run(world, 65) == set()
+    world.check_settled()
+    assert _per_host(world) == [1, 2, 2]
+    assert "ClusterPauses" not in _reasons(world)
+    assert sum(write.startswith("ticket") for write in world.writes) == 3
+
+
+def test_j10_applies_to_a_scale_out_while_a_voter_is_down():
+    world = _on_hosts(sample(), 3)
+    world.scale(5)
+    world.dead_hosts.add(world.host_of("demo-3"))
+    _run(world, 20)
+    world.now += RESTART_TIMEOUT
+    before = [world.pod_of(number)["metadata"]["uid"] for number in (1, 2)]
+    world.apply({**world.cluster["spec"], **PREFERRED})
+    assert _run(world, 20) == {"RestartBlocked"}
+    assert "while the cluster pauses" in world.status["message"]
+    assert [world.pod_of(number)["metadata"]["uid"] for number in (1, 2)] == before
+
+
+def test_j10_applies_to_the_only_voter():
+    world = _on_hosts(sample(1), 1)
+    world.apply({**sample(3), **PREFERRED})
+    assert _run(world, 20) == {"RestartBlocked"}
+
+
+def test_j10_announces_no_pause_if_the_quorum_survives_the_restart():
+    world = _on_hosts({"replicas": 5}, 5)
+    world.drain(world.host_of("demo-5"))
+    world.apply({"replicas": 5, **PREFERRED})
+    assert _run(world, 20) == {"RestartBlocked"}
+    assert "pauses" not in world.status["message"]
+    word = world.status["message"].partition("raftkv.dev/restart=")[2].split()[0]
+    world.cluster["metadata"]["annotations"] = {"raftkv.dev/restart": word}
+    _run(world, 60)
+    world.check_settled()
+    assert "ClusterPauses" not in _reasons(world)
+
+
+def _crowded(spec=None, local_disks=False):
+    """Three voters on one host, and then more hosts."""
+    world = _on_hosts({**(spec or sample()), **PREFERRED}, 1, local_disks)
+    for host in HOSTS:
+        world.cordon(host, unschedulable=False)
+    world.settle()
+    return world
+
+
+def _restart_all(world):
+    world.apply({**world.cluster["spec"], "pod": {"annotations": {"raftkv.dev/restarted-at": "now"}}})
+    world.settle()
+
+
+def test_a_majority_on_one_host_is_reported_once_and_restarts_nobody():
+    world = _crowded()
+    condition = world.condition("VotersSpread")
+    assert (condition["status"], condition["reason"]) == ("False", "MajorityOnOneHost")
+    assert "Host n1 runs 3 of 3 voters" in condition["message"]
+    assert world.status["message"] == "All 3 members are ready; the loss of host n1 would cost the quorum"
+    assert _reasons(world, "Warning") == ["MajorityOnOneHost"]
+    assert "MemberRestarted" not in _reasons(world)
+
+
+@pytest.mark.parametrize("spec", [sample(), {"replicas": 3}], ids=["log buffer", "disk only"])
+def test_a_rolling_restart_spreads_the_voters(spec):
+    world = _crowded(spec)
+    _restart_all(world)
+    world.check_settled()
+    assert _per_host(world) == [1, 1, 1]
+    assert [one["number"] for one in world.status["members"]] == [1, 2, 3]
+    assert world.condition("VotersSpread")["status"] == "True"
+    assert _reasons(world, "Warning") == ["MajorityOnOneHost"]
+
+
+def test_members_on_node_local_volumes_stay_and_the_warning_is_not_repeated():
+    world = _crowded(local_disks=True)
+    _restart_all(world)
+    assert _per_host(world) == [3]
+    assert _reasons(world, "Warning") == ["MajorityOnOneHost"]
+
+
+def test_a_member_that_stopped_uncleanly_returns_to_its_log_buffer_on_the_shared_host():
+    world = _crowded()
+    world.end_pod(world.pod_of(2), clean=False)
+    world.tick()
+    assert world.host_of("demo-2") != "n1"
+    world.settle()
+    assert world.host_of("demo-2") == "n1"
+    assert [one["number"] for one in world.status["members"]] == [1, 2, 3]
+
+
+def test_a_member_returns_to_a_shared_host_even_if_the_operator_notices_late():
+    world = _crowded()
+    world.end_pod(world.pod_of(2), clean=False)
+    world.step(world.operator())
+    for _ in range(30):
+        world.tick()
+    world.settle()
+    assert world.host_of("demo-2") == "n1"

@@ -1,0 +1,427 @@
+"""M2, M6: the way back when a quorum is lost, on the world in memory: from one member, by a person's word, once."""
+
+from __future__ import annotations
+
+import json
+from typing import Any
+
+import pytest
+from raftkv_operator.api import constants
+from raftkv_operator.api.types import hex_id
+from raftkv_operator.decide import Stall
+from raftkv_operator.decide.recovery import quorum_loss as recovery
+from raftkv_operator.kubectl import status_text as text
+from raftkv_operator.kubectl.status_document import picture
+from raftkv_operator.kubectl.table import Screen
+from raftkv_operator.loop import ClusterLoop
+from raftkv_operator.observe.interfaces import CLAIMS, PODS, STATEFUL_SETS
+
+from tests.support.operator.world import NAME, ViolationError, World, settled
+
+
+def word(world: World, **more: Any) -> None:
+    """A person gives the cluster up as it stands in the status."""
+    group = {"clusterID": world.status["clusterID"], "member": f"{NAME}-3", **more}
+    world.apply({**world.cluster["spec"], "recovery": group})
+
+
+def without_quorum(local_disks: bool = True) -> World:
+    """Two of three members are lost with their hosts."""
+    world = settled(3, local_disks)
+    for number in (1, 2):
+        world.dead_hosts.add(world.pod_of(number)["spec"]["nodeName"])
+    loop = world.operator()
+    for _ in range(40):
+        world.step(loop)
+    assert world.status["quorum"] == "Lost"
+    return world
+
+
+def off(world: World) -> list[str]:
+    return sorted(world.dead_hosts)
+
+
+def check(world: World, old: int, size: int = 3) -> None:
+    """A new cluster with what one had; the old one's disks are there, and nobody may start them."""
+    identity = world.status["identity"]
+    assert (identity["givenUp"], identity["phase"]) == (hex_id(old), "Opened")
+    assert hex_id(old) in identity["superseded"]
+    (new,) = [raft for one, raft in world.clusters.items() if one != old]
+    assert hex_id(new.cluster_id) == identity["clusterID"] and len(new.members) == size
+    assert set(world.clusters[old].members) <= new.removed
+    assert {m["number"] for m in identity["members"]} == {3, 4, 5} - {*range(3 + size, 6)}, "the survivor, and new ones"
+    # A deleted StatefulSet stays for as long as its pod hangs on a dead host.
+    kept = [one for one in world.of(STATEFUL_SETS) if "deletionTimestamp" not in one["metadata"]]
+    assert {m["number"] for m in identity["members"]} == {
+        int(one["metadata"]["labels"]["raftkv.dev/number"]) for one in kept
+    }
+    assert world.condition("Ready")["status"] == "True"
+    assert len(world.of(CLAIMS)) == 2 + size, "all disks are kept"
+    for workload in world.of(STATEFUL_SETS):
+        assert "initContainers" not in workload["spec"]["template"]["spec"]
+
+
+def given_up(switched_off: bool = True) -> tuple[World, int]:
+    """The same, with a person's word; and the old cluster's id."""
+    world = without_quorum()
+    old = int(world.status["clusterID"], 16)
+    word(world, **({"switchedOff": off(world)} if switched_off else {}))
+    return world, old
+
+
+def stuck(world: World, loop: ClusterLoop | None = None) -> ClusterLoop:
+    """Steps until the operator can only ask a person."""
+    loop = loop or world.operator()
+    for _ in range(200):
+        if isinstance(world.step(loop).decision, Stall):
+            return loop
+    raise AssertionError(f"it does not stall: {world.status}")
+
+
+def test_m2_a_new_cluster_goes_on_with_what_one_member_has() -> None:
+    world, old = given_up()
+    loop = world.settle()
+    check(world, old)
+    assert any(event["reason"] == "ClusterGivenUp" for event in world.events)
+    before = len(world.writes)
+    world.dead_hosts.clear()  # the old members' hosts are back
+    for _ in range(40):
+        world.step(loop)
+    world.settle(loop)
+    check(world, old)
+    assert not [words for words in world.writes[before:] if "latch" in words], "the word stays in Git, and is done"
+
+
+def test_the_status_says_what_is_left_and_the_way_on() -> None:
+    world = without_quorum()
+    loop = world.operator()
+    for _ in range(60):
+        world.step(loop)
+    found, old = world.status["recovery"], world.status["clusterID"]
+    assert (found["clusterID"], found["member"]) == (old, f"{NAME}-3")
+    assert [one["disk"] == "there" for one in found["members"]] == [False, False, True]
+    assert found["members"][2]["lastIndex"] == world.clusters[int(old, 16)].index
+    assert any(found["command"] in event["message"] for event in world.events)
+    shown = text.show(picture(world.cluster, world.of(PODS), world.of(CLAIMS)), Screen(80), world.now).splitlines()
+    assert f"  {found['command']}" in shown, "in one line, to be copied"
+    group = json.loads(found["command"].partition(" -p ")[2].strip("'"))["spec"]["recovery"]
+    word(world, **{**group, "switchedOff": off(world)})
+    for _ in range(3):
+        world.step(loop)
+    assert world.status["recovery"]["members"] == found["members"], "also while they are stopped"
+    world.settle(loop)
+    check(world, int(old, 16))
+    assert not world.status.get("recovery")
+
+
+@pytest.mark.parametrize("moment", ["before", "after"])
+def test_m2_a_crash_at_any_side_effect_makes_one_new_cluster(moment: str) -> None:
+    start, old = given_up()
+    start.scale(1)  # what follows is scaling out, which has tests of its own
+    whole = start.fork()
+    first = whole.side_effects
+    whole.settle()
+    for number in range(first + 1, whole.side_effects + 1):
+        world = start.fork()
+        world.crash_at = (number, moment)
+        world.settle()
+        check(world, old, 1)
+
+
+def test_m2_a_new_cluster_goes_on_with_a_backup() -> None:
+    world = without_quorum()
+    old, place = int(world.status["clusterID"], 16), "s3://backups/demo.db"
+    world.backups.places.add(place)
+    restore = {"from": {"s3": {"bucket": "backups", "path": "demo.db"}}}
+    group = {"clusterID": hex_id(old), "switchedOff": off(world)}
+    world.apply({**world.cluster["spec"], "recovery": group})
+    loop = stuck(world)
+    assert "spec.bootstrap.restore no backup" in world.status["message"]
+    assert all(one["spec"]["replicas"] for one in world.of(STATEFUL_SETS))
+    world.apply({**world.cluster["spec"], "bootstrap": {"restore": restore}})
+    for _ in range(100):
+        if int(world.status["clusterID"], 16) != old:
+            break
+        world.step(loop)
+    world.apply({**world.cluster["spec"], "bootstrap": {}})
+    stuck(world, loop)
+    assert "names none now" in world.status["message"], "it does not begin empty"
+    world.apply({**world.cluster["spec"], "bootstrap": {"restore": restore}})
+    world.settle(loop)
+    assert list(world.backups.made_of.values()) == [place]
+    assert len(world.of(CLAIMS)) == 6 and world.condition("Ready")["status"] == "True"
+    assert {"--bump-revision=1000000000000", "--mark-compacted"} <= {*world.backups.arguments}
+
+
+@pytest.mark.parametrize("named", [False, True])
+def test_m2_a_new_cluster_waits_for_the_log_buffer_of_a_member_that_was_killed(named: bool) -> None:
+    """Its host is to be left, and well: what was acknowledged last is only there."""
+    world = settled(3)
+    old, home = int(world.status["clusterID"], 16), world.host_of(f"{NAME}-3")
+    world.dead_hosts.update(world.host_of(f"{NAME}-{number}") for number in (1, 2))
+    world.cordon(home)
+    world.end_pod(world.pod_of(3), clean=False)
+    if named:
+        world.apply({**world.cluster["spec"], "scheduling": {"leaveHosts": [home]}})
+    loop = world.operator()
+    for _ in range(60):
+        world.step(loop)
+    word(world, switchedOff=off(world))
+    for _ in range(60):
+        world.step(loop)
+    assert world.status["clusterID"] != hex_id(old) and not world.host_of(f"{NAME}-3")
+    assert f"kubectl uncordon {home} lets it go back" in world.status["message"]
+    world.cordon(home, unschedulable=False)
+    while not any(one != old for one in world.clusters):
+        world.step(loop)
+    assert world.host_of(f"{NAME}-3") == home
+    world.settle(loop)
+    check(world, old)
+
+
+def test_m2_a_host_that_nobody_has_named_is_waited_for() -> None:
+    world, old = given_up(switched_off=False)
+    loop = world.operator()
+    for _ in range(60):
+        world.step(loop)
+    assert world.status["clusterID"] == hex_id(old)
+    assert "if it is switched off, add it to spec.recovery.switchedOff" in world.status["message"]
+    word(world, switchedOff=off(world))
+    world.settle(loop)
+    check(world, old)
+
+
+def test_m2_a_host_that_is_named_and_answers_is_not_believed_to_be_off() -> None:
+    world, old = given_up()
+    loop = world.operator()
+    world.dead_hosts.pop()
+    for _ in range(60):
+        world.step(loop)
+    assert world.status["clusterID"] == hex_id(old) or not world.of(PODS)
+
+
+def test_m2_a_word_that_was_not_needed_is_declined_for_good() -> None:
+    """It stays in Git, and the quorum is away for a while next year."""
+    world = settled(3)
+    old = world.status["clusterID"]
+    word(world)
+    loop = world.settle()
+    assert world.status["identity"]["declined"] == f"{NAME}-3"
+    assert "spec.recovery was declined" in world.status["message"]
+    hosts = [world.pod_of(number)["spec"]["nodeName"] for number in (1, 2)]
+    world.dead_hosts.update(hosts)
+    for _ in range(60):
+        world.step(loop)
+    world.dead_hosts.clear()
+    world.settle(loop)
+    assert world.status["clusterID"] == old
+    world.apply({key: value for key, value in world.cluster["spec"].items() if key != "recovery"})
+    world.settle(loop)
+    assert "declined" not in world.status["identity"]
+
+
+def test_m2_a_word_about_another_cluster_is_none() -> None:
+    world = without_quorum()
+    world.apply({**world.cluster["spec"], "recovery": {"clusterID": "0" * 15 + "1", "member": f"{NAME}-3"}})
+    loop = world.operator()
+    for _ in range(60):
+        world.step(loop)
+    assert all(one["spec"]["replicas"] for one in world.of(STATEFUL_SETS))
+
+
+@pytest.mark.parametrize(
+    ("member", "said"),
+    [(f"{NAME}-9", "names demo-9, and"), (f"{NAME}-1", "whose disk is there are demo-2, demo-3")],
+)
+def test_m2_what_cannot_be_is_told_before_anything_is_stopped(member: str, said: str) -> None:
+    world = without_quorum()
+    world.objects.pop((CLAIMS.plural, f"data-{NAME}-1"))
+    word(world, member=member)
+    stuck(world)
+    assert world.condition("Stalled")["reason"] == "RecoveryImpossible"
+    assert "Nothing was given up" in world.status["message"] and said in world.status["message"]
+    assert all(one["spec"]["replicas"] for one in world.of(STATEFUL_SETS))
+
+
+def test_m2_a_stale_operator_starts_no_old_member_into_the_new_cluster() -> None:
+    """One that was stopped before the cluster was given up, and goes on afterwards with what it had decided."""
+    start, old = given_up()
+    for passes in range(2, 12):
+        world = start.fork()
+        loop, stale = world.operator(), world.operator()
+        for _ in range(passes):
+            world.step(stale)
+        world.settle(loop)
+        for _ in range(5):
+            world.step(stale)
+        world.settle(loop)
+        check(world, old)
+
+
+def test_m2_planted_a_cluster_given_up_before_its_members_are_stopped_is_found(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    world, _ = given_up(switched_off=False)
+    monkeypatch.setattr(recovery, "_stopped", lambda _: ())
+    with pytest.raises(ViolationError, match="may still acknowledge"):
+        world.settle()
+
+
+def test_m2_another_member_can_be_named_when_the_disk_of_the_first_cannot_be_read() -> None:
+    world = settled(3)
+    old = int(world.status["clusterID"], 16)
+    hosts = [world.pod_of(number)["spec"]["nodeName"] for number in (1, 2)]
+    world.dead_hosts.update(hosts)
+    loop = world.operator()
+    for _ in range(40):
+        world.step(loop)
+    claim = world.get(CLAIMS, f"data-{NAME}-2")
+    assert claim is not None
+    world.refusals[claim["metadata"]["uid"]] = (67, "its files are damaged")
+    world.dead_hosts.remove(hosts[1])
+    word(world, member=f"{NAME}-2", switchedOff=off(world))
+    stuck(world, loop)
+    assert world.condition("Stalled")["reason"] == "PreparationFailed"
+    assert "name another member in spec.recovery" in world.status["message"]
+    world.apply({**world.cluster["spec"], "recovery": {**world.cluster["spec"]["recovery"], "member": f"{NAME}-3"}})
+    world.settle(loop)
+    check(world, old)
+
+
+@pytest.mark.parametrize("created_again", [False, True])
+def test_m3_a_cluster_that_was_given_up_is_never_taken_for_the_new_one(created_again: bool) -> None:
+    """The word is in Git for ever, and the old disks lie beside the new ones: then the status is lost."""
+    world, old = given_up()
+    world.cluster["spec"]["storage"]["retentionPolicy"]["whenDeleted"] = "Retain"
+    loop = world.settle()
+    world.dead_hosts.clear()
+    new, spec = world.status["clusterID"], world.cluster["spec"]
+    if created_again:
+        world.delete_cluster()
+        world.settle(loop)
+        world.objects.pop(("raftkvclusters", NAME))
+        world.apply(spec)
+    else:
+        world.cluster.pop("status")
+    world.settle()
+    assert world.status["clusterID"] == new
+    assert world.status["identity"]["superseded"] == [hex_id(old)]
+    assert world.condition("Ready")["status"] == "True"
+
+
+def copied(**recovery: Any) -> tuple[World, int]:
+    """Claims and custom resource were restored in another namespace: the nodes refuse the place."""
+    world = World({**settled(3).cluster["spec"], "storage": {"retentionPolicy": {"whenDeleted": "Retain"}}})
+    world.settle()
+    old = int(world.status["clusterID"], 16)
+    world.delete_cluster()
+    world.settle()
+    world.objects.pop(("raftkvclusters", NAME))
+    for claim in world.of(CLAIMS):
+        text = f"the data folder belongs to cluster other/{NAME}, not to default/{NAME}"
+        world.refusals[claim["metadata"]["uid"]] = (68, f"{text} (its disk has entry 7 of term 2)")
+    spec = settled(3).cluster["spec"]
+    world.apply({**spec, "recovery": {"clusterID": hex_id(old), **recovery}} if recovery else spec)
+    return world, old
+
+
+def test_m5_a_copy_in_another_namespace_becomes_a_cluster_of_its_own() -> None:
+    world, old = copied()
+    loop = world.operator()
+    for _ in range(100):
+        world.step(loop)
+    found = world.status["recovery"]
+    assert found["members"][0] == {"name": f"{NAME}-1", "disk": "there", "lastTerm": 2, "lastIndex": 7}
+    word(world)
+    world.settle(loop)
+    check(world, old)
+
+
+def test_m5_a_copy_that_brings_the_word_with_it_is_given_up_once_a_node_refuses_the_place() -> None:
+    world, old = copied(member=f"{NAME}-3")
+    world.settle()
+    check(world, old)
+
+
+def created_again(world: World, spec: Any) -> ClusterLoop:
+    """The custom resource is deleted, and applied anew over whatever is left."""
+    world.delete_cluster()
+    world.settle()
+    world.objects.pop(("raftkvclusters", NAME))
+    world.apply(spec)
+    return world.operator()
+
+
+@pytest.mark.parametrize("noted", [True, False])
+def test_m2_a_declined_word_gives_up_no_cluster_that_is_created_again(noted: bool) -> None:
+    """Its members do not run yet, and so no leader answers: also where no claim says that the word was declined."""
+    world = settled(3)
+    world.cluster["spec"]["storage"]["retentionPolicy"]["whenDeleted"] = "Retain"
+    old = world.status["clusterID"]
+    word(world)
+    world.settle()
+    for claim in world.of(CLAIMS) if not noted else ():
+        claim["metadata"]["annotations"].pop(constants.ANNOTATION_DECLINED, None)
+    world.settle(created_again(world, world.cluster["spec"]))
+    assert world.status["clusterID"] == old
+    assert world.status["identity"]["declined"] == f"{NAME}-3"
+    world.check_settled()
+
+
+def test_m2_a_cluster_without_status_and_quorum_is_given_up_when_its_members_have_run() -> None:
+    world, old = given_up()
+    world.cluster.pop("status")
+    loop, survivor = world.operator(), world.pod_of(3)["metadata"]["uid"]
+    for _ in range(15):
+        world.step(loop)
+    assert world.status["identity"]["untried"] and world.pod_of(3)["metadata"]["uid"] == survivor
+    world.settle(loop)
+    check(world, old)
+
+
+def test_m3_a_cluster_that_was_given_up_comes_back_by_a_persons_word_only() -> None:
+    """The new one's disks went with it, and the old ones, two of three, are there."""
+    world, old = given_up()
+    loop = world.settle()
+    world.dead_hosts.clear()
+    spec = {key: value for key, value in world.cluster["spec"].items() if key != "recovery"}
+    loop = stuck(world, created_again(world, spec))
+    assert "identity" not in world.status and not world.of(STATEFUL_SETS)
+    assert "was given up" in world.status["message"] and "spec.bootstrap.identity" in world.status["message"]
+    world.apply({**spec, "bootstrap": {"identity": f"Adopt {hex_id(old)}"}})
+    world.settle(loop)
+    assert (world.status["clusterID"], world.condition("Ready")["status"]) == (hex_id(old), "True")
+
+
+def test_the_way_on_begins_with_taking_a_declined_word_away() -> None:
+    world = settled(3)
+    old = int(world.status["clusterID"], 16)
+    word(world, switchedOff=["some-host"])
+    loop = world.settle()
+    world.dead_hosts.update(world.pod_of(number)["spec"]["nodeName"] for number in (1, 2))
+    for expected in (None, {"clusterID": hex_id(old), "member": f"{NAME}-3"}):
+        for _ in range(100):
+            world.step(loop)
+        found = world.status["recovery"]
+        group = json.loads(found["command"].partition(" -p ")[2].strip("'"))["spec"]["recovery"]
+        assert group == expected and ("was declined" in found["message"]) == (expected is None)
+        spec = {key: value for key, value in world.cluster["spec"].items() if key != "recovery"}
+        world.apply({**spec, "recovery": {**group, "switchedOff": off(world)}} if group else spec)
+    world.settle(loop)
+    check(world, old)
+
+
+def test_m3_a_cluster_put_to_sleep_while_it_is_given_up_has_its_new_identity_on_the_claim() -> None:
+    world, old = given_up()
+    loop = world.operator()
+    while world.status["clusterID"] == hex_id(old):
+        world.step(loop)
+    world.scale(0)
+    for _ in range(20):
+        world.step(loop)
+    world.scale(3)
+    world.settle(loop)
+    check(world, old)
+    claim = world.get(CLAIMS, f"data-{NAME}-3")
+    assert claim is not None
+    assert claim["metadata"]["annotations"][constants.ANNOTATION_CLUSTER_ID] == world.status["clusterID"]

@@ -1,0 +1,442 @@
+"""A cluster that is well goes back to a backup by a person's word, on the world in memory: once all of it is saved."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any
+
+import pytest
+from hypothesis import given, settings
+from hypothesis import strategies as st
+from raftkv_operator.api.last_backup import OPENS
+from raftkv_operator.api.types import hex_id
+from raftkv_operator.decide import Rest, Stall
+from raftkv_operator.decide.actions import WriteLatch
+from raftkv_operator.decide.recovery import restore_in_place
+from raftkv_operator.loop import ClusterLoop
+from raftkv_operator.observe.interfaces import BACKUPS, CLAIMS, STATEFUL_SETS
+
+from tests.operator.test_properties import SETTINGS, Life
+from tests.support.operator.rules import is_saved
+from tests.support.operator.world import NAME, ViolationError, World, settled
+
+PLACE = "s3://backups/prod/old.db"
+
+
+def word(world: World, **more: Any) -> None:
+    """A person wants it to go back to a backup that was made some time ago."""
+    to: dict[str, Any] = more.pop("to", None) or {"from": {"s3": {"bucket": "backups", "path": "prod/old.db"}}}
+    group = {"clusterID": world.status["clusterID"], "backTo": to, **more}
+    world.apply({**world.cluster["spec"], "recovery": group})
+
+
+def without_word(world: World) -> None:
+    world.apply({key: value for key, value in world.cluster["spec"].items() if key != "recovery"})
+
+
+def healthy(replicas: int = 3) -> tuple[World, int]:
+    """A cluster at rest, to which the backup is there; and its id."""
+    world = settled(replicas)
+    world.backups.places.add(PLACE)
+    return world, int(world.status["clusterID"], 16)
+
+
+def check(world: World, old: int, size: int = 3) -> None:
+    """It has gone back; all that it had is saved, and its disks are there."""
+    identity = world.status["identity"]
+    assert (identity["givenUp"], identity["phase"]) == (hex_id(old), "Opened")
+    assert list(world.backups.made_of.values()) == [PLACE]
+    assert is_saved(world, world.clusters[old])
+    assert not world.clusters[int(identity["clusterID"], 16)].writes_stopped
+    (last,) = [one for one in world.of(BACKUPS) if one["metadata"]["name"] == identity["lastBackup"]]
+    assert last["status"]["revision"] == identity["lastRevision"] == world.clusters[old].revision
+    assert len([one for one in world.of(CLAIMS) if hex_id(old) in str(one["metadata"]["annotations"])]) >= size
+    world.check_settled()
+
+
+def stuck(world: World, loop: ClusterLoop | None = None) -> ClusterLoop:
+    """Steps until the operator can only ask a person."""
+    loop = loop or world.operator()
+    for _ in range(200):
+        if isinstance(world.step(loop).decision, Stall):
+            return loop
+    raise AssertionError(f"it does not stall: {world.status}")
+
+
+def serves(world: World, old: int) -> None:
+    """Nothing has happened to the cluster, and clients write."""
+    raft = world.clusters[old]
+    assert raft.leader and not raft.writes_stopped and list(world.clusters) == [old]
+    assert all(one["spec"]["replicas"] for one in world.of(STATEFUL_SETS))
+
+
+def test_a_healthy_cluster_goes_back_once_all_that_it_has_is_saved() -> None:
+    world, old = healthy()
+    word(world)
+    loop = world.settle()
+    check(world, old)
+    told = [event["reason"] for event in world.events]
+    assert told.index("LastBackup") < told.index("WritesStopped") < told.index("ClusterRewinds")
+    assert told.index("ClusterRewinds") < told.index("ClusterGivenUp")
+    last = world.status["identity"]["lastBackup"]
+    assert f"what cluster {hex_id(old)} had is in the last backup {last}" in world.status["message"]
+    assert [one["spec"]["to"] for one in world.of(BACKUPS)] == [{"s3": {"bucket": "backups", "path": "prod"}}] * 2
+    before = len(world.writes)
+    for _ in range(40):
+        world.step(loop)
+    assert not [words for words in world.writes[before:] if "latch" in words], "the word stays in Git, and is done"
+    without_word(world)
+    world.settle(loop)
+    assert "last backup" not in world.status["message"]
+
+
+def test_a_crash_at_any_side_effect_makes_one_new_cluster() -> None:
+    start, old = healthy(1)
+    word(start)
+    whole = start.fork()
+    first = whole.side_effects
+    whole.settle()
+    for number in range(first + 1, whole.side_effects + 1, 2):
+        world = start.fork()
+        world.crash_at = (number, ("before", "after")[number // 2 % 2])
+        world.settle()
+        check(world, old, 1)
+
+
+@pytest.mark.parametrize("member", [f"{NAME}-3", ""])
+def test_the_word_for_a_lost_quorum_never_takes_a_healthy_cluster_back(member: str) -> None:
+    world, old = healthy()
+    restore = {"restore": {"from": {"s3": {"bucket": "backups", "path": "prod/old.db"}}}}
+    group = {"clusterID": hex_id(old), **({"member": member} if member else {})}
+    world.apply({**world.cluster["spec"], "bootstrap": restore, "recovery": group})
+    world.settle()
+    serves(world, old)
+    assert world.status["identity"]["declined"] == (member or "bootstrap.restore")
+
+
+def test_as_long_as_the_last_backup_fails_nothing_happens_and_the_status_says_what_to_do() -> None:
+    world, old = healthy()
+    world.backups.trouble = "s3://backups: access denied"
+    word(world)
+    loop = stuck(world)
+    serves(world, old)
+    assert world.condition("Stalled")["reason"] == "LastBackupFailed"
+    (failed,) = world.of(BACKUPS)
+    name = failed["metadata"]["name"]
+    for part in ("Nothing was given up", "access denied", f"delete the RaftKVBackup {name}"):
+        assert part in world.status["message"]
+    assert "stop writes" not in world.writes
+    world.backups.trouble = ""
+    world.objects.pop((BACKUPS.plural, name))
+    world.settle(loop)
+    check(world, old)
+
+
+def test_clients_write_again_when_the_second_backup_fails() -> None:
+    """The one that is made because clients had written since the first."""
+    world, old = healthy()
+    word(world)
+    loop = world.operator()
+    while not world.clusters[old].writes_stopped:
+        world.step(loop)
+    world.backups.trouble = "the storage is full"
+    stuck(world, loop)
+    serves(world, old)
+    assert "the storage is full" in world.status["message"]
+    world.backups.trouble = ""
+    word(world, to={"from": {"s3": {"bucket": "backups", "path": "prod/old.db", "region": "eu-2"}}})
+    world.backups.places.add(f"{PLACE}?region=eu-2")
+    world.settle(loop)
+    assert list(world.backups.made_of.values()) == [f"{PLACE}?region=eu-2"], "another place needs no deletion"
+
+
+def test_a_backup_that_is_not_there_is_told_before_anything_is_done() -> None:
+    world, old = healthy()
+    word(world, to={"backup": "nihgtly"})
+    loop = stuck(world)
+    serves(world, old)
+    assert not world.of(BACKUPS)
+    assert "there is no RaftKVBackup nihgtly in this namespace" in world.status["message"]
+    made = {"metadata": {"name": "nightly"}, "spec": {"to": {"s3": {"bucket": "backups", "path": "prod"}}}}
+    world.store(BACKUPS, {**made, "status": {"phase": "Completed", "place": PLACE}})
+    word(world, to={"backup": "nightly"})
+    world.settle(loop)
+    check(world, old)
+
+
+def test_the_word_can_be_taken_away_until_the_cluster_is_given_up() -> None:
+    """At each step: then it is served again, and clients write."""
+    start, old = healthy(1)
+    word(start)
+    for passes in range(1, 60):
+        world = start.fork()
+        loop = world.operator()
+        for _ in range(passes):
+            world.step(loop)
+        if "givenUp" in world.status["identity"]:
+            break
+        without_word(world)
+        world.settle(loop)
+        serves(world, old)
+        world.check_settled()
+        assert "rewinding" not in world.status["identity"]
+    assert passes > 5
+
+
+def test_who_lets_clients_write_meanwhile_has_it_saved_again() -> None:
+    """`etcdctl alarm disarm`, at any step."""
+    start, old = healthy(1)
+    word(start)
+    for passes in range(1, 60):
+        world = start.fork()
+        loop = world.operator()
+        for _ in range(passes):
+            world.step(loop)
+        if "givenUp" in world.status["identity"]:
+            break
+        world.clusters[old].writes_stopped = False
+        world.tick()
+        world.settle(loop)
+        assert "givenUp" in world.status["identity"]
+
+
+def test_it_is_not_saved_for_ever() -> None:
+    """Where something lets clients write again each time, as a script that disarms all alarms."""
+    world, old = healthy()
+    word(world)
+    loop = world.operator()
+    for _ in range(300):
+        world.step(loop)
+        world.clusters[old].writes_stopped &= "rewinding" not in world.status["identity"]
+    assert len(world.of(BACKUPS)) == restore_in_place.MAX_BACKUPS
+    assert "there are 10 last backups already" in world.status["message"]
+    assert list(world.clusters) == [old]
+
+
+def test_planted_a_cluster_that_goes_back_unsaved_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+    world, _ = healthy()
+    word(world)
+    monkeypatch.setattr(restore_in_place, "_next", lambda picture, *_: _rewind(picture))
+    monkeypatch.setattr(restore_in_place, "doubt", lambda *_: None)
+    with pytest.raises(ViolationError, match="is in no backup"):
+        world.settle()
+
+
+def _rewind(picture: Any) -> Any:
+    latch = replace(picture.latch, rewinding=True, last_revision=1 << 60)
+    return WriteLatch("Rewind", latch, "going back")
+
+
+def test_what_cannot_be_restored_is_told_before_anything_is_stopped() -> None:
+    world, old = healthy()
+    word(world, to={"from": {"s3": {"bucket": "backups", "path": "prod/odl.db"}}})
+    loop = stuck(world)
+    serves(world, old)
+    assert "stop writes" not in world.writes
+    assert "Nothing was given up" in world.status["message"]
+    assert "s3://backups/prod/odl.db is not there" in world.status["message"]
+    word(world)
+    world.settle(loop)
+    check(world, old)
+    opened = [one["metadata"]["annotations"] for one in world.of(BACKUPS)]
+    assert [OPENS in one for one in opened] == [True, True, False], "clients do not wait for that"
+
+
+def test_what_can_be_restored_no_more_leaves_a_way_to_all_that_there_was() -> None:
+    world, old = healthy()
+    word(world)
+    loop = world.operator()
+    while "rewinding" not in world.status["identity"]:
+        world.step(loop)
+    world.backups.places.remove(PLACE)
+    stuck(world, loop)
+    last = world.status["identity"]["lastBackup"]
+    assert f"correct spec.recovery.backTo; the backup {last} has all that there was" in world.status["message"]
+    without_word(world)
+    stuck(world, loop)
+    assert "spec.recovery.backTo" in world.status["message"] and "names none now" in world.status["message"]
+    group = {"clusterID": hex_id(old), "backTo": {"backup": last}}
+    world.apply({**world.cluster["spec"], "recovery": group})
+    world.settle(loop)
+    assert list(world.backups.made_of.values()) == [f"s3://backups/prod/{NAME}/{last}.db"]
+    world.check_settled()
+
+
+def test_a_cluster_that_could_not_be_stopped_goes_on_until_a_person_has_named_the_host() -> None:
+    world, old = healthy()
+    host = world.host_of(f"{NAME}-3")
+    world.dead_hosts.add(host)
+    loop = world.operator()
+    for _ in range(15):
+        world.step(loop)
+    word(world)
+    for _ in range(60):
+        world.step(loop)
+    serves(world, old)
+    assert "stop writes" not in world.writes
+    assert f"host {host} does not answer; if it is switched off, add it to spec.recovery" in world.status["message"]
+    word(world, switchedOff=[host])
+    world.settle(loop)
+    assert world.status["identity"]["givenUp"] == hex_id(old)
+    assert is_saved(world, world.clusters[old])
+
+
+def test_a_host_that_is_lost_while_members_are_stopped_has_them_start_again() -> None:
+    start, old = healthy()
+    word(start)
+    for passes in range(1, 60):
+        world = start.fork()
+        loop = world.operator()
+        for _ in range(passes):
+            world.step(loop)
+        if "givenUp" in world.status["identity"]:
+            break
+        if passes % 3:
+            continue
+        world.dead_hosts.add(world.host_of(f"{NAME}-3"))
+        for _ in range(80):
+            world.step(loop)
+        if "givenUp" not in world.status["identity"]:  # its pod may have stopped just before
+            serves(world, old)
+            assert "add it to spec.recovery.switchedOff" in world.status["message"]
+    assert passes > 5
+
+
+def test_a_backup_that_vanishes_while_members_are_stopped_has_them_start_again() -> None:
+    world, old = healthy()
+    made = {"metadata": {"name": "nightly"}, "spec": {"to": {"s3": {"bucket": "backups", "path": "prod"}}}}
+    world.store(BACKUPS, {**made, "status": {"phase": "Completed", "place": PLACE}})
+    word(world, to={"backup": "nightly"})
+    loop = world.operator()
+    while all(one["spec"]["replicas"] for one in world.of(STATEFUL_SETS)):
+        world.step(loop)
+    world.objects.pop((BACKUPS.plural, "nightly"))
+    stuck(world, loop)
+    serves(world, old)
+    assert "there is no RaftKVBackup nightly" in world.status["message"]
+
+
+def test_clients_do_not_wait_for_a_backup_that_does_not_begin() -> None:
+    """The second, for which writes are stopped."""
+    world, old = healthy()
+    word(world)
+    loop = world.operator()
+    while not world.clusters[old].writes_stopped:
+        world.step(loop)
+    world.backups.unscheduled = "0/3 nodes are available: 3 Insufficient cpu"
+    for _ in range(30):
+        world.step(loop)
+    assert world.clusters[old].writes_stopped
+    world.now += restore_in_place.START_LIMIT
+    stuck(world, loop)
+    serves(world, old)
+    for part in ("Nothing was given up", "does not begin", "Insufficient cpu", "clients go on writing"):
+        assert part in world.status["message"]
+    world.backups.unscheduled = ""
+    world.settle(loop)
+    check(world, old)
+
+
+def test_clients_do_not_wait_for_a_backup_that_hangs() -> None:
+    """One that takes much longer than the one before, for which they did not wait."""
+    world, old = healthy()
+    word(world)
+    loop = world.operator()
+    while not world.clusters[old].writes_stopped:
+        world.step(loop)
+    world.backups.hangs = True
+    for _ in range(30):
+        world.step(loop)
+    assert world.clusters[old].writes_stopped
+    world.now += 2 * restore_in_place.START_LIMIT
+    stuck(world, loop)
+    serves(world, old)
+    for part in ("Nothing was given up", "much longer than the one before", "clients go on writing"):
+        assert part in world.status["message"]
+    world.backups.hangs = False
+    world.settle(loop)
+    check(world, old)
+
+
+def test_without_a_quorum_it_waits_and_names_the_other_way() -> None:
+    world, old = healthy()
+    word(world)
+    for number in (1, 2):
+        world.dead_hosts.add(world.pod_of(number)["spec"]["nodeName"])
+    loop = world.operator()
+    for _ in range(100):
+        world.step(loop)
+    assert world.status["clusterID"] == hex_id(old)
+    assert "name a member instead" in world.status["message"]
+    assert '"backTo":null' in world.status["recovery"]["command"]
+
+
+class Rewinding(Life):
+    """A life in which a person takes the cluster back, now and then, and changes his mind."""
+
+    def _rewind(self, _: int) -> None:
+        word(self.world)
+
+    def _withdraw(self, _: int) -> None:
+        without_word(self.world)
+
+    def _saving_fails(self, fails: int) -> None:
+        self.world.backups.trouble = "the storage is full" if fails else ""
+
+    def _let_write(self, _: int) -> None:
+        for raft in self.world.clusters.values():
+            raft.writes_stopped = False
+
+    def _settle_or_adopt(self) -> ClusterLoop:
+        """There is always a way on: by itself, or by what the status asks a person to do."""
+        world = self.world
+        world.backups.trouble = ""
+        for _ in range(300):
+            if isinstance(world.step(self.loop).decision, Rest):
+                break
+            stalled = world.condition("Stalled")
+            if stalled["status"] == "False":
+                continue
+            if stalled["reason"] == "LastBackupFailed":
+                for made in world.of(BACKUPS):
+                    if made["status"]["phase"] == "Failed":
+                        assert f"delete the RaftKVBackup {made['metadata']['name']}" in stalled["message"]
+                        world.objects.pop((BACKUPS.plural, made["metadata"]["name"]))
+            elif stalled["reason"] == "RecoveryImpossible":
+                given_up = world.status["identity"]["givenUp"]
+                assert f"spec.recovery.backTo of cluster {given_up} names none now" in stalled["message"]
+                word(world, clusterID=given_up)
+            else:
+                raise AssertionError(stalled)
+        return self.loop
+
+
+REWINDS = st.one_of(
+    st.tuples(st.just("pass"), st.integers(1, 12)),
+    st.tuples(st.just("rewind"), st.just(0)),
+    st.tuples(st.just("withdraw"), st.just(0)),
+    st.tuples(st.just("saving_fails"), st.integers(0, 1)),
+    st.tuples(st.just("let_write"), st.just(0)),
+    st.tuples(st.just("scale"), st.integers(1, 4)),
+    st.tuples(st.just("hibernate"), st.just(0)),
+    st.tuples(st.just("kill_pod"), st.integers(0, 6)),
+    st.tuples(st.just("crash_before"), st.integers(1, 6)),
+    st.tuples(st.just("crash_after"), st.integers(1, 6)),
+    st.tuples(st.just("look"), st.just(0)),
+    st.tuples(st.just("act_late"), st.just(0)),
+    st.tuples(st.just("request_fails"), st.integers(1, 3)),
+)
+
+
+@settings(max_examples=10, **SETTINGS)
+@given(st.lists(REWINDS, max_size=20), st.integers(1, 3))
+def test_whatever_happens_while_it_goes_back_nothing_is_lost_and_there_is_a_way_on(
+    operations: list[tuple[str, int]], replicas: int
+) -> None:
+    world, _ = healthy(replicas)
+    life = Rewinding(world, world.operator())
+    life.do(("rewind", 0))
+    for operation in operations:
+        life.do(operation)
+    life.leave_alone()
+    assert not any(raft.writes_stopped for raft in world.clusters.values() if raft.leader)

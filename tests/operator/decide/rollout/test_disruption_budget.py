@@ -1,0 +1,112 @@
+"""A drain may take one voter, and none while another is stopped, although each member has a StatefulSet of its own."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+from raftkv_operator.api import constants
+from raftkv_operator.decide.rollout import disruption_budget
+from raftkv_operator.loop import ClusterLoop
+from raftkv_operator.observe.interfaces import CLAIMS, DISRUPTION_BUDGETS, PODS
+
+from tests.support.operator.world import NAME, World, quorum, settled
+
+
+def allowed(world: World) -> int:
+    """What the disruption controller says: pods that have none are in no number of its."""
+    (body,) = world.of(DISRUPTION_BUDGETS)
+    pods = world.of(PODS)
+    healthy = [
+        pod
+        for pod in pods
+        if "deletionTimestamp" not in pod["metadata"]
+        and any(c["type"] == "Ready" and c["status"] == "True" for c in pod["status"].get("conditions", ()))
+    ]
+    found: int = len(healthy) - max(0, len(pods) - body["spec"]["maxUnavailable"])
+    return max(0, found)
+
+
+def live(world: World, loop: ClusterLoop, passes: int = 60) -> list[int]:
+    """Passes of the operator, in which no eviction that is allowed may cost the quorum."""
+    found = []
+    (raft,) = world.clusters.values()
+    for _ in range(passes):
+        world.step(loop)
+        found.append(allowed(world))
+        if found[-1]:
+            assert len(world.live_voters(raft)) - 1 >= quorum(raft), f"a drain may cost the quorum: {world.writes[-5:]}"
+    return found
+
+
+def refuse(world: World, number: int, code: int) -> None:
+    claim = world.get(CLAIMS, f"data-{NAME}-{number}")
+    assert claim is not None
+    world.refusals[claim["metadata"]["uid"]] = (code, "raftkv: refused")
+
+
+def halt(world: World) -> None:
+    refuse(world, 2, constants.EXIT_MISMATCH)
+
+
+def lose(world: World) -> None:
+    refuse(world, 2, constants.EXIT_PROVEN_LOST)
+
+
+def forbid(world: World) -> None:
+    """Its pod is gone, and a quota allows no other."""
+    world.forbidden = "exceeded quota"
+    world.objects.pop((PODS.plural, f"{NAME}-2-0"))
+
+
+@pytest.mark.parametrize("stop", [halt, lose])
+def test_no_eviction_is_allowed_from_before_a_voter_is_stopped(stop: Callable[[World], None]) -> None:
+    world = settled(3)
+    loop = world.operator()
+    assert allowed(world) == 1
+    stop(world)
+    world.writes.clear()
+    assert 0 in live(world, loop)
+    writes = [write.split(" ")[1] for write in world.writes if write.startswith(("merge Pod", "replace StatefulSet"))]
+    assert writes[:2] == ["PodDisruptionBudget", "StatefulSet"]
+
+
+def test_a_member_that_can_get_no_pod_is_as_good_as_stopped() -> None:
+    world = settled(3)
+    loop = world.operator()
+    forbid(world)
+    for _ in range(15):
+        world.step(loop)
+    assert set(live(world, loop)) == {0}
+    world.forbidden = ""
+    world.settle(loop)
+    assert allowed(world) == 1
+
+
+def test_one_is_allowed_again_when_the_lost_member_is_replaced() -> None:
+    world = settled(3)
+    loop = world.operator()
+    lose(world)
+    world.settle(loop)
+    world.check_settled()
+    assert allowed(world) == 1
+
+
+def test_a_budget_that_a_person_has_changed_is_put_right() -> None:
+    """The API server takes ``minAvailable`` or ``maxUnavailable``, never both."""
+    world = settled(3)
+    (body,) = world.of(DISRUPTION_BUDGETS)
+    body["spec"] = {"minAvailable": 1, "selector": body["spec"]["selector"]}
+    world.settle()
+    (body,) = world.of(DISRUPTION_BUDGETS)
+    assert body["spec"].keys() == {"maxUnavailable", "selector"}
+
+
+def test_planted_a_budget_that_never_changes_lets_a_drain_take_the_second_voter(monkeypatch: Any) -> None:
+    monkeypatch.setattr(disruption_budget, "voter_stopped", lambda picture: False)
+    monkeypatch.setattr(disruption_budget, "first_hold", lambda picture, answer: iter([answer]))
+    world = settled(3)
+    halt(world)
+    with pytest.raises(AssertionError, match="a drain may cost the quorum"):
+        live(world, world.operator())

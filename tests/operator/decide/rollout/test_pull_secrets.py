@@ -1,0 +1,55 @@
+"""Secrets to pull the image with reach the pods that wait for it, and restart nobody who runs."""
+
+from __future__ import annotations
+
+from raftkv_operator.api.template import Template
+from raftkv_operator.api.types import ClusterSpec, Object
+from raftkv_operator.observe.interfaces import PODS, STATEFUL_SETS
+from raftkv_operator.resources.member import template
+
+from tests.support.operator.world import World, sample, settled
+
+SECRETS = [{"name": "registry"}]
+
+
+def pods(world: World) -> list[str]:
+    return [pod["metadata"]["uid"] for pod in world.of(PODS)]
+
+
+def test_an_edit_restarts_nobody_and_is_there_for_the_next_pod() -> None:
+    world = settled(3)
+    before = pods(world)
+    for secrets in (SECRETS, [{"name": "other"}], []):
+        world.apply({**sample(3), "image": {"pullSecrets": secrets}})
+        world.settle()
+        assert pods(world) == before
+        assert world.condition("MembersUpdated")["status"] == "True"
+        for workload in world.of(STATEFUL_SETS):
+            assert workload["spec"]["template"]["spec"].get("imagePullSecrets", []) == secrets
+
+
+def test_a_pod_that_waits_for_its_image_gets_them_once() -> None:
+    world = settled(3)
+    loop = world.operator()
+    world.bad_versions.add(ClusterSpec.version)
+    world.end_pod(world.pod_of(3))
+    for _ in range(5):
+        world.step(loop)
+    before, written = pods(world), len(world.writes)
+    world.apply({**sample(3), "image": {"pullSecrets": SECRETS}})
+    for _ in range(30):
+        world.step(loop)
+    assert world.pod_of(3)["spec"]["imagePullSecrets"] == SECRETS
+    assert sum(words.startswith("delete Pod") for words in world.writes[written:]) == 1
+    world.bad_versions.clear()
+    world.settle(loop)
+    assert pods(world)[:2] == before[:2]
+
+
+def test_a_pod_of_the_first_release_is_outdated_by_other_wishes_for_pods_only() -> None:
+    def wished(**groups: Object) -> Template:
+        return template(ClusterSpec.parse({"replicas": 3, **groups}))
+
+    made = Template(wished().first)
+    assert not wished(image={"pullSecrets": SECRETS}).outdates(made)
+    assert wished(image={"pullSecrets": SECRETS}, pod={"labels": {"team": "shop"}}).outdates(made)

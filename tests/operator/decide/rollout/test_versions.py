@@ -1,0 +1,274 @@
+"""Another version by an edit of ``spec.version``: forward, back, and no further back than the cluster can go."""
+
+from __future__ import annotations
+
+import re
+from datetime import timedelta
+from typing import Any
+
+import pytest
+from raftkv_operator.api import constants
+from raftkv_operator.api.types import ClusterSpec, Object
+from raftkv_operator.api.versions import latest, older
+from raftkv_operator.loop import ClusterLoop
+from raftkv_operator.observe.interfaces import CLAIMS, PODS, STATEFUL_SETS
+
+from tests.support.operator.first_release import first_operator
+from tests.support.operator.world import NAME, World, sample, settled, version_of
+
+FIRST = {**sample(3), "version": "0.1.0"}
+
+
+def turns(world: World, loop: Any, passes: int = 40) -> None:
+    for _ in range(passes):
+        world.step(loop)
+
+
+def pods(world: World) -> dict[str, str]:
+    """The uid and version of each pod: a restarted member has another."""
+    return {pod["metadata"]["uid"]: version_of(pod) for pod in world.of(PODS)}
+
+
+def events(world: World, *reasons: str) -> list[str]:
+    return [f"{one['reason']}: {one['message']}" for one in world.events if one["reason"] in reasons]
+
+
+def level(world: World) -> int:
+    (raft,) = world.clusters.values()
+    return raft.feature_level
+
+
+def first_cluster() -> tuple[World, ClusterLoop]:
+    """A cluster of version 0.1.0, at rest."""
+    world = World(FIRST)
+    return world, world.settle()
+
+
+# --- forward and back ---
+
+
+def test_an_upgrade_says_how_far_it_is_and_replaces_nobody() -> None:
+    world, loop = first_cluster()
+    assert (level(world), world.status["featureLevel"], "oldestVersion" in world.status) == (0, 0, False)
+    world.apply({**FIRST, "version": "0.2.0"})
+    told = set()
+    while world.condition("Ready")["status"] != "True" or not told:
+        world.step(loop)
+        told.add(world.status["message"].partition(";")[0])
+        assert world.condition("Reconciling")["message"] in ("", world.status["message"])
+    assert {f"Upgrading to 0.2.0: {done} of 3 members" for done in range(3)} <= told
+    world.check_settled()
+    assert set(pods(world).values()) == {"0.2.0"}
+    assert [m["number"] for m in world.status["identity"]["members"]] == [1, 2, 3]
+    assert events(world, "Upgrading", "VersionReached", "ReplacingMember") == [
+        "Upgrading: Upgrading to 0.2.0: 0 of 3 members",
+        "VersionReached: All members run version 0.2.0",
+    ]
+
+
+def test_an_upgrade_can_be_taken_back_until_it_is_final() -> None:
+    world, loop = first_cluster()
+    world.apply({**FIRST, "version": "0.2.0"})
+    world.settle(loop)
+    final = world.condition("UpgradeFinal")
+    assert (final["status"], final["reason"]) == ("False", "Waiting")
+    assert re.search(f": {NAME}-[123] has words", final["message"]), "the leader's words, with a name instead of an id"
+    assert world.status["oldestVersion"] == "0.1.0"
+    world.apply(FIRST)
+    world.settle(loop)
+    assert set(pods(world).values()) == {"0.1.0"}
+    assert len(events(world, "GoingBack")) == 1
+    world.apply({**FIRST, "version": "0.2.0"})
+    world.settle(loop)
+    world.now += timedelta(hours=25)
+    world.settle(loop)
+    turns(world, loop, 5)
+    assert (world.status["featureLevel"], world.status["oldestVersion"]) == (1, "0.2.0")
+    assert world.condition("UpgradeFinal")["status"] == "True"
+    assert events(world, "UpgradeFinal") == ["UpgradeFinal: The oldest version that can be started is 0.2.0"]
+
+
+def test_an_upgrade_does_not_become_final_while_its_members_wait_to_go_back() -> None:
+    world, loop = first_cluster()
+    world.apply({**FIRST, "version": "0.2.0"})
+    world.settle(loop)
+    (raft,) = world.clusters.values()
+    assert raft.settings.finalize_after_seconds == 86_400
+    world.apply(FIRST)
+    while set(pods(world).values()) == {"0.2.0"}:
+        world.step(loop)
+    assert raft.settings.finalize_after_seconds == 0
+    world.settle(loop)
+    world.apply({**FIRST, "version": "0.2.0"})
+    world.settle(loop)
+    assert raft.settings.finalize_after_seconds == 86_400
+
+
+def test_an_upgrade_that_is_held_never_becomes_final() -> None:
+    world, loop = first_cluster()
+    world.apply({**FIRST, "version": "0.2.0", "upgrade": {"finalizeAfter": "Never"}})
+    world.settle(loop)
+    world.now += timedelta(days=365)
+    world.settle(loop)
+    assert (level(world), world.condition("UpgradeFinal")["reason"]) == (0, "Held")
+
+
+def test_a_leader_of_release_0_1_0_is_not_told_in_each_pass_what_it_forgets() -> None:
+    world, loop = first_cluster()
+    world.writes.clear()
+    turns(world, loop)
+    assert world.writes == []
+
+
+@pytest.mark.parametrize(
+    ("upgrade", "seconds"),
+    [({}, 86_400), ({"finalizeAfter": "Never"}, 0), ({"finalizeAfter": "0s"}, 1), ({"finalizeAfter": "1h30m"}, 5400)],
+)
+def test_how_long_an_upgrade_can_be_taken_back(upgrade: Object, seconds: int) -> None:
+    assert ClusterSpec.parse({"replicas": 3, "upgrade": upgrade}).finalize_after_seconds == seconds
+
+
+# --- too far back ---
+
+
+def assert_refused(world: World) -> None:
+    stalled = world.condition("Stalled")
+    assert (stalled["status"], stalled["reason"]) == ("True", "VersionTooOld")
+    assert "the oldest that this cluster can run is 0.2.0" in stalled["message"]
+    assert world.condition("MembersUpdated")["reason"] == "VersionTooOld"
+    assert len([told for told in events(world, "VersionTooOld") if "(spec.version)" in told]) == 1
+
+
+def test_a_version_that_is_too_old_is_refused_before_anything_follows_from_it() -> None:
+    world = settled(3)
+    assert (level(world), world.status["oldestVersion"]) == (1, "0.2.0")
+    loop, before, workloads = world.operator(), pods(world), str(world.of(STATEFUL_SETS))
+    world.apply({**sample(3), "version": "0.1.9"})
+    turns(world, loop)
+    assert (pods(world), str(world.of(STATEFUL_SETS))) == (before, workloads)
+    assert_refused(world)
+    world.scale(5)
+    world.objects.pop((PODS.plural, f"{NAME}-2-0"))
+    turns(world, loop, 80)
+    assert world.status["readyReplicas"] == 5, "all else that is wished goes on to hold"
+    assert set(pods(world).values()) == {"0.3.0"}
+    world.apply({**sample(5), "version": "0.3.0"})
+    world.settle(loop)
+    world.check_settled()
+
+
+def test_a_version_is_refused_in_sleep_and_at_the_waking_though_no_member_can_say_why() -> None:
+    world = settled(3)
+    loop = world.operator()
+    world.scale(0)
+    world.settle(loop)
+    world.apply({**sample(0), "version": "0.1.0"})
+    turns(world, loop)
+    world.scale(3)
+    turns(world, world.operator(), 60)
+    assert set(pods(world).values()) == {"0.3.0"}
+    assert_refused(world)
+
+
+def test_a_version_is_refused_for_the_disks_that_a_deleted_cluster_has_left() -> None:
+    """Nothing but their claims knows of its upgrade, as when an old manifest is applied again."""
+    world = World(sample(3, whenDeleted="Retain"))
+    world.settle()
+    world.delete_cluster()
+    world.settle()
+    world.objects.pop(("raftkvclusters", NAME))
+    world.apply({**sample(3), "version": "0.1.0"})
+    turns(world, world.operator(), 60)
+    assert set(pods(world).values()) == {"0.2.0"}
+    assert world.status["readyReplicas"] == 3
+    assert_refused(world)
+
+
+def test_while_a_version_is_refused_no_member_moves_on_to_the_one_before_it() -> None:
+    world = settled(3)
+    loop = world.operator()
+    world.apply({**sample(3), "version": "0.4.0"})
+    while set(pods(world).values()) != {"0.3.0", "0.4.0"}:
+        world.step(loop)
+    world.apply({**sample(3), "version": "0.1.0"})
+    turns(world, loop)
+    assert sorted(pods(world).values()) == ["0.3.0", "0.3.0", "0.4.0"]
+    assert_refused(world)
+
+
+def test_a_pre_release_that_the_members_have_is_not_refused_nor_a_later_one() -> None:
+    spec = {**sample(3), "version": "0.2.0-ours.1"}
+    world = World(spec)
+    loop = world.settle()
+    assert level(world) == 1
+    assert world.condition("MembersUpdated")["status"] == "True"
+    world.apply({**spec, "version": "0.2.0-ours.2"})
+    world.settle(loop)
+    assert set(pods(world).values()) == {"0.2.0-ours.2"}
+    world.apply({**spec, "version": "0.2.0-alpha"})
+    turns(world, loop)
+    assert set(pods(world).values()) == {"0.2.0-ours.2"}
+    assert_refused(world)
+
+
+# --- what a release says of files that it cannot read ---
+
+
+def test_files_of_a_newer_release_stop_the_rollout_and_cost_nobody_its_place() -> None:
+    world = settled(3)
+    loop = world.operator()
+    world.apply({**sample(3), "version": "0.2.1"})
+    while version_of(world.pod_of(3)) != "0.2.1":
+        world.step(loop)
+    claim = world.get(CLAIMS, f"data-{NAME}-3")
+    assert claim is not None
+    words = "raftkv: manifest was written by release 0.3.0: start that one or newer"
+    world.refusals[claim["metadata"]["uid"]] = (constants.EXIT_NEWER, words)
+    for _ in range(60):
+        world.step(loop)
+        world.now += timedelta(minutes=5)
+    assert [m["number"] for m in world.status["identity"]["members"]] == [1, 2, 3]
+    assert not any("condemned" in m or "missingSince" in m for m in world.status["members"])
+    assert sorted(pods(world).values()) == ["0.3.0", "0.3.0"], "the others run on, untouched"
+    assert world.condition("Stalled")["reason"] == "WrittenByNewerRelease"
+    assert words in world.condition("Stalled")["message"]
+    assert any(words in told for told in events(world, "WrittenByNewerRelease"))
+    world.refusals.clear()
+    world.apply({**sample(3), "version": "0.4.0"})
+    world.settle(loop)
+    world.check_settled()
+
+
+def test_an_operator_of_release_0_1_0_that_went_too_far_back_is_put_right_by_todays() -> None:
+    """It knows of no oldest version: it starts a member with 0.1.0, which takes the newer files for damaged."""
+    world = settled(3)
+    world.apply({**sample(3), "version": "0.1.0"})
+    first = first_operator(world)
+    while "0.1.0" not in pods(world).values():
+        world.step(first)
+    turns(world, world.operator(), 60)
+    assert [m["number"] for m in world.status["identity"]["members"]] == [1, 2, 3]
+    assert sorted(pods(world).values()) == ["0.2.0", "0.3.0", "0.3.0"], "the oldest startable version replaces it"
+    assert world.status["readyReplicas"] == 3
+    assert_refused(world)
+
+
+# --- versions ---
+
+IN_ORDER = ["0.9.9", "0.10.0-0", "0.10.0-2", "0.10.0-10", "0.10.0-alpha", "0.10.0-alpha.1", "0.10.0-alpha.beta"]
+IN_ORDER += ["0.10.0-beta.2", "0.10.0-beta.11", "0.10.0-rc.1", "0.10.0", "0.10.1", "1.0.0"]
+
+
+def test_versions_are_compared_by_their_precedence() -> None:
+    for place, one in enumerate(IN_ORDER):
+        for other in IN_ORDER[place + 1 :]:
+            assert older(one, other) and not older(other, one)
+        assert not older(one, one)
+    assert latest(["0.2.0", "0.10.0", "", "latest"]) == "0.10.0"
+    assert latest([]) == ""
+
+
+@pytest.mark.parametrize(("one", "other"), [("0.2.0+a", "0.2.0+b"), ("", "0.2.0"), ("latest", "0.2.0")])
+def test_build_metadata_and_what_is_no_version_make_nothing_older(one: str, other: str) -> None:
+    assert not older(one, other)
+    assert not older(other, one)

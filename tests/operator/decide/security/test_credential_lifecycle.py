@@ -1,0 +1,288 @@
+"""CAs and passwords: their retention with the disks, their deletion, and trust between members and clients."""
+
+from __future__ import annotations
+
+import asyncio
+import base64
+from datetime import timedelta
+from functools import cache
+
+import pytest
+from raftkv_node.pb import rpc_pb2
+from raftkv_operator.act.users import AccountKeeper
+from raftkv_operator.api import constants
+from raftkv_operator.certificates import pem
+from raftkv_operator.clients.members import Channels
+from raftkv_operator.observe.cache import CHILDREN, Cache
+from raftkv_operator.observe.interfaces import CLAIMS, CLUSTERS, SECRETS
+from raftkv_operator.observe.secret_reader import POLL_INTERVAL
+
+from tests.operator.certificates.test_renewal import (
+    AUTHORITY,
+    CLIENTS,
+    HOSTS,
+    MEMBERS,
+    annotate,
+    created,
+    give,
+    handshake,
+    part,
+    secrets,
+)
+from tests.support.operator.world import NAME, NAMESPACE, World, copy_of, sample
+from tests.support.server.processes import cluster
+
+CREDENTIALS = (AUTHORITY, MEMBERS, CLIENTS, "demo-user-root", "demo-user-shop")
+SERVICE = f"{NAME}.default.svc"
+
+
+def secured(when_deleted="Retain"):
+    return {**sample(1, whenDeleted=when_deleted), "tls": {}, "auth": {"users": [{"name": "shop"}]}}
+
+
+@cache
+def _running():
+    world = created(secured())
+    world.settle()
+    return world
+
+
+@pytest.fixture
+def world():
+    return _running().fork()
+
+
+def credentials(world):
+    return {name: copy_of(found["data"]) for name in CREDENTIALS if (found := world.get(SECRETS, name))}
+
+
+def collect_garbage(world, dying_uid=""):
+    """Deletes each object whose owners are all gone, and removes dangling references, as Kubernetes does."""
+    alive = {one["metadata"]["uid"] for one in world.objects.values()} - {dying_uid}
+    for secret in world.of(SECRETS):
+        owners = secret["metadata"].get("ownerReferences") or []
+        secret["metadata"]["ownerReferences"] = [one for one in owners if one["uid"] in alive]
+        if owners and not secret["metadata"]["ownerReferences"]:
+            del world.objects[SECRETS.plural, secret["metadata"]["name"]]
+
+
+def delete(world, foreground=False):
+    world.delete_cluster()
+    if foreground:
+        collect_garbage(world, world.cluster["metadata"]["uid"])
+    world.settle()
+    del world.objects[CLUSTERS.plural, NAME]
+
+
+def run(world, passes=12):
+    loop = world.operator()
+    for _ in range(passes):
+        world.step(loop)
+
+
+def wait(world, **duration):
+    world.now += timedelta(**duration)
+    world.settle()
+
+
+def events(world, reason):
+    return [event["message"] for event in world.events if event["reason"] == reason]
+
+
+@pytest.mark.parametrize("how", ["background", "foreground", "owner references lost"])
+def test_a_cluster_recreated_over_its_disks_keeps_its_ca_and_passwords(world, how):
+    before = credentials(world)
+    delete(world, foreground=how == "foreground")
+    collect_garbage(world)
+    if how == "owner references lost":
+        for secret in world.of(SECRETS):
+            del secret["metadata"]["ownerReferences"]
+    world.apply(secured())
+    world.settle()
+    assert credentials(world) == before and len(before) == len(CREDENTIALS)
+    assert not events(world, "CertificatesNotReady") and not events(world, "SecretDeleted")
+    for name in CREDENTIALS:
+        owners = world.get(SECRETS, name)["metadata"]["ownerReferences"]
+        assert [one["uid"] for one in owners if one.get("controller")] == [world.cluster["metadata"]["uid"]]
+
+
+def test_retained_credentials_are_deleted_with_the_last_claim(world):
+    world.scale(2)
+    world.settle()
+    delete(world)
+    for claim in world.of(CLAIMS):
+        collect_garbage(world)
+        assert len(credentials(world)) == len(CREDENTIALS)
+        world.end_claim(claim)
+    collect_garbage(world)
+    assert not credentials(world)
+
+
+def test_credentials_of_deleted_disks_are_not_adopted_while_they_await_garbage_collection(world):
+    before = credentials(world)
+    world.apply(secured("Delete"))
+    delete(world)
+    world.clusters.clear()
+    world.apply(secured())
+    run(world)
+    collect_garbage(world)
+    assert not credentials(world)
+    world.settle()
+    assert all(data != before[name] for name, data in credentials(world).items())
+
+
+@pytest.mark.parametrize(("name", "effect"), [(AUTHORITY, "has a new CA"), ("demo-user-shop", "with a new password")])
+def test_a_cluster_at_rest_reports_a_deleted_secret_within_the_poll_interval(world, name, effect):
+    watched = Cache(lambda _: None)
+    loop = world.operator(cache=watched)
+
+    def step():
+        for resource in (CLUSTERS, *CHILDREN):
+            for one in world.of(resource):
+                watched.feed(resource, copy_of(one), deleted=False)
+        world.step(loop)
+
+    step()
+    requests = world.requests
+    step()
+    assert world.requests == requests and watched.cluster((NAMESPACE, NAME)), "the pass used only the cache"
+    del world.objects[SECRETS.plural, name]
+    world.now += POLL_INTERVAL
+    step()
+    assert f"Secret {name} was deleted" in world.status["message"]
+    world.settle()
+    assert effect in world.condition("SecretsIntact")["message"]
+    assert sum(effect in message for message in events(world, "SecretDeleted")) == 1
+    wait(world, days=8)
+    assert "was deleted" not in world.status["message"]
+
+
+def test_a_missing_secret_of_a_paused_cluster_causes_no_repeated_writes(world):
+    world.apply({**secured(), "paused": True})
+    del world.objects[SECRETS.plural, AUTHORITY]
+    run(world, passes=2)
+    writes = len(world.writes)
+    run(world, passes=3)
+    assert len(world.writes) == writes and "was deleted" in world.status["message"]
+
+
+@pytest.mark.parametrize("deleted", [(AUTHORITY,), (AUTHORITY, CLIENTS)])
+def test_clients_of_a_deleted_ca_work_for_a_week(world, deleted, tmp_path):
+    old = secrets(world)
+    for name in deleted:
+        del world.objects[SECRETS.plural, name]
+    world.settle()
+    for duration in ({"minutes": 5}, {"days": 6, "hours": 23}):
+        wait(world, **duration)
+        for client in (old[CLIENTS], secrets(world)[CLIENTS]):
+            handshake(secrets(world)[MEMBERS], client, tmp_path, SERVICE)
+    lagging = secrets(world)[MEMBERS]
+    wait(world, hours=2)
+    # Pods that still have the old certificate must be accepted until their kubelets update it.
+    for role in (MEMBERS, CLIENTS):
+        handshake(lagging, secrets(world)[role], tmp_path, SERVICE)
+    wait(world, minutes=5)
+    for role in (MEMBERS, CLIENTS):
+        assert part(world, role, "ca.crt") == part(world, AUTHORITY)
+        handshake(secrets(world)[MEMBERS], secrets(world)[role], tmp_path, SERVICE)
+
+
+def test_a_renewal_replaces_the_certificate_of_a_deleted_ca_early(world):
+    del world.objects[SECRETS.plural, AUTHORITY]
+    world.settle()
+    annotate(world, constants.ANNOTATION_RENEW, "now")
+    wait(world, minutes=5)
+    assert pem.trusted(pem.read(part(world, MEMBERS)), pem.read(part(world, AUTHORITY)))
+
+
+SUPPLIED = {"secretName": "servers", "clientSecretName": "apps"}
+
+
+@pytest.mark.parametrize(
+    ("tls", "names", "remedy"),
+    [
+        (SUPPLIED, ("servers", "apps"), "Sign both certificates with one CA"),
+        ({"issuerRef": {"name": "self-signed"}}, (f"{MEMBERS}-issued", f"{CLIENTS}-issued"), "SelfSigned"),
+    ],
+)
+def test_certificates_from_two_cas_are_not_ready_and_reach_no_member(tls, names, remedy):
+    world = created({**sample(1), "tls": tls})
+    first, second = (pem.new_authority(name, world.now) for name in ("first", "second"))
+    give(world, names[0], first, HOSTS)
+    give(world, names[1], second, ())
+    run(world)
+    condition = world.condition("CertificatesReady")
+    assert condition["status"] == "False" and remedy in condition["message"]
+    assert world.condition("Ready")["status"] == "False" and world.get(SECRETS, MEMBERS) is None
+    give(world, names[1], first, ())
+    world.settle()
+    assert world.condition("CertificatesReady")["status"] == "True"
+
+
+@pytest.mark.parametrize(("client_cert_auth", "ready"), [(False, "True"), (True, "False")])
+def test_members_must_trust_the_clients_ca_only_with_client_cert_auth(client_cert_auth, ready):
+    world = created({**sample(1), "tls": {**SUPPLIED, "clientCertAuth": client_cert_auth, "names": ["db.example.com"]}})
+    first, second = (pem.new_authority(name, world.now) for name in ("first", "second"))
+    give(world, "servers", first, HOSTS)
+    give(world, "apps", second, ())
+    world.get(SECRETS, "apps")["data"]["ca.crt"] = base64.b64encode(pem.write([first[0], second[0]])).decode()
+    run(world)
+    assert world.condition("CertificatesReady")["status"] == ready
+    assert "does not include db.example.com" in world.condition("SpecApplied")["message"]
+
+
+def test_a_mismatched_pair_that_is_already_in_use_is_not_ready():
+    world = created({**sample(1), "tls": SUPPLIED})
+    first, second = (pem.new_authority(name, world.now) for name in ("first", "second"))
+    give(world, "servers", first, HOSTS)
+    give(world, "apps", first, ())
+    world.settle()
+    give(world, "apps", second, ())
+    world.get(SECRETS, CLIENTS)["data"] = world.get(SECRETS, "apps")["data"]
+    run(world, passes=2)
+    assert world.condition("CertificatesReady")["status"] == world.condition("Ready")["status"] == "False"
+
+
+def test_auth_that_stays_on_after_its_removal_from_the_spec_is_reported(world):
+    world.apply({key: value for key, value in secured().items() if key != "auth"})
+    world.settle()
+    assert world.accounts.enabled
+    assert "spec.auth was removed, but authentication stays enabled" in world.status["message"]
+    assert len(events(world, "AuthRemovedFromSpec")) == 1
+    world.apply({**secured(), "auth": {"enabled": False}})
+    world.settle()
+    assert not world.accounts.enabled and "authentication" not in world.status["message"]
+
+
+def test_auth_in_a_restored_backup_that_the_spec_lacks_is_reported():
+    world = World({**sample(1), "bootstrap": {"restore": {"from": {"s3": {"bucket": "backups", "path": "a.db"}}}}})
+    world.backups.places.add("s3://backups/a.db")
+    world.accounts.enabled = True
+    world.settle()
+    condition = world.condition("AuthManaged")
+    assert condition["reason"] == "AuthNotInSpec" and "restored from s3://backups/a.db" in condition["message"]
+
+
+def test_the_probe_detects_auth_on_a_real_member_without_a_password(tmp_path):
+    (tmp_path / "token").write_text("admin")
+    enable = (
+        ("UserAdd", rpc_pb2.AuthUserAddRequest(name="root", password="secret")),
+        ("UserGrantRole", rpc_pb2.AuthUserGrantRoleRequest(user="root", role="root")),
+        ("AuthEnable", rpc_pb2.AuthEnableRequest()),
+    )
+
+    async def probe_before_and_after(address):
+        keeper, channels = AccountKeeper(World().kube, enabled=True), Channels()
+        members = channels.for_cluster("admin")
+        try:
+            await keeper.probe(members, address)
+            before = keeper.enabled
+            for rpc, request in enable:
+                await members.auth(address, rpc, request, "")
+            await keeper.probe(members, address)
+            return before, keeper.enabled
+        finally:
+            await channels.close()
+
+    with cluster(tmp_path, 1, "disk", ("--admin-token-file", str(tmp_path / "token"))) as made:
+        assert asyncio.run(probe_before_and_after(made.members[0].endpoint)) == (False, True)

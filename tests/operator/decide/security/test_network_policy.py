@@ -1,0 +1,119 @@
+"""``spec.networkPolicy``: which sources the policy admits, and how the operator maintains it."""
+
+from pathlib import Path
+
+import pytest
+import yaml
+from raftkv_operator.observe.interfaces import NETWORK_POLICIES, PODS, KubeError
+from raftkv_operator.resources.network_policy import OPERATOR_PODS_VARIABLE, operator_peer
+
+from tests.support.operator.fakes import FakeKube
+from tests.support.operator.world import World, sample, settled
+
+OPERATOR = yaml.safe_load((Path(__file__).parents[4] / "deploy/operator.yaml").read_text())
+SHOP = {"podSelector": {"matchLabels": {"app": "shop"}}}
+CLIENT, PEER, METRICS = 2379, 2380, 2381
+
+
+@pytest.fixture(autouse=True)
+def deployed_operator(monkeypatch):
+    (container,) = OPERATOR["spec"]["template"]["spec"]["containers"]
+    variables = {one["name"]: one.get("value") for one in container["env"]}
+    monkeypatch.setenv(OPERATOR_PODS_VARIABLE, variables[OPERATOR_PODS_VARIABLE])
+
+
+def open_ports(world, labels, namespace="default"):
+    """The members' ports that a pod may connect to, by the rules of Kubernetes."""
+    (policy,) = world.of(NETWORK_POLICIES)
+
+    def matches(selector, actual):
+        return selector.get("matchLabels", {}).items() <= actual.items()
+
+    def admits(peer):
+        own = {"matchLabels": {"kubernetes.io/metadata.name": "default"}}
+        in_namespace = matches(peer.get("namespaceSelector", own), {"kubernetes.io/metadata.name": namespace})
+        return in_namespace and matches(peer.get("podSelector", {}), labels)
+
+    assert all(matches(policy["spec"]["podSelector"], pod["metadata"]["labels"]) for pod in world.of(PODS))
+    rules = [rule for rule in policy["spec"]["ingress"] if not rule.get("from") or any(map(admits, rule["from"]))]
+    return {port["port"] for rule in rules for port in rule["ports"]}
+
+
+def with_policy(world, **policy):
+    world.apply({**sample(), "networkPolicy": policy})
+    world.settle()
+    return world
+
+
+def test_only_members_reach_the_peer_port_and_only_chosen_clients_the_client_port():
+    world = with_policy(settled(3), clients=[SHOP])
+    member = world.pod_of(1)["metadata"]["labels"]
+    helper = {"app.kubernetes.io/managed-by": "raftkv-operator", "app.kubernetes.io/instance": "demo"}
+    operator = OPERATOR["spec"]["template"]["metadata"]["labels"]
+    assert open_ports(world, member) == {CLIENT, PEER, METRICS}
+    for labels, namespace in (({"app": "shop"}, "default"), (helper, "default"), (operator, "raftkv-system")):
+        assert open_ports(world, labels, namespace) == {CLIENT, METRICS}
+    for labels, namespace in (({}, "default"), (member, "other"), ({"app": "shop"}, "other"), (operator, "default")):
+        assert open_ports(world, labels, namespace) == {METRICS}
+
+
+def test_empty_lists_admit_nobody():
+    assert open_ports(with_policy(settled(3), clients=[], metrics=[]), {"app": "shop"}) == set()
+
+
+def test_the_policy_exists_before_the_first_member():
+    world = World({**sample(), "networkPolicy": {"clients": []}})
+    world.settle()
+    assert world.writes.index("create NetworkPolicy demo-members") < world.writes.index("create StatefulSet demo-1")
+
+
+def test_the_policy_follows_the_spec_and_restarts_no_member():
+    world = settled(3)
+    pods = [pod["metadata"]["uid"] for pod in world.of(PODS)]
+    assert not world.of(NETWORK_POLICIES)
+    with_policy(world, clients=[{"podSelector": {"matchLabels": {}}}])
+    assert open_ports(world, {}) == {CLIENT, METRICS}
+    assert world.of(NETWORK_POLICIES)[0]["spec"]["ingress"][1]["from"][-1] == {"podSelector": {}}, "as it is stored"
+    with_policy(world, clients=[SHOP], metrics=[SHOP])
+    world.of(NETWORK_POLICIES)[0]["spec"]["ingress"][0].pop("from")
+    world.settle()
+    assert open_ports(world, {}) == set()
+    world.apply(sample())
+    world.settle()
+    assert not world.of(NETWORK_POLICIES)
+    assert [pod["metadata"]["uid"] for pod in world.of(PODS)] == pods
+
+
+def error_after_enabling(world):
+    loop = world.settle()
+    world.apply({**sample(), "networkPolicy": {"clients": []}})
+    for _ in range(10):
+        world.step(loop)
+    assert world.condition("Ready")["status"] == "False"
+    assert world.condition("Available")["status"] == "True"
+    return world.condition("Ready")["message"]
+
+
+def test_a_policy_of_another_owner_is_left_alone():
+    world = settled(3)
+    world.store(NETWORK_POLICIES, {"metadata": {"name": "demo-members"}, "spec": {"podSelector": {}}})
+    assert "belongs to another owner" in error_after_enabling(world)
+    assert world.of(NETWORK_POLICIES)[0]["spec"] == {"podSelector": {}}
+
+
+def test_a_role_without_policies_matters_only_to_clusters_that_ask_for_one():
+    class OldRole(FakeKube):
+        async def get(self, resource, namespace, name):
+            if resource is NETWORK_POLICIES:
+                raise KubeError(403, "Forbidden", "cannot get networkpolicies")
+            return await super().get(resource, namespace, name)
+
+    world = settled(3)
+    world.kube = OldRole(world)
+    assert "cannot get networkpolicies" in error_after_enabling(world)
+
+
+@pytest.mark.parametrize("text", ["system", "system/", "/a=b", "system/a", "app.kubernetes.io=x/a=b"])
+def test_a_malformed_operator_selector_is_rejected(text):
+    with pytest.raises(ValueError, match="NAMESPACE/LABEL=VALUE"):
+        operator_peer(text)

@@ -1,0 +1,227 @@
+"""TLS switched on and off on a living cluster: never are two members two steps apart, whenever the operator dies."""
+
+from __future__ import annotations
+
+import json
+from random import Random
+
+import pytest
+from raftkv_operator.api import constants
+from raftkv_operator.api.tls import Stage
+from raftkv_operator.api.types import Object
+from raftkv_operator.loop import ClusterLoop, Rest
+from raftkv_operator.observe.interfaces import CLAIMS, CLUSTERS, PODS, STATEFUL_SETS
+from raftkv_operator.observe.state import controller_uid
+
+from tests.support.operator.world import NAME, OperatorCrash, World, sample, settled
+
+
+def secure(**tls: object) -> Object:
+    return {**sample(3), "tls": tls}
+
+
+def stages(world: World) -> list[Stage]:
+    notes = (pod["metadata"]["annotations"][constants.ANNOTATION_SETTINGS] for pod in world.of(PODS))
+    return [Stage.read(json.loads(note)) for note in notes]
+
+
+def go(world: World, loop: ClusterLoop | None = None) -> set[str]:
+    """Passes until the operator rests; a crash starts a new one. All that clients were offered on the way."""
+    loop, offered = loop or world.operator(), set[str]()
+    for _ in range(400):
+        try:
+            last = world.step(loop)
+        except OperatorCrash:
+            world.crash_at = None
+            loop = world.operator()
+            continue
+        now = stages(world)
+        assert {"Off", "Required"} - {one.peers for one in now}, "some members do not hear each other"
+        assert {"Off", "Required"} - {one.clients for one in now}, "no client reaches all members"
+        offered |= {one.clients for one in now}
+        if isinstance(last.decision, Rest):
+            return offered
+    raise AssertionError(f"not at rest: {last}")
+
+
+def restarts(world: World) -> int:
+    return sum(1 for words in world.writes if words.startswith("evict"))
+
+
+def test_on_and_off_with_clients_that_take_their_time() -> None:
+    world = settled(3)
+    before = restarts(world)
+    world.apply(secure())
+    go(world)
+    assert {(one.peers, one.clients) for one in stages(world)} == {("Required", "Both")}
+    assert restarts(world) - before == 6
+    assert (world.status["tls"]["clients"], world.status["tls"]["clientSecret"]) == ("Both", "demo-tls-client")
+    assert all(member["tls"] for member in world.status["members"])
+    world.apply(secure(clients="Required"))
+    assert go(world) == {"Both", "Required"}
+    world.apply(secure())
+    assert go(world) == {"Required"}, "a field that is taken away changes nothing"
+    world.apply(secure(clients="Both"))
+    go(world)
+    world.apply(sample(3))
+    assert go(world) == {"Both", "Off"}
+    assert not any(stages(world))
+    assert world.status.get("tls") is None
+    world.check_settled()
+
+
+def test_a_new_member_begins_where_the_others_are() -> None:
+    world = settled(3)
+    world.apply(secure())
+    go(world)
+    world.apply({**secure(), "replicas": 5})
+    go(world)
+    assert {(one.peers, one.clients) for one in stages(world)} == {("Required", "Both")}
+
+
+def test_an_operator_without_the_field_restarts_nobody() -> None:
+    world = settled(3)
+    before = restarts(world)
+    go(world)
+    assert restarts(world) == before
+    assert "tls" not in world.pod_of(1)["metadata"]["annotations"][constants.ANNOTATION_SETTINGS]
+
+
+def test_members_that_know_no_tls_go_on_without() -> None:
+    world = World({**sample(3), "version": "0.1.0"})
+    world.settle()
+    world.apply({**secure(), "version": "0.1.0"})
+    loop = world.operator()
+    for _ in range(30):
+        world.step(loop)
+    assert not any(stages(world))
+    assert "spec.tls needs version 0.2.0" in world.condition("Stalled")["message"]
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_whoever_changes_their_mind_gets_the_last_word(seed: int) -> None:
+    """On and off in the middle of each other, among sleep, lost pods and dying operators."""
+    chance, world = Random(seed), settled(3)
+    loop = world.operator()
+    for _ in range(12):
+        match chance.randrange(5):
+            case 0 | 1:
+                tls = chance.choice([None, {}, {"clients": "Both"}, {"clients": "Required"}])
+                spec = {key: value for key, value in world.cluster["spec"].items() if key != "tls"}
+                world.apply(spec if tls is None else {**spec, "tls": tls})
+            case 2:
+                world.scale(chance.choice([0, 3, 3]))
+            case 3 if world.of(PODS):
+                world.end_pod(chance.choice(world.of(PODS)))
+            case _:
+                world.crash_at = (world.side_effects + chance.randrange(1, 4), chance.choice(["before", "after"]))
+        for _ in range(chance.randrange(1, 25)):
+            try:
+                world.step(loop)
+            except OperatorCrash:
+                world.crash_at, loop = None, world.operator()
+    world.crash_at = None
+    world.scale(3)
+    world.settle(world.operator())
+    world.check_settled()
+    wish = world.cluster["spec"].get("tls")
+    for one in stages(world):
+        assert one.peers == ("Off" if wish is None else "Required")
+        assert one.clients in (
+            [wish["clients"]] if wish and "clients" in wish else ["Both", "Required"] if one else ["Off"]
+        )
+
+
+@pytest.mark.parametrize("when", ["before", "after"])
+@pytest.mark.parametrize("switched", ["on", "off"])
+def test_a_crash_at_every_side_effect(switched: str, when: str) -> None:
+    first = settled(3)
+    wish = secure()
+    if switched == "off":
+        first.apply(wish)
+        go(first)
+        wish = sample(3)
+    first.apply(wish)
+    smooth = first.fork()
+    go(smooth)
+    effects = smooth.side_effects - first.side_effects
+    assert effects > 20
+    for number in range(1, effects + 1, 4 if when == "before" else 5):
+        world = first.fork()
+        world.crash_at = (first.side_effects + number, when)
+        go(world)
+        assert bool(stages(world)[0]) == (switched == "on")
+        world.check_settled()
+
+
+@pytest.mark.parametrize("began", ["with", "without"])
+def test_clients_come_as_before_to_the_cluster_that_takes_the_place_of_one(began: str) -> None:
+    """Those without TLS would else be locked out by a backup, and where none was taken, let in."""
+    world = World(secure() if began == "with" else sample(3))
+    loop = world.settle()
+    world.apply(secure())
+    world.settle(loop)
+    mode = "Required" if began == "with" else "Both"
+    assert world.status["tls"]["clients"] == mode
+    world.backups.places.add("s3://backups/prod/old.db")
+    to = {"from": {"s3": {"bucket": "backups", "path": "prod/old.db"}}}
+    old = world.status["clusterID"]
+    world.apply({**world.cluster["spec"], "recovery": {"clusterID": old, "backTo": to}})
+    world.settle(loop)
+    assert world.status["clusterID"] != old
+    assert world.status["tls"]["clients"] == mode
+
+
+def retained(*wishes: Object | None) -> World:
+    """A cluster that has had one ``tls`` after the other, and whose disks outlive it."""
+    world = World()
+    for tls in wishes:
+        world.apply({**sample(3, whenDeleted="Retain"), **({} if tls is None else {"tls": tls})})
+        world.settle()
+    return world
+
+
+def delete(world: World) -> None:
+    world.delete_cluster()
+    world.settle()
+    uid = world.objects.pop((CLUSTERS.plural, NAME))["metadata"]["uid"]
+    # As Kubernetes' garbage collector does.
+    world.objects = {key: one for key, one in world.objects.items() if controller_uid(one) != uid}
+
+
+@pytest.mark.parametrize(
+    ("wishes", "again", "mode"),
+    [
+        ((None, {}), {}, "Both"),
+        ((None,), {}, "Both"),
+        (({},), {}, "Required"),
+        ((None, {}, {"clients": "Required"}), {}, "Required"),
+        ((None, {}), {"clients": "Required"}, "Required"),
+    ],
+    ids=str,
+)
+def test_clients_come_as_before_to_a_cluster_that_is_made_again_over_its_disks(
+    wishes: tuple[Object | None, ...], again: Object, mode: str
+) -> None:
+    world = retained(*wishes)
+    delete(world)
+    world.apply(secure(**again))
+    assert go(world) == {mode}
+
+
+def test_disks_of_the_first_release_are_those_of_a_cluster_without_tls() -> None:
+    world = retained(None)
+    delete(world)
+    for claim in world.of(CLAIMS):
+        for name in ("raftkv.dev/defaults", "raftkv.dev/clients"):
+            claim["metadata"]["annotations"].pop(name, None)
+    world.apply(secure())
+    assert go(world) == {"Both"}
+
+
+def test_clients_come_as_before_when_all_stateful_sets_were_deleted() -> None:
+    world = retained(None, {})
+    for workload in world.of(STATEFUL_SETS):
+        world.objects.pop((STATEFUL_SETS.plural, workload["metadata"]["name"]))
+    world.tick()
+    assert go(world) == {"Both"}

@@ -1,0 +1,169 @@
+"""Members' claims: their access mode, and their protection from pruning."""
+
+import pytest
+from raftkv_operator.observe.interfaces import CLAIMS, PERSISTENT_VOLUMES, PODS, KubeError
+
+from tests.support.operator.fakes import FakeKube
+from tests.support.operator.world import World, sample, settled
+
+ONCE, ONCE_POD = "ReadWriteOnce", "ReadWriteOncePod"
+SYNC, COMPARE = "argocd.argoproj.io/sync-options", "argocd.argoproj.io/compare-options"
+
+
+class StaticVolumes(World):
+    """A Kubernetes cluster without a provisioner. Claims get the default class and bind to existing volumes."""
+
+    def add_volumes(self, mode, storage_class="local", size="100Gi"):
+        for _ in range(3):
+            spec = {"accessModes": [mode], "storageClassName": storage_class, "capacity": {"storage": size}}
+            self.store(PERSISTENT_VOLUMES, {"metadata": {"name": f"pv-{self.next()}"}, "spec": spec})
+
+    def store(self, resource, body):
+        stored = super().store(resource, body)
+        if resource is CLAIMS:
+            stored["spec"].setdefault("storageClassName", "local")
+        return stored
+
+    def _volume_for(self, claim):
+        wanted = claim["spec"]["accessModes"], claim["spec"]["storageClassName"], {"storage": "100Gi"}
+        for volume in self.of(PERSISTENT_VOLUMES):
+            spec = volume["spec"]
+            if "claimRef" not in spec and (spec["accessModes"], spec["storageClassName"], spec["capacity"]) == wanted:
+                return volume
+        return None
+
+    def _unfit(self, pod, node):
+        claim = self.claim_of(pod)
+        if claim is None or ("volumeName" not in claim["spec"] and self._volume_for(claim) is None):
+            return "node(s) didn't find available persistent volumes to bind"
+        return super()._unfit(pod, node)
+
+    def _provide_volume(self, pod, host):
+        claim = self.claim_of(pod)
+        if "volumeName" not in claim["spec"]:
+            volume = self._volume_for(claim)
+            volume["spec"]["claimRef"] = {key: claim["metadata"][key] for key in ("namespace", "name", "uid")}
+            claim["spec"]["volumeName"] = volume["metadata"]["name"]
+            claim["status"] = {"phase": "Bound", "capacity": dict(claim["spec"]["resources"]["requests"])}
+            self.touch(claim)
+
+
+class Namespaced(FakeKube):
+    async def select(self, resource, namespace, selector):
+        if resource is PERSISTENT_VOLUMES:
+            raise KubeError(403, "Forbidden", "cannot list persistentvolumes")
+        return await super().select(resource, namespace, selector)
+
+
+def modes(world):
+    return [mode for claim in world.of(CLAIMS) for mode in claim["spec"]["accessModes"]]
+
+
+def uids(world, resource):
+    return {one["metadata"]["uid"] for one in world.of(resource)}
+
+
+def with_mode(mode, replicas=3):
+    spec = sample(replicas)
+    spec["storage"]["accessMode"] = mode
+    return spec
+
+
+def run(world, passes=30):
+    loop = world.operator()
+    for _ in range(passes):
+        world.step(loop)
+    return loop
+
+
+@pytest.mark.parametrize(("offered", "other"), [(ONCE, ONCE_POD), (ONCE_POD, ONCE)])
+def test_a_plain_manifest_binds_to_static_volumes_of_either_mode(offered, other):
+    world = StaticVolumes(sample())
+    world.add_volumes(other, storage_class="unrelated")
+    world.add_volumes(other, size="1Mi")
+    world.add_volumes(offered)
+    world.settle()
+    world.check_settled()
+    assert modes(world) == [offered] * 3
+
+
+def test_volumes_may_be_created_after_the_cluster():
+    world = StaticVolumes(sample())
+    loop = run(world)
+    assert not any(write.startswith("delete") for write in world.writes)
+    world.add_volumes(ONCE_POD)
+    world.settle(loop)
+    world.check_settled()
+
+
+def test_the_field_corrects_unbound_claims_where_volumes_cannot_be_listed():
+    world = StaticVolumes(sample())
+    world.kube = Namespaced(world)
+    world.add_volumes(ONCE_POD)
+    loop = run(world)
+    assert modes(world) == [ONCE] * 3
+    world.apply(with_mode(ONCE_POD))
+    world.settle(loop)
+    world.check_settled()
+
+
+def test_a_claim_that_binds_at_the_last_moment_is_not_deleted():
+    class BindsFirst(FakeKube):
+        async def delete(self, resource, *arguments):
+            if resource is CLAIMS:
+                self.world.add_volumes(ONCE)
+                self.world.tick()
+            await super().delete(resource, *arguments)
+
+    world = StaticVolumes(sample())
+    run(world)
+    before = uids(world, CLAIMS)
+    world.kube = BindsFirst(world)
+    world.apply(with_mode(ONCE_POD))
+    world.settle()
+    assert uids(world, CLAIMS) == before
+
+
+def test_an_existing_cluster_keeps_its_mode_when_it_grows():
+    world = World(with_mode(ONCE_POD))
+    world.settle()
+    world.apply(sample(5))
+    world.settle()
+    assert modes(world) == [ONCE_POD] * 5
+
+
+def test_the_field_applies_to_new_claims_only():
+    world = settled(3)
+    claims, pods = uids(world, CLAIMS), uids(world, PODS)
+    world.apply(with_mode(ONCE_POD, replicas=4))
+    world.settle()
+    assert modes(world) == [ONCE, ONCE, ONCE, ONCE_POD]
+    assert claims < uids(world, CLAIMS) and pods < uids(world, PODS)
+
+
+def protection(world):
+    return [(one["metadata"]["annotations"][SYNC], one["metadata"]["annotations"][COMPARE]) for one in world.of(CLAIMS)]
+
+
+def test_a_claim_is_protected_from_its_creation():
+    world = World(sample())
+    loop = world.operator()
+    while not world.of(CLAIMS):
+        assert not world.step(loop).error
+    assert protection(world) == [("Prune=false,Delete=false", "IgnoreExtraneous")]
+
+
+@pytest.mark.parametrize("replicas", [3, 0])
+def test_existing_and_retained_claims_are_protected_and_keep_the_users_options(replicas):
+    world = World(sample(4, whenScaled="Retain"))
+    world.settle()
+    for count in (3, replicas):
+        world.scale(count)
+        world.settle()
+    pods = uids(world, PODS)
+    for claim in world.of(CLAIMS):
+        del claim["metadata"]["annotations"][COMPARE]
+        claim["metadata"]["annotations"][SYNC] = "Delete=confirm"
+    world.settle()
+    assert protection(world) == [("Delete=confirm,Prune=false", "IgnoreExtraneous")] * 4
+    assert uids(world, PODS) == pods

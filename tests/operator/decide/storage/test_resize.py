@@ -1,0 +1,339 @@
+"""Disks grow in place where they can; where not, or for another storage class, members are replaced one by one."""
+
+from __future__ import annotations
+
+from functools import cache
+
+import pytest
+from raftkv_operator.loop import ClusterLoop
+from raftkv_operator.observe.interfaces import CLAIMS, PODS, KubeError
+
+from tests.support.operator.world import NAME, World, raft_voters, sample
+
+
+@cache
+def _small() -> World:
+    spec = sample(3)
+    spec["storage"]["size"] = "1Gi"
+    world = World(spec)
+    world.settle()
+    return world
+
+
+def small() -> World:
+    """Three members with disks of 1 GiB."""
+    return _small().fork()
+
+
+def disks(world: World) -> dict[str, tuple[str, str]]:
+    """Claim to size and storage class."""
+    return {
+        claim["metadata"]["name"]: (
+            claim["spec"]["resources"]["requests"]["storage"],
+            claim["spec"]["storageClassName"],
+        )
+        for claim in world.of(CLAIMS)
+    }
+
+
+def wish(world: World, **storage: str) -> None:
+    spec = world.cluster["spec"]
+    world.apply({**spec, "storage": {**spec["storage"], **storage}})
+
+
+def unsay(world: World, field: str) -> None:
+    """Takes a line of ``storage`` away."""
+    spec = world.cluster["spec"]
+    world.apply({**spec, "storage": {name: one for name, one in spec["storage"].items() if name != field}})
+
+
+def settle_watched(world: World) -> ClusterLoop:
+    """Comes to rest, and on the way there are never fewer than three voters, nor two members too many."""
+    loop = world.operator()
+    for _ in range(600):
+        done = world.step(loop)
+        (raft,) = world.clusters.values()
+        assert len(raft_voters(raft)) == 3
+        assert len(raft.members) <= 4
+        if done.decision is not None and type(done.decision).__name__ == "Rest":
+            return loop
+    raise AssertionError(f"no rest: {done}")
+
+
+def test_disks_grow_in_place_and_nobody_restarts() -> None:
+    world = small()
+    pods = {pod["metadata"]["uid"] for pod in world.of(PODS)}
+    wish(world, size="2Gi")
+    world.settle()
+    assert set(disks(world).values()) == {("2Gi", "standard")}
+    assert {pod["metadata"]["uid"] for pod in world.of(PODS)} == pods
+    assert sum(event["reason"] == "DiskGrows" for event in world.events) == 3
+
+
+def test_a_disk_that_is_still_growing_is_told_in_the_words_of_who_grows_it() -> None:
+    world = small()
+    wish(world, size="3Gi")
+    world.settle()
+    claim = world.get(CLAIMS, f"data-{NAME}-2")
+    assert claim is not None
+    pending = [{"type": "FileSystemResizePending", "message": "Waiting for a pod"}]
+    claim["status"] = {"phase": "Bound", "capacity": {"storage": "1Gi"}, "conditions": pending}
+    loop = world.operator()
+    for _ in range(3):
+        world.step(loop)
+    text = f"Waiting for the disk of {NAME}-2 to grow from 1Gi to 3Gi: Waiting for a pod"
+    assert text in world.status["message"]
+    claim["status"] = {"phase": "Bound", "capacity": {"storage": "3Gi"}}
+    world.settle(loop)
+
+
+@pytest.mark.parametrize("storage", [{"size": "2Gi"}, {"storageClassName": "fast"}], ids=str)
+def test_where_disks_cannot_grow_members_are_replaced_one_by_one(storage: dict[str, str]) -> None:
+    world = small()
+    world.fixed_classes.add("standard")
+    before = set(disks(world))
+    wish(world, **storage)
+    settle_watched(world)
+    world.check_settled()
+    found = disks(world)
+    assert not before & set(found)
+    wished = (storage.get("size", "1Gi"), storage.get("storageClassName", "standard"))
+    assert set(found.values()) == {wished}
+    told = [event["message"] for event in world.events if event["reason"] == "ReplacingMember"]
+    assert len(told) == 3
+    assert all("storage class" in text for text in told)
+
+
+def test_nobody_is_replaced_for_a_disk_while_another_member_is_down() -> None:
+    world = small()
+    down = world.host_of(f"{NAME}-3")
+    world.dead_hosts.add(down)
+    loop, before = world.operator(), set(disks(world))
+    for _ in range(10):
+        world.step(loop)
+    wish(world, storageClassName="fast")
+    for _ in range(30):
+        world.step(loop)
+    assert set(disks(world)) == before
+    world.dead_hosts.remove(down)
+    world.settle(loop)
+    assert {storage_class for _, storage_class in disks(world).values()} == {"fast"}
+
+
+def test_a_wish_that_is_taken_back_ends_the_replacing() -> None:
+    world = small()
+    wish(world, storageClassName="fast")
+    loop = world.operator()
+    while f"data-{NAME}-4" not in disks(world):
+        world.step(loop)
+    wish(world, storageClassName="standard")
+    world.settle(loop)
+    world.check_settled()
+    assert {storage_class for _, storage_class in disks(world).values()} == {"standard"}
+
+
+def test_a_full_quota_replaces_nobody() -> None:
+    world = small()
+    before = set(disks(world))
+    words = f"merge PersistentVolumeClaim data-{NAME}"
+    world.refused[words] = KubeError(403, "Forbidden", "exceeded quota: disks, requested: requests.storage=1Gi")
+    wish(world, size="2Gi")
+    loop = world.operator()
+    for _ in range(40):
+        world.step(loop)
+    assert set(disks(world)) == before
+    assert "exceeded quota" in world.status["message"]
+    world.refused.clear()
+    world.settle(loop)
+    assert {size for size, _ in disks(world).values()} == {"2Gi"}
+
+
+def test_a_size_below_the_one_that_was_left_open_is_refused_in_a_sentence() -> None:
+    spec = sample(3)
+    world = World(spec)
+    loop = world.settle()
+    first = next(iter(disks(world).values()))[0]
+    wish(world, size="1Mi")
+    for _ in range(3):
+        world.step(loop)
+    text = f"Storage.size says 1Mi, and the disk of {NAME}-1 has {first}: disks only grow"
+    assert text in world.condition("Stalled")["message"]
+    wish(world, size=first)
+    world.settle(loop)
+
+
+def test_a_misspelt_storage_class_is_put_right_by_an_edit() -> None:
+    """Also of a size that nobody grants: what never had a disk is made anew."""
+    spec = sample(3)
+    spec["storage"] = {**spec["storage"], "storageClassName": "fsat"}
+    world = World(spec)
+    world.unknown_classes = {"fsat"}
+    loop = world.operator()
+    for _ in range(30):
+        world.step(loop)
+    assert not world.clusters
+    wish(world, storageClassName="fast")
+    world.settle(loop)
+    assert {storage_class for _, storage_class in disks(world).values()} == {"fast"}
+    assert len(world.of(CLAIMS)) == 3
+    before = set(disks(world))
+    wish(world, storageClassName="fsat")
+    for _ in range(30):
+        world.step(loop)
+    assert before < set(disks(world))
+    wish(world, storageClassName="fast")
+    world.settle(loop)
+    assert set(disks(world)) == before
+
+
+def test_a_full_disk_grows_while_its_cluster_wakes() -> None:
+    world = small()
+    loop = world.operator()
+    world.scale(0)
+    world.settle(loop)
+    claim = next(one for one in world.of(CLAIMS) if one["metadata"]["name"].endswith("-2"))
+    world.refusals[claim["metadata"]["uid"]] = (70, "no space left on device")
+    wish(world, size="2Gi")
+    world.scale(3)
+    for _ in range(60):
+        world.step(loop)
+    assert {size for size, _ in disks(world).values()} == {"2Gi"}
+    world.refusals.clear()
+    world.settle(loop)
+
+
+def test_a_size_that_is_said_no_more_is_that_of_the_disks() -> None:
+    world = World(sample(3))
+    world.settle()
+    wish(world, size="100Gi")
+    world.settle()
+    spec = world.cluster["spec"]
+    world.apply(
+        {**spec, "replicas": 5, "storage": {name: one for name, one in spec["storage"].items() if name != "size"}}
+    )
+    world.settle()
+    assert [size for size, _ in disks(world).values()] == ["100Gi"] * 5
+
+
+def test_a_size_by_mistake_is_taken_back() -> None:
+    """No disk has grown to it, and nobody waits for that any more."""
+    world = small()
+    wish(world, size="5000Gi")
+    loop = world.settle()
+    for claim in world.of(CLAIMS):
+        claim["status"]["capacity"] = {"storage": "1Gi"}
+    for _ in range(3):
+        world.step(loop)
+    assert "to grow from 1Gi to 5000Gi" in world.status["message"]
+    spec = world.cluster["spec"]
+    world.apply({**spec, "storage": {name: one for name, one in spec["storage"].items() if name != "size"}})
+    world.step(loop)
+    wish(world, size="1Gi")
+    world.settle(loop)
+    assert world.condition("Ready")["status"] == "True"
+
+
+@pytest.mark.parametrize("lowers", [True, False], ids=["in place", "by replacement"])
+def test_a_size_by_mistake_is_taken_back_for_one_that_is_larger_than_the_disks(lowers: bool) -> None:
+    world = small()
+    world.largest_disk, world.lowers_requests = "100Gi", lowers
+    loop, before = world.operator(), set(disks(world))
+    wish(world, size="5000Gi")
+    for _ in range(10):
+        world.step(loop)
+    assert "to grow from 1Gi to 5000Gi" in world.status["message"]
+    unsay(world, "size")
+    world.step(loop)
+    wish(world, size="50Gi")
+    settle_watched(world)
+    world.check_settled()
+    assert [size for size, _ in disks(world).values()] == ["50Gi"] * 3
+    assert [claim["status"]["capacity"]["storage"] for claim in world.of(CLAIMS)] == ["50Gi"] * 3
+    assert before & set(disks(world)) == (before if lowers else set())
+
+
+def grown(**retention: str) -> World:
+    """Three members that began with 5 GiB and have 100, in place or, where old disks are retained, by replacement."""
+    world = World(sample(3, **retention))
+    world.settle()
+    if retention:
+        world.fixed_classes.add("standard")
+    wish(world, size="100Gi")
+    world.settle()
+    return world
+
+
+def new_sizes(world: World, **edit: object) -> list[str]:
+    """Of the claims that an edit of the spec brings."""
+    before, loop = set(disks(world)), world.operator()
+    world.apply({**world.cluster["spec"], **edit})
+    for _ in range(150):
+        world.step(loop)
+    return [size for name, (size, _) in disks(world).items() if name not in before]
+
+
+@pytest.mark.parametrize("size", ["1Gi", "10Gi"])
+def test_a_size_below_that_of_the_disks_is_refused_and_no_new_disk_gets_it(size: str) -> None:
+    world = grown()
+    unsay(world, "size")
+    wish(world, size=size)
+    assert new_sizes(world, replicas=5) == ["100Gi"] * 2
+    assert world.condition("Stalled")["reason"] == "DisksOnlyGrow"
+    assert f"says {size}, and the disk of {NAME}-1 has 100Gi" in world.condition("Stalled")["message"]
+    wish(world, size="100Gi")
+    world.settle()
+
+
+def test_small_disks_that_were_kept_of_removed_members_do_not_count() -> None:
+    world = grown(whenScaled="Retain")
+    unsay(world, "size")
+    assert new_sizes(world, replicas=5) == ["100Gi"] * 2
+
+
+@pytest.mark.parametrize("said", [False, True], ids=["no size", "the first size"])
+def test_disks_of_a_cluster_without_defaults_are_followed_and_it_does_not_stall(said: bool) -> None:
+    """Those of release 0.1.0, whose claims could be enlarged by hand only."""
+    world = grown()
+    del world.cluster["status"]["identity"]["defaults"]
+    for claim in world.of(CLAIMS):
+        del claim["metadata"]["annotations"]["raftkv.dev/defaults"]
+    unsay(world, "size")
+    if said:
+        wish(world, size="1Gi")
+    assert new_sizes(world, replicas=5) == ["100Gi"] * 2
+    world.check_settled()
+    assert "storage.size is taken as 100Gi" in world.status["message"]
+
+
+def test_a_cluster_that_goes_back_to_a_backup_gets_disks_as_it_had() -> None:
+    world = grown(whenScaled="Retain")
+    unsay(world, "size")
+    world.backups.places.add("s3://backups/prod/old.db")
+    to = {"from": {"s3": {"bucket": "backups", "path": "prod/old.db"}}}
+    assert new_sizes(world, recovery={"clusterID": world.status["clusterID"], "backTo": to}) == ["100Gi"] * 3
+
+
+@pytest.mark.parametrize("living", [False, True], ids=["new", "scaled out"])
+def test_a_misspelt_storage_class_is_put_right_by_taking_the_line_away(living: bool) -> None:
+    world = small() if living else World(sample(3))
+    world.unknown_classes = {"fsat"}
+    world.scale(5)
+    wish(world, storageClassName="fsat")
+    loop = world.operator()
+    for _ in range(30):
+        world.step(loop)
+    unsay(world, "storageClassName")
+    world.settle(loop)
+    world.check_settled()
+    assert [storage_class for _, storage_class in disks(world).values()] == ["standard"] * 5
+
+
+def test_a_claim_that_was_given_the_default_class_waits_for_its_disk() -> None:
+    world = World(sample(3))
+    world.forbidden = "exceeded quota"
+    loop = world.operator()
+    for _ in range(30):
+        world.step(loop)
+        for claim in world.of(CLAIMS):
+            claim["spec"].setdefault("storageClassName", "standard")
+    assert set(disks(world)) == {f"data-{NAME}-{number}" for number in (1, 2, 3)}

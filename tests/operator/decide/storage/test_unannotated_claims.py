@@ -1,0 +1,110 @@
+"""M3, M10: a claim without its annotations may hold a member's data. It is kept, and gets them again where it is known
+whose it is."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from raftkv_operator.api import constants
+from raftkv_operator.observe.interfaces import CLAIMS
+
+from tests.support.operator.world import NAME, World, sample, settled
+
+IDENTITY = (constants.ANNOTATION_CLUSTER_ID, constants.ANNOTATION_MEMBER_ID, constants.ANNOTATION_DISK_UUID)
+
+
+def strip(world: World) -> None:
+    """Every claim loses what its annotations say."""
+    for claim in world.of(CLAIMS):
+        claim["metadata"].pop("annotations", None)
+        world.touch(claim)
+
+
+def uids(world: World) -> set[str]:
+    return {claim["metadata"]["uid"] for claim in world.of(CLAIMS)}
+
+
+def identities(world: World) -> list[Any]:
+    return [[(claim["metadata"].get("annotations") or {}).get(one) for one in IDENTITY] for claim in world.of(CLAIMS)]
+
+
+def retained(replicas: int = 3) -> World:
+    world = settled(replicas)
+    world.apply(sample(replicas, whenDeleted="Retain"))
+    return world
+
+
+def test_m10_claims_that_came_back_without_annotations_are_kept_beside_a_new_cluster() -> None:
+    world = retained()
+    world.settle()
+    world.delete_cluster()
+    world.settle()
+    world.objects.pop(("raftkvclusters", NAME))
+    strip(world)
+    old = uids(world)
+    world.apply({**sample(3), "bootstrap": {"identity": "New"}})
+    loop = world.settle()
+    assert old < uids(world)
+    assert f"may hold data: data-{NAME}-1, data-{NAME}-2, data-{NAME}-3" in world.status["message"]
+    world.delete_cluster()
+    world.settle(loop)
+    assert uids(world) == old, "nor does policy Delete take what was never this cluster's"
+
+
+def test_m3_a_member_that_runs_has_its_identity_written_on_its_claim_again() -> None:
+    world = settled(3)
+    before = identities(world)
+    strip(world)
+    world.settle()
+    assert identities(world) == before
+    world.cluster.pop("status")
+    world.settle()
+    world.check_settled()
+
+
+@pytest.mark.parametrize("lost", IDENTITY)
+def test_m3_a_part_of_it_is_written_again_too(lost: str) -> None:
+    world = settled(1)
+    before = identities(world)
+    (claim,) = world.of(CLAIMS)
+    claim["metadata"]["annotations"].pop(lost)
+    world.settle()
+    assert identities(world) == before
+
+
+def test_m3_the_claim_of_another_disk_does_not_get_the_identity_of_the_node_that_still_runs() -> None:
+    """Somebody has taken the finalizer of the old one away, and made it anew, while its pod runs."""
+    world = settled(1)
+    strip(world)
+    world.tick()
+    (claim,) = world.of(CLAIMS)
+    world.now = world.now.replace(year=2027)
+    claim["metadata"]["creationTimestamp"] = world.now.strftime("%Y-%m-%dT%H:%M:%SZ")
+    loop = world.operator()
+    for _ in range(10):
+        world.step(loop)
+    assert identities(world) == [[None] * 3]
+
+
+@pytest.mark.parametrize("lost", [IDENTITY, ()], ids=["identity", "all"])
+def test_m10_retain_keeps_the_disks_of_members_whose_claims_say_nothing(lost: tuple[str, ...]) -> None:
+    world = retained()
+    loop = world.settle()
+    before = uids(world)
+    for claim in world.of(CLAIMS):
+        notes = claim["metadata"]["annotations"]
+        claim["metadata"]["annotations"] = {k: v for k, v in notes.items() if lost and k not in lost}
+    world.delete_cluster()
+    world.settle(loop)
+    assert uids(world) == before
+
+
+def test_m10_a_claim_that_never_had_an_identity_goes_with_the_cluster() -> None:
+    world = World(sample(3, whenDeleted="Retain"))
+    loop = world.operator()
+    while not world.of(CLAIMS):
+        world.step(loop)
+    world.delete_cluster()
+    world.settle(loop)
+    assert not world.of(CLAIMS)

@@ -1,0 +1,102 @@
+"""``kubectl raftkv backup``: where to, and how it goes."""
+
+from __future__ import annotations
+
+import json
+from typing import Self
+
+import pytest
+from raftkv_operator.backups.spec import BackupSpec
+from raftkv_operator.kubectl import backups, cli, commands
+from raftkv_operator.observe.interfaces import BACKUPS, CLUSTERS, SCHEDULES
+
+from tests.support.operator.backup_world import BackupWorld
+
+
+@pytest.mark.parametrize(
+    ("text", "shown"),
+    [
+        ("backups", "backups:"),
+        ("backups:/prod/demo/", "backups:prod/demo"),
+        ("s3://prod/demo?endpoint=https://s3.example.com:9000", "s3://prod/demo"),
+    ],
+)
+def test_places_in_words(text: str, shown: str) -> None:
+    to = backups.place(text, None)
+    assert BackupSpec.parse({"cluster": "demo", "to": to}).to.shown() == shown
+
+
+@pytest.mark.parametrize(
+    ("text", "secret", "told"),
+    [
+        ("/var/backups", None, "neither CLAIM:PATH nor"),
+        ("backups:prod", "keys", "--secret"),
+        ("s3://", None, "names no bucket"),
+        ("s3://prod?password=x", None, "has no option password"),
+    ],
+)
+def test_what_is_no_place_is_refused(text: str, secret: str | None, told: str) -> None:
+    with pytest.raises(backups.NoPlaceError, match=told):
+        backups.place(text, secret)
+
+
+class _Access(BackupWorld):
+    """The namespace as a person reaches it; while he waits the operator works."""
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        pass
+
+
+@pytest.fixture
+def world(monkeypatch: pytest.MonkeyPatch) -> _Access:
+    found = _Access()
+
+    async def connect(*_: object) -> tuple[_Access, str]:
+        return found, "default"
+
+    async def sleep(_seconds: float) -> None:
+        found.run(5)
+
+    monkeypatch.setattr(commands, "connect", connect)
+    monkeypatch.setattr(commands.asyncio, "sleep", sleep)
+    return found
+
+
+def test_it_goes_to_where_the_schedule_saves(world: _Access, capsys: pytest.CaptureFixture[str]) -> None:
+    assert cli.backup(["demo"]) == 1
+    assert "name a place with --to" in capsys.readouterr().err
+    world.schedule(to={"volume": {"claimName": "backups"}})
+    del world.objects[SCHEDULES.plural, "nightly"]["spec"]["schedule"]
+    assert cli.backup(["demo", "--wait"]) == 0
+    said = capsys.readouterr().out.splitlines()
+    assert said[0] == "Pending: the operator has not seen it yet"
+    assert said[-1].startswith("backups:demo/demo-") and said[-1].endswith("at revision 51847, 12034 keys, opened once")
+
+
+def test_one_that_fails_is_told_by_the_exit_code(world: _Access, capsys: pytest.CaptureFixture[str]) -> None:
+    world.fate = lambda _pod: "the storage is full"
+    assert cli.backup(["demo", "--to=backups", "--wait"]) == 1
+    assert "the storage is full (try 6 of 6)" in capsys.readouterr().err
+    assert cli.backup(["nobody", "--to=backups"]) == 1 and len(world.of(BACKUPS)) == 1
+
+
+@pytest.mark.parametrize(("flags", "phase"), [([], None), (["--wait"], "Completed"), (["--wait"], "Failed")])
+def test_programs_get_one_object(
+    world: _Access, capsys: pytest.CaptureFixture[str], flags: list[str], phase: str | None
+) -> None:
+    if phase == "Failed":
+        world.fate = lambda _pod: "the storage is full"
+    assert cli.backup(["demo", "--to=backups", "-o", "json", *flags]) == (1 if phase == "Failed" else 0)
+    told = json.loads(capsys.readouterr().out)
+    assert [told["backup"]] == list(world.of(BACKUPS)) and told["status"].get("phase") == phase
+
+
+def test_allow_incomplete_backs_up_a_cluster_without_a_quorum(world, capsys):
+    for member in world.of(CLUSTERS)["demo"]["status"]["members"]:
+        member["ready"] = False
+    world.result = {**world.result, "quorum": False}
+    assert cli.backup(["demo", "--to=backups", "--allow-incomplete", "--wait"]) == 0
+    assert "possibly incomplete" in capsys.readouterr().out.splitlines()[-1]

@@ -1,0 +1,302 @@
+"""``kubectl raftkv`` from its arguments to its exit code, against a small server with a recorded cluster."""
+
+from __future__ import annotations
+
+import gc
+import inspect
+import io
+import json
+import tarfile
+import threading
+import tomllib
+from collections.abc import Callable, Iterator
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+from urllib.parse import parse_qs, urlsplit
+
+import pytest
+from raftkv_operator.api import constants
+from raftkv_operator.api.types import Object
+from raftkv_operator.kubectl import cli, commands
+from raftkv_operator.kubectl.table import Screen
+
+from tests.operator.clients.test_kube import CONFIG
+from tests.operator.kubectl.test_output_and_edits import recorded
+
+CLUSTERS = f"/apis/{constants.API_VERSION}/namespaces/shop/{constants.PLURAL}"
+CORE = "/api/v1/namespaces/shop"
+
+
+class Server(ThreadingHTTPServer):
+    """An API server that knows one cluster, notes edits, and gives no Secret."""
+
+    def __init__(self) -> None:
+        super().__init__(("127.0.0.1", 0), Handler)
+        self.record = json.loads(json.dumps(recorded()).replace('"namespace": "default"', '"namespace": "shop"'))
+        self.edits: list[tuple[dict[str, list[str]], Object]] = []
+        self.asked: list[str] = []
+        self.forbidden = ""
+
+    def answer(self, path: str) -> Object | str | None:
+        """What stands at a path."""
+        record = self.record
+        lists = {"pods": record["pods"], "persistentvolumeclaims": record["claims"], "events": record["events"]}
+        if path.startswith(CORE) and path.rpartition("/")[2] in lists:
+            return {"items": lists[path.rpartition("/")[2]]}
+        for name, said in record["figures"].items():
+            if path == f"{CORE}/pods/{name}-0:2381/proxy/metrics":
+                return str(said)
+            if path == f"{CORE}/pods/{name}-0/log":
+                return f"{name} has begun\nand serves\n"
+        found: dict[str, Object] = {
+            CLUSTERS: {"items": [record["cluster"]]},
+            f"{CLUSTERS}/demo": record["cluster"],
+            "/version": {"gitVersion": "v1.36.2"},
+            "/api/v1/pods": {"items": []},
+            "/apis/apps/v1/namespaces/shop/statefulsets": {"items": []},
+        }
+        return found.get(path)
+
+
+class Handler(BaseHTTPRequestHandler):
+    server: Server
+
+    def do_GET(self) -> None:
+        path = urlsplit(self.path).path
+        self.server.asked.append(path)
+        if self.server.forbidden and self.server.forbidden in path:
+            self._say(403, {"reason": "Forbidden", "message": "no right to it"})
+        else:
+            found = self.server.answer(path)
+            self._say(200 if found is not None else 404, found or {"reason": "NotFound", "message": path})
+
+    def do_PATCH(self) -> None:
+        body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+        self.server.edits.append((parse_qs(urlsplit(self.path).query), body))
+        self._say(200, self.server.record["cluster"])
+
+    def _say(self, code: int, found: Object | str) -> None:
+        raw = (found if isinstance(found, str) else json.dumps(found)).encode()
+        self.send_response(code)
+        self.send_header("Content-Length", str(len(raw)))
+        self.end_headers()
+        self.wfile.write(raw)
+
+    def log_message(self, *_: object) -> None:
+        pass
+
+
+@pytest.fixture
+def server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Server]:
+    """The server, and a kubeconfig for it whose context names the namespace; no other one is in reach."""
+    found = Server()
+    config = tmp_path / "config"
+    text = CONFIG.format(port=found.server_address[1]).replace("user: u}", "user: u, namespace: shop}")
+    config.write_text(text)
+    monkeypatch.setenv("KUBECONFIG", str(config))
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.chdir(tmp_path)
+    thread = threading.Thread(target=found.serve_forever, kwargs={"poll_interval": 0.05})
+    thread.start()
+    yield found
+    found.shutdown()
+    thread.join()
+    found.server_close()
+    assert not [path for path in found.asked if "secret" in path], "no command reads a Secret"
+
+
+def test_status_shows_one_cluster_and_all(server: Server, capsys: pytest.CaptureFixture[str]) -> None:
+    assert cli.status(["demo"]) == 0
+    assert "demo in shop: Recovering" in (shown := capsys.readouterr().out) and "0% of 64Mi" in shown
+    assert cli.status(["demo", "-o", "json"]) == 0
+    assert json.loads(capsys.readouterr().out)["members"][0]["lagEntries"] == 0
+    assert cli.status(["-o", "json"]) == 0
+    assert [one["name"] for one in json.loads(capsys.readouterr().out)["clusters"]] == ["demo"]
+    assert cli.status(["other"]) == cli.EXIT_FAILED
+    assert "there is no RaftKVCluster other in namespace shop" in capsys.readouterr().err
+
+
+@pytest.mark.parametrize("forbidden", ["/proxy/", "/pods", "/events", "/persistentvolumeclaims"])
+def test_what_may_not_be_read_is_said_and_the_rest_shown(
+    server: Server, capsys: pytest.CaptureFixture[str], forbidden: str
+) -> None:
+    server.forbidden = forbidden
+    assert cli.status(["demo"]) == 0
+    shown = capsys.readouterr().out
+    assert "demo-3   Voter    no" in shown and "Not known" in shown and "no right to it" in shown
+
+
+@pytest.mark.parametrize(
+    ("command", "arguments", "patch"),
+    [
+        (cli.hibernate, [], {"spec": {"replicas": 0}}),
+        (cli.move_leader, ["zone-c"], {"spec": {"consensus": {"leaderPreference": ["zone-c"]}}}),
+        (cli.leave_hosts, ["node-9"], {"spec": {"scheduling": {"leaveHosts": ["node-9"]}}}),
+        (cli.leave_hosts, ["node-9", "node-8"], {"spec": {"scheduling": {"leaveHosts": ["node-8", "node-9"]}}}),
+        (cli.replace, ["--after=5m"], {"spec": {"nodeLossPolicy": {"replaceAfter": "5m"}}}),
+    ],
+)
+def test_an_edit_is_tried_and_made(
+    server: Server,
+    monkeypatch: pytest.MonkeyPatch,
+    capsys: pytest.CaptureFixture[str],
+    command: Callable[[list[str]], int],
+    arguments: list[str],
+    patch: Object,
+) -> None:
+    monkeypatch.setattr(commands, "screen", lambda: Screen(40))  # a command is copied, and stays in one line
+    assert command(["demo", *arguments, "--dry-run"]) == 0
+    assert "Nothing is changed yet" in (said := capsys.readouterr().out) and json.dumps(patch) in said
+    assert command(["demo", *arguments]) == 0
+    (tried, first), (made, second) = server.edits
+    assert tried["dryRun"] == ["All"] and "dryRun" not in made
+    assert first == second == {**patch, "metadata": {"uid": server.record["cluster"]["metadata"]["uid"]}}
+
+
+@pytest.mark.parametrize("dry_run", [False, True])
+@pytest.mark.parametrize(
+    "words",
+    [
+        "hibernate",
+        "wake",
+        "restart",
+        "move_leader zone-c",
+        "leave_hosts node-9",
+        "replace --after=5m",
+        "certificates --renew",
+    ],
+)
+def test_an_edit_is_told_to_programs(
+    server: Server, capsys: pytest.CaptureFixture[str], words: str, dry_run: bool
+) -> None:
+    command, *more = words.split()
+    server.record["cluster"]["spec"] |= {"tls": {}, "paused": True, "replicas": 0 if command == "wake" else 3}
+    assert getattr(cli, command)(["demo", *more, "-o", "json", *["--dry-run"] * dry_run]) == 0
+    told, ((_, sent),) = json.loads(capsys.readouterr().out), server.edits
+    assert (told["name"], told["namespace"], told["dryRun"]) == ("demo", "shop", dry_run)
+    del sent["metadata"]["uid"]
+    assert {"metadata": {}, **told["patch"]} == sent
+    assert told["outlook"] and "spec.paused" in told["remark"] and told["command"].startswith("kubectl patch")
+
+
+def test_logs_and_reports_are_told_to_programs(server: Server, capsys: pytest.CaptureFixture[str]) -> None:
+    assert cli.logs(["demo", "-o", "json"]) == 0
+    lines = [json.loads(line) for line in capsys.readouterr().out.splitlines()]
+    assert len(lines) == 4 and lines[2] == {"member": "demo-2", "line": "demo-2 has begun"}
+    assert cli.report(["demo", "bug.tar.gz", "-o", "json"]) == 0
+    told = json.loads(capsys.readouterr().out)
+    assert Path(told["file"]).is_file() and any("the log of demo-3-0" in one for one in told["missing"])
+
+
+def test_members_are_named_and_the_edit_has_their_ids(server: Server) -> None:
+    cluster = server.record["cluster"]
+    first = cluster["status"]["members"][0]["id"]
+    assert cli.replace(["demo", "1"]) == cli.move_leader(["demo", "demo-1"]) == 0
+    cluster["spec"]["replaceMembers"] = [first]
+    assert cli.replace(["demo", "--keep=demo-1"]) == 0
+    assert cli.replace(["demo", "2", "--after=5m"]) == constants.EXIT_USAGE
+    assert [sent["spec"] for _, sent in server.edits] == [
+        {"replaceMembers": [first]},
+        {"consensus": {"moveLeader": {"memberID": first, "term": cluster["status"]["term"]}}},
+        {"replaceMembers": []},
+    ]
+
+
+def test_what_needs_no_edit_makes_none(server: Server, capsys: pytest.CaptureFixture[str]) -> None:
+    for command in (cli.wake, cli.replace):
+        assert command(["demo"]) == cli.EXIT_FAILED
+        assert capsys.readouterr().err.startswith("kubectl raftkv ")
+    assert not server.edits
+
+
+def test_certificates_are_shown_and_made_anew(server: Server, capsys: pytest.CaptureFixture[str]) -> None:
+    cluster = server.record["cluster"]
+    assert cli.certificates(["demo"]) == 0
+    assert "kubectl patch -n shop rkv/demo" in capsys.readouterr().out, "how to switch TLS on"
+    assert cli.certificates(["demo", "--renew"]) == cli.EXIT_FAILED
+    assert "it has no TLS" in capsys.readouterr().err
+    cluster["spec"]["tls"] = {}
+    listed = [{"secret": "demo-tls", "expires": "2027-03-01T00:00:00Z"}]
+    cluster["status"]["tls"] = {"clients": "Both", "peers": "Required", "certificates": listed}
+    assert cli.certificates(["demo"]) == 0
+    shown = capsys.readouterr().out
+    assert "demo-tls   members   2027-03-01T00:00:00Z" in shown and "with TLS and without" in shown
+    assert cli.certificates(["demo", "-o", "json"]) == 0
+    assert json.loads(capsys.readouterr().out)["tls"]["certificates"] == listed
+    for flag, name in (("--renew", constants.ANNOTATION_RENEW), ("--rotate-ca", constants.ANNOTATION_ROTATE)):
+        assert cli.certificates(["demo", flag]) == 0
+        assert list(server.edits[-1][1]["metadata"]["annotations"]) == [name]
+    capsys.readouterr()
+    cluster["spec"]["tls"] = {"issuerRef": {"name": "company"}}
+    assert cli.certificates(["demo", "--renew"]) == cli.EXIT_FAILED
+    assert "made by cert-manager" in capsys.readouterr().err
+
+
+def test_logs_say_whose_they_are(server: Server, capsys: pytest.CaptureFixture[str]) -> None:
+    assert cli.logs(["demo"]) == 0
+    said = capsys.readouterr()
+    assert said.out.splitlines()[:3] == ["demo-1: demo-1 has begun", "demo-1: and serves", "demo-2: demo-2 has begun"]
+    assert said.err.startswith("demo-3: "), "its pod has no log yet"
+    assert cli.logs(["demo", "2"]) == 0 and capsys.readouterr().out == "demo-2 has begun\nand serves\n"
+    assert cli.logs(["demo", "3"]) == cli.logs(["demo", "x"]) == cli.EXIT_FAILED
+
+
+def test_logs_that_nobody_reads_any_more_end_quietly(
+    server: Server, monkeypatch: pytest.MonkeyPatch, recwarn: pytest.WarningsRecorder
+) -> None:
+    class Closed(io.StringIO):
+        def write(self, _: str) -> int:
+            raise BrokenPipeError
+
+    monkeypatch.setattr("sys.stdout", Closed())
+    with pytest.raises(BrokenPipeError):
+        cli.logs(["demo"])
+    gc.collect()
+    assert not [str(one.message) for one in recwarn]
+
+
+def test_a_report_is_whole_and_its_writers_own(server: Server, capsys: pytest.CaptureFixture[str]) -> None:
+    assert cli.report(["demo", "bug.tar.gz"]) == 0
+    path = Path("bug.tar.gz")
+    assert path.stat().st_mode & 0o777 == 0o600
+    with tarfile.open(path) as found:
+        names = {name.removeprefix("bug/") for name in found.getnames()}
+        log = found.extractfile("bug/logs/demo-1-0.log")
+        assert log is not None and log.read() == b"demo-1 has begun\nand serves\n"
+    assert {"status.txt", "status.json", "cluster.yaml", "pods.yaml", "events.yaml", "versions.json"} <= names
+    assert "the log of demo-3-0" in capsys.readouterr().err
+    assert cli.report(["demo", "bug.tar.gz"]) == cli.EXIT_FAILED, "what is there belongs to somebody"
+    assert cli.report(["demo", "no/such/folder.tar.gz"]) == cli.EXIT_FAILED
+
+
+def test_each_command_is_an_entry_point() -> None:
+    """Read from the source: what is installed may be older."""
+    project = tomllib.loads((Path(__file__).parents[3] / "pyproject.toml").read_text())
+    points = project["project"]["entry-points"]["raftkv.commands"]
+    ours = {name: place.partition(":")[2] for name, place in points.items() if place.startswith(f"{cli.__name__}:")}
+    functions = {
+        name for name, value in vars(cli).items() if inspect.isfunction(value) and value.__module__ == cli.__name__
+    }
+    assert {*ours.values()} == {name for name in functions if not name.startswith("_")}
+    for name, function in ours.items():
+        assert name.replace("-", "_") == function and callable(getattr(cli, function))
+
+
+def test_wrong_use_reaches_nobody(server: Server, capsys: pytest.CaptureFixture[str]) -> None:
+    assert cli.hibernate([]) == cli.move_leader(["demo"]) == constants.EXIT_USAGE
+    assert cli.wake(["demo", "--replicas=0"]) == cli.status(["-x"]) == constants.EXIT_USAGE
+    assert cli.status(["--help"]) == 0
+    assert not server.asked
+    assert cli.status(["--kubeconfig=none"]) == cli.status(["--context=none"]) == cli.EXIT_FAILED
+    assert "Traceback" not in capsys.readouterr().err
+
+
+def test_colours_follow_the_terminal_and_no_color(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert commands.screen() == Screen()
+    monkeypatch.setattr("sys.stdout.isatty", lambda: True)
+    monkeypatch.setenv("COLUMNS", "72")
+    monkeypatch.setenv("TERM", "xterm")
+    monkeypatch.delenv("NO_COLOR", raising=False)
+    assert commands.screen() == Screen(72, colours=True)
+    monkeypatch.setenv("NO_COLOR", "1")
+    assert commands.screen() == Screen(72)

@@ -1,0 +1,316 @@
+"""``kubectl raftkv``: what it shows of clusters in any state, and that the operator does what its edits say.
+
+``recordings/unschedulable.json`` was read from the playground: a host was cordoned, and the pod of its member deleted.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+from copy import deepcopy
+from functools import cache
+from pathlib import Path
+from typing import Any
+
+import pytest
+from raftkv_operator.api import constants
+from raftkv_operator.api.types import Names, Object
+from raftkv_operator.kubectl import edits, member_metrics, redaction, status_text
+from raftkv_operator.kubectl.status_document import picture, pod_of
+from raftkv_operator.kubectl.table import Screen
+from raftkv_operator.observe.interfaces import CLAIMS, PODS
+from raftkv_operator.observe.state import parse_time
+
+from tests.operator.decide.membership.test_injected_bugs import kept_out
+from tests.support.operator.world import World, sample, settled
+
+FILE = Path(__file__).with_name("recordings") / "unschedulable.json"
+NOW = parse_time("2026-12-22T22:54:00Z")
+assert NOW is not None
+
+TROUBLE = """\
+demo in default: Recovering, 2/3 ready, quorum Critical
+Waiting for demo-3 to catch up: 0/3 nodes are available: 1 node(s) were unschedulable, 2 node(s)
+didn't match Pod's node affinity/selector. no new claims to deallocate, preemption: 0/3 nodes are
+available: 3 Preemption is not helpful for scheduling.
+"""
+
+
+def recorded() -> dict[str, Any]:
+    found: dict[str, Any] = json.loads(FILE.read_text())
+    return found
+
+
+def pictured(record: dict[str, Any]) -> Object:
+    answers = {name: member_metrics.read(said) for name, said in record["figures"].items()}
+    return picture(record["cluster"], record["pods"], record["claims"], record["events"], answers)
+
+
+def seen(world: World) -> Object:
+    events = [{"metadata": {}, **event} for event in world.events]
+    return picture(world.cluster, world.of(PODS), world.of(CLAIMS), events)
+
+
+def shown(found: Object, width: int = 100, colours: bool = False) -> str:
+    return status_text.show(found, Screen(width, colours), NOW or pytest.fail())
+
+
+def cells(found: str) -> list[list[str]]:
+    """The table of members, title included."""
+    lines = found.splitlines()
+    first = next(i for i, line in enumerate(lines) if line.startswith("MEMBER"))
+    return [line.split("   ") for line in lines[first : lines.index("", first) if "" in lines[first:] else None]]
+
+
+def test_a_recorded_cluster_in_trouble_is_shown_with_the_operators_words() -> None:
+    found = shown(pictured(recorded()))
+    assert found.startswith(TROUBLE)
+    assert "demo-2   Leader   yes     node-2   -     0% of 64Mi   1Gi    0" in found
+    assert "demo-3   Voter    no      -        0     -            1Gi    0" in found
+    assert "  demo-3: not ready for" in found and "QuorumSafe is False for" in found
+    assert "Unschedulable: demo-3: 0/3 nodes" in found
+
+
+def test_events_of_one_second_stand_in_the_order_in_which_they_came() -> None:
+    record = recorded()
+    times = {"lastTimestamp": "2026-12-22T22:53:00Z"}
+    record["events"] = [
+        {"metadata": {"name": "a", "resourceVersion": "100"}, "reason": "AsWished", **times},
+        {"metadata": {"name": "b", "resourceVersion": "99"}, "reason": "MembersNotReady", **times},
+    ]
+    assert [one["reason"] for one in pictured(record)["events"]] == ["MembersNotReady", "AsWished"]
+
+
+def test_an_alarm_is_named_once_and_the_later_leader_is_believed() -> None:
+    record = recorded()
+    ids = {one["name"]: one["id"].lstrip("0") for one in record["cluster"]["status"]["members"]}
+    alarm = f'raftkv_alarm{{Alarm="NOSPACE",Member="{ids["demo-3"]}"}} 1.0\n'
+    lag = 'raft_replication_lag_entries{{peer="{}"}} {}.0\n'
+    record["figures"] = {
+        "demo-1": f"{alarm}etcd_server_is_leader 1.0\nraftkv_term 7.0\n{lag.format(ids['demo-3'], 12)}",
+        "demo-2": f"{alarm}etcd_server_is_leader 1.0\nraftkv_term 6.0\n{lag.format(ids['demo-3'], 99)}",
+    }
+    found = pictured(record)
+    assert found["alarms"] == [{"alarm": "NOSPACE", "member": "demo-3"}]
+    assert found["members"][2]["lagEntries"] == 12
+    assert shown(found).count("demo-3: alarm NOSPACE") == 1
+
+
+def test_a_narrow_terminal_loses_columns_and_no_member() -> None:
+    for width in (20, 40, 60, 80):
+        table = cells(shown(pictured(recorded()), width))
+        assert [row[0] for row in table] == ["MEMBER", "demo-1", "demo-2", "demo-3"]
+        assert all(len("   ".join(row)) <= width for row in table)
+    assert all(len(line) <= 60 for line in shown(pictured(recorded()), 60).splitlines())
+
+
+def test_colours_are_there_only_where_they_are_wanted() -> None:
+    assert "\x1b[" not in shown(pictured(recorded()))
+    coloured = shown(pictured(recorded()), colours=True)
+    assert "\x1b[33mCritical\x1b[0m" in coloured and "\x1b[31mno\x1b[0m" in coloured
+
+
+def test_words_of_others_do_not_steer_the_terminal() -> None:
+    record = recorded()
+    record["cluster"]["status"]["message"] = "one\x1b]0;title\x07 two\r\nthree"
+    record["events"][-1]["message"] = "\x1b[2J"
+    assert not set(shown(pictured(record))) & {"\x1b", "\x07", "\r"}
+
+
+def test_very_long_names_are_cut_where_they_must_be() -> None:
+    record, name = recorded(), "a" * 39 + "b"
+    record = json.loads(json.dumps(record).replace("demo", name))
+    for member in record["cluster"]["status"]["members"]:
+        member["host"] = f"ip-10-0-0-{member['number']}.{'x' * 240}"
+    table = cells(shown(pictured(record), 90))
+    assert [row[0] for row in table[1:]] == [f"{name}-{number}" for number in (1, 2, 3)]
+    assert all(len("   ".join(row)) <= 90 for row in table)
+    assert "ip-10-0-0-1.xxx…" in shown(pictured(record), 90)
+    assert "x" * 240 in shown(pictured(record), 0), "a file has room for all of it"
+
+
+def test_fifteen_members_stand_in_the_order_of_their_numbers() -> None:
+    record = recorded()
+    one = record["cluster"]["status"]["members"][0]
+    record["cluster"]["status"]["members"] = [{**one, "name": f"demo-{n}", "number": n} for n in range(15, 0, -1)]
+    assert [row[0] for row in cells(shown(pictured(record)))[1:]] == [f"demo-{n}" for n in range(1, 16)]
+
+
+def test_a_cluster_that_nobody_looks_after_says_so() -> None:
+    record = recorded()
+    new = {"metadata": record["cluster"]["metadata"], "spec": {"replicas": 3}}
+    found = shown(picture(new))
+    assert "0/3 ready" in found and "does it run?" in found and "No members" in found
+
+
+def test_several_clusters_have_a_line_each() -> None:
+    clusters = [picture(recorded()["cluster"]), picture(settled(3).cluster)]
+    lines = status_text.overview(clusters, Screen(90)).splitlines()
+    assert lines[0].split() == ["NAMESPACE", "NAME", "READY", "QUORUM", "PHASE", "LEADER", "VERSION", "MESSAGE"]
+    assert lines[1].split()[:5] == ["default", "demo", "2/3", "Critical", "Recovering"] and lines[1].endswith("…")
+    assert status_text.overview(clusters, Screen(20)).splitlines()[1] == "default     demo"
+
+
+def test_a_custom_resource_of_the_first_release_is_shown() -> None:
+    record = recorded()
+    status = record["cluster"]["status"]
+    for name in ("featureLevel", "oldestVersion"):
+        status.pop(name)
+    later = ("MembersUpdated", "UpgradeFinal")
+    status["conditions"] = [one for one in status["conditions"] if one["type"] not in later]
+    for member in status["members"]:
+        for name in ("message", "removedSince", "missingSince"):
+            member.pop(name, None)
+    assert "demo-3: not ready for" in shown(pictured(record))
+    with pytest.raises(edits.NoEditError):
+        edits.replace(record["cluster"], None)
+
+
+@cache
+def blocked() -> World:
+    world = kept_out()
+    with pytest.raises(AssertionError, match="RestartBlocked"):
+        world.settle()
+    return world
+
+
+def asleep() -> World:
+    world = settled(3)
+    world.apply({**world.cluster["spec"], **edits.hibernate(world.cluster).patch["spec"]})
+    world.settle()
+    return world
+
+
+def quorum_lost() -> World:
+    world = settled(3)
+    for claim in world.of(CLAIMS)[1:]:
+        world.refusals[claim["metadata"]["uid"]] = (137, "killed")
+    for number in (2, 3):
+        world.end_pod(world.pod_of(number))
+    loop = world.operator()
+    for _ in range(20):
+        world.step(loop)
+    return world
+
+
+@pytest.mark.parametrize("make", [lambda: settled(1), blocked, asleep, quorum_lost, lambda: World(sample(3))])
+def test_the_operators_own_sentence_stands_above_all(make: Callable[[], World]) -> None:
+    world = make()
+    found = seen(world)
+    words = " ".join(shown(found).split())
+    assert " ".join(found.get("message", "does it run?").split()) in words
+    assert json.loads(json.dumps(found)) == found
+
+
+def test_hibernating_and_waking_do_what_they_say() -> None:
+    world = asleep()
+    assert not world.of(PODS)
+    with pytest.raises(edits.NoEditError, match="hibernates already"):
+        edits.hibernate(world.cluster)
+    edit = edits.wake(world.cluster)
+    assert edit.patch == {"spec": {"replicas": 3}} and "The 3 members" in edit.outlook
+    assert "then 2 more join" in edits.wake(world.cluster, 5).outlook
+    assert "then 2 of them leave" in edits.wake(world.cluster, 1).outlook
+    world.scale(3)
+    world.settle()
+    world.check_settled()
+    with pytest.raises(edits.NoEditError, match="does not hibernate"):
+        edits.wake(world.cluster)
+
+
+def test_the_word_for_a_restart_is_the_one_that_the_operator_waits_for() -> None:
+    world = blocked().fork()
+    edit = edits.restart(world.cluster, world.now)
+    assert edit.outlook.startswith("demo-2 restarts")
+    world.cluster["metadata"].setdefault("annotations", {}).update(edit.patch["metadata"]["annotations"])
+    with pytest.raises(edits.NoEditError, match="given already"):
+        edits.restart(world.cluster, world.now)
+    world.touch(world.cluster)
+    world.settle()
+    assert world.condition("Ready")["status"] == "True"
+
+
+def test_a_restart_is_one_of_all_members() -> None:
+    world = settled(3)
+    edit = edits.restart(world.cluster, world.now)
+    before = {pod["metadata"]["uid"] for pod in world.of(PODS)}
+    world.apply({**world.cluster["spec"], **edit.patch["spec"]})
+    world.settle()
+    after = {pod["metadata"]["uid"] for pod in world.of(PODS)}
+    assert len(after) == 3 and not after & before
+
+
+def test_members_are_replaced_sooner_where_one_is_missing() -> None:
+    cluster = deepcopy(settled(3).cluster)
+    with pytest.raises(edits.NoEditError, match="so none would be replaced"):
+        edits.replace(cluster, None)
+    cluster["status"]["members"][1]["missingSince"] = "2026-01-01T00:00:00Z"
+    edit = edits.replace(cluster, None)
+    assert edit.patch == {"spec": {"nodeLossPolicy": {"replaceAfter": "1m"}}}
+    assert "demo-2 after 1m instead of 10m" in edit.outlook and "--after=10m" in edit.outlook
+    assert edits.replace(cluster, "1h30m").patch["spec"]["nodeLossPolicy"] == {"replaceAfter": "1h30m"}
+    for wrong in ("10s", "soon", "10m"):
+        with pytest.raises(edits.NoEditError):
+            edits.replace(cluster, wrong)
+
+
+def test_the_leader_is_wished_in_a_place() -> None:
+    cluster, zones = settled(3).cluster, {"demo-1": "a", "demo-2": "b", "demo-3": "b"}
+    edit = edits.move_leader(cluster, ["b", "Writers"], zones)
+    assert edit.patch == {"spec": {"consensus": {"leaderPreference": ["b", "Writers"]}}}
+    assert "demo-2 or demo-3" in edit.outlook
+    assert "until one does" in edits.move_leader(cluster, ["c"], zones).outlook
+    assert "a voter in c" in edits.move_leader(cluster, ["c"], {}).outlook, "without the right to read hosts"
+
+
+def test_hosts_are_left_by_an_edit_that_says_who_moves() -> None:
+    cluster = deepcopy(settled(3).cluster)
+    host = cluster["status"]["members"][1]["host"]
+    edit = edits.leave_hosts(cluster, [host, host])
+    assert edit.patch == {"spec": {"scheduling": {"leaveHosts": [host]}}}
+    assert edit.outlook.startswith("demo-2: each moves") and edit.outlook.endswith(
+        f"\nkubectl raftkv leave-hosts demo -n default --return={host}"
+    )
+    assert "No member is on n99" in edits.leave_hosts(cluster, ["n99"]).outlook
+    with pytest.raises(edits.NoEditError, match="says that already"):
+        edits.leave_hosts(cluster, [])
+    cluster["spec"]["scheduling"] = {"leaveHosts": ["n98", host]}
+    assert edits.leave_hosts(cluster, []).patch == {"spec": {"scheduling": {"leaveHosts": []}}}
+
+
+def test_a_host_that_is_to_be_left_stays_so_when_another_one_is_named() -> None:
+    """Members would go back to it."""
+    cluster = deepcopy(settled(3).cluster)
+    cluster["spec"]["scheduling"] = {"leaveHosts": ["n97", "n98"]}
+    edit = edits.leave_hosts(cluster, ["n99"])
+    assert edit.patch == {"spec": {"scheduling": {"leaveHosts": ["n97", "n98", "n99"]}}}
+    assert edit.outlook.endswith(" --return=n99")
+    edit = edits.leave_hosts(cluster, [], ["n98"])
+    assert edit.patch == {"spec": {"scheduling": {"leaveHosts": ["n97"]}}}
+    assert "Members may be on n98 again" in edit.outlook
+    for hosts, back in ((["n97"], []), ([], ["n99"])):
+        with pytest.raises(edits.NoEditError, match="it names n97, n98"):
+            edits.leave_hosts(cluster, hosts, back)
+
+
+def test_members_are_named_as_people_name_them() -> None:
+    names = Names("default", "demo-1")
+    assert {pod_of(names, one) for one in ("2", "demo-1-2", "demo-1-2-0")} == {"demo-1-2-0"}
+    for wrong in ("", "demo-2", "2-0", "-1", "../2"):
+        with pytest.raises(ValueError, match="is no member"):
+            pod_of(names, wrong)
+
+
+def test_a_report_has_no_value_of_a_variable_and_nothing_of_other_peoples_containers() -> None:
+    pod = deepcopy(settled(3).of(PODS)[0])
+    pod["metadata"]["annotations"] = {"vault/token": "SECRET", f"{constants.GROUP}/pod-hash": "kept"}
+    pod["spec"]["containers"][0]["env"] = [{"name": "PASSWORD", "value": "SECRET"}]
+    pod["spec"]["containers"].append({"name": "proxy", "image": "proxy:1", "args": ["--token=SECRET"]})
+    pod["spec"]["volumes"] = [{"name": "mine", "csi": {"volumeAttributes": {"key": "SECRET"}}}]
+    cluster = deepcopy(settled(3).cluster)
+    cluster["metadata"]["annotations"] = {"kubectl.kubernetes.io/last-applied-configuration": "SECRET"}
+    cluster["spec"]["extraEnv"] = [{"name": "PASSWORD", "value": "SECRET"}]
+    for thing in (pod, cluster, {"metadata": {}, "spec": {"template": {"metadata": {}, "spec": pod["spec"]}}}):
+        found = json.dumps(redaction.clean(thing))
+        assert "SECRET" not in found and "PASSWORD" in found
+    assert "proxy:1" in json.dumps(redaction.clean(pod)) and "kept" in json.dumps(redaction.clean(pod))

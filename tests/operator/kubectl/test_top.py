@@ -1,0 +1,84 @@
+"""``kubectl raftkv top``: rates between two answers of members, and the table made of them."""
+
+from __future__ import annotations
+
+import json
+
+import pytest
+from raftkv_operator.kubectl import cli, rates
+from raftkv_operator.kubectl.table import Screen
+
+from tests.operator.kubectl.test_commands import Server, server
+
+TEXT = """
+# TYPE grpc_server_handled_total counter
+grpc_server_handled_total{{grpc_method="Put",grpc_service="etcdserverpb.KV",grpc_code="OK"}} {puts}
+grpc_server_handled_total{{grpc_method="Txn",grpc_service="etcdserverpb.KV",grpc_code="OK"}} 5
+grpc_server_handled_total{{grpc_method="Range",grpc_service="etcdserverpb.KV",grpc_code="OK"}} {ranges}
+grpc_server_handled_total{{grpc_method="Status",grpc_service="etcdserverpb.Maintenance",grpc_code="OK"}} 99
+adr_log_commit_duration_seconds_bucket{{le="0.001"}} {fast}
+adr_log_commit_duration_seconds_bucket{{le="0.01"}} {puts}
+adr_log_commit_duration_seconds_bucket{{le="+Inf"}} {puts}
+raftkv_commit_duration_seconds_bucket{{stage="append",le="0.001"}} {puts}
+raftkv_commit_duration_seconds_bucket{{stage="append",le="+Inf"}} {puts}
+raftkv_commit_duration_seconds_bucket{{stage="quorum",le="0.001"}} {fast}
+raftkv_commit_duration_seconds_bucket{{stage="quorum",le="0.008"}} {puts}
+raftkv_commit_duration_seconds_bucket{{stage="quorum",le="+Inf"}} {puts}
+process_cpu_seconds_total {cpu}
+process_resident_memory_bytes 104857600
+etcd_server_is_leader 1
+adr_ring_size_bytes 1000
+adr_ring_used_bytes 250
+"""
+
+
+def test_rates_are_of_the_time_between() -> None:
+    before = rates.read(TEXT.format(puts=1000, ranges=50, fast=900, cpu=10), 100.0)
+    after = rates.read(TEXT.format(puts=1200, ranges=150, fast=1000, cpu=10.5), 102.0)
+    found = rates.between(before, after)
+    assert (found["writesPerSecond"], found["readsPerSecond"], found["processors"]) == (100, 50, 0.25)
+    assert found["commitP50Seconds"] == pytest.approx(0.001)
+    assert found["commitP99Seconds"] == pytest.approx(0.001 + 0.009 * 0.98)
+    assert found["stageP99Seconds"] == pytest.approx({"append": 0.00099, "quorum": 0.001 + 0.007 * 0.98})
+    shown = rates.show([{"name": "demo-1", **found}], Screen())
+    assert shown.splitlines()[1].split() == [
+        "demo-1",
+        "Leader",
+        "100",
+        "50",
+        "1",
+        "ms",
+        "9.8",
+        "ms",
+        "quorum",
+        "7.9",
+        "ms",
+        "25%",
+        "100Mi",
+        "25%",
+    ]
+
+
+def test_a_member_that_was_started_anew_has_no_rates_yet() -> None:
+    before = rates.read(TEXT.format(puts=1000, ranges=50, fast=900, cpu=10), 100.0)
+    after = rates.read(TEXT.format(puts=1, ranges=0, fast=1, cpu=0.5), 102.0)
+    assert "writesPerSecond" not in rates.between(before, after)
+
+
+def test_nothing_committed_has_no_latency() -> None:
+    idle = rates.read(TEXT.format(puts=1000, ranges=50, fast=900, cpu=10), 100.0)
+    assert "commitP50Seconds" not in rates.between(idle, rates.Counts(101.0, idle.single, 1000, 50, idle.commits))
+
+
+def test_the_command_shows_members_once_where_nobody_looks_on(
+    server: Server,  # noqa: F811
+    capsys: pytest.CaptureFixture[str],
+) -> None:
+    assert cli.top(["demo", "--interval", "1"]) == 0
+    shown = capsys.readouterr().out
+    assert "demo in shop: Recovering" in shown
+    assert "demo-2" in shown
+    assert "\x1b" not in shown
+    assert cli.top(["demo", "--interval", "1", "-o", "json"]) == 0
+    assert {"demo-1", "demo-2"} <= {one["name"] for one in json.loads(capsys.readouterr().out)["members"]}
+    assert cli.top(["other"]) == cli.EXIT_FAILED

@@ -1,0 +1,60 @@
+"""What keeps a pod from running is read in the words of whoever knows it."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+from raftkv_operator.api import constants
+from raftkv_operator.observe.state import MESSAGE_LIMIT_CHARACTERS, PodView
+
+SCHEDULER = "0/3 nodes are available: 1 node(s) were unschedulable, 2 node(s) didn't match pod anti-affinity rules."
+PULL = 'failed to resolve reference "ghcr.io/raftkv/raftkv:0.1.9": not found'
+
+
+def _held_up(status: dict[str, Any]) -> str:
+    meta = {"name": "demo-1-0", "uid": "u", "labels": {constants.LABEL_NUMBER: "1"}}
+    view = PodView.read({"metadata": meta, "status": status})
+    assert view is not None
+    return view.held_up
+
+
+def _waiting(reason: str, message: str = "") -> dict[str, Any]:
+    return {"phase": "Pending", "containerStatuses": [{"state": {"waiting": {"reason": reason, "message": message}}}]}
+
+
+@pytest.mark.parametrize(
+    ("status", "words"),
+    [
+        ({"conditions": [{"type": "PodScheduled", "status": "False", "message": SCHEDULER}]}, SCHEDULER),
+        ({"conditions": [{"type": "PodScheduled", "status": "False", "reason": "Unschedulable"}]}, "Unschedulable"),
+        (_waiting("ErrImagePull", PULL), f"ErrImagePull: {PULL}"),
+        (
+            _waiting("ImagePullBackOff", f'Back-off pulling image "x": ErrImagePull: {PULL}'),
+            f"ErrImagePull: {PULL}",
+        ),
+        (_waiting("InvalidImageName"), "InvalidImageName"),
+        (
+            _waiting("CreateContainerConfigError", 'secret "demo-admin"\nnot found'),
+            'CreateContainerConfigError: secret "demo-admin" not found',
+        ),
+        (
+            {"phase": "Failed", "reason": "OutOfcpu", "message": "Pod was rejected: too little cpu"},
+            "Pod was rejected: too little cpu",
+        ),
+        (_waiting("ContainerCreating"), ""),
+        (_waiting("PodInitializing"), ""),
+        # It has run: its exit code and last words tell more.
+        (_waiting("CrashLoopBackOff", "back-off 10s restarting failed container"), ""),
+        ({"conditions": [{"type": "PodScheduled", "status": "True"}]}, ""),
+        ({}, ""),
+    ],
+)
+def test_what_keeps_a_pod_from_running(status: dict[str, Any], words: str) -> None:
+    assert _held_up(status) == words
+
+
+def test_a_long_sentence_is_cut_and_a_ready_pod_is_not_held_up() -> None:
+    assert len(_held_up(_waiting("ErrImagePull", "x" * 5000))) == MESSAGE_LIMIT_CHARACTERS
+    ready = {"type": "Ready", "status": "True"}
+    assert _held_up({**_waiting("ErrImagePull", PULL), "conditions": [ready]}) == ""

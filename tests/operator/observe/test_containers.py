@@ -1,0 +1,97 @@
+"""The operator reads a member's container by name, and reports why it is down now."""
+
+from __future__ import annotations
+
+import pytest
+from raftkv_operator.api import constants
+from raftkv_operator.kubectl.status_document import picture
+from raftkv_operator.observe.containers import current_termination, exit_message
+from raftkv_operator.observe.interfaces import PODS
+
+from tests.support.operator.world import SIDECAR, World, sample, settled
+
+OLD = {"terminated": {"exitCode": 70, "message": "raftkv: the disk is full"}}
+
+
+def _run(world, passes=5):
+    loop = world.operator()
+    for _ in range(passes):
+        world.step(loop)
+
+
+def _member(world, number):
+    return next(one for one in world.status["members"] if one["number"] == number)
+
+
+def test_a_member_behind_a_sidecar_is_judged_by_its_own_container():
+    world = World(sample())
+    world.sidecar = True
+    world.settle()
+    pod = world.pod_of(2)
+    assert pod["status"]["containerStatuses"][0]["name"] == pod["spec"]["containers"][0]["name"] == SIDECAR
+    assert world.condition("MembersUpdated")["status"] == "True"
+
+    pod["status"]["containerStatuses"][0]["restartCount"] = 7
+    assert [one["pod"]["restarts"] for one in picture(world.cluster, world.of(PODS))["members"]] == [0, 0, 0]
+
+    world.refusals[world.claim_uid(pod)] = (constants.EXIT_CORRUPT, "raftkv: the manifest is damaged")
+    world.tick()
+    world.settle()
+    assert [one["number"] for one in world.status["members"]] == [1, 3, 4]
+
+
+def test_an_oom_killed_member_is_reported_with_its_limit_and_without_its_log():
+    world = World({**sample(), "resources": {"limits": {"memory": "256Mi"}}})
+    world.settle()
+    world.out_of_memory.add(world.claim_uid(world.pod_of(2)))
+    _run(world)
+    assert _member(world, 2)["reason"] == "OOMKilled"
+    assert "OOMKilled: the container ran out of memory, with a limit of 256Mi" in world.status["message"]
+    assert "spec.resources" in world.status["message"]
+    assert "became follower" not in str(world.status) + str(world.events)
+    assert [one["type"] for one in world.events if one["reason"] == "OOMKilled"] == ["Warning"]
+
+
+def test_an_earlier_crash_is_not_reported_as_the_cause_of_a_lost_quorum():
+    world = settled(3)
+    world.refusals[world.claim_uid(world.pod_of(1))] = (70, "raftkv: the disk is full")
+    _run(world)
+    world.refusals.clear()
+    world.settle()
+    world.dead_hosts |= {world.host_of("demo-2"), world.host_of("demo-3")}
+    _run(world)
+    assert world.pod_of(1)["status"]["containerStatuses"][0]["lastState"]
+    assert not _member(world, 1)["ready"]
+    assert "disk is full" not in str(world.status)
+
+
+@pytest.mark.parametrize(
+    ("status", "current"),
+    [
+        ({"state": {"waiting": {"reason": "CrashLoopBackOff"}}}, True),
+        ({"state": {"running": {}}, "started": False}, True),
+        ({"state": {"running": {}}, "started": True}, False),
+        ({"state": {"waiting": {"reason": "ContainerCreating"}}}, False),
+        ({"state": {"waiting": {"reason": "ImagePullBackOff"}}}, False),
+    ],
+)
+def test_the_last_state_counts_only_in_a_crash_loop(status, current):
+    assert current_termination({**status, "lastState": OLD}) == (OLD["terminated"] if current else {})
+
+
+@pytest.mark.parametrize(
+    ("code", "reason", "expected"),
+    [
+        (70, "Error", "last line"),
+        (1, "Error", "last line"),
+        (128, "StartError", "last line"),
+        (137, "Error", "the container was killed by SIGKILL"),
+        (139, "Error", "the container was killed by SIGSEGV"),
+        (137, "OOMKilled", "OOMKilled: the host ran out of memory, and the container has no memory limit"),
+        (255, "Unknown", ""),
+        (0, "Completed", ""),
+    ],
+)
+def test_the_log_is_quoted_only_if_the_process_exited_by_itself(code, reason, expected):
+    terminated = {"exitCode": code, "reason": reason, "message": "first line\nlast line\n"}
+    assert exit_message({}, "node", terminated) == expected

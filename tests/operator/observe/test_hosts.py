@@ -1,0 +1,59 @@
+"""J2: which hosts are looked at, when, and what counts as not known."""
+
+from __future__ import annotations
+
+import asyncio
+from datetime import timedelta
+from typing import Any
+
+import pytest
+from raftkv_operator.observe.host_view import HostView
+from raftkv_operator.observe.hosts import KEEP, KEEP_ON_ERROR, Hosts
+from raftkv_operator.observe.interfaces import NODES, KubeError
+from raftkv_operator.observe.state import Observed
+
+from tests.support.operator.world import NAME, World, settled
+
+
+def looked(world: World, hosts: Hosts) -> dict[str, HostView]:
+    """What is known of the host of the second member, which has not been ready for a minute."""
+
+    async def look() -> Observed:
+        operator = world.operator()
+        objects = await operator._fresh_objects()
+        assert objects is not None
+        _, seen = await operator._observe(objects, fresh=True)
+        return await hosts.look(seen)
+
+    return dict(asyncio.run(look()).hosts)
+
+
+def test_a_hiccup_of_the_api_server_is_no_news_and_a_refusal_is_the_unknown(monkeypatch: pytest.MonkeyPatch) -> None:
+    world = settled(3)
+    host = world.host_of(f"{NAME}-2")
+    loop = world.operator()
+    world.dead_hosts.add(host)
+    for _ in range(30):
+        world.step(loop)
+    hosts, right, code = Hosts(world.kube, lambda: world.now), type(world.kube).get, [500]
+    assert not looked(world, hosts)[host].ready
+
+    async def failing(self: Any, resource: Any, namespace: str, name: str) -> Any:
+        if resource is NODES:
+            raise KubeError(code[0], "", name)
+        return await right(self, resource, namespace, name)
+
+    monkeypatch.setattr(type(world.kube), "get", failing)
+    world.now += KEEP + timedelta(seconds=1)
+    assert not looked(world, hosts)[host].ready
+    code[0] = 403
+    assert looked(world, hosts) == {}
+    code[0] = 500
+    world.now += KEEP_ON_ERROR
+    assert looked(world, hosts) == {}
+
+
+def test_the_hosts_of_members_that_run_are_not_looked_at() -> None:
+    world = settled(3)
+    hosts = Hosts(world.kube, lambda: world.now)
+    assert looked(world, hosts) == {}

@@ -1,0 +1,46 @@
+"""A member on a dead host delays one reconcile step, and no later one."""
+
+from __future__ import annotations
+
+import asyncio
+
+from raftkv_operator.loop import ClusterLoop
+from raftkv_operator.observe.interfaces import MemberError
+
+from tests.support.operator.fakes import FakeMembers
+from tests.support.operator.world import NAME, NAMESPACE, settled
+
+
+def test_steps_do_not_wait_for_a_member_that_has_timed_out():
+    world = settled(3)
+    address = world.pod_of(3)["status"]["podIP"] + ":2379"
+    world.dead_hosts.add(world.host_of("demo-3"))
+    calls = []
+
+    class Hanging(FakeMembers):
+        async def describe(self, asked, peers):
+            if asked == address and world.dead_hosts:
+                calls.append(asyncio.Event())
+                if len(calls) > 1:
+                    await calls[-1].wait()
+                raise MemberError("DEADLINE_EXCEEDED", "no answer")
+            return await super().describe(asked, peers)
+
+    async def run():
+        loop = ClusterLoop((NAMESPACE, NAME), world.kube, lambda *_: Hanging(world), clock=lambda: world.now)
+        world.scale(4)
+        for _ in range(20):
+            await loop.step()
+            world.tick()
+        assert len(calls) == 2, "one call timed out, and one is still in flight"
+        assert [one["ready"] for one in world.status["members"]] == [True, True, False, True]
+        assert "version" not in world.status["members"][2]
+
+        world.dead_hosts.clear()
+        calls[-1].set()
+        await asyncio.sleep(0)
+        world.tick()
+        await loop.step()
+        assert "version" in world.status["members"][2], "the member is heard in the first step after its return"
+
+    asyncio.run(asyncio.wait_for(run(), 60))

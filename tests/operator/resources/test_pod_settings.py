@@ -1,0 +1,157 @@
+"""Settings for member and helper pods: validation, the pods that get them, and the restarts that they cause."""
+
+import pytest
+from raftkv_operator.api import constants
+from raftkv_operator.api.preparation import Preparation
+from raftkv_operator.api.types import ClusterSpec
+from raftkv_operator.observe.interfaces import BACKUPS, CLUSTERS, DEPLOYMENTS, PODS
+from raftkv_operator.observe.state import StatefulSetView
+from raftkv_operator.resources import helper_pods, member
+
+from tests.operator.test_manifests import OWNER, SCHEMA, _broken_rules, _validate
+from tests.support.operator.backup_world import BackupWorld
+from tests.support.operator.world import sample, settled
+
+ZONES = [{"matchExpressions": [{"key": "zone", "operator": "In", "values": [zone]}]} for zone in "ab"]
+REQUIRED = "requiredDuringSchedulingIgnoredDuringExecution"
+PREFERRED = {"preferredDuringSchedulingIgnoredDuringExecution": [{"weight": 5, "preference": ZONES[0]}]}
+AFFINITY = {REQUIRED: {"nodeSelectorTerms": ZONES}, **PREFERRED}
+ENV = [{"name": "HTTPS_PROXY", "value": "http://proxy"}, {"name": "TMPDIR", "value": "/x"}]
+TOLERATIONS = [{"key": "dedicated", "operator": "Exists"}]
+HELPER_PODS = {
+    "serviceAccountName": "backup",
+    "labels": {"sidecar.istio.io/inject": "false", constants.LABEL_MANAGED_BY: "someone"},
+    "annotations": {"linkerd.io/inject": "disabled"},
+    "resources": {"limits": {"cpu": "1", "memory": "1Gi"}},
+    "tolerations": TOLERATIONS,
+}
+
+
+def parsed(**fields):
+    assert _validate({"replicas": 3, **fields}) == []
+    return ClusterSpec.parse({"replicas": 3, **fields})
+
+
+def test_members_and_their_restore_get_the_service_account_environment_and_resources():
+    resources = HELPER_PODS["resources"]
+    spec = parsed(pod={"serviceAccountName": "store", "env": ENV}, resources=resources)
+    restore = Preparation(title="a backup", remedy="", arguments=("snapshot", "restore"))
+    pod = member.stateful_set(spec, OWNER, 1, preparation=restore)["spec"]["template"]["spec"]
+    (node,), (prepare,) = pod["containers"], pod["initContainers"]
+    assert pod["serviceAccountName"] == "store"
+    assert node["env"][-2:] == ENV
+    assert prepare["env"] == [{"name": "TMPDIR", "value": "/tmp"}, ENV[0]]
+    assert prepare["resources"] == resources
+
+
+@pytest.mark.parametrize("name", ["RAFTKV_DATA_DIR", "ETCD_FORCE_NEW_CLUSTER", "POD_IP", "POD_NAME", "NODE_NAME"])
+def test_variables_that_would_set_flags_are_rejected(name):
+    from_secret = {"valueFrom": {"secretKeyRef": {"name": "s", "key": "k"}}}
+    for value in ({"value": "x"}, from_secret):
+        assert constants.MESSAGE_RESERVED_ENV in broken_item_rules({"name": name, **value})
+        assert broken_item_rules({"name": f"MY_{name}", **value}) == []
+
+
+def broken_item_rules(variable):
+    schema = SCHEMA["properties"]["spec"]["properties"]["pod"]["properties"]["env"]["items"]
+    return list(_broken_rules(schema, variable, None))
+
+
+def test_helper_pods_cannot_be_labelled_as_members():
+    spec = {"replicas": 3, "helperPods": {"labels": {constants.LABEL_CLUSTER: "demo"}}}
+    assert _validate(spec) == [constants.MESSAGE_HELPER_LABELS]
+
+
+@pytest.mark.parametrize(("host", "operator", "named"), [("n1", "In", "n1"), ("", "NotIn", "old")])
+def test_every_node_affinity_term_keeps_the_operators_host_restriction(host, operator, named):
+    spec = parsed(scheduling={"nodeAffinity": AFFINITY, "leaveHosts": ["old"]})
+    body = member.stateful_set(spec, OWNER, 1, host=host)
+    fields = [{"key": "metadata.name", "operator": operator, "values": [named]}]
+    terms = [{**term, "matchFields": fields} for term in ZONES]
+    assert body["spec"]["template"]["spec"]["affinity"]["nodeAffinity"] == {
+        REQUIRED: {"nodeSelectorTerms": terms},
+        **PREFERRED,
+    }
+    body["metadata"]["uid"] = "uid"
+    assert StatefulSetView.read(body).pinned_to == host
+
+
+@pytest.mark.parametrize(
+    "edit",
+    [{"pod": {"serviceAccountName": "store"}}, {"pod": {"env": ENV}}, {"scheduling": {"nodeAffinity": AFFINITY}}],
+)
+def test_member_settings_restart_members_but_not_under_the_previous_operator(edit):
+    before, after = member.template(parsed()), member.template(parsed(**edit))
+    assert after.outdates(before) and before.outdates(after)
+    # Release 0.2.0 ignores these fields and compares the settings that it knows.
+    assert after.first == before.first
+    assert "pod" not in after.settings and before.settings.items() < after.settings.items()
+
+
+def test_helper_settings_restart_no_member():
+    world = settled(3)
+    pods = [pod["metadata"]["uid"] for pod in world.of(PODS)]
+    world.apply({**sample(), "helperPods": HELPER_PODS})
+    world.settle()
+    assert [pod["metadata"]["uid"] for pod in world.of(PODS)] == pods
+
+
+def check_customized(pod):
+    assert pod["metadata"]["labels"]["sidecar.istio.io/inject"] == "false"
+    assert pod["metadata"]["labels"][constants.LABEL_MANAGED_BY] == constants.MANAGED_BY
+    assert pod["metadata"]["labels"][constants.LABEL_INSTANCE] == "demo", "the NetworkPolicy admits it by this label"
+    assert pod["metadata"]["annotations"]["linkerd.io/inject"] == "disabled"
+    assert (pod["spec"]["serviceAccountName"], pod["spec"]["tolerations"]) == ("backup", TOLERATIONS)
+    assert [one["resources"] for one in pod["spec"]["containers"]] == [HELPER_PODS["resources"]]
+
+
+@pytest.fixture
+def backups():
+    world = BackupWorld()
+    world.of(CLUSTERS)["demo"]["spec"]["helperPods"] = HELPER_PODS
+    return world
+
+
+def test_the_archive_gets_the_helper_settings(backups):
+    backups.schedule(archive={})
+    backups.run(10)
+    (archive,) = backups.of(DEPLOYMENTS).values()
+    check_customized(archive["spec"]["template"])
+
+
+def test_the_backup_pod_gets_them_and_so_does_the_delete_pod_after_the_cluster_is_gone(backups):
+    ran = {}
+
+    def succeed(pod):
+        ran[pod["spec"]["containers"][0]["args"][1]] = pod
+        return ""
+
+    backups.fate = succeed
+    backups.backup(deletionPolicy="Delete")
+    backups.run(30)
+    del backups.objects[CLUSTERS.plural, "demo"]
+    backups.remove(BACKUPS, "one")
+    backups.run(30)
+    check_customized(ran["save"])
+    check_customized(ran["delete"])
+
+
+def test_helper_pods_inherit_the_members_tolerations_and_keep_their_own_resources():
+    own = {"limits": {"memory": "8Gi"}}
+    pod = {"metadata": {}, "spec": {"initContainers": [{"resources": {}}], "containers": [{"resources": own}]}}
+    spec = parsed(scheduling={"tolerations": TOLERATIONS}, helperPods={"resources": HELPER_PODS["resources"]})
+    assert helper_pods.customize(pod, helper_pods.runs_as(spec))["spec"] == {
+        "tolerations": TOLERATIONS,
+        "initContainers": [{"resources": HELPER_PODS["resources"]}],
+        "containers": [{"resources": own}],
+    }
+
+
+@pytest.mark.parametrize(
+    ("state", "phase"),
+    [({"terminated": {"exitCode": 0}}, "Succeeded"), ({"terminated": {"exitCode": 1}}, "Failed"), ({}, "Running")],
+)
+def test_a_helper_pod_has_finished_when_its_own_container_has(state, phase):
+    sidecar = {"name": "istio-proxy", "state": {"running": {}}}
+    pod = {"status": {"phase": "Running", "containerStatuses": [sidecar, {"name": "backup", "state": state}]}}
+    assert helper_pods.phase(pod, "backup") == phase

@@ -1,0 +1,190 @@
+"""People learn the cause where they look: in status, conditions and Events, in the words of whoever knows it."""
+
+from __future__ import annotations
+
+import asyncio
+from datetime import UTC, datetime, timedelta
+from itertools import groupby
+from typing import Any
+
+import pytest
+from raftkv_operator.loop import ClusterLoop
+from raftkv_operator.observe.interfaces import CLAIMS, PODS
+from raftkv_operator.observe.state import ClaimView, Observed, PodView, StatefulSetView
+from raftkv_operator.observe.warning_events import Complaints
+
+from tests.support.operator.hosts import HOSTS
+from tests.support.operator.world import NAME, World, sample, settled
+
+BASELINE = 'violates PodSecurity "baseline:latest": hostPath volumes (volume "ring")'
+
+
+def _steps(world: World, loop: ClusterLoop, times: int = 30) -> None:
+    for _ in range(times):
+        world.step(loop)
+
+
+def _phases(world: World, loop: ClusterLoop, times: int = 60) -> list[str]:
+    """The phases that the status goes through until the cluster rests."""
+    found = [world.status.get("phase", "")]
+    for _ in range(times):
+        world.step(loop)
+        found.append(world.status["phase"])
+    return [phase for phase, _ in groupby(found)]
+
+
+def _assert_told(world: World, words: str, reason: str, number: int) -> None:
+    """Everywhere, and by one Event."""
+    assert words in world.status["message"]
+    assert words in world.condition("Ready")["message"]
+    assert words in world.condition("Degraded")["message"]
+    (member,) = [m for m in world.status["members"] if m["number"] == number]
+    assert (member["reason"], words in member["message"]) == (reason, True)
+    events = [event for event in world.events if words in event["message"] and event["reason"] == reason]
+    assert [event["type"] for event in events] == ["Warning"]
+
+
+def test_a_member_that_finds_no_host_is_told_in_the_schedulers_words() -> None:
+    world = settled(3)
+    world.keep_hosts(*HOSTS[:3])
+    loop = world.operator()
+    world.drain(world.host_of(f"{NAME}-2"))
+    _steps(world, loop)
+    _assert_told(world, "1 node(s) were unschedulable", "Unschedulable", 2)
+
+
+def test_an_image_that_cannot_be_pulled_is_told_in_the_kubelets_words() -> None:
+    world = settled(3)
+    loop = world.operator()
+    world.bad_versions.add("0.2.9")
+    world.apply({**sample(3), "version": "0.2.9"})
+    _steps(world, loop, 60)
+    assert world.status["phase"] == "Updating"
+    _assert_told(world, "ErrImagePull: manifest unknown", "ErrImagePull", 3)
+
+
+def test_a_pod_that_is_forbidden_is_told_in_the_words_of_the_events_about_its_stateful_set() -> None:
+    """Pod Security ``baseline`` forbids hostPath; so may a quota: nothing else than these Events says so."""
+    world = World(sample(3))
+    world.forbidden = BASELINE
+    loop = world.operator()
+    _steps(world, loop, 60)
+    assert f'pods "{NAME}-1-0" is forbidden: {BASELINE}' in world.status["message"]
+    world.forbidden = ""
+    world.settle(loop)
+    world.check_settled()
+    assert BASELINE not in str(world.status)
+
+
+def test_events_are_looked_up_for_what_is_held_up_and_rarely() -> None:
+    world = settled(3)
+    loop = world.operator()
+    asked = []
+    warnings = world.kube.warnings
+
+    async def watched(namespace: str, uid: str) -> list[dict[str, object]]:
+        asked.append(uid)
+        return await warnings(namespace, uid)
+
+    world.kube.warnings = watched  # type: ignore[method-assign]
+    _steps(world, loop)
+    assert asked == []
+    world.forbidden = BASELINE
+    world.objects.pop((PODS.plural, f"{NAME}-2-0"))
+    _steps(world, loop, 60)
+    assert len(asked) == 1
+
+
+MOUNT = 'MountVolume.SetUp failed for volume "ring" : hostPath type check failed: /mnt/pmem0 is not a directory'
+CLASS = 'storageclass.storage.k8s.io "fast" not found'
+
+
+@pytest.mark.parametrize(
+    ("pod", "about", "words"),
+    [
+        (PodView("demo-1-0", "pod", 1, host="n1"), "pod", MOUNT),
+        (PodView("demo-1-0", "pod", 1, held_up="pod has unbound immediate PersistentVolumeClaims"), "claim", CLASS),
+        (PodView("demo-1-0", "pod", 1, held_up="0/3 nodes are available"), "", ""),
+        (PodView("demo-1-0", "pod", 1, host="n1", running=True), "", ""),
+        (PodView("demo-1-0", "pod", 1, host="n1", exit_code=1), "", ""),
+        (None, "set", BASELINE),
+    ],
+)
+def test_the_latest_warning_about_what_is_held_up(pod: PodView | None, about: str, words: str) -> None:
+    """A mount that fails, or a disk that cannot be made, stands in no status."""
+    asked: list[str] = []
+
+    class Kube:
+        async def warnings(self, namespace: str, uid: str) -> list[dict[str, Any]]:
+            asked.append(uid)
+            old = {"metadata": {"creationTimestamp": "2026-01-01T00:00:00Z"}, "message": "old"}
+            return [{"metadata": {}, "lastTimestamp": "2026-01-01T00:01:00Z", "message": words}, old]
+
+    now = datetime(2026, 1, 1, tzinfo=UTC)
+    seen = Observed(
+        now=now,
+        name=NAME,
+        namespace="default",
+        uid="u",
+        generation=1,
+        resource_version="1",
+        latch=None,
+        sets={1: StatefulSetView("demo-1", "set", 1, "u", 1, 7, "")},
+        claims={1: ClaimView("data-demo-1", "claim", 1)},
+        pods={1: pod} if pod is not None else {},
+        unready_since={1: now - timedelta(minutes=1)},
+    )
+    kube: Any = Kube()
+    found = asyncio.run(Complaints(kube).of(seen))
+    assert (asked, found) == (([about], {1: words}) if about else ([], {}))
+
+
+def test_a_killed_node_is_told_by_what_was_done_to_it() -> None:
+    world = settled(3)
+    loop = world.operator()
+    claim = world.get(CLAIMS, f"data-{NAME}-2")
+    assert claim is not None
+    world.out_of_memory.add(claim["metadata"]["uid"])
+    _steps(world, loop)
+    _assert_told(world, "OOMKilled", "OOMKilled", 2)
+
+
+def test_phases_tell_what_happens() -> None:
+    world = World(sample(3))
+    loop = world.operator()
+    assert _phases(world, loop) == ["", "Bootstrapping", "Running"], "a new cluster does not recover"
+    world.objects.pop((PODS.plural, f"{NAME}-2-0"))
+    assert set(_phases(world, loop)) <= {"Running", "Recovering"}, "a lost pod is no wish for another size"
+    world.scale(5)
+    assert _phases(world, loop) == ["Running", "Scaling", "Running"]
+    world.scale(3)
+    assert _phases(world, loop) == ["Running", "Scaling", "Running"]
+    world.apply({**sample(3), "version": "0.2.1"})
+    assert _phases(world, loop) == ["Running", "Updating", "Running"]
+    claim = world.of(CLAIMS)[1]
+    world.refusals[claim["metadata"]["uid"]] = (66, "raftkv: lost")
+    assert _phases(world, loop, 120) == ["Running", "Recovering", "Running"]
+    world.check_settled()
+
+
+@pytest.mark.parametrize("policy", ["Delete", "Retain"])
+def test_a_cluster_that_is_deleted_is_not_called_ready(policy: str) -> None:
+    world = World(sample(3, whenDeleted=policy))
+    loop = world.settle()
+    world.delete_cluster()
+    events = len(world.events)
+    for _ in range(30):
+        world.step(loop)
+        assert world.status["phase"] == "Deleting"
+        assert "ready" not in world.status["message"]
+        assert world.condition("Ready")["status"] == "False"
+    assert not [event for event in world.events[events:] if event["reason"] == "AsWished"]
+
+
+@pytest.mark.parametrize(("patience", "said"), [("0s", True), ("1s", True), ("1m", False), ("10m", False)])
+def test_a_patience_below_a_minute_is_said_to_be_one(patience: str, said: bool) -> None:
+    world = settled(3)
+    world.apply({**sample(3), "nodeLossPolicy": {"replaceAfter": patience}})
+    world.settle()
+    assert ("nodeLossPolicy.replaceAfter is taken as one minute" in world.status["message"]) == said
+    assert world.condition("Ready")["status"] == "True"

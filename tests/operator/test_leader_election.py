@@ -1,0 +1,209 @@
+"""Two operators: one acts, the other takes over when it must, and whoever has lost the Lease changes nothing."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import AsyncIterator, Callable, Coroutine
+from contextlib import asynccontextmanager
+from copy import deepcopy
+from functools import wraps
+from typing import Any, ParamSpec, cast
+
+import pytest
+from raftkv_operator import leader_election
+from raftkv_operator.clients.kube import KubeClient
+from raftkv_operator.clients.lease import DURATION_SECONDS, RENEWAL_DEADLINE_SECONDS, Lease
+from raftkv_operator.clients.members import Channels
+from raftkv_operator.clients.write_guard import Permission
+from raftkv_operator.handlers import Health
+from raftkv_operator.observe.interfaces import LEASES, PODS, Kube, KubeError, MemberError, Resource
+
+P = ParamSpec("P")
+PLACE = ("raftkv-system", "raftkv-operator")
+
+
+def run(test: Callable[P, Coroutine[Any, Any, None]]) -> Callable[P, None]:
+    """The test in an event loop of its own."""
+
+    @wraps(test)
+    def running(*arguments: P.args, **named: P.kwargs) -> None:
+        asyncio.run(test(*arguments, **named))
+
+    return running
+
+
+class Api:
+    """An API server with one Lease, which may be away."""
+
+    def __init__(self) -> None:
+        self.lease: dict[str, Any] | None = None
+        self.away = False
+
+    def _reached(self) -> None:
+        if self.away:
+            raise KubeError(0, "Unreachable", "no answer")
+
+    async def get(self, resource: Resource, *place: str) -> dict[str, Any] | None:
+        self._reached()
+        assert (resource, place) == (LEASES, PLACE)
+        return deepcopy(self.lease)
+
+    async def create(self, resource: Resource, namespace: str, body: dict[str, Any]) -> dict[str, Any]:
+        self._reached()
+        if self.lease is not None:
+            raise KubeError(409, "AlreadyExists", "")
+        return self._store(body, 1)
+
+    async def replace(self, resource: Resource, namespace: str, name: str, body: dict[str, Any]) -> dict[str, Any]:
+        self._reached()
+        assert self.lease is not None
+        version = int(self.lease["metadata"]["resourceVersion"])
+        if body["metadata"]["resourceVersion"] != str(version):
+            raise KubeError(409, "Conflict", "")
+        return self._store(body, version + 1)
+
+    def _store(self, body: dict[str, Any], version: int) -> dict[str, Any]:
+        self.lease = deepcopy(body)
+        self.lease["metadata"]["resourceVersion"] = str(version)
+        return self.lease
+
+
+class Clock:
+    def __init__(self) -> None:
+        self.now = 100.0
+
+    def __call__(self) -> float:
+        return self.now
+
+
+def _lease(api: Api, holder: str, clock: Callable[[], float] = time.monotonic) -> Lease:
+    return Lease(cast(Kube, api), PLACE, holder, clock)
+
+
+@run
+async def test_a_lease_has_one_holder_until_it_is_silent_for_too_long() -> None:
+    api, clock = Api(), Clock()
+    one, two = _lease(api, "one", clock), _lease(api, "two", clock)
+    assert await one.hold()
+    for _ in range(3):
+        clock.now += DURATION_SECONDS - 1
+        assert await one.hold()
+        assert not await two.hold()
+        assert two.leader == "one"
+    clock.now += DURATION_SECONDS - 1
+    assert not await two.hold()
+    clock.now += 1
+    assert await two.hold()
+    assert not await one.hold()
+    assert one.is_anothers()
+    assert api.lease is not None
+    assert api.lease["spec"]["leaseTransitions"] == 1
+
+
+@run
+async def test_a_lease_that_is_given_back_is_free_at_once() -> None:
+    api, clock = Api(), Clock()
+    one, two = _lease(api, "one", clock), _lease(api, "two", clock)
+    assert await one.hold()
+    assert not await two.hold()
+    await two.release()
+    assert not await two.hold(), "only the holder gives it back"
+    await one.release()
+    assert await two.hold()
+
+
+class Working:
+    """The work of an operator, which ends when it is told to."""
+
+    def __init__(self) -> None:
+        self.active = 0
+        self.times = 0
+
+    async def __call__(self, ended: asyncio.Event) -> None:
+        self.active, self.times = self.active + 1, self.times + 1
+        await ended.wait()
+        self.active -= 1
+
+
+async def _until(true: Callable[[], object]) -> None:
+    async with asyncio.timeout(10):
+        while not true():
+            await asyncio.sleep(0.005)
+
+
+@asynccontextmanager
+async def _operator(api: Api, name: str, working: Working) -> AsyncIterator[tuple[Permission, Health, asyncio.Event]]:
+    permission, health, stop = Permission(), Health(), asyncio.Event()
+    task = asyncio.create_task(leader_election.lead(working, _lease(api, name), permission, health, stop))
+    try:
+        yield permission, health, stop
+    finally:
+        stop.set()
+        await asyncio.wait_for(task, 10)
+
+
+@pytest.fixture
+def quick(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(leader_election, "RETRY_SECONDS", 0.01)
+    monkeypatch.setattr(leader_election, "RENEWAL_DEADLINE_SECONDS", 0.3)
+
+
+@run
+async def test_one_works_and_the_other_takes_over_at_a_clean_end(quick: None) -> None:
+    api, first, second = Api(), Working(), Working()
+    async with _operator(api, "one", first) as (_, _, stop):
+        await _until(lambda: first.active)
+        async with _operator(api, "two", second) as (permission, health, _):
+            await _until(lambda: health.standby)
+            assert (health.words(), health.waiting, permission.holds()) == ("standing by: one leads", "", False)
+            assert (first.active, second.times) == (1, 0)
+            stop.set()
+            await _until(lambda: second.active)
+            assert first.active == 0
+            assert (health.words(), permission.holds()) == ("ok", True)
+
+
+@run
+async def test_who_loses_the_lease_stops_working_and_works_again_with_it(quick: None) -> None:
+    api, working = Api(), Working()
+    async with _operator(api, "one", working) as (permission, health, _):
+        await _until(lambda: working.active)
+        api.away = True
+        await _until(lambda: not permission.holds())
+        await _until(lambda: not working.active)
+        await _until(lambda: "no answer" in health.waiting)
+        api.away = False
+        await _until(lambda: working.active)
+        assert working.times == 2
+        assert api.lease is not None
+        api.lease["spec"]["holderIdentity"] = "two"
+        await _until(lambda: not working.active)
+        assert not permission.holds()
+
+
+@run
+async def test_who_fails_gives_the_lease_back(quick: None) -> None:
+    async def fail(_: asyncio.Event) -> None:
+        raise OSError("out of luck")
+
+    api = Api()
+    with pytest.raises(OSError, match="out of luck"):
+        await leader_election.lead(fail, _lease(api, "one"), Permission(), Health(), asyncio.Event())
+    assert await _lease(api, "two").hold()
+
+
+@run
+async def test_without_permission_nothing_is_changed() -> None:
+    clock = Clock()
+    permission = Permission(clock)
+    kube, channels = KubeClient(None, permission), Channels(permission)  # type: ignore[arg-type]
+    permission.extend(clock.now + RENEWAL_DEADLINE_SECONDS)
+    assert permission.holds()
+    clock.now += 3600  # a process that was stopped meanwhile
+    with pytest.raises(KubeError, match="does not lead"):
+        await kube.delete(PODS, "default", "demo-1-0", "uid")
+    with pytest.raises(KubeError, match="does not lead"):
+        await kube.evict("default", "demo-1-0", "uid")
+    with pytest.raises(MemberError, match="does not lead"):
+        await channels.for_cluster("token").remove_member("127.0.0.1:1", 1, 2)
