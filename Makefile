@@ -53,7 +53,7 @@
 #   make freeze-release
 #                keeps what the release leaves behind and shows, for the tests of all later ones (docs/internals/releases.md)
 #   make bench [ROWS=NAME,...] [SCALE=0.1]
-#                RaftKV against etcd, row by row, with a verdict on each (benchmarks/bars.py --list); about half an hour
+#                RaftKV against etcd, row by row, with a verdict on each (benchmarks/compare_with_etcd.py --list); about half an hour
 #   make bench-plots
 #                curves over the number of clients, as SVG, into docs/images
 #   make dashboard-pictures
@@ -153,7 +153,7 @@ test-compiled-core: compiled
 	TEST_COMPILED=core PYTHONPATH=$(COMPILED_CORE) $(PYTEST) -n 2 --dist worksteal tests/simulation
 
 package-test: venv
-	$(BIN)/python -m tools.package_run
+	$(BIN)/python -m tools.check_package
 
 # auditwheel names the oldest system that it runs on.
 wheel: venv
@@ -162,7 +162,7 @@ wheel: venv
 	$(BIN)/python -m pip wheel --no-deps --no-build-isolation --wheel-dir build/wheel .
 	$(PYTHON) -m venv build/wheel/tools && build/wheel/tools/bin/pip install --quiet auditwheel patchelf
 	PATH="$(CURDIR)/build/wheel/tools/bin:$$PATH" auditwheel repair --wheel-dir dist build/wheel/*.whl
-	$(BIN)/python -m tools.package_run --wheel "$$(ls -t dist/*.whl | head -1)"
+	$(BIN)/python -m tools.check_package --wheel "$$(ls -t dist/*.whl | head -1)"
 
 image:
 	PUSH="$(PUSH)" PLATFORMS="$(PLATFORMS)" BASE="$(BASE)" packaging/build.sh
@@ -173,7 +173,7 @@ lint: venv
 	$(BIN)/mypy
 	$(BIN)/lint-imports
 	cd client && ../$(BIN)/lint-imports
-	$(BIN)/python -m pytest -q tests/test_house_rules.py
+	$(BIN)/python -m pytest -q tests/test_source_rules.py
 	for crate in $(CRATES); do cargo fmt --manifest-path $$crate/Cargo.toml --check || exit 1; done
 	cargo clippy --quiet --locked --manifest-path node/native/Cargo.toml --all-targets -- -D warnings
 
@@ -230,24 +230,24 @@ test-moves: venv
 
 # Against Debian's newest etcd, which is unpacked into .cache. ONLY=N,N,... repeats what was found; exit code 77: there is no etcd.
 conformance: venv
-	$(BIN)/python -m tests.conformance.etcd.compared_run $(if $(OPERATIONS),--operations $(OPERATIONS)) \
+	$(BIN)/python -m tests.conformance.etcd.run $(if $(OPERATIONS),--operations $(OPERATIONS)) \
 	  $(if $(SEED),--seed $(SEED)) $(if $(ONLY),--only $(ONLY)) $(OR_SKIP)
 
 # Their sources come by name from PyPI and crates.io into .cache/clients. Exit code 77: this machine cannot run them.
 clients: venv
-	$(BIN)/python -m tests.clients.suites_run $(if $(ONLY),--only $(ONLY)) $(OR_SKIP)
+	$(BIN)/python -m tests.clients.run $(if $(ONLY),--only $(ONLY)) $(OR_SKIP)
 
 # The playground's API server against a recording of a real one: make conformance-k8s RECORDING=DIR
 conformance-k8s: venv
 	@if [ -z "$(RECORDING)" ]; then echo "conformance-k8s: skipped, no RECORDING=DIR given"; \
-	else $(BIN)/python -m tests.conformance.kubernetes.recorded_replay "$(RECORDING)"; fi
+	else $(BIN)/python -m tests.conformance.kubernetes.replay "$(RECORDING)"; fi
 
 ON_KUBERNETES := $(BIN)/python -m tests.kubernetes.whole_cluster
 
 # Kubernetes' programs come from conda-forge into .cache. STORE=etcd: the first part on an etcd, to compare.
 kubernetes: venv
 	$(if $(STORE),STORE=$(STORE)) $(BIN)/python -m pytest tests/kubernetes
-	$(if $(STORE),,$(BIN)/python -m tests.kubernetes.isolated $(BIN)/python -m pytest tests/kubernetes/by_kubeadm.py)
+	$(if $(STORE),,$(BIN)/python -m tests.kubernetes.isolated $(BIN)/python -m pytest tests/kubernetes/kubeadm_scenarios.py)
 	$(if $(STORE),,$(ON_KUBERNETES) $(BIN)/python -m pytest tests/e2e/test_chart.py)
 	$(if $(STORE),,$(ON_KUBERNETES) --operator $(BIN)/python -m pytest tests/e2e)
 
@@ -256,7 +256,7 @@ crash-states: venv
 	CRASH_SECONDS=$(CRASH_SECONDS) CRASH_SEED=$(CRASH_SEED) CRASH_STATES=$(CRASH_STATES) CRASH_ONLY="$(CRASH_ONLY)" $(BIN)/python -m tests.support.adr.crash_table
 
 fuzz: venv
-	SECONDS_EACH=$(SECONDS_EACH) FUZZ_ONLY="$(FUZZ_ONLY)" $(BIN)/python -m tests.fuzz.table
+	SECONDS_EACH=$(SECONDS_EACH) FUZZ_ONLY="$(FUZZ_ONLY)" $(BIN)/python -m tests.fuzz.run
 
 # Real members under overlapping faults, their clients' histories checked. With PLANT=NAME, 0 means that it was found.
 chaos: compiled
@@ -272,31 +272,31 @@ releases: venv
 
 test-upgrade: compiled releases
 	$(if $(SHORT),SHORT=1) $(if $(SEED),SEED=$(SEED)) TEST_COMPILED=all $(WITH_COMPILED) \
-	  $(PYTEST) $(if $(SHORT),-n 3,-s) tests/upgrade/by_hand.py tests/upgrade/by_resource.py
+	  $(PYTEST) $(if $(SHORT),-n 3,-s) tests/upgrade/standalone_scenarios.py tests/upgrade/operator_scenarios.py
 
 # Power cuts on a real DAX file system. Exit code 77 says that this machine cannot run it, and why.
 test-dax: venv
 	$(BIN)/python -m compileall -q node/raftkv_node
-	$(BIN)/python -m tests.dax.cuts --cuts $(CUTS) $(if $(PLANT),--plant $(PLANT)) $(if $(SEED),--seed $(SEED)) $(OR_SKIP)
+	$(BIN)/python -m tests.dax.power_cuts --cuts $(CUTS) $(if $(PLANT),--plant $(PLANT)) $(if $(SEED),--seed $(SEED)) $(OR_SKIP)
 
 freeze-release: venv
 	PYTHONPATH=client $(BIN)/python -m tests.compat.freeze
 
 bench: compiled
-	$(WITH_COMPILED) $(BIN)/python -m benchmarks.bars $(if $(ROWS),--rows $(ROWS)) $(if $(ROUNDS),--rounds $(ROUNDS)) $(if $(SCALE),--scale $(SCALE))
+	$(WITH_COMPILED) $(BIN)/python -m benchmarks.compare_with_etcd $(if $(ROWS),--rows $(ROWS)) $(if $(ROUNDS),--rounds $(ROUNDS)) $(if $(SCALE),--scale $(SCALE))
 
 bench-plots: compiled
 	$(WITH_COMPILED) $(BIN)/python -m benchmarks.plots $(if $(ROUNDS),--rounds $(ROUNDS))
 
 dashboard-pictures: compiled
-	$(WITH_COMPILED) $(BIN)/python -m benchmarks.dashboard_pictures
+	$(WITH_COMPILED) $(BIN)/python -m benchmarks.dashboard_images
 
 bench-operator: compiled
 	$(WITH_COMPILED) $(BIN)/python -m benchmarks.operator_cost $(if $(CLUSTERS),--clusters $(CLUSTERS)) $(if $(MEMBERS),--members $(MEMBERS)) \
 	  $(if $(REST),--rest $(REST)) $(if $(STARTS),--starts $(STARTS))
 
 bench-engine: venv
-	$(BIN)/python -m benchmarks.engine_bench
+	$(BIN)/python -m benchmarks.engine_throughput
 
 # Debian's packages that the tests drive: etcdctl, h2load, QEMU and what a virtual
 # machine with persistent memory needs, valgrind to count instructions, a browser, zsh, kubectl where there is none.

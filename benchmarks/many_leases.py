@@ -21,9 +21,9 @@ from raftkv_node.bench.running import Size, grant
 from raftkv_node.bench.templates import Shape
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
-from benchmarks.bars import this_machine
 from benchmarks.clusters import Cluster, Member, RaftKVCluster, end_as_interrupted
-from benchmarks.loader import KEY_BYTES, PREFIX, run_plan
+from benchmarks.compare_with_etcd import this_machine
+from benchmarks.load_generator import KEY_BYTES, PREFIX, run_plan
 
 _MEBIBYTE = 1 << 20
 _SECONDS = 120.0

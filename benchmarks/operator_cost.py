@@ -35,9 +35,9 @@ from raftkv_playground.client import ApiClient, Informer
 from raftkv_playground.objects import condition_true
 
 from benchmarks.clusters import process_resident_bytes
-from benchmarks.first_cluster import CLUSTERS, starts
-from benchmarks.first_cluster import report as report_starts
-from benchmarks.stand_in import Fleet
+from benchmarks.fake_fleet import Fleet
+from benchmarks.time_to_available import CLUSTERS, starts
+from benchmarks.time_to_available import report as report_starts
 from tests.e2e.kube import playground
 from tests.support.machine import cpu_seconds
 

@@ -18,13 +18,13 @@ import time
 from dataclasses import replace
 from pathlib import Path
 
-from benchmarks.bar_kinds import Setup
-from benchmarks.bar_rows import COLUMNS
-from benchmarks.bars import this_machine
 from benchmarks.clusters import end_as_interrupted
+from benchmarks.compare_with_etcd import this_machine
 from benchmarks.slow_disk import NoSlowDisk, SlowDisk
 from benchmarks.stages import STALL_AFTER_SECONDS, STALL_SECONDS, Session, Wanted, look_at_fresh, run_through_stall
 from benchmarks.svg import Axis, Line, chart
+from benchmarks.target_types import Setup
+from benchmarks.targets import COLUMNS
 from tools.debian import PackageUnavailable, unpacked
 
 _ROOT = Path(__file__).parents[1]

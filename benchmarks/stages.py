@@ -26,7 +26,7 @@ from raftkv_node.bench.target import Target
 from raftkv_node.bench.templates import Shape
 
 from benchmarks.clusters import Cluster, Member
-from benchmarks.loader import KEY_BYTES, PREFIX, VALUE_BYTES, Result, run_plan
+from benchmarks.load_generator import KEY_BYTES, PREFIX, VALUE_BYTES, Result, run_plan
 from benchmarks.slow_disk import SlowDisk
 
 Figures = dict[str, float]

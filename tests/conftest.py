@@ -18,7 +18,7 @@ LONGEST = (
     "tests/image/",
     "tests/chaos/",
     "tests/benchmarks/test_instructions.py",
-    "tests/e2e/test_nothing_good_is_lost.py",
+    "tests/e2e/test_disk_retention.py",
     "tests/node/server/membership/test_large_cluster.py",
     "tests/simulation/test_member_simulation.py",
     "tests/simulation/test_lease_simulation.py",

@@ -36,9 +36,9 @@ from typing import Any, TextIO
 import yaml
 
 from raftkv_playground import client as api
+from raftkv_playground.address_blocks import Block, claim_block
 from raftkv_playground.addresses import host_port
 from raftkv_playground.apply import apply, documents, find_resource
-from raftkv_playground.blocks import Block, claim_block
 from raftkv_playground.client import ApiClient, ApiError
 from raftkv_playground.janitor import MARKER
 from raftkv_playground.kubelet.process import Process

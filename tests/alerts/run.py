@@ -16,9 +16,9 @@ from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 
-from tests.alerts.by_hand import BY_HAND
-from tests.alerts.operated import HOSTS, LAST, OPERATOR, SIDE_BY_SIDE
-from tests.alerts.stage import Row, Stage, listen, write_rules
+from tests.alerts.harness import Row, Stage, listen, write_rules
+from tests.alerts.operator_scenarios import HOSTS, LAST, OPERATOR, SIDE_BY_SIDE
+from tests.alerts.standalone_scenarios import BY_HAND
 from tests.e2e.kube import Kubectl, playground
 from tests.support.prometheus import prometheus, shipped_jobs
 from tools.debian import PackageUnavailable

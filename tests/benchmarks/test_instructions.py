@@ -25,7 +25,7 @@ from raftkv_node.bench.running import Size, build
 from raftkv_node.bench.target import Target, parse_endpoints
 from raftkv_node.bench.templates import Shape
 
-from benchmarks.loader import KEY_BYTES, PREFIX, VALUE_BYTES
+from benchmarks.load_generator import KEY_BYTES, PREFIX, VALUE_BYTES
 from tests.support.server.processes import NodeProcess, free_ports, wait_until
 
 LOSS = 1.2

@@ -24,12 +24,12 @@ from pathlib import Path
 
 from raftkv_node.adr import EXIT_ABSENT, EXIT_UNUSABLE
 
+from tests.chaos.client_faults import LargeValues, idle_connections
 from tests.chaos.disks import Trouble
-from tests.chaos.guests import LargeValues, idle_connections
 from tests.chaos.links import FREE, Links, Rule, listen_host
 from tests.chaos.load import Record, Watcher
 from tests.chaos.members import ChaosCluster, ChaosMember, Patience, host_name
-from tests.chaos.plan import Kind, Planned
+from tests.chaos.schedule import Kind, Planned
 from tests.support.server.processes import wait_until
 
 EXIT_FAILED = 72

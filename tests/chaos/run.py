@@ -36,13 +36,13 @@ if __name__ == "__main__":
 from tests.chaos import disks as chaos_disks
 from tests.chaos.certificates import Certificates
 from tests.chaos.faults import Injector
+from tests.chaos.injected_bugs import PLANTS
 from tests.chaos.links import Links
 from tests.chaos.load import Record, Session, Watcher
 from tests.chaos.members import ChaosCluster, NotHealed, free_peer_port
-from tests.chaos.plan import EPOCHS, Deck, Epoch, Kind, plan_round, usable_kinds
-from tests.chaos.plants import PLANTS
-from tests.chaos.table import Totals, table
-from tests.chaos.witnesses import CLIENTS, Witnesses
+from tests.chaos.observers import CLIENTS, Witnesses
+from tests.chaos.report import Totals, table
+from tests.chaos.schedule import EPOCHS, Deck, Epoch, Kind, plan_round, usable_kinds
 from tests.support.histories.checker import Checked, Contradiction, Undecided, check
 
 ROUND_SECONDS = 22.0

@@ -19,13 +19,13 @@ from raftkv_node.pb import rpc_pb2
 from tests.chaos import disks
 from tests.chaos.disks import Disk, Trouble
 from tests.chaos.faults import closed, together
+from tests.chaos.injected_bugs import PLANTS
 from tests.chaos.links import FREE, Links, Rule, link_host, listen_host
 from tests.chaos.load import LARGE_BYTES, lean
 from tests.chaos.members import LIMITED, build_clock, free_peer_port
-from tests.chaos.plan import EPOCHS, SECONDS, Deck, Epoch, Kind, plan_round, usable_kinds
-from tests.chaos.plants import PLANTS
+from tests.chaos.report import table
 from tests.chaos.run import Settings, run
-from tests.chaos.table import table
+from tests.chaos.schedule import EPOCHS, SECONDS, Deck, Epoch, Kind, plan_round, usable_kinds
 
 NO_DISKS = disks.usable()
 PATIENCE_SECONDS = 20.0

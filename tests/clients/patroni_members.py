@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
-from tests.clients.suites_sources import make_environment, python_of
+from tests.clients.suites import make_environment, python_of
 
 TTL_SECONDS = 20
 """The least that Patroni takes."""

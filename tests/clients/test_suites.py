@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from tests.clients.suites_run import missing, tried
-from tests.clients.suites_sources import SUITES
+from tests.clients.run import missing, tried
+from tests.clients.suites import SUITES
 
 pytestmark = pytest.mark.slow
 

@@ -15,9 +15,9 @@ SHORT = "tests/cluster/test_smoke.py"
 DISRUPTIVE = (
     SHORT,
     "tests/cluster/test_host_faults.py",
-    "tests/e2e/test_other_places.py",
+    "tests/e2e/test_member_relocation.py",
     "tests/e2e/test_lost_quorum.py",
-    "tests/e2e/test_nothing_good_is_lost.py",
+    "tests/e2e/test_disk_retention.py",
     "tests/cluster/test_tasks.py",
 )
 """These files crash hosts or reinstall the operator, so they run one at a time. All other files run in parallel."""

@@ -9,8 +9,8 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from tests.cluster import hosts
+from tests.cluster.helpers import APART, condition, crashed, member_hosts, plugin
 from tests.cluster.setup import NAMESPACE, RELEASE, WORKERS, wait_for_operator
-from tests.cluster.tools import APART, condition, crashed, member_hosts, plugin
 from tests.e2e.host_control import real_hosts
 from tests.e2e.kube import METRICS_PORT, Kubectl, member_pods
 from tests.e2e.trials import DISK, Trial

@@ -13,9 +13,9 @@ from typing import Any
 import pytest
 
 from tests.cluster import hosts
-from tests.cluster.tools import APART
+from tests.cluster.helpers import APART
 from tests.e2e.kube import START_SECONDS, Kubectl, member_pods
-from tests.e2e.returns import CLAIM, claim_volume, resource, save
+from tests.e2e.restore_checks import CLAIM, claim_volume, resource, save
 from tests.e2e.trials import DISK, RING, Trial
 from tests.e2e.writer import check_writes
 

@@ -6,10 +6,10 @@ from collections.abc import Callable
 
 import pytest
 
+from tests.cluster.helpers import APART, crashed, run_pod
 from tests.cluster.setup import NAMESPACE, RELEASE, VERSION
-from tests.cluster.tools import APART, crashed, run_pod
 from tests.e2e.kube import Kubectl, ScenarioError, member_pods, wait_until
-from tests.e2e.returns import claim_volume, save
+from tests.e2e.restore_checks import claim_volume, save
 from tests.e2e.trials import DISK, Trial
 from tests.e2e.writer import History, check_writes
 

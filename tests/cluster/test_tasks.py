@@ -15,9 +15,9 @@ import pytest
 
 from tests.chart.helm import helm
 from tests.cluster import hosts, setup
+from tests.cluster.helpers import crashed, member_hosts, run_pod
 from tests.cluster.setup import KUBECTL, NAMESPACE, REGISTRY, RELEASE, VERSION
 from tests.cluster.task_page import commands, fields, inline, sections, shell
-from tests.cluster.tools import crashed, member_hosts, run_pod
 from tests.cluster.workloads import S3_CREDENTIALS, load_previous_release, start_etcd, start_minio
 from tests.e2e.host_control import real_hosts
 from tests.e2e.kube import START_SECONDS, Kubectl, member_pods, settled, wait_until

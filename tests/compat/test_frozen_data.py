@@ -23,7 +23,7 @@ from raftkv_node.store import Store, decode_batch
 from raftkv_node.store.backend import install
 
 from tests.compat.frozen_data import contents, fill
-from tests.compat.recorded import DATA, Recorded, manifest_of, unpack
+from tests.compat.recorded_host import DATA, Recorded, manifest_of, unpack
 from tests.node.server.snapshots.test_transfers import Workers
 from tests.support.server.processes import NodeProcess, free_ports, wait_until
 from tools.releases import RELEASES

@@ -8,7 +8,7 @@ import pytest
 
 from tests.e2e.cert_manager import GROUP, CertManager, cert_manager, is_there
 from tests.e2e.kube import Kubectl, member_pods
-from tests.e2e.secured import TAKEN_UP_SECONDS, by_tls, shown
+from tests.e2e.secure_clients import TAKEN_UP_SECONDS, by_tls, shown
 from tests.e2e.trials import DISK, Trial
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 
 import pytest
 
-from tests.e2e.known_work import PUTS, RANGES, REFUSED, VALUE_BYTES, Work
+from tests.e2e.known_workload import PUTS, RANGES, REFUSED, VALUE_BYTES, Work
 from tests.e2e.kube import NAME, Kubectl, member_pods, wait_until
 from tests.e2e.scraping import DASHBOARDS, Prometheus, filled, named, scraping
 from tools.debian import PackageUnavailable

@@ -15,8 +15,8 @@ from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from tests.e2e.host_control import FOREIGN, own_hosts, switch_off, switch_on
 from tests.e2e.kube import CLIENT_PORT, Kubectl, member_pods, settled, wait_until
 from tests.e2e.load import under_load
-from tests.e2e.returns import check_kept, claim_volume, save, wait_for_another, wait_for_more, writing
-from tests.e2e.test_nothing_good_is_lost import NODE_GRACE_SECONDS
+from tests.e2e.restore_checks import check_kept, claim_volume, save, wait_for_another, wait_for_more, writing
+from tests.e2e.test_disk_retention import NODE_GRACE_SECONDS
 from tests.e2e.trials import DISK, Trial
 from tests.e2e.writer import History, Writer, check_writes
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.e2e.kube import START_SECONDS, wait_until
-from tests.e2e.secured import client_of
+from tests.e2e.secure_clients import client_of
 from tests.e2e.trials import DISK
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]

@@ -11,7 +11,7 @@ from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
 from tests.e2e.kube import CLIENT_PORT, Kubectl, member_pods, wait_until
 from tests.e2e.load import SERVES_SECONDS
-from tests.e2e.secured import TAKEN_UP_SECONDS, by_tls, shown
+from tests.e2e.secure_clients import TAKEN_UP_SECONDS, by_tls, shown
 from tests.e2e.trials import Trial
 from tests.e2e.writer import Connect, Writer
 

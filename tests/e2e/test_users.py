@@ -10,7 +10,7 @@ import pytest
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
 from tests.e2e.kube import Kubectl
-from tests.e2e.secured import client_of
+from tests.e2e.secure_clients import client_of
 from tests.e2e.trials import Trial
 
 pytestmark = pytest.mark.slow

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from raftkv_node.pb import rpc_pb2
 
 from tests.support.histories.anomalies import PLANTS, Plant
-from tests.support.histories.brute import explains
+from tests.support.histories.brute_force import explains
 from tests.support.histories.checker import COMPACTED, Contradiction, check
 from tests.support.histories.generator import Generator
 from tests.support.histories.records import History, Operation, Outcome, Watch

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.conformance.etcd.compared_run import EtcdProcess
+from tests.conformance.etcd.run import EtcdProcess
 from tests.kubernetes.control_plane import COMPACTION_SECONDS, EVENT_SECONDS, ApiServer, programs, running
 from tests.support.server.processes import Cluster, cluster
 from tools import conda, debian

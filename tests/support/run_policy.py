@@ -34,8 +34,8 @@ ALLOWED_SKIPS = (
 """Patterns for the reasons that may skip a test in CI."""
 
 TIMING_TESTS = (
-    "tests/conformance/kubernetes/test_kubernetes_conformance.py::*",
-    "tests/e2e/test_bad_resources.py::*",
+    "tests/conformance/kubernetes/test_replay.py::*",
+    "tests/e2e/test_invalid_resources.py::*",
     "tests/e2e/test_dashboard.py::*",
     "tests/e2e/test_zones.py::*",
     "tests/node/engine/test_deferred_frames.py::*",
@@ -44,8 +44,8 @@ TIMING_TESTS = (
     "tests/node/engine/test_socket_driver.py::test_many_calls_at_a_time_are_served_by_the_thread",
     "tests/operator/clients/test_api_connection.py::*",
     "tests/operator/test_process.py::*",
-    "tests/benchmarks/test_bars.py::*",
-    "tests/benchmarks/test_node_stages.py::*",
+    "tests/benchmarks/test_compare_with_etcd.py::*",
+    "tests/benchmarks/test_kubernetes_stages.py::*",
     "tests/benchmarks/test_operator_cost.py::*",
     "tests/playground/e2e/*::*",
     "tests/playground/kubelet/*::*",

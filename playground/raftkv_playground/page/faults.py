@@ -8,7 +8,7 @@ import signal
 from collections.abc import Iterable, Mapping
 from pathlib import Path
 
-from raftkv_playground.page.picture import Member
+from raftkv_playground.page.cluster_state import Member
 
 VARIABLE = "PLAYGROUND_DISK_STALL"
 _STALLING = Path(__file__).parent / "stalling"

@@ -17,10 +17,10 @@ import aiohttp
 from aiohttp import web
 
 from raftkv_playground.client import ApiClient, ApiError
+from raftkv_playground.page.cluster_state import ANSWER_SECONDS as METRICS_SECONDS
+from raftkv_playground.page.cluster_state import Cluster, look
 from raftkv_playground.page.faults import Disks, kill
 from raftkv_playground.page.load import ANSWER_SECONDS, Load
-from raftkv_playground.page.picture import ANSWER_SECONDS as METRICS_SECONDS
-from raftkv_playground.page.picture import Cluster, look
 
 HOST = "127.0.0.1"
 LOOK_SECONDS = 0.5

@@ -7,11 +7,11 @@ from pathlib import Path
 import pytest
 from raftkv_node.pb import rpc_pb2
 
-from tests.conformance.etcd.compared_answers import differences
-from tests.conformance.etcd.compared_known import Met, explanation
-from tests.conformance.etcd.compared_run import compare, pair
-from tests.conformance.etcd.compared_shrinking import fewest
-from tests.conformance.etcd.compared_sides import Answer
+from tests.conformance.etcd.known_differences import Met, explanation
+from tests.conformance.etcd.responses import differences
+from tests.conformance.etcd.run import compare, pair
+from tests.conformance.etcd.servers import Answer
+from tests.conformance.etcd.shrinking import fewest
 from tools.debian import PackageUnavailable
 
 

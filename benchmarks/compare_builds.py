@@ -1,0 +1,114 @@
+"""Puts on clusters that run at the same time: etcd without fsync, RaftKV interpreted, RaftKV compiled.
+
+    make compiled && python benchmarks/compare_builds.py [--rounds 20]
+    python benchmarks/compare_builds.py --kinds 0.1.0,interpreted,0.1.0 [--in-flight 1000]
+    python benchmarks/compare_builds.py --kinds /tmp/before,compiled,/tmp/before --renewals --in-flight 1000
+
+An earlier release is built from history, interpreted: it is compared with today's interpreted modules. A folder is a
+copy of `build/compiled`. `--renewals` are what Kubernetes writes: puts of keys that nobody has changed since.
+
+Where a machine's speed changes from minute to minute, measuring one cluster after the other compares minutes. Here all
+are up, and bursts of puts go to each in turn; a ratio is the median over the rounds' own ratios. Data and rings are on
+tmpfs. All those processes share the caches, so that each figure is worse than that of one cluster alone. The last
+cluster is like the second: how far its ratio is from that one is the noise.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import statistics
+import sys
+from contextlib import ExitStack
+from pathlib import Path
+
+from raftkv_node.bench import loads
+
+from benchmarks.clusters import Cluster, EtcdCluster, RaftKVCluster, end_as_interrupted
+from benchmarks.load_generator import run_plan
+from benchmarks.stages import look_at_fresh, wait_for_rest
+from tools.debian import unpacked
+from tools.releases import RELEASES, release
+
+KEYS = 50_000
+BURST = 1_000
+TMPFS = Path("/dev/shm")
+COMPILED = Path(__file__).parents[1] / "build" / "compiled"
+KINDS = ("etcd", "interpreted", "compiled", "interpreted")
+
+
+def started(kind: str, stack: ExitStack) -> Cluster:
+    """Five members of a kind, with keys."""
+    os.environ.pop("PYTHONPATH", None)
+    made: Cluster
+    if kind == "etcd":
+        binaries = unpacked(("etcd-server", "etcd-client"))
+        made = EtcdCluster(5, binaries, TMPFS, ("--unsafe-no-fsync",))
+    elif kind in RELEASES:
+        made = RaftKVCluster(5, TMPFS, TMPFS, program=release(kind).raftkv)
+    else:
+        made = RaftKVCluster(5, TMPFS, TMPFS)
+    if kind == "compiled" or "/" in kind:
+        os.environ["PYTHONPATH"] = str(COMPILED) if kind == "compiled" else kind
+    cluster = stack.enter_context(made)
+    os.environ.pop("PYTHONPATH", None)
+    look_at_fresh(cluster)
+    target = cluster.target(leader_only=True)
+    run_plan(target, loads.put(), in_flight=1000, requests=KEYS, existing_keys=0, new_per_mille=1000)
+    run_plan(target, loads.put(), in_flight=1, requests=2 * BURST, existing_keys=KEYS)
+    return cluster
+
+
+FIGURES = ("us a call", "CPU of all, us", "leader", "its busiest thread", "a follower")
+
+
+def burst(cluster: Cluster, seed: int, in_flight: int, renewals: bool) -> list[float]:
+    """Mean time from one call to the next, and processor time for it, in microseconds: `FIGURES`."""
+    leader = cluster.leader()
+    before, threads = [member.cpu_seconds() for member in cluster.members], leader.thread_seconds()
+    calls = BURST if in_flight == 1 else 20 * BURST
+    target = cluster.target(leader_only=True)
+    plan, new = (loads.cas(), 0) if renewals else (loads.put(), 500)
+    result = run_plan(
+        target, plan, in_flight=in_flight, requests=calls, existing_keys=KEYS, new_per_mille=new, seed=seed
+    )
+    used = [member.cpu_seconds() - then for member, then in zip(cluster.members, before, strict=True)]
+    leading = used[cluster.members.index(leader)]
+    busiest = max(now - threads.get(thread, 0.0) for thread, now in leader.thread_seconds().items())
+    following = (sum(used) - leading) / (len(used) - 1)
+    return [1e6 / result.per_second, *(each / calls * 1e6 for each in (sum(used), leading, busiest, following))]
+
+
+def main() -> None:
+    """Print the table."""
+    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
+    parser.add_argument("--rounds", type=int, default=20)
+    parser.add_argument(
+        "--kinds", default=",".join(KINDS), help="etcd, interpreted, compiled, an earlier release, or a folder"
+    )
+    parser.add_argument("--in-flight", type=int, default=1)
+    parser.add_argument("--renewals", action="store_true", help="instead of puts")
+    chosen = parser.parse_args()
+    kinds = chosen.kinds.split(",")
+    end_as_interrupted()
+    if "compiled" in kinds and not any((COMPILED / "raftkv_node" / "raft").glob("core.*.so")):
+        sys.exit("there is no compiled build: make compiled")
+    with ExitStack() as stack:
+        clusters = [started(kind, stack) for kind in kinds]
+        for cluster in clusters:
+            wait_for_rest(cluster)
+        seen = [
+            [burst(cluster, seed, chosen.in_flight, chosen.renewals) for cluster in clusters]
+            for seed in range(chosen.rounds)
+        ]
+    columns = [*FIGURES, *(f"{one} over the first" for one in FIGURES)]
+    print(f"| {chosen.in_flight} in flight | {' | '.join(columns)} |")
+    print(f"| --- |{' ---: |' * len(columns)}")
+    for at, kind in enumerate(kinds):
+        figures = [statistics.median(one[at][figure] for one in seen) for figure in range(len(FIGURES))]
+        ratios = [statistics.median(one[at][figure] / one[0][figure] for one in seen) for figure in range(len(FIGURES))]
+        print(f"| {kind} | {' | '.join([f'{one:,.1f}' for one in figures] + [f'{one:.2f}x' for one in ratios])} |")
+
+
+if __name__ == "__main__":
+    main()

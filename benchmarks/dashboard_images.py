@@ -1,0 +1,174 @@
+"""Pictures of the Grafana dashboards: what their own queries find on clusters that live.
+
+    make dashboard-pictures                                lives (some ten minutes), asks, and draws into docs/images
+    python benchmarks/dashboard_images.py --draw FILE    draws again what was found before
+
+Three clusters of a playground are under load. Of one the leader is killed, then no disk flushes for a while, then it is
+scaled to five members.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import signal
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Iterator, Mapping
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from typing import Any
+
+from benchmarks.clusters import end_as_interrupted
+from benchmarks.dashboard_svg import Event, Picture, Series
+from tests.e2e.kube import CLIENT_PORT, NAME, ROOT, Kubectl, playground, wait_until
+from tests.e2e.scraping import DASHBOARDS, Prometheus, filled, named, scraping
+from tests.e2e.trials import DISK, RING, Trial
+from tools.debian import PackageUnavailable
+
+_SCRAPE_SECONDS = 5
+_VARIABLES = {
+    "namespace": "default",
+    "cluster": NAME,
+    # As Grafana takes it: four scrapes.
+    "__rate_interval": f"{4 * _SCRAPE_SECONDS}s",
+}
+_CALM_SECONDS = 90.0
+"""Before and after each thing that is done."""
+_STALL_SECONDS = 50.0
+_QUICK = {"heartbeatInterval": "100ms", "electionTimeout": "1s"}
+
+
+@contextmanager
+def _load(kubectl: Kubectl, name: str, rate: int, ratio: str) -> Iterator[None]:
+    """Puts and reads of a kilobyte, so many a second, whatever their answers take."""
+    address = kubectl.get("service", name)["spec"]["clusterIP"]
+    command = [str(Path(sys.executable).with_name("raftkv")), "bench", "mixed", "--no-progress"]
+    command += [f"--endpoints={address}:{CLIENT_PORT}", f"--rate={rate}", f"--ratio={ratio}", "--duration=1h"]
+    command += ["--clients=200", "--val-size=1024", "--key-space-size=5000", "--timeout=10s"]
+    process = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+    try:
+        yield
+        assert process.poll() is None, f"the load of {name} ended by itself"
+    finally:
+        process.send_signal(signal.SIGINT)
+        process.wait(30)
+
+
+def _live(kubectl: Kubectl, begin: float) -> list[Event]:
+    """What is done to the cluster while it is looked at."""
+    trial = Trial(kubectl, NAME)
+    events = []
+
+    def note(what: str) -> None:
+        events.append(Event(time.time() - begin, what))
+        print(f"{events[-1].at:4.0f} s: {what}", flush=True)
+
+    time.sleep(_CALM_SECONDS)
+    leader = trial.leader()
+    note("leader killed")
+    trial.signal(leader, signal.SIGKILL)
+    time.sleep(_CALM_SECONDS)
+    stalled = kubectl.folder / "state" / "disks-stalled"
+    note("disks stall")
+    stalled.touch()
+    time.sleep(_STALL_SECONDS)
+    note("and go on")
+    stalled.unlink()
+    time.sleep(_CALM_SECONDS)
+    note("scaled to five")
+    trial.scale(5)
+    trial.wait("five members", trial.as_wished)
+    time.sleep(_CALM_SECONDS)
+    return events
+
+
+def find() -> dict[str, Any]:
+    """Lives with the clusters, and returns what each dashboard's queries found, by panel."""
+    with ExitStack() as stack:
+        folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="raftkv-dashboards-")))
+        kubectl = stack.enter_context(playground(folder))
+        Trial(kubectl, NAME, logBuffer={**RING, "size": "64Mi"}, consensus=_QUICK).make()
+        Trial(kubectl, "sessions", logBuffer={**RING, "size": "16Mi"}, consensus=_QUICK).make()
+        Trial(kubectl, "settings", replicas=1, logBuffer=DISK).make()
+        for name, replicas in ((NAME, 3), ("sessions", 3), ("settings", 1)):
+            trial = Trial(kubectl, name, replicas=replicas)
+            trial.wait("members", trial.as_wished)
+        for name, rate, ratio in ((NAME, 800, "1:1"), ("sessions", 200, "1:3"), ("settings", 50, "1:9")):
+            stack.enter_context(_load(kubectl, name, rate, ratio))
+        prometheus = stack.enter_context(scraping(kubectl, folder, _SCRAPE_SECONDS))
+        wait_until("scraped members", lambda: len(prometheus.series("rate(etcd_mvcc_put_total[20s])")) >= 7, 120)
+        time.sleep(8 * _SCRAPE_SECONDS)  # until a rate is one of the full load
+        begin = time.time()
+        events = _live(kubectl, begin)
+        end = time.time()
+        return {
+            "seconds": end - begin,
+            "events": [[event.at, event.what] for event in events],
+            "found": {path.name: _ask(prometheus, json.loads(path.read_text()), begin, end) for path in DASHBOARDS},
+        }
+
+
+def _ask(prometheus: Prometheus, dashboard: Mapping[str, Any], begin: float, end: float) -> dict[str, list[Any]]:
+    variables = _variables(dashboard)
+    found: dict[str, list[Any]] = {}
+    for panel in dashboard["panels"]:
+        for target in panel.get("targets", []):
+            query = filled(target["expr"], variables)
+            first = end if target.get("instant") else begin
+            for one in prometheus.over_time(query, first, end, _SCRAPE_SECONDS):
+                points = [[round(at - begin, 1), float(value)] for at, value in one["values"]]
+                found.setdefault(str(panel["id"]), []).append([named(target["legendFormat"], one["metric"]), points])
+    return found
+
+
+def _variables(dashboard: Mapping[str, Any]) -> dict[str, str]:
+    """Those of the dashboard; where it begins with all there are, all."""
+    every = {one["name"]: one["allValue"] for one in dashboard["templating"]["list"] if one.get("includeAll")}
+    return {**_VARIABLES, **every}
+
+
+def draw(document: Mapping[str, Any]) -> dict[str, str]:
+    """The pictures by the names of their files."""
+    events = [Event(at, what) for at, what in document["events"]]
+    drawn = {}
+    for path in DASHBOARDS:
+        dashboard = json.loads(path.read_text())
+        found = {int(panel): [Series(*one) for one in some] for panel, some in document["found"][path.name].items()}
+        chosen = [one for one in dashboard["templating"]["list"] if one["type"] == "query"]
+        values = [f"{one['label']} {'All' if one.get('includeAll') else _VARIABLES[one['name']]}" for one in chosen]
+        picture = Picture(dashboard, document["seconds"], _SCRAPE_SECONDS, events)
+        drawn[f"dashboard-{path.stem.removeprefix('raftkv-')}.svg"] = picture.draw(found, " · ".join(values))
+    return drawn
+
+
+def main() -> int:
+    """Finds, unless it is given what was found, and draws."""
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("--draw", type=Path, help="a file of what was found earlier")
+    parser.add_argument("--images", type=Path, default=ROOT / "docs" / "images", help="where the pictures go")
+    parser.add_argument("--into", type=Path, default=ROOT / "build" / "bench", help="where goes what was found")
+    options = parser.parse_args()
+    end_as_interrupted()
+    if options.draw:
+        document = json.loads(options.draw.read_text())
+    else:
+        try:
+            document = find()
+        except PackageUnavailable as error:
+            print(f"dashboard-pictures: {error}", file=sys.stderr)
+            return 2
+        options.into.mkdir(parents=True, exist_ok=True)
+        path = options.into / "dashboards.json"
+        path.write_text(json.dumps(document))
+        print(f"what was found is in {path}")
+    for name, text in draw(document).items():
+        (options.images / name).write_text(text)
+        print(options.images / name)
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,67 @@
+"""The floor beneath every figure: what a put and a renewal cost when the engine answers them alone, at once.
+
+There is no Raft, store or log behind it, and one process instead of five. How far above it a member's cost stands says
+where to look next. ``make bench`` tells it beneath its table.
+
+    python benchmarks/engine_baseline.py
+"""
+
+from __future__ import annotations
+
+import subprocess
+import sys
+
+from raftkv_node._engine import Engine
+from raftkv_node.bench import loads
+from raftkv_node.bench.loads import LoadPlan
+from raftkv_node.pb import rpc_pb2
+
+from benchmarks.load_generator import run_plan, target_of
+from tests.support.machine import cpu_seconds
+
+_CALLS = 200_000
+_PLANS = {"put": loads.put(), "renewal": LoadPlan([loads.cas_operation()])}
+
+
+def serve() -> None:
+    """Answers on a free port, which it prints, until killed."""
+    header = rpc_pb2.ResponseHeader(cluster_id=1 << 60, member_id=1 << 60, revision=1 << 20, raft_term=2)
+    put = rpc_pb2.PutResponse(header=header)
+    txn = rpc_pb2.TxnResponse(header=header, succeeded=True, responses=[rpc_pb2.ResponseOp(response_put=put)])
+    replies = [put.SerializeToString(), txn.SerializeToString()]
+    engine = Engine()
+    engine.register_methods([(loads.PUT, 0, False), (loads.TXN, 1, False)])
+    print(engine.listen_grpc("127.0.0.1", 0), flush=True)
+    engine.start()
+    while True:
+        for method, call_ids, messages, _ in engine.poll(3600).unary:
+            engine.reply(call_ids, [replies[method]] * len(messages))
+
+
+def floor(calls: int = _CALLS) -> dict[str, float]:
+    """Microseconds of processor time for each kind of call, 1,000 in flight."""
+    command = [sys.executable, __file__, "--serve"]
+    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
+        try:
+            assert process.stdout is not None
+            target = target_of(f"127.0.0.1:{int(process.stdout.readline())}")
+            found = {}
+            for name, plan in _PLANS.items():
+                before = cpu_seconds(process.pid)
+                run_plan(target, plan, in_flight=1000, requests=calls, existing_keys=50_000)
+                found[name] = (cpu_seconds(process.pid) - before) / calls * 1e6
+            return found
+        finally:
+            process.kill()
+
+
+def told(figures: dict[str, float]) -> str:
+    """One sentence."""
+    each = ", ".join(f"a {name} {cost:.1f} us" for name, cost in figures.items())
+    return f"The floor, processor time when the engine answers alone: {each}."
+
+
+if __name__ == "__main__":
+    if "--serve" in sys.argv:
+        serve()
+    print(told(floor()))

@@ -1,0 +1,100 @@
+"""A member's data folder from a snapshot: etcdutl and RaftKV in one run, in turns, from the same file.
+
+    python benchmarks/snapshot_restore.py [--keys 1000000] [--size 256] [--rounds 3] [--folder /var/tmp]
+
+Told are medians: seconds, processor seconds, and the most memory that a process had of its own (what it has mapped of
+files is the system's to take back). etcdutl's folder is a copy of the file; RaftKV's a database made of its records.
+For RaftKV `verify` is told, too, which reads everything and builds the index.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import re
+import shutil
+import statistics
+import subprocess
+import sys
+import time
+from collections.abc import Iterator
+from contextlib import suppress
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+from raftkv_node.backup.builder import BackendBuilder
+from raftkv_node.backup.etcd_file import write_snapshot
+from raftkv_node.store.encoding import record, record_id
+
+from tools.debian import unpacked
+
+RAFTKV = Path(sys.executable).with_name("raftkv")
+
+
+def records(keys: int, size: int) -> Iterator[tuple[bytes, bytes]]:
+    """One version of each key, as a Kubernetes API server names them."""
+    value = os.urandom(size)
+    for at in range(2, keys + 2):
+        key = b"/registry/pods/namespace-%d/pod-%08d" % (at % 97, at)
+        yield record_id(at), record(key, at, at, 1, value=value, lease=0)
+
+
+def make(file: Path, keys: int, size: int) -> None:
+    """The snapshot."""
+    builder = BackendBuilder(file.parent / "backend")
+    builder.add(records(keys, size))
+    builder.finish(revision=keys + 1, compact_revision=-1, leases=(), accounts={}, index=1, term=1)
+    write_snapshot(file.parent / "backend", file)
+    shutil.rmtree(file.parent / "backend")
+
+
+def run(*command: object) -> tuple[float, float, float]:
+    """Seconds, processor seconds, and MiB at the most."""
+    os.sync()
+    began = time.monotonic()
+    process = subprocess.Popen(list(map(str, command)), stdout=subprocess.DEVNULL, stderr=subprocess.PIPE)
+    most, ended = 0, 0
+    while not ended:
+        with suppress(OSError):
+            found = re.search(r"RssAnon:\s+(\d+) kB", Path(f"/proc/{process.pid}/status").read_text())
+            most = max(most, int(found[1]) if found is not None else 0)
+        time.sleep(0.01)
+        ended, status, used = os.wait4(process.pid, os.WNOHANG)
+    seconds = time.monotonic() - began
+    if status:
+        assert process.stderr is not None
+        sys.exit(process.stderr.read().decode())
+    return seconds, used.ru_utime + used.ru_stime, most / 1024
+
+
+def main() -> None:
+    """Print the table."""
+    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
+    parser.add_argument("--keys", type=int, default=1_000_000)
+    parser.add_argument("--size", type=int, default=256, help="bytes of a value")
+    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--folder", type=Path, default=Path("/var/tmp"))
+    chosen = parser.parse_args()
+    etcdutl = unpacked(("etcd-server", "etcd-client")) / "etcdutl"
+    with TemporaryDirectory(dir=chosen.folder) as made:
+        folder = Path(made)
+        file, target = folder / "snapshot.db", folder / "data"
+        make(file, chosen.keys, chosen.size)
+        print(f"{chosen.keys} keys, values of {chosen.size} bytes, {file.stat().st_size >> 20} MiB")
+        commands = {
+            "etcdutl snapshot restore": (etcdutl, "snapshot", "restore", file, "--data-dir", target),
+            "raftkv snapshot restore": (RAFTKV, "snapshot", "restore", file, "--data-dir", target),
+            "raftkv snapshot verify": (RAFTKV, "snapshot", "verify", file),
+        }
+        results: dict[str, list[tuple[float, float, float]]] = {name: [] for name in commands}
+        for _ in range(chosen.rounds):
+            for name, command in commands.items():
+                results[name].append(run(*command))
+                shutil.rmtree(target, ignore_errors=True)
+    for name, figures in results.items():
+        seconds, processor, mebibytes = (statistics.median(one) for one in zip(*figures, strict=True))
+        print(f"{name}: {seconds:.1f} s, {processor:.1f} s of processor time, {mebibytes:.0f} MiB")
+
+
+if __name__ == "__main__":
+    main()

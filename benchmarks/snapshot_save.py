@@ -1,0 +1,156 @@
+"""What `etcdctl snapshot save` takes, and what writers notice of it: etcd and RaftKV in one run, in turns.
+
+    make compiled && python benchmarks/snapshot_save.py [--keys 1000000] [--rounds 3] [--folder /var/tmp]
+
+Three members of each, both in disk mode, begin with the same million keys of 256 bytes. A hundred writers write, first
+alone, then while the leader is saved again and again. Told are medians: seconds of a snapshot, puts in a second, p99,
+and for RaftKV the memory of the process that makes the file.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import statistics
+import subprocess
+import sys
+import threading
+import time
+from contextlib import ExitStack
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+from raftkv_node.bench import loads
+
+from benchmarks.clusters import Cluster, EtcdCluster, RaftKVCluster, end_as_interrupted
+from benchmarks.load_generator import Result, run_plan
+from benchmarks.snapshot_restore import make
+from benchmarks.stages import look_at_fresh, wait_for_rest
+from tests.support.machine import memory_bytes
+from tools.debian import unpacked
+
+COMPILED = Path(__file__).parents[1] / "build" / "compiled"
+RAFTKV = Path(sys.executable).with_name("raftkv")
+KEYS = 50_000
+"""That are written to."""
+SECONDS = 10
+"""For about so long each time."""
+TMPFS = Path("/dev/shm")
+"""Where the client puts what it saves, so that its disk does not count."""
+
+
+class Saving:
+    """Snapshots one after the other, until the block ends."""
+
+    def __init__(self, cluster: Cluster, etcdctl: Path) -> None:
+        self._leader = cluster.leader()
+        self._etcdctl = etcdctl
+        self._ended = threading.Event()
+        self._threads = [threading.Thread(target=self._save), threading.Thread(target=self._watch)]
+        self.seconds: list[float] = []
+        self.child_bytes = 0
+        self.file_bytes = 0
+
+    def __enter__(self) -> Saving:
+        for thread in self._threads:
+            thread.start()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._ended.set()
+        for thread in self._threads:
+            thread.join()
+
+    def _save(self) -> None:
+        path = TMPFS / f"save-{os.getpid()}.db"
+        command = [str(self._etcdctl), "--endpoints", self._leader.endpoint, "snapshot", "save", str(path)]
+        while not self._ended.is_set():
+            began = time.monotonic()
+            subprocess.run(command, check=True, capture_output=True)
+            self.seconds.append(time.monotonic() - began)
+            self.file_bytes = path.stat().st_size
+            path.unlink()
+
+    def _watch(self) -> None:
+        assert self._leader.process is not None
+        children = Path(f"/proc/{self._leader.process.pid}/task")
+        while not self._ended.wait(0.05):
+            for task in children.glob("*/children"):
+                try:
+                    found = [memory_bytes(int(pid), "RssAnon") for pid in task.read_text().split()]
+                except (OSError, LookupError, ValueError):
+                    continue  # it has ended
+                self.child_bytes = max([self.child_bytes, *found])
+
+
+def restore(cluster: Cluster, file: Path, program: Path) -> None:
+    """Have all members begin with what a snapshot holds."""
+    for member in cluster.members:
+        peer = f"http://127.0.0.1:{member.peer_port}"
+        command = [
+            *(program, "snapshot", "restore", file, "--data-dir", member.folder / "data", "--name", member.name),
+            *("--initial-cluster", cluster.initial_cluster(), "--initial-advertise-peer-urls", peer),
+        ]
+        member.folder.mkdir(parents=True)
+        subprocess.run(list(map(str, command)), check=True, capture_output=True)
+
+
+def write(cluster: Cluster, puts: int, seed: int) -> Result:
+    """A hundred writers, over other keys."""
+    target = cluster.target(leader_only=True)
+    return run_plan(target, loads.put(), in_flight=100, requests=puts, existing_keys=KEYS, seed=seed)
+
+
+def main() -> None:
+    """Print the table."""
+    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
+    parser.add_argument("--keys", type=int, default=1_000_000)
+    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--folder", type=Path, default=Path("/var/tmp"))
+    chosen = parser.parse_args()
+    end_as_interrupted()
+    binaries = unpacked(("etcd-server", "etcd-client"))
+    if any((COMPILED / "raftkv_node" / "raft").glob("core.*.so")):
+        os.environ["PYTHONPATH"] = str(COMPILED)
+    else:
+        print("there is no compiled build (make compiled): RaftKV is slower than in a wheel", file=sys.stderr)
+    quota = ("--quota-backend-bytes", str(8 << 30))
+    with ExitStack() as stack:
+        file = Path(stack.enter_context(TemporaryDirectory(dir=chosen.folder))) / "snapshot.db"
+        make(file, chosen.keys, 256)
+        made = {
+            "etcd": EtcdCluster(3, binaries, chosen.folder, quota),
+            "RaftKV": RaftKVCluster(3, chosen.folder, extra=quota),
+        }
+        puts = {}
+        for name, cluster in made.items():
+            restore(cluster, file, binaries / "etcdutl" if name == "etcd" else RAFTKV)
+            stack.enter_context(cluster)
+            look_at_fresh(cluster)
+            puts[name] = int(write(cluster, 5000, 0).per_second * SECONDS)
+            wait_for_rest(cluster)
+        print("| | size | a snapshot | puts/s alone, meanwhile | p99 alone, meanwhile | its process |")
+        print("| --- | ---: | ---: | ---: | ---: | ---: |")
+        seen: dict[str, list[tuple[Result, Result, Saving]]] = {name: [] for name in made}
+        for seed in range(chosen.rounds):
+            for name, cluster in made.items():
+                alone = write(cluster, puts[name], seed)
+                with Saving(cluster, binaries / "etcdctl") as saving:
+                    meanwhile = write(cluster, puts[name], seed + 1000)
+                seen[name].append((alone, meanwhile, saving))
+                wait_for_rest(cluster)
+    for name, rounds in seen.items():
+        figures = [
+            [statistics.median(getattr(one[at], figure) for one in rounds) for at in (0, 1)]
+            for figure in ("per_second", "p99_us")
+        ]
+        seconds = statistics.median(one for *_, saving in rounds for one in saving.seconds)
+        size, memory = (max(getattr(one[2], what) for one in rounds) >> 20 for what in ("file_bytes", "child_bytes"))
+        print(
+            f"| {name} | {size} MiB | {seconds:.1f} s | {figures[0][0]:,.0f}, {figures[0][1]:,.0f} "
+            f"| {figures[1][0] / 1000:.1f}, {figures[1][1] / 1000:.1f} ms | {f'{memory} MiB' if memory else ''} |"
+        )
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,98 @@
+"""Alerts of clusters that the operator looks after, on a playground whose hosts can be switched off."""
+
+from __future__ import annotations
+
+import json
+import os
+import signal
+from typing import Any, Final
+
+from tests.alerts.harness import Stage
+from tests.e2e.kube import Kubectl, processes, switch_off, switch_on
+from tests.e2e.trials import DISK, RING, Trial
+
+HOSTS: Final = {"for-scattered": (1, 2, 3), "for-others": (4, 5)}
+"""Nodes by their label. Only the first ones lose their power."""
+OPERATOR: Final = {"job": "raftkv-operator", "namespace": "raftkv-system", "pod": "raftkv-operator-0"}
+_CALM: Final = {"nodeLossPolicy": {"replaceAfter": "1h"}}
+
+
+def scattered(stage: Stage, kubectl: Kubectl) -> None:
+    """Of three hosts two lose their power, one after the other."""
+    trial = Trial(kubectl, "scattered", "for-scattered", **_CALM)
+    trial.found()
+    leader, (one, other) = trial.leader(), trial.followers()
+    assert leader not in (one, other)
+    first, second = trial.host_of(one), trial.host_of(other)
+    away = ("RaftKVQuorumAtRisk", "RaftKVMembersNotReady")
+    with stage.provokes("one of three hosts is off", *away, cluster=trial.name):
+        switch_off(kubectl, first)
+    with stage.provokes("two of three hosts are off", "RaftKVQuorumLost", cluster=trial.name):
+        switch_off(kubectl, second)
+    with stage.ends("RaftKVQuorumLost", *away, cluster=trial.name):
+        switch_on(kubectl, first)
+        switch_on(kubectl, second)
+
+
+def weak(stage: Stage, kubectl: Kubectl) -> None:
+    """A cluster wants more than memory without a battery gives."""
+    trial = Trial(kubectl, "weak", "for-others", replicas=1, **_CALM)
+    trial.found()
+    with stage.provokes("hosts give less than is asked for", "RaftKVDurabilityTooWeak", cluster=trial.name):
+        trial.patch({"logBuffer": {"minimumDurability": "power"}})
+    with stage.ends("RaftKVDurabilityTooWeak", cluster=trial.name):
+        trial.patch({"logBuffer": {"minimumDurability": RING["minimumDurability"]}})
+
+
+def saved(stage: Stage, kubectl: Kubectl) -> None:
+    """Backups are due each minute, and the claim for them is missing."""
+    trial = Trial(kubectl, "saved", "for-others", replicas=1, logBuffer=DISK, **_CALM)
+    trial.found()
+    to = {"volume": {"claimName": "forgotten"}}
+    schedule = {"cluster": trial.name, "schedule": "* * * * *", "to": to}
+    with stage.provokes("the volume for backups is missing", "RaftKVBackupMissing", cluster=trial.name):
+        kubectl.apply(_object("raftkv.dev/v1alpha1", "RaftKVBackupSchedule", "minutely", schedule))
+    claim = {"accessModes": ["ReadWriteMany"], "resources": {"requests": {"storage": "1Gi"}}}
+    with stage.ends("RaftKVBackupMissing", cluster=trial.name):
+        kubectl.apply(_object("v1", "PersistentVolumeClaim", "forgotten", claim))
+    kubectl.run("delete", "rkvbs", "minutely")
+
+
+def disarmed(stage: Stage, kubectl: Kubectl) -> None:
+    """The operator may look and do nothing; then somebody wants another member. It comes last: others would notice."""
+    trial = Trial(kubectl, "disarmed", "for-others", replicas=1, logBuffer=DISK, **_CALM)
+    trial.found()
+    role = json.loads(kubectl.everywhere("get", "clusterrole", "raftkv-operator", "-o", "json"))
+    looking = [{**rule, "verbs": [one for one in rule["verbs"] if one in LOOKING]} for rule in role["rules"]]
+    with stage.provokes("the operator's rights are taken", "RaftKVOperatorCannotAct", pod=OPERATOR["pod"]):
+        _give_rights(kubectl, [rule for rule in looking if rule["verbs"]])
+        trial.scale(2)
+    with stage.ends("RaftKVOperatorCannotAct", pod=OPERATOR["pod"]):
+        _give_rights(kubectl, role["rules"])
+    trial.wait("two members", lambda: trial.status().get("readyReplicas") == 2)
+
+
+def frozen(stage: Stage, kubectl: Kubectl) -> None:
+    """The operator's process stands still."""
+    pids = processes(r"raftkv operator ", kubectl.folder)
+    assert pids
+    with stage.provokes("the operator stands still", "RaftKVOperatorMissing", namespace=OPERATOR["namespace"]):
+        for pid in pids:
+            os.kill(pid, signal.SIGSTOP)
+    with stage.ends("RaftKVOperatorMissing", namespace=OPERATOR["namespace"]):
+        for pid in pids:
+            os.kill(pid, signal.SIGCONT)
+
+
+LOOKING: Final = ("get", "list", "watch")
+SIDE_BY_SIDE: Final = (scattered, weak, saved)
+LAST: Final = (disarmed, frozen)
+
+
+def _object(version: str, kind: str, name: str, spec: dict[str, Any]) -> dict[str, Any]:
+    return {"apiVersion": version, "kind": kind, "metadata": {"name": name}, "spec": spec}
+
+
+def _give_rights(kubectl: Kubectl, rules: list[dict[str, Any]]) -> None:
+    patch = json.dumps({"rules": rules})
+    kubectl.everywhere("patch", "clusterrole", "raftkv-operator", "--type=merge", "-p", patch)

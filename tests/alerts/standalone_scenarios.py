@@ -1,0 +1,240 @@
+"""Alerts of members that are started by hand, and of what archives and follows them."""
+
+from __future__ import annotations
+
+import os
+import signal
+import subprocess
+import threading
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from pathlib import Path
+from typing import Any
+
+import grpc
+from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
+
+from tests.alerts.harness import Stage, listen
+from tests.support.engine.certificates import Authority
+from tests.support.server.processes import RAFTKV, Cluster, NodeProcess, channel, cluster
+
+_STALLING = Path(__file__).parents[2] / "playground" / "raftkv_playground" / "page" / "stalling"
+_VALUE = bytes(100_000)
+
+
+class Stallable(NodeProcess):
+    """A member whose disk can be held up, as those of the playground's page."""
+
+    @property
+    def sign(self) -> Path:
+        return self.folder / "stalled"
+
+    def command(self) -> list[str]:
+        return ["env", f"PLAYGROUND_DISK_STALL={self.sign}", f"PYTHONPATH={_STALLING}", *super().command()]
+
+
+@contextmanager
+def members(
+    stage: Stage, name: str, size: int, *extra: str, mode: str = "adr", make: type[NodeProcess] = NodeProcess
+) -> Iterator[Cluster]:
+    """A cluster that is scraped under its name."""
+    with (
+        cluster(stage.folder / name, size, mode, ("--minimum-durability", "process", *extra), make) as made,
+        stage.scraped(*(one.endpoint for one in made.members), job=name),
+    ):
+        stage.wait_for(f'etcd_server_has_leader{{job="{name}"}} == 1', size)
+        yield made
+
+
+@contextmanager
+def writing(endpoint: str, value: bytes = b"x") -> Iterator[None]:
+    """A client that puts all the time, whatever comes of it."""
+    stopped = threading.Event()
+
+    def put() -> None:
+        with channel(endpoint) as connection:
+            stub = rpc_pb2_grpc.KVStub(connection)  # type: ignore[no-untyped-call]
+            while not stopped.wait(0.01):
+                with suppress(grpc.RpcError):
+                    stub.Put(rpc_pb2.PutRequest(key=b"k", value=value), timeout=5)
+
+    thread = threading.Thread(target=put)
+    thread.start()
+    try:
+        yield
+    finally:
+        stopped.set()
+        thread.join()
+
+
+def killed(stage: Stage) -> None:
+    """Of three members two end, one after the other."""
+    with members(stage, "killed", 3) as made:
+        first, second, _ = made.members
+        with stage.provokes("one of three members is killed", "RaftKVMemberDown", job="killed"):
+            first.kill()
+        with stage.provokes("two of three members are killed", "RaftKVNoLeader", job="killed"):
+            second.kill()
+        with stage.ends("RaftKVNoLeader", "RaftKVMemberDown", job="killed"):
+            first.start()
+            second.start()
+
+
+def stalled(stage: Stage) -> None:
+    """A disk hangs under a log buffer that is being filled."""
+    with members(stage, "stalled", 1, make=Stallable) as made:
+        (one,) = made.members
+        assert isinstance(one, Stallable)
+        with writing(one.endpoint, _VALUE):
+            with stage.provokes("a disk hangs", "RaftKVDrainStalled", "RaftKVLogBufferNearlyFull", job="stalled"):
+                one.sign.touch()
+            with stage.ends("RaftKVDrainStalled", "RaftKVLogBufferNearlyFull", job="stalled"):
+                one.sign.unlink()
+
+
+def slow(stage: Stage) -> None:
+    """Each flush of a disk takes a good part of a second."""
+    with members(stage, "slow", 1, mode="disk", make=Stallable) as made:
+        (one,) = made.members
+        assert isinstance(one, Stallable)
+        well = threading.Event()
+
+        def hold_up() -> None:
+            while not well.is_set():
+                one.sign.touch()
+                well.wait(0.3)
+                one.sign.unlink()
+                well.wait(0.03)
+
+        holding = threading.Thread(target=hold_up)
+        with writing(one.endpoint):
+            try:
+                with stage.provokes("each flush takes 0.3 s", "RaftKVSlowCommits", job="slow"):
+                    holding.start()
+            finally:
+                well.set()
+            with stage.ends("RaftKVSlowCommits", job="slow"):
+                holding.join()
+
+
+def full(stage: Stage) -> None:
+    """The database grows to nine tenths of its quota, and to all of it."""
+    quota = 16 << 20
+    with (
+        members(stage, "full", 1, f"--quota-backend-bytes={quota}") as made,
+        channel(made.members[0].endpoint) as connection,
+    ):
+        stub = rpc_pb2_grpc.KVStub(connection)  # type: ignore[no-untyped-call]
+
+        def fill(share: float) -> None:
+            """Until so much is in use, or no more is taken."""
+            number = 0
+            with suppress(grpc.RpcError):
+                while made.members[0].metric("etcd_mvcc_db_total_size_in_use_in_bytes") < share * quota:
+                    number += 1
+                    stub.Put(rpc_pb2.PutRequest(key=b"%f/%d" % (share, number), value=_VALUE), timeout=30)
+
+        with stage.provokes("the database grows to 90% of its quota", "RaftKVDatabaseNearlyFull", job="full"):
+            fill(0.9)
+        with stage.provokes("it grows to its quota", "RaftKVNoSpace", job="full"):
+            fill(2.0)
+        with stage.ends("RaftKVNoSpace", "RaftKVDatabaseNearlyFull", job="full"):
+            deleted = stub.DeleteRange(rpc_pb2.DeleteRangeRequest(key=b"\0", range_end=b"\0"), timeout=30)
+            stub.Compact(rpc_pb2.CompactionRequest(revision=deleted.header.revision), timeout=30)
+
+
+def expiring(stage: Stage) -> None:
+    """A certificate is renewed three days before its end, and then for months."""
+    (stage.folder / "pki").mkdir()
+    authority = Authority(stage.folder / "pki")
+    pair = authority.pair("member", (-1, 90))
+    tls = ("--cert-file", pair.cert, "--key-file", pair.key, "--client-tls", "both")
+    with members(stage, "expiring", 1, *tls):
+        with stage.provokes("a certificate is good for three days", "RaftKVCertificateExpires", job="expiring"):
+            authority.pair("member", (-1, 3))
+        with stage.ends("RaftKVCertificateExpires", job="expiring"):
+            authority.pair("member", (-1, 90))
+
+
+@contextmanager
+def running(folder: Path, *command: Any, env: dict[str, str] | None = None) -> Iterator[subprocess.Popen[bytes]]:
+    """A command of ours, until the end of the block."""
+    with (folder / f"{command[0]}.log").open("ab") as log:
+        words = [RAFTKV, *map(str, command)]
+        process = subprocess.Popen(words, stdout=log, stderr=log, stdin=subprocess.DEVNULL, env=env)
+    try:
+        yield process
+    finally:
+        process.send_signal(signal.SIGCONT)
+        process.kill()
+        process.wait()
+
+
+def archived(stage: Stage) -> None:
+    """The archive's source is gone, and then the archive itself."""
+    labels, address = {"cluster": "archived"}, listen()
+    behind = ("RaftKVArchiveBehind", "RaftKVArchiveFailing")
+    with (
+        members(stage, "archived", 1) as made,
+        writing(made.members[0].endpoint),
+        stage.scraped(address, job="raftkv-backup", **labels),
+    ):
+        (one,) = made.members
+        place = stage.folder / "archive"
+        command = ["archive", place, "--endpoints", one.endpoint, "--every", "1s", "--listen", address]
+        with running(stage.folder, *command):
+            stage.wait_for('raftkv_archive_newest_age_seconds{cluster="archived"} < 30')
+            with stage.provokes("the archive does not reach the cluster", *behind, **labels):
+                one.kill()
+            with stage.ends(*behind, **labels):
+                one.start()
+        with stage.provokes("`raftkv archive` has ended", "RaftKVArchiveMissing", **labels):
+            pass
+        with ExitStack() as again, stage.ends("RaftKVArchiveMissing", **labels):
+            again.enter_context(running(stage.folder, *command))
+            stage.wait_for('raftkv_archive_newest_age_seconds{cluster="archived"} < 30')
+
+
+def drilled(stage: Stage) -> None:
+    """The scratch directory of the restore drill disappears."""
+    labels, address = {"cluster": "drilled"}, listen()
+    alerts = ("RaftKVRestoreDrillFailing", "RaftKVRestoreDrillOverdue")
+    with members(stage, "drilled", 1) as made, stage.scraped(address, job="raftkv-backup", **labels):
+        folder = stage.folder / "drilled"
+        scratch, moved = folder / "scratch", folder / "moved"
+        scratch.mkdir()
+        command = ["archive", folder / "archive", "--endpoints", made.members[0].endpoint, "--listen", address]
+        with running(folder, *command, "--every=1s", "--drill-every=2s", env={**os.environ, "TMPDIR": str(scratch)}):
+            stage.wait_for('raftkv_archive_drill_last_success_timestamp_seconds{cluster="drilled"} > 0')
+            with stage.provokes("the drill has no scratch directory", *alerts, **labels):
+                scratch.rename(moved)
+            with stage.ends(*alerts, **labels):
+                moved.rename(scratch)
+
+
+def followed(stage: Stage) -> None:
+    """A cluster follows another one: first that is gone, then `raftkv follow`."""
+    address = listen()
+    with (
+        members(stage, "source", 1) as source,
+        members(stage, "follower", 1) as follower,
+        writing(source.members[0].endpoint),
+        stage.scraped(address, job="raftkv-backup", cluster="follower"),
+    ):
+        (first,), (second,) = source.members, follower.members
+        command = ["follow", "--source", f"http://{first.endpoint}", "--endpoints", f"http://{second.endpoint}"]
+        command += ["--buffer", str(stage.folder / "buffer"), "--listen", address]
+        level = 'raftkv_follow_lag_seconds{cluster="follower"} < 5 and raftkv_follow_revision > 1'
+        with running(stage.folder, *command):
+            stage.wait_for(level)
+            with stage.provokes("the source is away", "RaftKVFollowerBehind", cluster="follower"):
+                first.kill()
+            with stage.ends("RaftKVFollowerBehind", cluster="follower"):
+                first.start()
+        with stage.provokes("`raftkv follow` has ended", "RaftKVFollowerSilent", job="follower"):
+            pass
+        with ExitStack() as again, stage.ends("RaftKVFollowerSilent", job="follower"):
+            again.enter_context(running(stage.folder, *command))
+
+
+BY_HAND = (killed, stalled, slow, full, expiring, archived, drilled, followed)

@@ -1,0 +1,41 @@
+"""One suite against one server, in a private network where the ports that it wants are free and nobody else listens.
+
+    suites_inside.py SUITE etcd|raftkv FOLDER
+
+``suites_run.py`` starts it so. The suite's results are ``FOLDER/results`` afterwards, its output ``FOLDER/output``.
+"""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+from typing import Any
+
+from tests.clients.suites import SUITES, Suite
+from tests.support.server.etcd_process import EtcdProcess, etcd_programs
+from tests.support.server.processes import NodeProcess, cluster
+
+FIRST_PORT = 2379
+SUITE_SECONDS = 900
+
+
+def run(suite: Suite, server: str, folder: Path) -> None:
+    """Members as the suite's own tool makes them, then the suite."""
+    kind = EtcdProcess if server == "etcd" else NodeProcess
+
+    def member(name: str, root: Path, _client_port: int, peer_port: int) -> NodeProcess:
+        number = int(name[1:]) - 1
+        return kind(f"pifpaf{number}", root, FIRST_PORT + number, peer_port)
+
+    environment = {**os.environ, "PATH": f"{etcd_programs()}:{os.environ['PATH']}", **suite.environment}
+    mode = "disk" if server == "etcd" else "adr"
+    with cluster(folder, suite.members, mode, suite.flags, member), (folder / "output").open("wb") as output:
+        options: dict[str, Any] = {"cwd": suite.folder, "env": environment, "stdout": output, "stderr": output}
+        subprocess.run(suite.first, shell=True, timeout=SUITE_SECONDS, check=True, **options)
+        subprocess.run(suite.command(folder / "results"), timeout=SUITE_SECONDS, check=False, **options)
+
+
+if __name__ == "__main__":
+    run(next(one for one in SUITES if one.name == sys.argv[1]), sys.argv[2], Path(sys.argv[3]))

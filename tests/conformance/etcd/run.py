@@ -1,0 +1,201 @@
+"""RaftKV against etcd: the same operations to both, and each answer compared.
+
+Operations come in series. Each begins with no keys at an equal revision, so that a series, or some operations of it,
+can be repeated by their numbers.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import signal
+import sys
+import tempfile
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, replace
+from pathlib import Path
+from time import monotonic
+
+from raftkv_node.pb import rpc_pb2
+
+from tests.conformance.etcd.known_differences import KNOWN, Met, explanation, parts
+from tests.conformance.etcd.operations import Operation, View, operation
+from tests.conformance.etcd.responses import Hashes, Normal, differences
+from tests.conformance.etcd.servers import Answer, Side
+from tests.conformance.etcd.shrinking import fewest
+from tests.support.server.processes import NodeProcess, cluster, wait_until
+from tools.debian import PackageUnavailable, unpacked
+
+SERIES = 250
+"""Operations that begin together from nothing."""
+SKIPPED = 77
+FLAGS = ("--bcrypt-cost", "4")
+
+
+class EtcdProcess(NodeProcess):
+    """A member of the real etcd."""
+
+    def command(self) -> list[str]:
+        """The same flags, another program."""
+        etcd = unpacked(("etcd-server", "etcd-client")) / "etcd"
+        return [str(etcd), *super().command()[2:], "--log-level", "error"]
+
+
+@dataclass(frozen=True)
+class Finding:
+    """An operation that was answered differently without an explanation, by its number."""
+
+    number: int
+    met: Met
+
+
+class Pair:
+    """Both servers, and what was found between them."""
+
+    def __init__(self, etcd: Side, ours: Side) -> None:
+        self._etcd, self._ours = etcd, ours
+        self.operations = 0
+        self.known: Counter[str] = Counter()
+
+    def _begin(self) -> View:
+        """No keys, and one revision for both."""
+        sides = self._etcd, self._ours
+        revisions = {side.clear() for side in sides}
+        revision = max(revisions)
+        if len(revisions) > 1:
+            revision += 2
+            for side in sides:
+                side.advance(revision)
+        for side in sides:
+            side.compact(revision)
+        return View(revision, revision)
+
+    def series(self, seed: int, numbers: Iterable[int]) -> Finding | None:
+        """Performs operations up to the first that is answered differently without an explanation."""
+        view = self._begin()
+        normal_etcd, normal_ours, hashes = Normal(), Normal(), Hashes()
+        for number in numbers:
+            wanted = operation(seed, number, view)
+            answered = self._etcd.ask(wanted)
+            ours = normal_ours.answer(self._ours.perform(wanted))
+            etcd = normal_etcd.answer(answered())
+            hashes.settle(etcd, ours)
+            self.operations += 1
+            found = differences(etcd, ours)
+            for met in parts(Met(wanted, etcd, ours, found)) if found else ():
+                known = explanation(met)
+                if known is None:
+                    return Finding(number, met)
+                self.known[known.name] += 1
+                if known.diverges:
+                    return None
+            view = _after(view, wanted, etcd)
+        return None
+
+    def shrunk(self, seed: int, numbers: Sequence[int], finding: Finding) -> Sequence[int]:
+        """As few operations as show the same."""
+
+        def shows(tried: Sequence[int]) -> bool:
+            found = self.series(seed, tried)
+            return found is not None and found.number == finding.number and found.met.fields == finding.met.fields
+
+        upto = [number for number in numbers if number <= finding.number]
+        return fewest(upto, shows) if shows(upto) else upto
+
+
+def _after(view: View, done: Operation, answer: Answer) -> View:
+    told = [message.header.revision for message in answer.messages if hasattr(message, "header")]
+    if told:
+        view = replace(view, revision=max(view.revision, *told))
+        for one in getattr(done, "requests", (done,)):
+            if isinstance(one, rpc_pb2.CompactionRequest) and one.revision <= view.revision:
+                view = replace(view, compacted=max(view.compacted, one.revision))
+    return view
+
+
+@contextmanager
+def pair(folder: Path) -> Iterator[Pair]:
+    """Both servers, each a cluster of one on ports of its own.
+
+    Raises:
+        PackageUnavailable: when there is no etcd.
+    """
+    unpacked(("etcd-server", "etcd-client"))
+    with (
+        cluster(folder / "etcd", 1, "disk", FLAGS, make=EtcdProcess) as etcd,
+        cluster(folder / "raftkv", 1, "adr", FLAGS) as ours,
+    ):
+        sides = [Side(one.members[0].endpoint) for one in (etcd, ours)]
+        wait_until("members that list their client URLs", lambda: all(side.is_published for side in sides))
+        try:
+            yield Pair(*sides)
+        finally:
+            for side in sides:
+                side.close()
+
+
+def told(seed: int, numbers: Sequence[int], finding: Finding) -> str:
+    """A finding for a person, with the command that repeats it."""
+    lines = [f"{type(finding.met.operation).__name__} is answered differently:", f"  {finding.met.operation}".rstrip()]
+    lines += [f"  {one.field}: etcd {one.etcd!r}, RaftKV {one.ours!r}" for one in finding.met.differences]
+    lines.append(f"  repeat: make conformance SEED={seed} ONLY={','.join(map(str, numbers))}")
+    return "\n".join(lines)
+
+
+def compare(both: Pair, seed: int, operations: int, findings: int = 1) -> list[str]:
+    """Performs so many operations; what was found, each kind once, until there are enough."""
+    found: dict[object, str] = {}
+    first = 0
+    while both.operations < operations and len(found) < findings:
+        numbers = range(first, first + SERIES)
+        first += SERIES
+        finding = both.series(seed, numbers)
+        if finding is not None:
+            kind = type(finding.met.operation), frozenset(finding.met.fields)
+            if kind not in found:
+                found[kind] = told(seed, both.shrunk(seed, numbers, finding), finding)
+                print(found[kind], flush=True)
+    return list(found.values())
+
+
+def _main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--operations", type=int, default=100_000)
+    parser.add_argument("--seed", type=int, default=1)
+    parser.add_argument("--only", help="numbers of operations, to repeat what was found")
+    parser.add_argument("--findings", type=int, default=5, help="stop after so many")
+    options = parser.parse_args()
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that no server is left behind
+    begun = monotonic()
+    try:
+        with (
+            tempfile.TemporaryDirectory(prefix="conformance-", dir=memory_folder()) as folder,
+            pair(Path(folder)) as both,
+        ):
+            if options.only:
+                numbers = [int(number) for number in options.only.split(",")]
+                finding = both.series(options.seed, numbers)
+                found = [] if finding is None else [told(options.seed, numbers, finding)]
+                print(*found, sep="\n")
+            else:
+                found = compare(both, options.seed, options.operations, options.findings)
+    except PackageUnavailable as error:
+        print(f"skipped, no etcd: {error}")
+        return SKIPPED
+    for known in KNOWN:
+        print(f"{both.known[known.name]:7} {known.name}: {known.reason}")
+    print(
+        f"{both.operations} operations in {monotonic() - begun:.0f} s, {len(found)} differences without an explanation"
+    )
+    return 1 if found else 0
+
+
+def memory_folder() -> str | None:
+    """Where files cost least: neither server's disk is what is compared."""
+    return "/dev/shm" if os.access("/dev/shm", os.W_OK) else None
+
+
+if __name__ == "__main__":
+    sys.exit(_main())

@@ -1,0 +1,94 @@
+"""A living etcd moves in under writes, by edits of the custom resource alone."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.e2e.kube import START_SECONDS, Kubectl, ScenarioError, member_pods, wait_until
+from tests.e2e.secure_clients import client_of
+from tests.e2e.trials import DISK, Trial
+from tests.e2e.writer import Writer, check_writes
+from tests.support.machine import free_ports
+from tests.support.server.etcd_process import EtcdProcess
+from tools.debian import PackageUnavailable
+
+pytestmark = [pytest.mark.slow, pytest.mark.long]
+
+
+@pytest.fixture
+def etcd(tmp_path: Path) -> Iterator[EtcdProcess]:
+    """One of a single member."""
+    try:
+        source = EtcdProcess("etcd", tmp_path / "etcd", *free_ports(2))
+    except PackageUnavailable as error:
+        pytest.skip(f"there is no etcd: {error}")
+    source.arguments = ["--initial-cluster", f"etcd={source.peer_url}", "--unsafe-no-fsync"]
+    source.start()
+    try:
+        wait_until("etcd", source.healthy, START_SECONDS)
+        yield source
+    finally:
+        source.kill()
+
+
+@pytest.mark.parametrize("more", [{}, {"tls": {}}], ids=["plain", "to-members-with-tls"])
+def test_an_etcd_moves_in_under_writes(
+    own_processes: Kubectl, etcd: EtcdProcess, new_cluster: Callable[..., Trial], more: dict[str, Any]
+) -> None:
+    follow: dict[str, Any] = {"endpoints": [f"http://{etcd.endpoint}"]}
+    trial = new_cluster("movesin", replicas=1, logBuffer=DISK, bootstrap={"follow": follow}, **more)
+
+    def phase() -> str:
+        return str((trial.status().get("follow") or {}).get("phase"))
+
+    before = Writer(etcd.endpoint, "/before/", threads=2, pause_seconds=0.01)
+    before.start()
+    try:
+        trial.make()
+        trial.wait("following", lambda: phase() == "Following", 2 * START_SECONDS)
+        assert trial.status()["phase"] == "Following"
+        trial.patch({"bootstrap": {"follow": {"cutover": True}}})
+        trial.wait("the cluster to take writes", lambda: phase() == "TakingOver", START_SECONDS)
+        assert "close the client ports" in trial.status()["message"]
+    finally:
+        history = before.stop()
+    assert any("corrupt cluster" in error for error in history.errors), "etcd went on taking writes"
+    connect = client_of(own_processes, trial.name)
+    with trial.under_more_writes(prefix="/behind/", connect=connect):
+        etcd.kill()
+        trial.patch({"bootstrap": {"follow": {"sourceIsClosed": True}}})
+        trial.wait("the end of the move", lambda: phase() == "Done", START_SECONDS)
+    assert len(history.acknowledged) > 100
+    check_writes(member_pods(own_processes, trial.name), history, connect)
+    trial.wait("the follower to go", lambda: not _is_there(own_processes, "movesin-follow"), START_SECONDS)
+
+
+def test_a_replica_is_promoted_after_its_source_is_lost(own_processes, etcd, new_cluster):
+    follow = {"endpoints": [f"http://{etcd.endpoint}"]}
+    trial = new_cluster("promoted", replicas=1, logBuffer=DISK, bootstrap={"follow": follow})
+
+    def phase():
+        return (trial.status().get("follow") or {}).get("phase")
+
+    trial.make()
+    trial.wait("following", lambda: phase() == "Following", 2 * START_SECONDS)
+    etcd.kill()
+    trial.wait("the hint", lambda: trial.says("spec.bootstrap.follow.promote"), 2 * START_SECONDS)
+    trial.patch({"bootstrap": {"follow": {"promote": True}}})
+    trial.wait("the promotion", lambda: phase() == "Done", 2 * START_SECONDS)
+    with trial.under_more_writes():
+        trial.wait_for_writes()
+
+
+def _is_there(kubectl: Kubectl, deployment: str) -> bool:
+    try:
+        kubectl.get("deployment", deployment)
+    except ScenarioError as error:
+        if "not found" in str(error):
+            return False
+        raise
+    return True

@@ -1,0 +1,71 @@
+"""Members of two releases in one cluster, upgraded and taken back under load, as people do it without Kubernetes.
+
+pytest does not collect this directory, because no file name begins with `test_`. `make test-upgrade` names the files.
+"""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+import pytest
+from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
+
+from tests.chaos.load import Record
+from tests.chaos.members import Patience
+from tests.chaos.observers import Witnesses
+from tests.support.engine.certificates import Authority
+from tests.support.fixed_seeds import choose_seed
+from tests.support.histories.checker import check
+from tests.support.server.processes import Cluster, cluster, wait_until
+from tests.upgrade.members import PRESENT, RETENTION, TESTED_RELEASES, Journey, Member, is_outgrown, program
+from tools.releases import PREVIOUS
+
+KINDS = [(3, "adr")] if "SHORT" in os.environ else [(3, "adr"), (3, "disk"), (5, "adr"), (5, "disk")]
+
+
+@pytest.mark.parametrize("released", TESTED_RELEASES)
+@pytest.mark.parametrize(("size", "mode"), KINDS)
+def test_an_upgrade_can_be_taken_back_until_it_is_final_and_loses_nothing(
+    tmp_path: Path, size: int, mode: str, released: str
+) -> None:
+    seed = os.environ.get("SEED") or str(choose_seed())
+    print(f"SEED={seed}")
+    program(released)
+    record = Record()
+    with cluster(tmp_path, size, mode, RETENTION, lambda *place: Member(*place, version=released)) as made:
+        journey = Journey(made, record, seed)
+        for leg, version in enumerate((PRESENT, released, PRESENT)):
+            with Witnesses(f"{seed}/{leg}", made, record) as witnesses:
+                journey.go(version)
+                witnesses.settle()
+            _agree(made)
+        with Witnesses(f"{seed}/final", made, record) as witnesses:
+            journey.make_final()
+            if is_outgrown(released):
+                journey.is_refused(released)
+            witnesses.settle()
+        _agree(made)
+        print(check(record.history))
+
+
+def _agree(made: Cluster) -> None:
+    """All members have the same, to the byte."""
+    revision = made.members[0].status().header.revision
+    Patience("same data on all members").until(lambda: len({one.hash_at(revision) for one in made.members}) == 1)
+
+
+def test_members_of_two_releases_replicate_over_tls(tmp_path: Path) -> None:
+    """The releases use different TLS libraries. Two voters need each other for every write."""
+    authority = Authority(tmp_path)
+    pair = authority.pair("member")
+    flags = ("--peer-cert-file", pair.cert, "--peer-key-file", pair.key, "--peer-trusted-ca-file", authority.file)
+    flags += ("--peer-client-cert-auth", "--peer-tls", "required")
+    versions = iter((PREVIOUS, PRESENT))
+    with cluster(tmp_path, 2, "disk", flags, lambda *place: Member(*place, version=next(versions))) as made:
+        for member in made.members:
+            with member.line() as line:
+                rpc_pb2_grpc.KVStub(line).Put(rpc_pb2.PutRequest(key=b"k", value=bytes(100_000)), timeout=30)
+            # One link suffices for a quorum, so a handshake that fails in the other direction shows only in the log.
+            wait_until(f"link from {member.name}", lambda one=member: "peer link is up" in one.log_text())
+        _agree(made)
