@@ -83,7 +83,7 @@ class Clusters:
                 self._loops.pop(key, None)
                 self._dirty.pop(key, None)
                 self._locks.pop(key, None)
-                metrics.cluster_gone(*key)
+                metrics.remove_cluster(*key)
                 return True
             await asyncio.sleep(min(result.pause_seconds, 1.0))
         return False

@@ -11,7 +11,7 @@ an action.
 A failed action backs off while other actions proceed (``act.setbacks``).
 
 No required state is kept only in memory. Everything that a pass needs from earlier passes is stored in the status, on
-the Kubernetes objects, or in the Raft configuration. For example, the status holds the cluster identity (``latch``) and
+the Kubernetes objects, or in the Raft configuration. For example, the status holds the cluster identity (``cluster_identity``) and
 the times at which a member became unready or was removed. The loop may be killed at any await and restarted, even while
 another instance is still running. That is safe because every side effect is either idempotent or conditional on the
 observed state (resourceVersion, UID, configuration index).
@@ -36,7 +36,7 @@ from raftkv_operator.act.network_policy import PolicyKeeper
 from raftkv_operator.act.reporter import Teller
 from raftkv_operator.act.users import AccountKeeper
 from raftkv_operator.api.cluster_defaults import IMAGE, given
-from raftkv_operator.api.pods import ServiceWishes
+from raftkv_operator.api.pods import ServiceSettings
 from raftkv_operator.api.types import ClusterSpec, Names, Object
 from raftkv_operator.clients.admin_tokens import Tokens
 from raftkv_operator.decide import Action, Decision, Rest, Stall, Wait, rules
@@ -73,13 +73,13 @@ from raftkv_operator.observe.secret_reader import SecretReader
 from raftkv_operator.observe.state import ClaimView, Observed, controller_uid
 from raftkv_operator.observe.warning_events import Complaints
 from raftkv_operator.observe.zones import Zones
-from raftkv_operator.resources.client_settings import takes_tls
+from raftkv_operator.resources.client_settings import accepts_tls
 from raftkv_operator.resources.common import Owner, selector_text
 from raftkv_operator.resources.member import template
 from raftkv_operator.resources.shared import evictions, in_place, read_token, shared_objects
 from raftkv_operator.status.builder import build_status, changes
 from raftkv_operator.status.events import Event
-from raftkv_operator.status.summary import Outlook
+from raftkv_operator.status.summary import DecisionSummary
 
 log = logging.getLogger(__name__)
 
@@ -271,7 +271,7 @@ class ClusterLoop:
     def _with_setbacks(self, seen: Observed) -> Observed:
         return replace(seen, set_aside=self._setbacks.aside(seen.now))
 
-    def _outlook(self, decision: Decision) -> Outlook:
+    def _outlook(self, decision: Decision) -> DecisionSummary:
         return replace(_outlook(decision), errors=self._setbacks.errors())
 
     # --- reading ---
@@ -290,9 +290,9 @@ class ClusterLoop:
 
         The result only triggers a full read. It never causes an action directly.
         """
-        if self.cache is None or seen.latch is None or spec is None:
+        if self.cache is None or seen.cluster_identity is None or spec is None:
             return frozenset()
-        owner = Owner(Names(*self.key), seen.uid, seen.latch.cluster_id)
+        owner = Owner(Names(*self.key), seen.uid, seen.cluster_identity.cluster_id)
         watched = [one for one in shared_objects(owner, "", spec.service) if one.resource is not SECRETS]
         return frozenset(
             one.key for one in watched if not in_place(self.cache.child(self.key, one.resource, one.name), one)
@@ -313,8 +313,10 @@ class ClusterLoop:
         spec: ClusterSpec | None
         try:
             claims = filter(None, map(ClaimView.read, objects.claims))
-            latch = read_latch(objects.cluster.get("status") or {}, claims)
-            spec = ClusterSpec.completed(objects.cluster["spec"], latch.defaults if latch is not None else {})
+            cluster_identity = read_latch(objects.cluster.get("status") or {}, claims)
+            spec = ClusterSpec.completed(
+                objects.cluster["spec"], cluster_identity.defaults if cluster_identity is not None else {}
+            )
         except (KeyError, TypeError, ValueError):
             spec = None
         if self._zones is None:
@@ -341,7 +343,7 @@ class ClusterLoop:
             return None, seen
         seen = await self._room.look(spec, seen)
         seen = await self._access_modes.look(spec, seen)
-        if fresh and seen.latch is not None:
+        if fresh and seen.cluster_identity is not None:
             seen = replace(seen, policy_differs=await self._policy.differs(spec, self._owner(seen)))
         spec, refused = startable(await located(self.kube, spec, objects.cluster), seen)
         saved = await last_backup(self.kube, spec, objects.cluster)
@@ -370,7 +372,12 @@ class ClusterLoop:
     async def _look_at_follower(self, spec: ClusterSpec, seen: Observed, cluster: Object) -> None:
         """Observes how far this cluster lags behind its source, if it is a replica cluster that will replace the
         source."""
-        if spec.paused or seen.deleting_since is not None or seen.latch is None or seen.latch.phase != "Opened":
+        if (
+            spec.paused
+            or seen.deleting_since is not None
+            or seen.cluster_identity is None
+            or seen.cluster_identity.phase != "Opened"
+        ):
             self._follower.found = None
             return
         status = cluster.get("status") or {}
@@ -381,17 +388,17 @@ class ClusterLoop:
 
         Without ``spec.auth``, it only checks whether authentication is enabled.
         """
-        latch, leader = seen.latch, _leader(spec, seen)
+        cluster_identity, leader = seen.cluster_identity, _leader(spec, seen)
         self._accounts.due, self._accounts.problem = (), ""
         at_work = not spec.paused and not spec.hibernates and seen.deleting_since is None
         # A replica cluster has its source's users until it stops following the source.
         at_work = at_work and (seen.following is None or not seen.following.under_way)
-        at_work = at_work and latch is not None and latch.phase == "Opened" and bool(leader)
+        at_work = at_work and cluster_identity is not None and cluster_identity.phase == "Opened" and bool(leader)
         if spec.auth is None and at_work:
             await self._accounts.probe(self._members(), leader)
         elif spec.auth is not None and at_work:
             owner = self._owner(seen)
-            by_tls = takes_tls(spec, (cluster.get("status") or {}).get("members") or ())
+            by_tls = accepts_tls(spec, (cluster.get("status") or {}).get("members") or ())
             try:
                 await self._accounts.look(spec.auth, owner, self._members(), leader, by_tls=by_tls)
             except (KubeError, MemberError) as error:
@@ -399,9 +406,9 @@ class ClusterLoop:
                 self._accounts.due, self._accounts.problem = (), f"waiting to see users and roles: {error}"
 
     def _owner(self, seen: Observed) -> Owner:
-        if seen.latch is None:
+        if seen.cluster_identity is None:
             raise AssertionError("only a cluster with an identity has objects")
-        return Owner(Names(*self.key), seen.uid, seen.latch.cluster_id)
+        return Owner(Names(*self.key), seen.uid, seen.cluster_identity.cluster_id)
 
     def _members(self) -> Members:
         tls = self._certified.credentials
@@ -415,14 +422,14 @@ class ClusterLoop:
         As a side effect, it loads the admin token from the Secret.
         """
         bare = await observe(Objects(cluster, [], [], []), None, self.clock(), extras)
-        if bare.latch is None:
+        if bare.cluster_identity is None:
             return extras
-        owner = Owner(Names(*self.key), bare.uid, bare.latch.cluster_id)
+        owner = Owner(Names(*self.key), bare.uid, bare.cluster_identity.cluster_id)
         drift: list[str] = []
         ours: list[str] = []
         conflict = ""
         allowed: int | None = None
-        for wished in shared_objects(owner, "", ServiceWishes.parse(cluster["spec"])):
+        for wished in shared_objects(owner, "", ServiceSettings.parse(cluster["spec"])):
             actual = await self.kube.get(wished.resource, self.key[0], wished.name)
             if actual is not None and controller_uid(actual) != bare.uid:
                 conflict = conflict or f"{wished.key} exists and belongs to another owner"
@@ -484,7 +491,7 @@ _LATCH_EVENTS: Final[dict[str, tuple[str, bool]]] = {
 
 def _leader(spec: ClusterSpec, seen: Observed) -> str:
     """Returns the leader's address, or an empty string if no leader is known."""
-    leader = Picture(spec, seen, seen.latch).leader if seen.latch is not None else None
+    leader = Picture(spec, seen, seen.cluster_identity).leader if seen.cluster_identity is not None else None
     return leader.address if leader is not None else ""
 
 
@@ -493,14 +500,14 @@ def _host(pod: Object) -> str:
     return (pod.get("spec") or {}).get("nodeName") or ""
 
 
-def _outlook(decision: Decision) -> Outlook:
+def _outlook(decision: Decision) -> DecisionSummary:
     if isinstance(decision, Rest):
-        return Outlook(rest=True)
+        return DecisionSummary(rest=True)
     if isinstance(decision, Stall):
-        return Outlook(decision.reason, decision.text, stalled=True)
+        return DecisionSummary(decision.reason, decision.text, stalled=True)
     if isinstance(decision, Wait):
-        return Outlook(decision.kind, decision.text, decision.member)
-    return Outlook(decision.kind, decision.describe(), decision.subject)
+        return DecisionSummary(decision.kind, decision.text, decision.member)
+    return DecisionSummary(decision.kind, decision.describe(), decision.subject)
 
 
 def _awaits(decision: Decision) -> bool:

@@ -144,7 +144,7 @@ def member_rpc(rpc: str, code: str, seconds: float) -> None:
     _MEMBER_SECONDS.labels(rpc, code).observe(seconds)
 
 
-def cluster_seen(
+def update_cluster(
     namespace: str, name: str, status: Mapping[str, Any], *, spec_replicas: int, generation: int, margin: float
 ) -> None:
     """Updates a cluster's gauges from its status. ``margin`` is the number of voters that can still fail."""
@@ -172,7 +172,7 @@ def forget_clusters() -> None:
         gauge.clear()
 
 
-def cluster_gone(namespace: str, name: str) -> None:
+def remove_cluster(namespace: str, name: str) -> None:
     """Removes the series of a deleted cluster."""
     for gauge in _PER_CLUSTER:
         gauge.remove_by_labels({"namespace": namespace, "cluster": name})
@@ -191,12 +191,12 @@ def backup_done(namespace: str, cluster: str, moment: datetime | None) -> None:
 def backup_due(namespace: str, cluster: str, schedule: str, moment: datetime | None) -> None:
     """Sets the time at which a schedule's next backup is or was due. None removes the series, because none is due."""
     if moment is None:
-        schedule_gone(namespace, schedule)
+        remove_schedule(namespace, schedule)
     else:
         _BACKUP_DUE.labels(namespace, cluster, schedule).set(moment.timestamp())
 
 
-def schedule_gone(namespace: str, schedule: str) -> None:
+def remove_schedule(namespace: str, schedule: str) -> None:
     """Removes a backup schedule's series."""
     _BACKUP_DUE.remove_by_labels({"namespace": namespace, "schedule": schedule})
 

@@ -144,8 +144,8 @@ def test_two_members_lost_at_once_are_both_replaced() -> None:
     (raft,) = world.clusters.values()
     most = 0
     for _ in range(200):
-        given_up = [m for m in world.status["identity"]["members"] if m.get("condemned")]
-        votes = [m for m in given_up if int(m["memberID"], 16) in raft_voters(raft)]
+        abandoned = [m for m in world.status["identity"]["members"] if m.get("condemned")]
+        votes = [m for m in abandoned if int(m["memberID"], 16) in raft_voters(raft)]
         assert len(votes) <= 1, "one voter at a time: its vote is to be somebody else's first"
         most = max(most, len(votes))
         world.step(loop)

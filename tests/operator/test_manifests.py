@@ -18,10 +18,10 @@ from raftkv_node.config import parse_arguments
 from raftkv_node.store.apply import alarms
 from raftkv_operator.act import executor
 from raftkv_operator.api import constants, follow, location, restore
-from raftkv_operator.api.pods import ServiceWishes
+from raftkv_operator.api.pods import ServiceSettings
 from raftkv_operator.api.template import Template
 from raftkv_operator.api.tls import Stage
-from raftkv_operator.api.types import ClusterSpec, Latch, LatchedMember, Names, milliseconds
+from raftkv_operator.api.types import ClusterIdentity, ClusterSpec, MemberIdentity, Names, milliseconds
 from raftkv_operator.clients import kube
 from raftkv_operator.observe.state import PodView, StatefulSetView
 from raftkv_operator.resources import member as member_objects
@@ -475,7 +475,7 @@ def test_writes_are_stopped_in_a_name_that_the_nodes_know() -> None:
 
 
 def test_a_stateful_set_reads_back_as_it_was_built() -> None:
-    spec = ClusterSpec(medium="PersistentMemory", ring_host_path="/mnt/pmem0")
+    spec = ClusterSpec(medium="PersistentMemory", log_buffer_path="/mnt/pmem0")
     body = member_objects.stateful_set(spec, OWNER, 7, replicas=0, host="n1", halted="X: y")
     body["metadata"]["uid"] = "u"
     view = StatefulSetView.read(body)
@@ -486,7 +486,7 @@ def test_a_stateful_set_reads_back_as_it_was_built() -> None:
 
 
 def test_the_pod_mounts_disk_ring_and_token_and_knows_its_member() -> None:
-    spec = ClusterSpec(medium="PersistentMemory", ring_host_path="/mnt/pmem0", minimum_durability="kernel")
+    spec = ClusterSpec(medium="PersistentMemory", log_buffer_path="/mnt/pmem0", minimum_durability="kernel")
     pod = member_objects.stateful_set(spec, OWNER, 2)["spec"]["template"]["spec"]
     volumes = {v["name"]: v for v in pod["volumes"]}
     assert volumes["ring"]["hostPath"] == {"path": "/mnt/pmem0", "type": "Directory"}
@@ -504,7 +504,7 @@ def test_the_pod_mounts_disk_ring_and_token_and_knows_its_member() -> None:
 def test_the_nodes_command_line_is_understood(address: str) -> None:
     from raftkv_node.config import parse_arguments
 
-    for spec in (ClusterSpec(), ClusterSpec(medium="PersistentMemory", ring_host_path="/mnt/pmem0")):
+    for spec in (ClusterSpec(), ClusterSpec(medium="PersistentMemory", log_buffer_path="/mnt/pmem0")):
         words = [w.replace("$(POD_IP)", address) for w in member_objects.arguments(spec, OWNER.names, 3)]
         config = parse_arguments(words[1:], {})
         listeners = config.listen_client_urls + config.listen_peer_urls + config.listen_metrics_urls
@@ -512,7 +512,7 @@ def test_the_nodes_command_line_is_understood(address: str) -> None:
         on_pod = {(address, 2379), (address, 2380), (address, 2381)}
         assert {(one.host, one.port) for one in listeners} == on_pod | on_loopback
         assert (config.operated, config.number, config.cluster_name) == (True, 3, "demo")
-        assert (config.adr_path is not None) == (spec.ring_host_path is not None)
+        assert (config.adr_path is not None) == (spec.log_buffer_path is not None)
         assert config.peer_url == "http://demo-3-0.demo-peers.default.svc:2380"
 
 
@@ -722,7 +722,7 @@ def test_the_pod_has_what_its_user_adds() -> None:
 
 
 def test_the_service_for_clients_can_be_reached_from_outside() -> None:
-    wishes = ServiceWishes("LoadBalancer", {"team": "a"}, {"cloud": "internal"})
+    wishes = ServiceSettings("LoadBalancer", {"team": "a"}, {"cloud": "internal"})
     plain, wished = (
         next(one for one in shared_objects(OWNER, "t", some) if one.key == "Service demo") for some in (None, wishes)
     )
@@ -765,9 +765,11 @@ def test_covers() -> None:
 
 
 def test_latch_reads_back_as_written() -> None:
-    latch = Latch(2**64 - 1, "Opened", 5, 1, (LatchedMember(1, 7, "aa"), LatchedMember(4, condemned="Absent")))
-    assert Latch.parse({"identity": latch.to_status()}) == latch
-    assert Latch.parse({}) is None
+    cluster_identity = ClusterIdentity(
+        2**64 - 1, "Opened", 5, 1, (MemberIdentity(1, 7, "aa"), MemberIdentity(4, replacement_reason="Absent"))
+    )
+    assert ClusterIdentity.parse({"identity": cluster_identity.to_status()}) == cluster_identity
+    assert ClusterIdentity.parse({}) is None
 
 
 @pytest.mark.parametrize(("text", "value"), [("100ms", 100), ("1s", 1000), ("1m30s", 90_000), ("2h", 7_200_000)])

@@ -9,8 +9,8 @@ from typing import Final
 from raftkv_operator.api.tls import Tls
 from raftkv_operator.api.types import Names, Object
 from raftkv_operator.certificates import pem
-from raftkv_operator.certificates.plan import Change, Role, Wish, request
-from raftkv_operator.certificates.secret_format import Stored, data
+from raftkv_operator.certificates.plan import Change, DesiredTls, Role, request
+from raftkv_operator.certificates.secret_format import CertificateSecret, data
 from raftkv_operator.observe.interfaces import CERTIFICATES, SECRETS, Kube, KubeError
 from raftkv_operator.resources import common
 
@@ -37,7 +37,7 @@ class CertificateWriter:
 
         Raises ``KubeError`` 409 if the Secret or its source changed concurrently. The caller must then observe again.
         """
-        wish = Wish(self.tls, self._names)
+        wish = DesiredTls(self.tls, self._names)
         stored = await self._read(change.secret, change.seen)
         if change.role == "authority":
             content = self._authority(stored)
@@ -54,23 +54,25 @@ class CertificateWriter:
         meta = {"uid": stored.uid, "resourceVersion": stored.resource_version, "annotations": notes}
         await self.kube.merge(SECRETS, self._names.namespace, change.secret, {"metadata": meta, "data": content})
 
-    async def _read(self, name: str, version: str) -> Stored | None:
+    async def _read(self, name: str, version: str) -> CertificateSecret | None:
         raw = await self.kube.get(SECRETS, self._names.namespace, name)
         if (raw["metadata"]["resourceVersion"] if raw is not None else "") != version:
             raise KubeError(409, "Conflict", f"Secret {name} has changed")
-        return Stored.read(raw) if raw is not None else None
+        return CertificateSecret.read(raw) if raw is not None else None
 
-    def _authority(self, stored: Stored | None) -> dict[str, str]:
+    def _authority(self, stored: CertificateSecret | None) -> dict[str, str]:
         known = stored is not None and stored.chain and pem.fits(stored.chain[0], stored.key)
         old = (stored.chain[0], stored.key) if stored is not None and known else None
         name = f"RaftKV {self._names.namespace}/{self._names.cluster}"
-        certificate, key, crossed = pem.new_authority(name, self.now, old)
-        before = stored.crossed if stored is not None else ()
+        certificate, key, cross_signed = pem.new_ca(name, self.now, old)
+        before = stored.cross_signed if stored is not None else ()
         # A client that trusts only an earlier CA reaches the new CA through the cross-signed certificates in between.
-        way = tuple(one for one in (crossed, *before) if one is not None and one.not_valid_after_utc > self.now)
-        return data((certificate,), key, crossed=way[:MOST_CROSSED])
+        way = tuple(one for one in (cross_signed, *before) if one is not None and one.not_valid_after_utc > self.now)
+        return data((certificate,), key, cross_signed=way[:MOST_CROSSED])
 
-    def _leaf(self, wish: Wish, change: Change, stored: Stored | None, source: Stored) -> dict[str, str]:
+    def _leaf(
+        self, wish: DesiredTls, change: Change, stored: CertificateSecret | None, source: CertificateSecret
+    ) -> dict[str, str]:
         if not change.shown and stored is not None:
             return data(stored.chain, stored.key, change.authorities)
         if wish.given(change.role):
@@ -78,7 +80,7 @@ class CertificateWriter:
         hosts = wish.hosts if change.role == "members" else ()
         name = wish.common_name(change.role)
         certificate, key = pem.issue(source.chain[0], source.key, name, hosts, self.now)
-        return data((certificate, *source.crossed), key, change.authorities)
+        return data((certificate, *source.cross_signed), key, change.authorities)
 
     def _new(self, name: str, content: dict[str, str], notes: dict[str, str]) -> Object:
         return {
@@ -100,7 +102,7 @@ class CertificateWriter:
 
     async def ask(self, role: Role) -> None:
         """Creates or updates the cert-manager Certificate for ``role``, so that cert-manager issues it."""
-        wish, namespace = Wish(self.tls, self._names), self._names.namespace
+        wish, namespace = DesiredTls(self.tls, self._names), self._names.namespace
         name, spec = wish.secret(role), request(wish, role)
         if await self.kube.get(CERTIFICATES, namespace, name) is not None:
             await self.kube.merge(CERTIFICATES, namespace, name, {"spec": spec})

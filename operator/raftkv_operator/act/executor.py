@@ -10,7 +10,7 @@ from dataclasses import dataclass
 from raftkv_operator.act.certificates import CertificateWriter
 from raftkv_operator.api import constants, last_backup
 from raftkv_operator.api.bootstrap_requests import encode_requests
-from raftkv_operator.api.types import ClusterSpec, Latch, Names, Object, hex_id
+from raftkv_operator.api.types import ClusterIdentity, ClusterSpec, Names, Object, hex_id
 from raftkv_operator.decide import actions as do
 from raftkv_operator.decide.storage import claims
 from raftkv_operator.observe.interfaces import (
@@ -28,7 +28,7 @@ from raftkv_operator.observe.interfaces import (
 from raftkv_operator.observe.state import Observed
 from raftkv_operator.resources import member as member_objects
 from raftkv_operator.resources.common import Owner, owner_reference
-from raftkv_operator.resources.shared import Shared, in_place, not_wished, shared_objects
+from raftkv_operator.resources.shared import Shared, in_place, removed_metadata, shared_objects
 
 
 class NameTakenError(Exception):
@@ -60,7 +60,7 @@ class Executor:
         Raises ``KubeError``, ``MemberError``, ``NameTakenError`` or ``NotNowError`` on failure.
         """
         if isinstance(action, do.WriteLatch):
-            await self._write_latch(action.latch)
+            await self._write_latch(action.cluster_identity)
         elif isinstance(action, (do.ApplyShared, do.DeleteShared)):
             await self._shared(action)
         elif isinstance(action, (do.WriteCertificate, do.AskForCertificate)):
@@ -78,14 +78,14 @@ class Executor:
         else:
             await self._on_members(action)
 
-    async def _write_latch(self, latch: Latch) -> None:
+    async def _write_latch(self, cluster_identity: ClusterIdentity) -> None:
         """Writes ``status.identity`` by compare-and-swap on the resourceVersion that the decision was based on (M2)."""
         seen = self.seen
         patch = [
             {"op": "test", "path": "/metadata/resourceVersion", "value": seen.resource_version},
             {"op": "test", "path": "/metadata/uid", "value": seen.uid},
             *([] if seen.has_status else [{"op": "add", "path": "/status", "value": {}}]),
-            {"op": "add", "path": "/status/identity", "value": latch.to_status()},
+            {"op": "add", "path": "/status/identity", "value": cluster_identity.to_status()},
         ]
         try:
             await self.kube.json_patch(CLUSTERS, seen.namespace, seen.name, patch, "status")
@@ -162,15 +162,15 @@ class Executor:
                 }
                 if action.supersedes:
                     notes[constants.ANNOTATION_SUPERSEDES] = ",".join(map(hex_id, action.supersedes))
-                if self.seen.latch is not None and self.seen.latch.defaults:
-                    notes[constants.ANNOTATION_DEFAULTS] = json.dumps(dict(self.seen.latch.defaults))
+                if self.seen.cluster_identity is not None and self.seen.cluster_identity.defaults:
+                    notes[constants.ANNOTATION_DEFAULTS] = json.dumps(dict(self.seen.cluster_identity.defaults))
                 patch = {"metadata": {"uid": action.claim_uid, "annotations": notes}}
                 await self.kube.merge(CLAIMS, namespace, name, patch)
-            case do.NoteRecovery(claim_uid=uid, declined=declined, given_up=given_up):
+            case do.NoteRecovery(claim_uid=uid, declined=declined, abandoned=abandoned):
                 name = Names(namespace, self.seen.name).claim(action.number)
                 words = {
                     constants.ANNOTATION_DECLINED: declined or None,
-                    constants.ANNOTATION_GIVEN_UP: hex_id(given_up) if given_up else None,
+                    constants.ANNOTATION_ABANDONED: hex_id(abandoned) if abandoned else None,
                 }
                 await self.kube.merge(CLAIMS, namespace, name, {"metadata": {"uid": uid, "annotations": words}})
             case do.NoteConfiguration(claim_uid=uid, configuration=configuration, oldest_version=oldest):
@@ -217,7 +217,7 @@ class Executor:
         except KubeError as error:
             if not any(error.code == code and words in error.message for code, words in _NO_GROWTH):
                 raise
-            notes = {constants.ANNOTATION_FIXED: action.size}
+            notes = {constants.ANNOTATION_CANNOT_GROW: action.size}
             await self.kube.merge(CLAIMS, *place, {"metadata": {"uid": action.claim_uid, "annotations": notes}})
 
     async def _restart(self, action: do.RestartMember) -> None:
@@ -320,10 +320,10 @@ class Executor:
                 raise AssertionError(f"no executor for {action!r}")
 
     def _owner(self) -> Owner:
-        latch = self.seen.latch
-        if latch is None:
+        cluster_identity = self.seen.cluster_identity
+        if cluster_identity is None:
             raise AssertionError("objects are made only for a cluster with an identity")
-        return Owner(Names(self.seen.namespace, self.seen.name), self.seen.uid, latch.cluster_id)
+        return Owner(Names(self.seen.namespace, self.seen.name), self.seen.uid, cluster_identity.cluster_id)
 
 
 _NO_GROWTH = ((403, "must support resize"), (422, "can not be less than"))
@@ -337,6 +337,6 @@ def _correction(wished: Shared, actual: Object) -> Object:
     if wished.resource is DISRUPTION_BUDGETS:
         # The API server accepts only one of maxUnavailable and minAvailable, and a user may have set minAvailable.
         body["spec"] = {**body["spec"], "minAvailable": None}
-    meta, gone = wished.body["metadata"], not_wished(actual, wished)
+    meta, gone = wished.body["metadata"], removed_metadata(actual, wished)
     parts = ("labels", "annotations")
     return {**body, "metadata": {part: {**meta.get(part, {}), **gone.get(part, {})} for part in parts if part in meta}}

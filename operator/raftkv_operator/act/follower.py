@@ -21,7 +21,7 @@ from raftkv_operator.observe.credentials import ANNOTATION_CREDENTIALS, digest
 from raftkv_operator.observe.interfaces import DEPLOYMENTS, PODS, Kube, KubeError, MemberError, Members
 from raftkv_operator.observe.replication import REFUSED, FollowerView, Following, FollowPhase, FollowState, done
 from raftkv_operator.observe.state import controller_uid, held_up, one_line
-from raftkv_operator.resources.client_settings import takes_tls
+from raftkv_operator.resources.client_settings import accepts_tls
 from raftkv_operator.resources.common import Owner, selector_text
 from raftkv_operator.resources.follower import CONTAINER, follower, selector
 
@@ -54,7 +54,7 @@ class FollowerKeeper:
         if spec.follow is None and not status.get("follow"):
             self.found = None
             return
-        self._by_tls = takes_tls(spec, status.get("members") or ())
+        self._by_tls = accepts_tls(spec, status.get("members") or ())
         state, problem = self.found.state if self.found is not None else None, ""
         if done(status):
             state = FollowState(FollowPhase.OPENED)

@@ -16,10 +16,10 @@ from raftkv_operator.observe.cache import Key
 from raftkv_operator.observe.interfaces import CLUSTERS, EVENTS, Kube, KubeError
 from raftkv_operator.observe.reader import Extras, Objects, observe, read_latch
 from raftkv_operator.observe.state import Observed
-from raftkv_operator.status.builder import build_status, changes, unseen_status
+from raftkv_operator.status.builder import build_status, changes, unobserved_status
 from raftkv_operator.status.events import Event, event_object, transitions
-from raftkv_operator.status.pruned_fields import Unkept
-from raftkv_operator.status.summary import Outlook
+from raftkv_operator.status.pruned_fields import PrunedFields
+from raftkv_operator.status.summary import DecisionSummary
 
 log = logging.getLogger(__name__)
 
@@ -30,14 +30,14 @@ class Teller:
     def __init__(self, kube: Kube, key: Key) -> None:
         self._kube = kube
         self._key = key
-        self._unkept = Unkept()
+        self._unkept = PrunedFields()
 
     def restore(self, cluster: Object) -> Object:
         """Returns the custom resource with its status as written, including fields that an older CRD pruned."""
         return self._unkept.restore(cluster)
 
     async def tell(
-        self, spec: ClusterSpec | None, seen: Observed, old: Mapping[str, Any], outlook: Outlook
+        self, spec: ClusterSpec | None, seen: Observed, old: Mapping[str, Any], outlook: DecisionSummary
     ) -> Observed | None:
         """Writes the changed status fields, and records an Event for each notable change.
 
@@ -70,7 +70,7 @@ class Teller:
             meta["uid"] == seen.uid
             and int(meta.get("generation", 1)) == seen.generation
             and ("deletionTimestamp" in meta) == (seen.deleting_since is not None)
-            and read_latch(answer.get("status") or {}, seen.claims.values()) == seen.latch
+            and read_latch(answer.get("status") or {}, seen.claims.values()) == seen.cluster_identity
         )
         return replace(seen, resource_version=meta["resourceVersion"], has_status=True) if same else None
 
@@ -82,7 +82,7 @@ class Teller:
                 return
             old = raw.get("status") or {}
             seen = await observe(Objects(raw, [], [], []), None, now, Extras())
-            status = unseen_status(seen, words, old)
+            status = unobserved_status(seen, words, old)
             patch = changes(status, old)
             if patch:
                 await self._kube.merge(CLUSTERS, *self._key, {"status": patch}, "status")
@@ -105,4 +105,6 @@ class Teller:
         conf = seen.configuration
         unled = math.nan if seen.shut_out else -1  # NaN matches no alert's comparison.
         margin = conf.live_voters - conf.quorum if conf is not None else unled
-        metrics.cluster_seen(*self._key, status, spec_replicas=spec.replicas, generation=seen.generation, margin=margin)
+        metrics.update_cluster(
+            *self._key, status, spec_replicas=spec.replicas, generation=seen.generation, margin=margin
+        )

@@ -54,7 +54,7 @@ def read_defaults(text: str) -> Defaults:
     return found if whole else {}
 
 
-def left_open(spec: Mapping[str, Any], defaults: Defaults) -> frozenset[str]:
+def defaulted_settings(spec: Mapping[str, Any], defaults: Defaults) -> frozenset[str]:
     """Returns the names of the settings that ``spec`` leaves unset and ``defaults`` supplies."""
     found = {
         "options.autoCompaction": bool(defaults) and "autoCompaction" not in spec.get("options", {}),

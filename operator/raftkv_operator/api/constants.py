@@ -45,7 +45,7 @@ ANNOTATION_OLDEST: Final = f"{GROUP}/oldest-version"
 # Claim annotation: the TLS mode of the members' client ports, which is "Off", "Both" or "Required".
 ANNOTATION_CLIENTS: Final = f"{GROUP}/clients"
 # Claim annotation: a requested size that the storage class or the API server rejected for this claim.
-ANNOTATION_FIXED: Final = f"{GROUP}/cannot-grow-to"
+ANNOTATION_CANNOT_GROW: Final = f"{GROUP}/cannot-grow-to"
 # Claim annotation: "true" if the spec named the claim's storage class. On other claims, the API server fills in the
 # default class.
 ANNOTATION_CLASS_NAMED: Final = f"{GROUP}/class-named"
@@ -54,7 +54,7 @@ ANNOTATION_DEFAULTS: Final = f"{GROUP}/defaults"
 # Claim annotation: a copy of ``status.identity.declined``, the data source of a declined ``spec.recovery``.
 ANNOTATION_DECLINED: Final = f"{GROUP}/declined"
 # Claim annotation: the claim's own cluster ID, set once a user has abandoned that cluster.
-ANNOTATION_GIVEN_UP: Final = f"{GROUP}/given-up"
+ANNOTATION_ABANDONED: Final = f"{GROUP}/given-up"
 # Claim annotation: the requests in ``spec.bootstrap`` that produced the claim's data, as a JSON list.
 ANNOTATION_BOOTSTRAP_REQUESTS: Final = f"{GROUP}/bootstrap-requests"
 # Pod annotations: the template that the pod was created from (``api.template``). Release 0.1.0 knows only the first
@@ -74,7 +74,7 @@ ANNOTATION_ROTATE: Final = f"{GROUP}/rotate-authority"
 ANNOTATION_RENEW: Final = f"{GROUP}/renew-certificates"
 # Annotations of certificate Secrets, in order: the value of the last rotation or renewal request that was carried out,
 # the time since which new CAs are trusted alongside the old ones, and the time until which the old CAs are trusted.
-ANNOTATION_MADE_FOR: Final = f"{GROUP}/made-for"
+ANNOTATION_LAST_REQUEST: Final = f"{GROUP}/made-for"
 ANNOTATION_TRUSTED_SINCE: Final = f"{GROUP}/trusted-since"
 ANNOTATION_TRUSTED_UNTIL: Final = f"{GROUP}/old-authorities-until"
 # Annotation of a replica cluster's `raftkv follow` Deployment: the encoded ``api.follow.FollowerPlan``.
@@ -82,7 +82,7 @@ ANNOTATION_FOLLOWER: Final = f"{GROUP}/follower"
 # StatefulSet annotation: the host that holds the member's log buffer.
 ANNOTATION_HOST: Final = f"{GROUP}/host"
 # Annotation of the client Service: the keys of the labels and annotations that come from ``spec.service``.
-ANNOTATION_WISHES: Final = f"{GROUP}/wishes"
+ANNOTATION_SERVICE_KEYS: Final = f"{GROUP}/wishes"
 # Pod annotation that a user sets to have the pods re-created, as ``kubectl rollout restart`` does.
 ANNOTATION_RESTARTED: Final = f"{GROUP}/restarted-at"
 # Pod annotation: the preparation that runs on the pod's disk before the member starts (``api.preparation``).
@@ -95,7 +95,7 @@ PEER_PORT: Final = 2380
 METRICS_PORT: Final = 2381
 
 DATA_DIR: Final = "/var/lib/raftkv"
-RING_DIR: Final = "/mnt/raftkv-ring"
+LOG_BUFFER_DIR: Final = "/mnt/raftkv-ring"
 TOKEN_DIR: Final = "/etc/raftkv/admin"
 TOKEN_KEY: Final = "token"
 ROOT_DIR: Final = "/etc/raftkv/root"
@@ -129,7 +129,7 @@ REASON_OPTIONS: Final = "InvalidOptions"
 # Reasons of the Available condition while no leader responds.
 REASON_QUORUM_LOST: Final = "QuorumLost"
 REASON_NO_LEADER: Final = "NoLeader"
-REASONS_UNLED: Final = (REASON_QUORUM_LOST, REASON_NO_LEADER)
+REASONS_NO_LEADER: Final = (REASON_QUORUM_LOST, REASON_NO_LEADER)
 # Reason of the Available condition while the leader is unknown because members reject the operator's token.
 REASON_TOKEN: Final = "TokenNotRead"
 

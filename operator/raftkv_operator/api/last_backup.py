@@ -37,12 +37,12 @@ class LastBackup:
     message: str = ""
     revision: int = 0
     """The highest revision that the backup contains."""
-    asked_at: str = ""
+    created_at: str = ""
     goal: str = ""
     """The restore source for which the backup was taken, as encoded by the function ``goal``."""
     among: int = 1
     """Number of final backups that exist for this cluster ID."""
-    done_at: str = ""
+    completed_at: str = ""
     before: Self | None = None
     """The previous final backup, if it still exists."""
 
@@ -80,9 +80,9 @@ class LastBackup:
             phase=status.get("phase", ""),
             message=status.get("message", ""),
             revision=int(status.get("revision", 0)),
-            asked_at=raw["metadata"].get("creationTimestamp", ""),
+            created_at=raw["metadata"].get("creationTimestamp", ""),
             goal=notes.get(OPENS) or notes.get(OPENED) or "",
-            done_at=status.get("completedAt", ""),
+            completed_at=status.get("completedAt", ""),
         )
 
 

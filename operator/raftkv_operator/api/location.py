@@ -15,8 +15,8 @@ from urllib.parse import urlencode
 from raftkv_operator.api.objects import Object
 
 VOLUME_DIR: Final = "/backups"
-AUTHORITY_DIR: Final = "/etc/raftkv/storage"
-AUTHORITY_KEY: Final = "ca.crt"
+CA_DIR: Final = "/etc/raftkv/storage"
+CA_KEY: Final = "ca.crt"
 
 MESSAGE_ONE_PLACE: Final = "name exactly one place: s3 or volume"
 MESSAGE_PATH: Final = "path must not have '..' in it"
@@ -99,7 +99,7 @@ class BackupLocation:
     region: str = ""
     style: str = ""
     secret_name: str = ""
-    authority_secret_name: str = ""
+    ca_secret_name: str = ""
 
     @classmethod
     def parse(cls, group: Mapping[str, Any]) -> Self:
@@ -119,7 +119,7 @@ class BackupLocation:
             region=one.get("region", ""),
             style=one.get("style", ""),
             secret_name=one.get("secretName", ""),
-            authority_secret_name=one.get("caSecretName", ""),
+            ca_secret_name=one.get("caSecretName", ""),
         )
 
     def to_spec(self) -> Object:
@@ -133,7 +133,7 @@ class BackupLocation:
             "region": self.region,
             "style": self.style,
             "secretName": self.secret_name,
-            "caSecretName": self.authority_secret_name,
+            "caSecretName": self.ca_secret_name,
         }
         return {"s3": {name: value for name, value in known.items() if value}}
 
@@ -160,7 +160,7 @@ class BackupLocation:
             "endpoint": self.endpoint,
             "region": self.region,
             "style": self.style,
-            "ca": f"{AUTHORITY_DIR}/{AUTHORITY_KEY}" if self.authority_secret_name else "",
+            "ca": f"{CA_DIR}/{CA_KEY}" if self.ca_secret_name else "",
         }
         query = urlencode({option: value for option, value in options.items() if value}, safe=":/")
         return self.shown(name) + (f"?{query}" if query else "")
@@ -186,15 +186,15 @@ class BackupLocation:
         """Returns the pod volumes that the location requires: the backup claim, or the S3 server's CA."""
         if self.claim_name:
             return [{"name": "backups", "persistentVolumeClaim": {"claimName": self.claim_name}}]
-        if self.authority_secret_name:
-            items = [{"key": AUTHORITY_KEY, "path": AUTHORITY_KEY}]
-            return [{"name": "storage-ca", "secret": {"secretName": self.authority_secret_name, "items": items}}]
+        if self.ca_secret_name:
+            items = [{"key": CA_KEY, "path": CA_KEY}]
+            return [{"name": "storage-ca", "secret": {"secretName": self.ca_secret_name, "items": items}}]
         return []
 
     def mounts(self, *, read_only: bool = False) -> list[Object]:
         """Returns the container's mounts for ``volumes``. ``read_only`` applies to the backup claim."""
         if self.claim_name:
             return [{"name": "backups", "mountPath": VOLUME_DIR, **({"readOnly": True} if read_only else {})}]
-        if self.authority_secret_name:
-            return [{"name": "storage-ca", "mountPath": AUTHORITY_DIR, "readOnly": True}]
+        if self.ca_secret_name:
+            return [{"name": "storage-ca", "mountPath": CA_DIR, "readOnly": True}]
         return []

@@ -13,7 +13,7 @@ REQUIRED_AFFINITY: Final = "requiredDuringSchedulingIgnoredDuringExecution"
 
 
 @dataclass(frozen=True, slots=True)
-class PodWishes:
+class PodSettings:
     """User-supplied settings of the members' pods.
 
     A change takes effect only when a member restarts. A change of the pull secrets alone does not restart a running
@@ -87,7 +87,7 @@ class PodWishes:
 
 
 @dataclass(frozen=True, slots=True)
-class ServiceWishes:
+class ServiceSettings:
     """The parsed ``spec.service``, which configures the client Service."""
 
     type: str = "ClusterIP"

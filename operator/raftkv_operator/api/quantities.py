@@ -37,10 +37,10 @@ def mebibytes(value: str | float) -> str:
     return f"{whole_bytes(value) // _MEBIBYTE}Mi"
 
 
-def spelled_alike(value: Any) -> Any:
+def normalized(value: Any) -> Any:
     """Normalizes each quantity in a container's ``resources``, so that ``0.1`` and ``100m`` compare equal."""
     if isinstance(value, dict):
-        return {key: spelled_alike(one) for key, one in value.items()}
+        return {key: normalized(one) for key, one in value.items()}
     try:
         return str(quantity(value).normalize())
     except ValueError:

@@ -21,15 +21,17 @@ from typing import Any, Final, Self
 
 from raftkv_operator.api import constants
 from raftkv_operator.api.pods import PULL_SECRETS
-from raftkv_operator.api.quantities import spelled_alike
+from raftkv_operator.api.quantities import normalized
 from raftkv_operator.api.types import ClusterSpec
 
-OWN_USER: Final[Mapping[str, int]] = dict.fromkeys(("runAsUser", "runAsGroup", "fsGroup"), constants.NODE_USER_ID)
+DEFAULT_SECURITY_CONTEXT: Final[Mapping[str, int]] = dict.fromkeys(
+    ("runAsUser", "runAsGroup", "fsGroup"), constants.NODE_USER_ID
+)
 """The pod's user and group IDs if ``spec.securityContext`` is unset."""
 
 
-def _with_ring(value: Callable[[ClusterSpec], Any]) -> Callable[[ClusterSpec], Any]:
-    return lambda spec: value(spec) if spec.ring_host_path else None
+def _with_log_buffer(value: Callable[[ClusterSpec], Any]) -> Callable[[ClusterSpec], Any]:
+    return lambda spec: value(spec) if spec.log_buffer_path else None
 
 
 SETTINGS: Final[Mapping[str, Callable[[ClusterSpec], Any]]] = {
@@ -39,10 +41,10 @@ SETTINGS: Final[Mapping[str, Callable[[ClusterSpec], Any]]] = {
     "consensus.heartbeatInterval": lambda spec: spec.heartbeat_milliseconds,
     "consensus.electionTimeout": lambda spec: spec.election_milliseconds,
     "logBuffer.minimumDurability": lambda spec: spec.minimum_durability,
-    "logBuffer.source": lambda spec: spec.ring_host_path,
-    "logBuffer.size": _with_ring(lambda spec: spec.ring_size),
-    "logBuffer.drain.interval": _with_ring(lambda spec: spec.drain_milliseconds),
-    "logBuffer.drain.size": _with_ring(lambda spec: spec.drain_size),
+    "logBuffer.source": lambda spec: spec.log_buffer_path,
+    "logBuffer.size": _with_log_buffer(lambda spec: spec.ring_size),
+    "logBuffer.drain.interval": _with_log_buffer(lambda spec: spec.drain_milliseconds),
+    "logBuffer.drain.size": _with_log_buffer(lambda spec: spec.drain_size),
     "resources": lambda spec: dict(spec.resources) or None,
     "scheduling.antiAffinity": lambda spec: spec.anti_affinity,
     "scheduling.nodeSelector": lambda spec: dict(spec.node_selector) or None,
@@ -54,7 +56,9 @@ SETTINGS: Final[Mapping[str, Callable[[ClusterSpec], Any]]] = {
     "pod.serviceAccountName": lambda spec: spec.pod.service_account or None,
     "pod.env": lambda spec: list(spec.pod.env) or None,
     "scheduling.nodeAffinity": lambda spec: dict(spec.pod.node_affinity) or None,
-    "securityContext": lambda spec: None if spec.security_context == OWN_USER else spec.security_context,
+    "securityContext": lambda spec: (
+        None if spec.security_context == DEFAULT_SECURITY_CONTEXT else spec.security_context
+    ),
     "tls": lambda spec: spec.stage.setting(),
 }
 """Spec fields that take effect only when a member restarts.
@@ -63,7 +67,7 @@ A field that a later release adds must yield None while it is unset. Existing po
 would restart every member.
 """
 
-UNKNOWN_TO_FIRST: Final = frozenset(
+UNKNOWN_TO_FIRST_RELEASE: Final = frozenset(
     {"options", "pod", "options.autoCompaction", "options.quotaBackendBytes", "securityContext", "tls"}
     | {"pod.serviceAccountName", "pod.env", "scheduling.nodeAffinity"}
 )
@@ -77,13 +81,13 @@ class Template:
     first: str = ""
     settings: Mapping[str, Any] = field(default_factory=dict)
     whole: str = ""
-    left_open: frozenset[str] = field(default=frozenset(), compare=False)
+    defaulted_settings: frozenset[str] = field(default=frozenset(), compare=False)
     """Settings whose values come from the per-cluster defaults. They do not outdate a pod of release 0.1.0."""
 
     def outdates(self, made: Template) -> bool:
         """Returns whether a pod created from ``made`` must restart because the user has changed a setting since."""
         if not made.settings:
-            later = UNKNOWN_TO_FIRST - self.left_open
+            later = UNKNOWN_TO_FIRST_RELEASE - self.defaulted_settings
             return made.first != self.first or any(_value(self, name) is not None for name in later)
         return any(_value(made, name) != _value(self, name) for name in SETTINGS)
 
@@ -124,7 +128,7 @@ def _value(template: Template, name: str) -> Any:
     value = template.settings.get(name)
     if name == "pod" and isinstance(value, dict):
         return {key: one for key, one in value.items() if key != PULL_SECRETS} or None
-    return spelled_alike(value) if name == "resources" else value
+    return normalized(value) if name == "resources" else value
 
 
 def settings(spec: ClusterSpec) -> dict[str, Any]:

@@ -1,9 +1,9 @@
-"""Typed views of the custom resource: the desired state (``ClusterSpec``) and the cluster identity (``Latch``).
+"""Typed views of the custom resource: the desired state (``ClusterSpec``) and the cluster identity (``ClusterIdentity``).
 
 ``ClusterSpec`` parses a spec that the API server has validated and defaulted. It repeats the CRD's defaults, because an
 object stored under an older CRD may lack a field. A test checks that both sets of defaults agree.
 
-``Latch`` is ``status.identity``, the part of the status that is authoritative state and not a report (M1, M2). It holds
+``ClusterIdentity`` is ``status.identity``, the part of the status that is authoritative state and not a report (M1, M2). It holds
 the cluster ID, the phase, the next member number, and the member ID and disk that each number is bound to. It is
 written only by compare-and-swap. 64-bit IDs are stored as 16 hexadecimal digits, because a JSON number would lose
 precision.
@@ -19,10 +19,10 @@ from typing import Any, Final, Literal, Self
 
 from raftkv_operator.api import objects
 from raftkv_operator.api.auth import Auth
-from raftkv_operator.api.cluster_defaults import Defaults, complete, left_open
+from raftkv_operator.api.cluster_defaults import Defaults, complete, defaulted_settings
 from raftkv_operator.api.follow import Follow
 from raftkv_operator.api.options import NodeOptions
-from raftkv_operator.api.pods import NetworkPolicySpec, PodWishes, ServiceWishes
+from raftkv_operator.api.pods import NetworkPolicySpec, PodSettings, ServiceSettings
 from raftkv_operator.api.quantities import mebibytes, whole_bytes
 from raftkv_operator.api.recovery import Recovery
 from raftkv_operator.api.restore import Restore
@@ -30,11 +30,11 @@ from raftkv_operator.api.tls import Stage, Tls
 
 Object = objects.Object
 
-LatchPhase = Literal["Latched", "Opened"]
-Condemned = Literal["", "Absent", "ProvenLost", "Corrupt", "Gone", "OtherDisk"]
+IdentityPhase = Literal["Latched", "Opened"]
+ReplacementReason = Literal["", "Absent", "ProvenLost", "Corrupt", "Gone", "OtherDisk"]
 FINAL: Final = ("ProvenLost", "Corrupt")
 
-REPLACE_AFTER_LEAST: Final = timedelta(minutes=1)
+MIN_REPLACE_AFTER: Final = timedelta(minutes=1)
 
 _DURATION: Final = re.compile(r"([0-9]+)(ms|s|m|h)")
 _UNIT_MILLISECONDS: Final = {"ms": 1, "s": 1000, "m": 60_000, "h": 3_600_000}
@@ -116,7 +116,7 @@ class ClusterSpec:
     minimum_durability: str = "power"
     drain_milliseconds: int = 100
     drain_size: str = "8Mi"
-    ring_host_path: str | None = None
+    log_buffer_path: str | None = None
     storage_size: str = "1Gi"
     storage_class: str | None = None
     access_mode: str = ""
@@ -135,10 +135,10 @@ class ClusterSpec:
     """All other member flags."""
     auth: Auth | None = None
     """Desired users and roles. If None, the operator does not manage them."""
-    pod: PodWishes = field(default_factory=PodWishes)
+    pod: PodSettings = field(default_factory=PodSettings)
     helper_pods: Object = field(default_factory=dict)
     """``spec.helperPods`` as written. ``resources.helpers.customize`` applies it."""
-    service: ServiceWishes = field(default_factory=ServiceWishes)
+    service: ServiceSettings = field(default_factory=ServiceSettings)
     network_policy: NetworkPolicySpec | None = None
     finalize_after_seconds: int = 86_400
     """How long every member must have supported a higher feature level before the cluster's level is raised. If 0, the
@@ -154,13 +154,13 @@ class ClusterSpec:
     tls: Tls | None = None
     stage: Stage = field(default_factory=Stage)
     """The TLS modes that the members must have now. A running cluster reaches ``tls`` in several stages."""
-    left_open: frozenset[str] = frozenset()
+    defaulted_settings: frozenset[str] = frozenset()
     """Names of the ``api.template`` settings that come from per-cluster defaults, which release 0.1.0 does not have."""
 
     @classmethod
     def completed(cls, spec: Mapping[str, Any], defaults: Defaults) -> Self:
         """Parses a validated ``spec`` after filling in its unset fields from the per-cluster ``defaults``."""
-        return replace(cls.parse(complete(spec, defaults)), left_open=left_open(spec, defaults))
+        return replace(cls.parse(complete(spec, defaults)), defaulted_settings=defaulted_settings(spec, defaults))
 
     @classmethod
     def parse(cls, spec: Mapping[str, Any]) -> Self:
@@ -194,7 +194,7 @@ class ClusterSpec:
             minimum_durability=buffer.get("minimumDurability", cls.minimum_durability),
             drain_milliseconds=_duration(buffer.get("drain", {}), "interval", cls.drain_milliseconds),
             drain_size=mebibytes(buffer.get("drain", {}).get("size", cls.drain_size)),
-            ring_host_path=buffer.get("source", {}).get("hostPath", {}).get("path"),
+            log_buffer_path=buffer.get("source", {}).get("hostPath", {}).get("path"),
             storage_size=str(storage.get("size", cls.storage_size)),
             storage_class=storage.get("storageClassName"),
             access_mode=storage.get("accessMode", cls.access_mode),
@@ -209,9 +209,9 @@ class ClusterSpec:
             quota_bytes=whole_bytes(options.get("quotaBackendBytes", cls.quota_bytes)),
             options=NodeOptions.parse(spec, spec.get("version", cls.version)),
             auth=Auth.parse(spec),
-            pod=PodWishes.parse(spec),
+            pod=PodSettings.parse(spec),
             helper_pods=dict(spec.get("helperPods", {})),
-            service=ServiceWishes.parse(spec),
+            service=ServiceSettings.parse(spec),
             network_policy=NetworkPolicySpec.parse(spec),
             finalize_after_seconds=_finalize_after(spec.get("upgrade", {}).get("finalizeAfter")),
             security_context=dict(spec["securityContext"]) if "securityContext" in spec else None,
@@ -225,7 +225,7 @@ class ClusterSpec:
         )
 
     @property
-    def wished_voters(self) -> int:
+    def desired_voters(self) -> int:
         """Desired number of voters: the largest odd number not above ``min(replicas, maxVoters)`` (M7)."""
         most = min(self.replicas, self.max_voters)
         return most if most % 2 else max(0, most - 1)
@@ -236,7 +236,7 @@ class ClusterSpec:
 
         The minimum is one minute. Otherwise a brief outage of a host would cost the member its disk.
         """
-        return max(timedelta(milliseconds=self.replace_after_milliseconds), REPLACE_AFTER_LEAST)
+        return max(timedelta(milliseconds=self.replace_after_milliseconds), MIN_REPLACE_AFTER)
 
     @property
     def compacts(self) -> bool:
@@ -261,7 +261,7 @@ class ClusterSpec:
 
 
 @dataclass(frozen=True, slots=True)
-class LatchedMember:
+class MemberIdentity:
     """A member's entry in ``status.identity``: a number that has been issued and is still in use.
 
     The entry is unbound until the member process has reported its disk's UUID.
@@ -270,7 +270,7 @@ class LatchedMember:
     number: int
     member_id: int = 0
     disk_uuid: str = ""
-    condemned: Condemned = ""
+    replacement_reason: ReplacementReason = ""
 
     @property
     def bound(self) -> bool:
@@ -280,30 +280,30 @@ class LatchedMember:
     @property
     def final(self) -> bool:
         """Whether the member is marked for replacement because of an irreversible data loss (J4)."""
-        return self.condemned in FINAL
+        return self.replacement_reason in FINAL
 
 
 @dataclass(frozen=True, slots=True)
-class Latch:
+class ClusterIdentity:
     """The cluster identity, stored in ``status.identity`` (M1, M2)."""
 
     cluster_id: int
-    phase: LatchPhase
+    phase: IdentityPhase
     next_number: int
-    founder: int = 0
+    first_member: int = 0
     """Number of the first member, which bootstraps the cluster. 0 until it is chosen. It changes only if that member's
     host cannot mount the backup to restore (M2)."""
-    members: tuple[LatchedMember, ...] = ()
-    asleep: bool = False
+    members: tuple[MemberIdentity, ...] = ()
+    hibernated: bool = False
     """Whether the cluster was hibernated and not all members have been seen running since (M17)."""
     origin: str = ""
     """``Preparation.title`` of the first member's initial data. Empty if the cluster started without data."""
-    given_up: int = 0
+    abandoned: int = 0
     """ID of the cluster that the user abandoned with ``spec.recovery`` and that this cluster replaces. 0 if none."""
     declined: str = ""
     """``Recovery.origin`` of a ``spec.recovery`` that was declined because there was a leader. The request is ignored
     until it has been removed from the spec."""
-    untried: bool = False
+    awaiting_first_start: bool = False
     """Whether the cluster was adopted and its members have not been seen running since. While this is set, the absence
     of a leader is no evidence of a lost quorum."""
     rewinding: bool = False
@@ -326,11 +326,11 @@ class Latch:
     defaults: Defaults = field(default_factory=dict)
     """Per-cluster defaults for unset spec fields, fixed when the cluster was created."""
 
-    def member(self, number: int) -> LatchedMember | None:
+    def member(self, number: int) -> MemberIdentity | None:
         """Returns the entry for a member number, or None if the number is not in use."""
         return next((entry for entry in self.members if entry.number == number), None)
 
-    def with_member(self, changed: LatchedMember) -> Self:
+    def with_member(self, changed: MemberIdentity) -> Self:
         """Returns a copy in which ``changed`` replaces the entry that has the same number."""
         return replace(self, members=tuple(changed if e.number == changed.number else e for e in self.members))
 
@@ -344,12 +344,12 @@ class Latch:
             "clusterID": hex_id(self.cluster_id),
             "phase": self.phase,
             "nextNumber": self.next_number,
-            **({"founder": self.founder} if self.founder else {}),
-            **({"asleep": True} if self.asleep else {}),
+            **({"founder": self.first_member} if self.first_member else {}),
+            **({"asleep": True} if self.hibernated else {}),
             **({"origin": self.origin} if self.origin else {}),
-            **({"givenUp": hex_id(self.given_up)} if self.given_up else {}),
+            **({"givenUp": hex_id(self.abandoned)} if self.abandoned else {}),
             **({"declined": self.declined} if self.declined else {}),
-            **({"untried": True} if self.untried else {}),
+            **({"untried": True} if self.awaiting_first_start else {}),
             **({"rewinding": True} if self.rewinding else {}),
             **({"lastBackup": self.last_backup} if self.last_backup else {}),
             **({"lastRevision": self.last_revision} if self.last_revision else {}),
@@ -361,7 +361,7 @@ class Latch:
                 {
                     "number": e.number,
                     **({"memberID": hex_id(e.member_id), "diskUUID": e.disk_uuid} if e.bound else {}),
-                    **({"condemned": e.condemned} if e.condemned else {}),
+                    **({"condemned": e.replacement_reason} if e.replacement_reason else {}),
                 }
                 for e in self.members
             ],
@@ -377,12 +377,12 @@ class Latch:
             cluster_id=int(raw["clusterID"], 16),
             phase=raw["phase"],
             next_number=int(raw["nextNumber"]),
-            founder=int(raw.get("founder", 0)),
-            asleep=bool(raw.get("asleep", False)),
+            first_member=int(raw.get("founder", 0)),
+            hibernated=bool(raw.get("asleep", False)),
             origin=raw.get("origin", ""),
-            given_up=int(raw.get("givenUp", "0"), 16),
+            abandoned=int(raw.get("givenUp", "0"), 16),
             declined=raw.get("declined", ""),
-            untried=bool(raw.get("untried", False)),
+            awaiting_first_start=bool(raw.get("untried", False)),
             rewinding=bool(raw.get("rewinding", False)),
             last_backup=raw.get("lastBackup", ""),
             last_revision=int(raw.get("lastRevision", 0)),
@@ -391,11 +391,11 @@ class Latch:
             superseded=tuple(int(i, 16) for i in raw.get("superseded", ())),
             defaults=dict(raw.get("defaults", {})),
             members=tuple(
-                LatchedMember(
+                MemberIdentity(
                     number=int(e["number"]),
                     member_id=int(e.get("memberID", "0"), 16),
                     disk_uuid=e.get("diskUUID", ""),
-                    condemned=e.get("condemned", ""),
+                    replacement_reason=e.get("condemned", ""),
                 )
                 for e in raw.get("members", ())
             ),
@@ -435,7 +435,7 @@ class Names:
         return f"{self.cluster}-tls-client"
 
     @property
-    def authority_secret(self) -> str:
+    def ca_secret(self) -> str:
         """Name of the Secret with the cluster's own CA."""
         return f"{self.cluster}-tls-ca"
 

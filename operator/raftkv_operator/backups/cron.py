@@ -17,7 +17,7 @@ _MACROS: Final = {
 }
 
 
-class Timetable:
+class CronSchedule:
     """The times that a cron schedule specifies. ``before`` and ``after`` return them in UTC."""
 
     def __init__(self, schedule: str, time_zone: str = "UTC") -> None:

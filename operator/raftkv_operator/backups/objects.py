@@ -15,7 +15,7 @@ from raftkv_operator.api import constants
 from raftkv_operator.api.cluster_defaults import complete
 from raftkv_operator.api.location import BackupLocation
 from raftkv_operator.api.restore import Restore
-from raftkv_operator.api.types import ClusterSpec, Latch, Names, Object
+from raftkv_operator.api.types import ClusterIdentity, ClusterSpec, Names, Object
 from raftkv_operator.backups.spec import ArchiveSpec
 from raftkv_operator.observe.interfaces import BACKUPS, SCHEDULES, Resource
 from raftkv_operator.observe.state import format_time
@@ -54,16 +54,21 @@ class Cluster:
     spec: ClusterSpec
     cluster_id: str = ""
     members: Sequence[Mapping[str, Any]] = ()
-    latch: Latch | None = None
+    cluster_identity: ClusterIdentity | None = None
     member_pods: Sequence[Object] = ()
 
     @classmethod
     def read(cls, raw: Object, member_pods: Sequence[Object] = ()) -> Cluster:
         """Parses a cluster. Raises ``KeyError``, ``TypeError`` or ``ValueError`` if its spec was never validated."""
         status = raw.get("status") or {}
-        names, latch = Names(raw["metadata"]["namespace"], raw["metadata"]["name"]), Latch.parse(status)
-        spec = ClusterSpec.parse(complete(raw["spec"], latch.defaults if latch is not None else {}))
-        return cls(names, spec, status.get("clusterID", ""), status.get("members") or (), latch, member_pods)
+        names, cluster_identity = (
+            Names(raw["metadata"]["namespace"], raw["metadata"]["name"]),
+            ClusterIdentity.parse(status),
+        )
+        spec = ClusterSpec.parse(
+            complete(raw["spec"], cluster_identity.defaults if cluster_identity is not None else {})
+        )
+        return cls(names, spec, status.get("clusterID", ""), status.get("members") or (), cluster_identity, member_pods)
 
     @property
     def runs_as(self) -> Object:
@@ -73,12 +78,14 @@ class Cluster:
     @property
     def opened(self) -> bool:
         """Whether the cluster has been opened to clients."""
-        return self.latch is not None and self.latch.phase == "Opened"
+        return self.cluster_identity is not None and self.cluster_identity.phase == "Opened"
 
     def waits_for(self, backup: Object) -> bool:
         """Returns whether the cluster has yet to restore this backup, which it names as an object or by its file."""
-        recovery, latch = self.spec.recovery, self.latch
-        recovers = recovery is not None and latch is not None and recovery.cluster_id == latch.cluster_id
+        recovery, cluster_identity = self.spec.recovery, self.cluster_identity
+        recovers = (
+            recovery is not None and cluster_identity is not None and recovery.cluster_id == cluster_identity.cluster_id
+        )
         if self.opened and not recovers:
             return False
         place = (backup.get("status") or {}).get("place")

@@ -67,7 +67,7 @@ Key = tuple[str, str, str]
 """Identifies an object by its resource's plural name, its namespace and its name."""
 
 
-class Keeper:
+class BackupReconciler:
     """Reconciles all backups and schedules that the watches have reported."""
 
     def __init__(
@@ -278,7 +278,7 @@ class Keeper:
         self._due.pop(key, None)
         self._troubles.pop(key, None)
         if key[0] == SCHEDULES.plural:
-            metrics.schedule_gone(key[1], key[2])
+            metrics.remove_schedule(key[1], key[2])
 
     def _count(self, raw: Object, deleted: bool) -> None:
         """Updates the metric for the time of the last completed backup of this backup's cluster."""

@@ -16,7 +16,7 @@ from raftkv_operator.backups import archiving, objects, retention
 from raftkv_operator.backups.archiving import ARCHIVING, RESTORE_VERIFIED, Archive
 from raftkv_operator.backups.attempt import ENDED
 from raftkv_operator.backups.backup import check_pending
-from raftkv_operator.backups.cron import Timetable
+from raftkv_operator.backups.cron import CronSchedule
 from raftkv_operator.backups.decision import AWAITED_SECONDS, SOON_SECONDS, Create, Edit, Verdict, condition, timed
 from raftkv_operator.backups.objects import ANNOTATION_CHECK, Cluster
 from raftkv_operator.backups.retention import Made
@@ -84,7 +84,7 @@ def decide(seen: Seen) -> Verdict:
         return Verdict({})
     try:
         spec = ScheduleSpec.parse(seen.raw["spec"])
-        times = Timetable(spec.schedule, spec.time_zone) if spec.schedule else None
+        times = CronSchedule(spec.schedule, spec.time_zone) if spec.schedule else None
     except (KeyError, TypeError, ValueError) as error:
         return Verdict(_status(seen, [Condition("Ready", "False", "InvalidSchedule", str(error))]))
     due = _due(seen, spec, times) if times else None
@@ -120,7 +120,7 @@ def late_since(seen: Seen) -> datetime | None:
     """
     try:
         spec = ScheduleSpec.parse(seen.raw["spec"])
-        times = Timetable(spec.schedule, spec.time_zone) if spec.schedule else None
+        times = CronSchedule(spec.schedule, spec.time_zone) if spec.schedule else None
     except (KeyError, TypeError, ValueError):
         return None
     if times is None or spec.suspend or seen.cluster is None or seen.cluster.spec.hibernates:
@@ -129,7 +129,7 @@ def late_since(seen: Seen) -> datetime | None:
     return times.after((good[0].due if good else None) or seen.created)
 
 
-def _due(seen: Seen, spec: ScheduleSpec, times: Timetable) -> datetime | None:
+def _due(seen: Seen, spec: ScheduleSpec, times: CronSchedule) -> datetime | None:
     """Returns the scheduled time for which a backup should be created now, or None if there is none."""
     last = seen.last_run
     if last is None and spec.immediate:

@@ -1,4 +1,4 @@
-"""Connects kopf's watches to the backup reconciler (``Keeper``). The handlers modify no object.
+"""Connects kopf's watches to the backup reconciler (``BackupReconciler``). The handlers modify no object.
 
 Clusters are reconciled even if backups are unavailable. If the backup CRDs or their RBAC rules have not been applied
 yet, the operator logs that once and checks again every minute.
@@ -15,7 +15,7 @@ from typing import Any, Final
 import kopf
 
 from raftkv_operator import metrics
-from raftkv_operator.backups.reconciler import Keeper
+from raftkv_operator.backups.reconciler import BackupReconciler
 from raftkv_operator.clients.kube import KubeClient
 from raftkv_operator.observe.interfaces import BACKUPS, PODS, SCHEDULES, KubeError, Resource
 
@@ -33,7 +33,7 @@ class Backups:
     def __init__(self, kube: KubeClient, namespaces: Sequence[str]) -> None:
         self._kube = kube
         self._namespaces = namespaces
-        self._keeper: Keeper | None = None
+        self._keeper: BackupReconciler | None = None
         self._said = ""
 
     async def look(self) -> bool:
@@ -49,7 +49,7 @@ class Backups:
                     await self._kube.versions(resource, namespace, limit=1)
         except KubeError as error:
             return self._without(str(error))
-        self._keeper = Keeper(self._kube)
+        self._keeper = BackupReconciler(self._kube)
         return True
 
     def _without(self, words: str) -> bool:
@@ -82,7 +82,7 @@ class Backups:
         ended.set()
 
 
-def _watch(registry: kopf.OperatorRegistry, keeper: Keeper, resource: Resource) -> None:
+def _watch(registry: kopf.OperatorRegistry, keeper: BackupReconciler, resource: Resource) -> None:
     group, version, plural = resource.group, resource.version, resource.plural
 
     @kopf.on.event(group, version, plural, registry=registry, id=f"see-{plural}-of-backups")

@@ -14,7 +14,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 Certificate = x509.Certificate
-AUTHORITY_LIFE: Final = timedelta(days=3650)
+CA_LIFETIME: Final = timedelta(days=3650)
 LIFE: Final = timedelta(days=90)
 CLOCKS: Final = timedelta(minutes=5)
 """Allowance for clock skew. A new certificate's validity starts this much in the past."""
@@ -126,7 +126,7 @@ def for_clients(certificate: Certificate) -> bool:
     return ExtendedKeyUsageOID.CLIENT_AUTH in usage
 
 
-def new_authority(
+def new_ca(
     name: str, now: datetime, old: tuple[Certificate, bytes] | None = None
 ) -> tuple[Certificate, bytes, Certificate | None]:
     """Creates a CA, and returns its certificate, its key and its cross-signed certificate.
@@ -142,12 +142,12 @@ def new_authority(
             digital_signature=True, content_commitment=False, key_encipherment=False, data_encipherment=False,
             key_agreement=False, key_cert_sign=True, crl_sign=True, encipher_only=False, decipher_only=False,
         )  # fmt: skip
-        builder = _builder(subject, issuer, key, signer, now, AUTHORITY_LIFE)
+        builder = _builder(subject, issuer, key, signer, now, CA_LIFETIME)
         builder = builder.add_extension(x509.BasicConstraints(ca=True, path_length=None), critical=True)
         return builder.add_extension(usage, critical=True).sign(signer, hashes.SHA256())
 
-    crossed = sign(old[0].subject, _signer(old[1])) if old is not None else None
-    return sign(subject, key), _pem(key), crossed
+    cross_signed = sign(old[0].subject, _signer(old[1])) if old is not None else None
+    return sign(subject, key), _pem(key), cross_signed
 
 
 def issue(

@@ -11,25 +11,25 @@ from raftkv_operator.api import constants
 from raftkv_operator.api.tls import Tls
 from raftkv_operator.api.types import Names, Object
 from raftkv_operator.certificates import pem
-from raftkv_operator.certificates.secret_format import Stored
+from raftkv_operator.certificates.secret_format import CertificateSecret
 
 Role = Literal["authority", "members", "clients"]
 LEAVES: Final[tuple[Role, ...]] = ("members", "clients")
-RENEWED_BEFORE: Final = pem.LIFE / 3
-AUTHORITY_RENEWED_BEFORE: Final = pem.AUTHORITY_LIFE / 5
-KNOWN_AFTER: Final = timedelta(minutes=3)
+RENEW_BEFORE: Final = pem.LIFE / 3
+CA_RENEW_BEFORE: Final = pem.CA_LIFETIME / 5
+PROPAGATION_DELAY: Final = timedelta(minutes=3)
 """Time after which every pod is assumed to have a changed Secret. Kubelets sync once a minute, and may be late."""
-TRUSTED_FOR: Final = timedelta(days=7)
+OLD_CA_TRUSTED_FOR: Final = timedelta(days=7)
 """Time for which an old CA stays trusted in addition to the new one."""
 _CA_CHANGED: Final = "the authority has changed"
 
 
 @dataclass(frozen=True, slots=True)
-class Held:
+class ObservedSecrets:
     """The observed certificate Secrets and cert-manager Certificates, by role. A missing object has no entry."""
 
-    ours: Mapping[Role, Stored] = field(default_factory=dict)
-    given: Mapping[Role, Stored] = field(default_factory=dict)
+    ours: Mapping[Role, CertificateSecret] = field(default_factory=dict)
+    given: Mapping[Role, CertificateSecret] = field(default_factory=dict)
     """Secrets that cert-manager or a user maintains."""
     requests: Mapping[Role, Object] = field(default_factory=dict)
     """The Certificate objects that were created for cert-manager."""
@@ -53,7 +53,7 @@ class Change:
 
 
 @dataclass(frozen=True, slots=True)
-class Listed:
+class CertificateExpiry:
     """A certificate's Secret and expiry time, as listed in the status."""
 
     secret: str
@@ -71,7 +71,7 @@ class Certificates:
     """The roles whose cert-manager Certificate must be created or updated."""
     problem: str = ""
     """The reason why a certificate is missing or cannot be renewed. Empty if there is no problem."""
-    listed: tuple[Listed, ...] = ()
+    listed: tuple[CertificateExpiry, ...] = ()
     missing_names: tuple[str, ...] = ()
     """The entries of ``spec.tls.names`` that a user-supplied certificate does not include."""
 
@@ -82,7 +82,7 @@ class Certificates:
 
 
 @dataclass(frozen=True, slots=True)
-class Wish:
+class DesiredTls:
     """The desired TLS configuration, from the custom resource."""
 
     tls: Tls
@@ -106,7 +106,7 @@ class Wish:
         """Returns the name of the Secret that the operator writes for a role."""
         names = self.names
         return {
-            "authority": names.authority_secret,
+            "authority": names.ca_secret,
             "members": names.tls_secret,
             "clients": names.client_tls_secret,
         }[role]
@@ -122,7 +122,7 @@ class Wish:
         return f"{self.names.cluster}-{'members' if role == 'members' else 'client'}"
 
 
-def look(wish: Wish, held: Held, now: datetime) -> Certificates:
+def look(wish: DesiredTls, held: ObservedSecrets, now: datetime) -> Certificates:
     """Returns the state of the cluster's certificates, with the changes that are due now."""
     foreign = [one.name for one in held.ours.values() if one.foreign]
     if foreign:
@@ -149,7 +149,7 @@ def look(wish: Wish, held: Held, now: datetime) -> Certificates:
         if failure:
             problems.append(f"cert-manager has not renewed Certificate {wish.secret(role)}: {failure}")
         changes += _leaf(wish, role, held, source, own, now)
-    listed = (Listed(one.name, one.expires) for one in held.ours.values() if one.expires is not None)
+    listed = (CertificateExpiry(one.name, one.expires) for one in held.ours.values() if one.expires is not None)
     in_use = _distrust(wish, held.ours)
     supplied = held.given.get("members") if wish.tls.secret and not unfit["members"] else None
     return Certificates(
@@ -164,7 +164,7 @@ def look(wish: Wish, held: Held, now: datetime) -> Certificates:
     )
 
 
-def _distrust(wish: Wish, secrets: Mapping[Role, Stored]) -> str:
+def _distrust(wish: DesiredTls, secrets: Mapping[Role, CertificateSecret]) -> str:
     """Returns the reason why members and clients with these Secrets would reject each other.
 
     The reason is empty if they would not, or if one of the Secrets is missing.
@@ -183,20 +183,22 @@ def _distrust(wish: Wish, secrets: Mapping[Role, Stored]) -> str:
     return ""
 
 
-def _authority(wish: Wish, stored: Stored | None, now: datetime) -> Iterator[Change]:
+def _authority(wish: DesiredTls, stored: CertificateSecret | None, now: datetime) -> Iterator[Change]:
     secret, seen = wish.secret("authority"), stored.resource_version if stored is not None else ""
-    notes = ((constants.ANNOTATION_MADE_FOR, wish.rotate),) if wish.rotate else ()
+    notes = ((constants.ANNOTATION_LAST_REQUEST, wish.rotate),) if wish.rotate else ()
     if stored is None or stored.expires is None or not pem.fits(stored.chain[0], stored.key):
         yield Change("authority", secret, "the cluster needs an authority", seen, notes=notes)
-    elif wish.rotate and stored.notes.get(constants.ANNOTATION_MADE_FOR) != wish.rotate:
+    elif wish.rotate and stored.notes.get(constants.ANNOTATION_LAST_REQUEST) != wish.rotate:
         yield Change(
             "authority", secret, f"{constants.ANNOTATION_ROTATE} asks for another authority", seen, notes=notes
         )
-    elif stored.expires - now < AUTHORITY_RENEWED_BEFORE:
+    elif stored.expires - now < CA_RENEW_BEFORE:
         yield Change("authority", secret, f"the authority expires on {stored.expires:%Y-%m-%d}", seen, notes=notes)
 
 
-def _leaf(wish: Wish, role: Role, held: Held, source: Stored, own: bool, now: datetime) -> Iterator[Change]:
+def _leaf(
+    wish: DesiredTls, role: Role, held: ObservedSecrets, source: CertificateSecret, own: bool, now: datetime
+) -> Iterator[Change]:
     """Yields the change that is due for the members' or the clients' Secret, if any.
 
     A CA is rotated in three steps. The new CA is trusted first, then a certificate that it signed is presented, and
@@ -204,14 +206,14 @@ def _leaf(wish: Wish, role: Role, held: Held, source: Stored, own: bool, now: da
     """
     stored, other = held.ours.get(role), held.ours.get("clients" if role == "members" else "members")
     current = source.chain[:1] if own else source.authorities
-    secret, noted = wish.secret(role), ((constants.ANNOTATION_MADE_FOR, wish.renew),) if wish.renew else ()
+    secret, noted = wish.secret(role), ((constants.ANNOTATION_LAST_REQUEST, wish.renew),) if wish.renew else ()
     if stored is None or not stored.chain:
         seen = stored.resource_version if stored is not None else ""
         why, first = f"{role} need a certificate", dict(noted)
         # A Secret that was deleted during a change of CA must go on trusting the old CA, as the other Secret does.
         old = _former(other, current, now) if own and other is not None else ()
         if other is not None and old:
-            end = _time(other.notes.get(constants.ANNOTATION_TRUSTED_UNTIL)) or now + TRUSTED_FOR
+            end = _time(other.notes.get(constants.ANNOTATION_TRUSTED_UNTIL)) or now + OLD_CA_TRUSTED_FOR
             first[constants.ANNOTATION_TRUSTED_UNTIL] = end.isoformat(timespec="seconds")
         yield Change(role, secret, why, seen, source.resource_version, True, (*current, *old), tuple(first.items()))
         return
@@ -222,22 +224,22 @@ def _leaf(wish: Wish, role: Role, held: Held, source: Stored, own: bool, now: da
         _time(stored.notes.get(name))
         for name in (constants.ANNOTATION_TRUSTED_SINCE, constants.ANNOTATION_TRUSTED_UNTIL)
     )
-    settled = since is None or now - since >= KNOWN_AFTER
+    settled = since is None or now - since >= PROPAGATION_DELAY
     # A pod that has not received the last change trusts an old CA, and can verify the chain through cross-signing.
-    settled = settled or (own and all(pem.trusted(source.crossed, [one]) for one in old))
-    known = not arrives or pem.trusted(source.crossed[:1] if own else source.chain, stored.authorities)
+    settled = settled or (own and all(pem.trusted(source.cross_signed, [one]) for one in old))
+    known = not arrives or pem.trusted(source.cross_signed[:1] if own else source.chain, stored.authorities)
     # The clients' Secret, which the operator also uses, trusts the old CA for as long as the members' Secret does.
     needed = own and role == "clients" and other is not None and any(one in other.authorities for one in old)
     if arrives or (old and until is None):
-        until = now + TRUSTED_FOR
+        until = now + OLD_CA_TRUSTED_FOR
     elif until is not None and now >= until and not why and not needed:
         old = ()
     # A deleted CA cannot cross-sign its successor. Clients that have only the old CA would reject a new certificate,
     # so the members present the old one for as long as that CA is trusted.
-    uncrossed = role == "members" and why == _CA_CHANGED and bool(old) and not pem.trusted(source.crossed, old)
+    uncrossed = role == "members" and why == _CA_CHANGED and bool(old) and not pem.trusted(source.cross_signed, old)
     shown = bool(why) and known and settled and not (uncrossed and until is not None and now < until)
     if shown and old and until is not None:
-        until = max(until, now + KNOWN_AFTER)  # pods present the old certificate until their kubelets update it
+        until = max(until, now + PROPAGATION_DELAY)  # pods present the old certificate until their kubelets update it
     wished = (*current, *old)
     if not shown and set(wished) == set(stored.authorities):
         return
@@ -253,12 +255,16 @@ def _leaf(wish: Wish, role: Role, held: Held, source: Stored, own: bool, now: da
     )
 
 
-def _former(stored: Stored, current: tuple[pem.Certificate, ...], now: datetime) -> tuple[pem.Certificate, ...]:
+def _former(
+    stored: CertificateSecret, current: tuple[pem.Certificate, ...], now: datetime
+) -> tuple[pem.Certificate, ...]:
     """Returns the unexpired CAs that a Secret trusts in addition to the current ones."""
     return tuple(one for one in stored.authorities if one not in current and one.not_valid_after_utc > now)
 
 
-def _outdated(wish: Wish, role: Role, stored: Stored, authority: Stored, now: datetime) -> str:
+def _outdated(
+    wish: DesiredTls, role: Role, stored: CertificateSecret, authority: CertificateSecret, now: datetime
+) -> str:
     """Returns the reason why a certificate from the cluster's own CA must be reissued. Empty if it need not be.
 
     A change of CA is checked last, because it can wait.
@@ -267,21 +273,21 @@ def _outdated(wish: Wish, role: Role, stored: Stored, authority: Stored, now: da
     if not pem.fits(leaf, stored.key):
         return "its key does not fit"
     changed = not pem.signed_by(leaf, authority.chain[:1])
-    if leaf.not_valid_after_utc - now < (TRUSTED_FOR if changed else RENEWED_BEFORE):
+    if leaf.not_valid_after_utc - now < (OLD_CA_TRUSTED_FOR if changed else RENEW_BEFORE):
         return f"the certificate expires on {leaf.not_valid_after_utc:%Y-%m-%d}"
     if role == "members" and pem.names(leaf) != frozenset(wish.hosts):
         return "the names have changed"
-    if wish.renew and stored.notes.get(constants.ANNOTATION_MADE_FOR) != wish.renew:
+    if wish.renew and stored.notes.get(constants.ANNOTATION_LAST_REQUEST) != wish.renew:
         return f"{constants.ANNOTATION_RENEW} asks for it"
     return _CA_CHANGED if changed else ""
 
 
-def _renewed(stored: Stored, source: Stored) -> str:
+def _renewed(stored: CertificateSecret, source: CertificateSecret) -> str:
     same = (stored.chain, stored.key) == (source.chain, source.key)
     return "" if same else f"Secret {source.name} has changed"
 
 
-def _unfit(wish: Wish, role: Role, source: Stored | None, held: Held, now: datetime) -> str:
+def _unfit(wish: DesiredTls, role: Role, source: CertificateSecret | None, held: ObservedSecrets, now: datetime) -> str:
     """Returns the reason why a Secret from cert-manager or a user cannot be used. Empty if it can."""
     name = wish.given(role)
     if source is None:
@@ -302,13 +308,13 @@ def _unfit(wish: Wish, role: Role, source: Stored | None, held: Held, now: datet
     return ""
 
 
-def _said(held: Held, role: Role, condition: str) -> Mapping[str, Any]:
+def _said(held: ObservedSecrets, role: Role, condition: str) -> Mapping[str, Any]:
     """Returns the condition of this type from a role's cert-manager Certificate. Empty if there is none."""
     found = (held.requests.get(role) or {}).get("status", {}).get("conditions") or ()
     return next((one for one in found if one.get("type") == condition), {})
 
 
-def _failure(held: Held, role: Role) -> str:
+def _failure(held: ObservedSecrets, role: Role) -> str:
     """Returns the reason why cert-manager's last attempt to issue a certificate failed. Empty if it did not fail.
 
     The ``Issuing`` condition is used, because ``Ready`` only reports what the Secret lacks.
@@ -317,7 +323,7 @@ def _failure(held: Held, role: Role) -> str:
     return str(found.get("message") or found.get("reason") or "") if found.get("status") == "False" else ""
 
 
-def _requests(wish: Wish, held: Held) -> Iterator[Role]:
+def _requests(wish: DesiredTls, held: ObservedSecrets) -> Iterator[Role]:
     if wish.tls.issuer is not None:
         for role in LEAVES:
             asked: Mapping[str, Any] = held.requests.get(role, {}).get("spec") or {}
@@ -325,7 +331,7 @@ def _requests(wish: Wish, held: Held) -> Iterator[Role]:
                 yield role
 
 
-def request(wish: Wish, role: Role) -> Object:
+def request(wish: DesiredTls, role: Role) -> Object:
     """Returns the ``spec`` of the cert-manager Certificate for a role."""
     issuer = wish.tls.issuer
     assert issuer is not None

@@ -14,12 +14,12 @@ from raftkv_operator.certificates import pem
 CHAIN: Final = "tls.crt"
 KEY: Final = "tls.key"
 AUTHORITIES: Final = "ca.crt"
-CROSSED: Final = "crossed.crt"
+CROSS_SIGNED: Final = "crossed.crt"
 """Data key for the cross-signed certificates that link the current CA to its predecessors."""
 
 
 @dataclass(frozen=True, slots=True)
-class Stored:
+class CertificateSecret:
     """A parsed Secret that holds a certificate."""
 
     name: str
@@ -28,7 +28,7 @@ class Stored:
     chain: tuple[pem.Certificate, ...]
     key: bytes = field(repr=False)
     authorities: tuple[pem.Certificate, ...] = ()
-    crossed: tuple[pem.Certificate, ...] = ()
+    cross_signed: tuple[pem.Certificate, ...] = ()
     notes: Mapping[str, str] = field(default_factory=dict)
     foreign: bool = False
     """Whether the Secret's controller differs from the expected owner."""
@@ -45,7 +45,7 @@ class Stored:
             chain=pem.read(_bytes(data, CHAIN)),
             key=_bytes(data, KEY),
             authorities=pem.read(_bytes(data, AUTHORITIES)),
-            crossed=pem.read(_bytes(data, CROSSED)),
+            cross_signed=pem.read(_bytes(data, CROSS_SIGNED)),
             notes=meta.get("annotations") or {},
             foreign=next(owners, "") != owner_uid,
         )
@@ -60,10 +60,15 @@ def data(
     chain: tuple[pem.Certificate, ...],
     key: bytes,
     authorities: tuple[pem.Certificate, ...] = (),
-    crossed: tuple[pem.Certificate, ...] = (),
+    cross_signed: tuple[pem.Certificate, ...] = (),
 ) -> dict[str, str]:
     """Returns the base64-encoded ``data`` of a Secret. Empty parts are omitted."""
-    parts = {CHAIN: pem.write(chain), KEY: key, AUTHORITIES: pem.write(authorities), CROSSED: pem.write(crossed)}
+    parts = {
+        CHAIN: pem.write(chain),
+        KEY: key,
+        AUTHORITIES: pem.write(authorities),
+        CROSS_SIGNED: pem.write(cross_signed),
+    }
     return {name: base64.b64encode(part).decode() for name, part in parts.items() if part}
 
 

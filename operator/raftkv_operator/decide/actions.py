@@ -18,7 +18,7 @@ from typing import ClassVar, Literal
 
 from raftkv_operator.api.location import BackupLocation
 from raftkv_operator.api.preparation import Preparation
-from raftkv_operator.api.types import Condemned, Latch, hex_id
+from raftkv_operator.api.types import ClusterIdentity, ReplacementReason, hex_id
 from raftkv_operator.observe.secrets import SecretView
 from raftkv_operator.observe.state import NodeIdentity, NotedConfiguration, Retirement, Settings
 
@@ -140,10 +140,10 @@ class WriteLatch(Action):
 
     founding: ClassVar[bool] = True
     step: Step
-    latch: Latch
+    cluster_identity: ClusterIdentity
     words: str
     member: str = ""
-    replaced: Condemned = ""
+    replaced: ReplacementReason = ""
     """The reason for the replacement, if this step starts to replace a member. Otherwise empty."""
 
     @property
@@ -295,12 +295,12 @@ class NoteRecovery(MemberAction):
     founding: ClassVar[bool] = True
     claim_uid: str
     declined: str
-    given_up: int
+    abandoned: int
     """The claim's own cluster ID if that cluster was abandoned, otherwise 0."""
 
     def describe(self) -> str:
         """Returns the description for logs, Events and the status."""
-        what = f"that cluster {hex_id(self.given_up)} was given up" if self.given_up else "the state of spec.recovery"
+        what = f"that cluster {hex_id(self.abandoned)} was given up" if self.abandoned else "the state of spec.recovery"
         return f"writing {what} on the claim of {self.member}"
 
 

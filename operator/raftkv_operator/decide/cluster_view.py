@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from functools import cached_property
 
 from raftkv_operator.api import constants
-from raftkv_operator.api.types import ClusterSpec, Latch, Names
+from raftkv_operator.api.types import ClusterIdentity, ClusterSpec, Names
 from raftkv_operator.api.versions import older
 from raftkv_operator.decide.member_view import MemberView, configuration_of, join, keeps_up, votes
 from raftkv_operator.decide.membership.evidence import ELECTION, Ground, due, named, outgrown
@@ -21,7 +21,7 @@ class Picture:
 
     spec: ClusterSpec
     seen: Observed
-    latch: Latch
+    cluster_identity: ClusterIdentity
 
     @cached_property
     def names(self) -> Names:
@@ -31,12 +31,12 @@ class Picture:
     @cached_property
     def configuration(self) -> Configuration | None:
         """The committed Raft configuration. None if no leader responded or it belongs to another cluster."""
-        return configuration_of(self.seen, self.latch)
+        return configuration_of(self.seen, self.cluster_identity)
 
     @cached_property
     def members(self) -> tuple[MemberView, ...]:
         """All members in the cluster identity, ordered by number."""
-        return join(self.seen, self.latch)
+        return join(self.seen, self.cluster_identity)
 
     @cached_property
     def present(self) -> tuple[MemberView, ...]:
@@ -45,8 +45,8 @@ class Picture:
 
     @cached_property
     def sound(self) -> tuple[MemberView, ...]:
-        """The members that are neither removed nor marked for replacement (``condemned``)."""
-        return tuple(m for m in self.present if not m.entry.condemned)
+        """The members that are neither removed nor marked for replacement (``replacement_reason``)."""
+        return tuple(m for m in self.present if not m.entry.replacement_reason)
 
     @cached_property
     def doomed(self) -> Mapping[int, Ground]:
@@ -68,7 +68,7 @@ class Picture:
         if self.configuration is None:
             return {}
         found: dict[int, Ground] = {}
-        under_way = any(m.entry.condemned and votes(m) for m in self.present)
+        under_way = any(m.entry.replacement_reason and votes(m) for m in self.present)
         for member in sorted(self.sound, key=lambda m: m.active):
             why = self.doomed.get(member.number)
             if why is None or why.final or (under_way and votes(member)):
@@ -91,9 +91,9 @@ class Picture:
         A member in ``spec.replaceMembers`` need not be healthy itself, and is replaced first if it is not (J12).
         """
         conf, under_way = self.configuration, len(self.sound) > self.spec.replicas
-        if conf is None or not self.outgrown or self.latch.phase != "Opened":
+        if conf is None or not self.outgrown or self.cluster_identity.phase != "Opened":
             return {}
-        if any(m.entry.condemned for m in self.present) or not (under_way or self._all_well(conf)):
+        if any(m.entry.replacement_reason for m in self.present) or not (under_way or self._all_well(conf)):
             return {}
         some = (m for m in self.sound if m.number in self.outgrown)
         first = min(some, key=lambda m: (not self._ails(m), m.entry.member_id == conf.leader_id, m.number))
@@ -126,7 +126,7 @@ class Picture:
     def unled(self) -> bool:
         """Whether the cluster is open to clients and has had no leader for longer than an election takes."""
         since = self.seen.unled_since
-        opened = self.latch.phase == "Opened" and self.configuration is None
+        opened = self.cluster_identity.phase == "Opened" and self.configuration is None
         return opened and since is not None and self.seen.now - since > ELECTION
 
     def may_vote(self, member: MemberView) -> bool:
@@ -141,9 +141,9 @@ class Picture:
 
     @cached_property
     def _voters(self) -> frozenset[int]:
-        claims = [c for c in self.seen.claims.values() if c.cluster_id == self.latch.cluster_id]
+        claims = [c for c in self.seen.claims.values() if c.cluster_id == self.cluster_identity.cluster_id]
         noted = max((c.configuration for c in claims if c.configuration), key=lambda one: one.index, default=None)
-        said = [node.voters for node in self.seen.nodes.values() if node.cluster_id == self.latch.cluster_id]
+        said = [node.voters for node in self.seen.nodes.values() if node.cluster_id == self.cluster_identity.cluster_id]
         if not any(said):
             # The claims alone may be stale, because the leader changes voters while no operator is running.
             return frozenset()
@@ -155,10 +155,10 @@ class Picture:
         conf = self.configuration
         if conf is None:
             return ()
-        given_up = [m for m in self.present if m.entry.condemned or m.number in self.replaced]
+        abandoned = [m for m in self.present if m.entry.replacement_reason or m.number in self.replaced]
         going = (
             *surplus(self.spec, conf, self.counted, self.doomed.keys(), self.outgrown.keys()),
-            *replaceable(self.spec, conf, self.counted, given_up),
+            *replaceable(self.spec, conf, self.counted, abandoned),
         )
         return tuple(sorted(going, key=lambda m: m.number))
 
@@ -186,7 +186,7 @@ class Picture:
             max_voters=self.spec.max_voters,
             promote_after_milliseconds=self.spec.promote_after_milliseconds,
             leaving=tuple(sorted(m.entry.member_id for m in self.leaving if m.state is not None)),
-            opened=self.latch.phase == "Opened",
+            opened=self.cluster_identity.phase == "Opened",
             leader_preference=self.spec.leader_preference,
             zones=self._zones(conf),
             finalize_after_seconds=self._finalize_after_seconds(conf),
@@ -225,7 +225,7 @@ class Picture:
         """Returns the identity of a bound member. The result is the same in every pass."""
         host = self.names.host(member.number)
         return NodeIdentity(
-            cluster_id=self.latch.cluster_id,
+            cluster_id=self.cluster_identity.cluster_id,
             member_id=member.entry.member_id,
             number=member.number,
             disk_uuid=member.entry.disk_uuid,

@@ -57,7 +57,7 @@ def _steps(spec: ClusterSpec, seen: Observed) -> Iterator[Answer]:
         _wipe(names, seen, set(ours)) if destroy else (),
         _stop(names, seen, ours),
         _delete_claims(names, seen, destroy=destroy),
-        secret_owners.release(seen) if seen.latch is not None else (),
+        secret_owners.release(seen) if seen.cluster_identity is not None else (),
         (DeleteShared(key) for key in seen.shared),
     )
     for stage in stages:
@@ -69,13 +69,19 @@ def _steps(spec: ClusterSpec, seen: Observed) -> Iterator[Answer]:
 
 def _wipe(names: Names, seen: Observed, numbers: set[int]) -> Iterator[Answer]:
     """Yields ``Retire`` for each reachable member, and a wait for each other member that has not wiped itself yet."""
-    latch, since = seen.latch, seen.deleting_since
-    if latch is None or since is None:
+    cluster_identity, since = seen.cluster_identity, seen.deleting_since
+    if cluster_identity is None or since is None:
         return
-    for entry in sorted(latch.members, key=lambda e: e.number):
+    for entry in sorted(cluster_identity.members, key=lambda e: e.number):
         number, name = entry.number, names.member(entry.number)
         workload, pod, node = seen.sets.get(number), seen.pods.get(number), seen.nodes.get(number)
-        if not entry.bound or entry.condemned or number not in numbers or workload is None or workload.deleting:
+        if (
+            not entry.bound
+            or entry.replacement_reason
+            or number not in numbers
+            or workload is None
+            or workload.deleting
+        ):
             continue
         if node is not None and node.phase in (NodePhase.WAITING, NodePhase.RETIRED):
             continue
@@ -83,7 +89,7 @@ def _wipe(names: Names, seen: Observed, numbers: set[int]) -> Iterator[Answer]:
             continue
         same = node is not None and (node.member_id, node.disk_uuid) == (entry.member_id, entry.disk_uuid)
         if same and pod is not None and pod.ip:
-            ground = Retirement(latch.cluster_id, entry.member_id, entry.disk_uuid, cluster_deleted=True)
+            ground = Retirement(cluster_identity.cluster_id, entry.member_id, entry.disk_uuid, cluster_deleted=True)
             yield Retire(number, name, pod.client_address, ground)
         else:
             yield Wait("Retire", f"waiting for {name} to wipe its disk and log buffer", name)
@@ -105,14 +111,14 @@ def _stop(names: Names, seen: Observed, ours: Mapping[int, StatefulSetView]) -> 
 
 
 def _delete_claims(names: Names, seen: Observed, *, destroy: bool) -> Iterator[Answer]:
-    latch = seen.latch
+    cluster_identity = seen.cluster_identity
     for number, claim in sorted(seen.claims.items()):
-        if latch is None:
+        if cluster_identity is None:
             continue
-        entry = latch.member(number)
+        entry = cluster_identity.member(number)
         empty = claim.unused_by(seen.uid) and (destroy or entry is None or not entry.bound)
-        unwanted = destroy and claim.cluster_id == latch.cluster_id
-        kept = entry is not None and entry.condemned == "Corrupt"
+        unwanted = destroy and claim.cluster_id == cluster_identity.cluster_id
+        kept = entry is not None and entry.replacement_reason == "Corrupt"
         if kept or not (empty or unwanted):
             continue
         if claim.deleting:

@@ -2,7 +2,7 @@
 
 ``replicas: 0`` stops every member and removes none. Waking starts all members first and only then scales the cluster.
 
-The cluster identity keeps the ``asleep`` flag until all members have been observed running again. Without it, a waking
+The cluster identity keeps the ``hibernated`` flag until all members have been observed running again. Without it, a waking
 cluster would look as if it had lost members, and scaling would start among the members that came up first.
 """
 
@@ -27,10 +27,12 @@ from raftkv_operator.decide.workloads import misplaced, workloads
 
 
 def mark(picture: Picture) -> Action | None:
-    """Sets the ``asleep`` flag in the cluster identity before the first member is stopped."""
-    if picture.latch.asleep:
+    """Sets the ``hibernated`` flag in the cluster identity before the first member is stopped."""
+    if picture.cluster_identity.hibernated:
         return None
-    return WriteLatch("Hibernate", replace(picture.latch, asleep=True), "hibernating: every member is stopped")
+    return WriteLatch(
+        "Hibernate", replace(picture.cluster_identity, hibernated=True), "hibernating: every member is stopped"
+    )
 
 
 def stop(picture: Picture) -> Iterator[Action | Wait | Stall]:
@@ -65,12 +67,12 @@ def stop(picture: Picture) -> Iterator[Action | Wait | Stall]:
 
 
 def awake(picture: Picture) -> Action | Wait | None:
-    """Clears the ``asleep`` flag once every member is awake. Until then, no member is added, removed or demoted."""
-    given_up = picture.doomed if picture.configuration is not None else ()
+    """Clears the ``hibernated`` flag once every member is awake. Until then, no member is added, removed or demoted."""
+    abandoned = picture.doomed if picture.configuration is not None else ()
     for member in picture.sound:
-        if member.number not in given_up and not _is_awake(picture, member):
+        if member.number not in abandoned and not _is_awake(picture, member):
             return Wait("Wake", f"waking all members, waiting for {member.name}", member.name)
-    return WriteLatch("Wake", replace(picture.latch, asleep=False), "all members are awake")
+    return WriteLatch("Wake", replace(picture.cluster_identity, hibernated=False), "all members are awake")
 
 
 def _is_awake(picture: Picture, member: MemberView) -> bool:
@@ -91,7 +93,7 @@ ASLEEP: Final = (
     quorum_loss.note,
     quorum_loss.stamp,
     mark,
-    replica_cluster.asleep,
+    replica_cluster.hibernated,
     stop,
 )
 WAKING: Final = (

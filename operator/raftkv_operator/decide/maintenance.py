@@ -47,17 +47,17 @@ def orphans(picture: Picture) -> Iterator[Action]:
     StatefulSet of a claim with an identity is an orphan only if that member's removal is committed (M10), or if its
     cluster was abandoned. No member of an abandoned cluster may run again.
     """
-    latch, seen, names = picture.latch, picture.seen, picture.names
+    cluster_identity, seen, names = picture.cluster_identity, picture.seen, picture.names
     removed = picture.configuration.removed if picture.configuration is not None else frozenset()
     for number, workload in sorted(seen.sets.items()):
         ours, beside = workload.owner_uid == seen.uid, seen.claims.get(number)
-        given_up = beside is not None and beside.cluster_id in latch.superseded
-        harmless = beside is None or not beside.stamped or beside.member_id in removed or given_up
-        if latch.member(number) is None and ours and harmless and not workload.deleting:
+        abandoned = beside is not None and beside.cluster_id in cluster_identity.superseded
+        harmless = beside is None or not beside.stamped or beside.member_id in removed or abandoned
+        if cluster_identity.member(number) is None and ours and harmless and not workload.deleting:
             yield DeleteStatefulSet(number, names.member(number), workload.name, workload.uid)
     for number, claim in sorted(seen.claims.items()):
-        unused = number not in seen.sets and number not in seen.pods and number < latch.next_number
-        if latch.member(number) is None and unused and claim.unused_by(seen.uid) and not claim.deleting:
+        unused = number not in seen.sets and number not in seen.pods and number < cluster_identity.next_number
+        if cluster_identity.member(number) is None and unused and claim.unused_by(seen.uid) and not claim.deleting:
             yield DeleteClaim(number, names.member(number), claim.name, claim.uid)
 
 
@@ -73,7 +73,7 @@ def stamps(picture: Picture) -> Action | None:
             continue
         whole = claim.stamped and member.stamped
         older = claim.created is not None and pod.created is not None and claim.created <= pod.created
-        if not whole and older and claim.cluster_id in (0, picture.latch.cluster_id):
+        if not whole and older and claim.cluster_id in (0, picture.cluster_identity.cluster_id):
             return stamp_claim(picture, member, claim)
     return None
 
@@ -85,7 +85,7 @@ def witnesses(picture: Picture) -> Action | None:
     mode of the client port. The next number is recorded before any object of a newly reserved number is created. A
     configuration change that affects only the settings causes no write.
     """
-    conf, latch, clients = picture.configuration, picture.latch, picture.spec.stage.clients
+    conf, cluster_identity, clients = picture.configuration, picture.cluster_identity, picture.spec.stage.clients
     for member in picture.present:
         claim = member.claim
         if claim is None or claim.deleting or not member.stamped:
@@ -96,9 +96,9 @@ def witnesses(picture: Picture) -> Action | None:
             oldest = picture.seen.oldest_version or oldest
             voters, members = (frozenset(m.member_id for m in some) for some in (conf.voters, conf.members))
             if noted is None or (noted.voters, noted.members) != (voters, members):
-                wished = NotedConfiguration(latch.next_number, conf.index, voters, members)
-        if wished is not None and wished.next_number != latch.next_number:
-            wished = replace(wished, next_number=latch.next_number)
+                wished = NotedConfiguration(cluster_identity.next_number, conf.index, voters, members)
+        if wished is not None and wished.next_number != cluster_identity.next_number:
+            wished = replace(wished, next_number=cluster_identity.next_number)
         if wished is not None and (wished, oldest, clients) != (noted, claim.oldest_version, claim.clients):
             return NoteConfiguration(member.number, member.name, claim.uid, wished, oldest, clients)
     return None

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from raftkv_operator.api.types import Latch, LatchedMember, Names
+from raftkv_operator.api.types import ClusterIdentity, MemberIdentity, Names
 from raftkv_operator.observe.state import (
     ClaimView,
     Configuration,
@@ -22,7 +22,7 @@ from raftkv_operator.observe.state import (
 class MemberView:
     """All observed state for one member number."""
 
-    entry: LatchedMember
+    entry: MemberIdentity
     name: str
     claim: ClaimView | None
     set: StatefulSetView | None
@@ -88,15 +88,15 @@ class MemberView:
         return (claim.member_id, claim.disk_uuid) == (entry.member_id, entry.disk_uuid)
 
 
-def configuration_of(seen: Observed, latch: Latch) -> Configuration | None:
+def configuration_of(seen: Observed, cluster_identity: ClusterIdentity) -> Configuration | None:
     """Returns the committed Raft configuration, or None if no leader responded or it belongs to another cluster."""
     conf = seen.configuration
-    return conf if conf is not None and conf.cluster_id == latch.cluster_id else None
+    return conf if conf is not None and conf.cluster_id == cluster_identity.cluster_id else None
 
 
-def join(seen: Observed, latch: Latch) -> tuple[MemberView, ...]:
+def join(seen: Observed, cluster_identity: ClusterIdentity) -> tuple[MemberView, ...]:
     """Returns a view of each member in the cluster identity, ordered by number."""
-    names, conf = Names(seen.namespace, seen.name), configuration_of(seen, latch)
+    names, conf = Names(seen.namespace, seen.name), configuration_of(seen, cluster_identity)
     return tuple(
         MemberView(
             entry=entry,
@@ -108,7 +108,7 @@ def join(seen: Observed, latch: Latch) -> tuple[MemberView, ...]:
             state=conf.member(entry.member_id) if conf is not None and entry.bound else None,
             removed=conf is not None and entry.bound and entry.member_id in conf.removed,
         )
-        for entry in sorted(latch.members, key=lambda one: one.number)
+        for entry in sorted(cluster_identity.members, key=lambda one: one.number)
     )
 
 

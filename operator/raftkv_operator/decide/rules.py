@@ -111,14 +111,14 @@ def decide(spec: ClusterSpec, seen: Observed) -> Decision:
     stalled = identity.conflict(seen)
     if stalled is not None:
         return stalled
-    if seen.latch is None:
+    if seen.cluster_identity is None:
         return Rest() if spec.hibernates else first(seen, [identity.establish(spec, seen)])
-    picture = Picture(spec, seen, seen.latch)
+    picture = Picture(spec, seen, seen.cluster_identity)
     if spec.hibernates:
         return first(seen, answers(picture, (secret_owners.adopt, *hibernation.ASLEEP, secret_owners.retain)))
     if quorum_loss.wanted(picture):
         return first(seen, answers(picture, quorum_loss.RULES))
-    return first(seen, answers(picture, hibernation.WAKING if seen.latch.asleep else RULES))
+    return first(seen, answers(picture, hibernation.WAKING if seen.cluster_identity.hibernated else RULES))
 
 
 def answers(picture: Picture, rules: Sequence[Rule]) -> Iterator[Answer]:

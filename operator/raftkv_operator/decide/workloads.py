@@ -62,7 +62,7 @@ def _workload(picture: Picture, member: MemberView, *, gives_way: bool, guest: b
             return None
         return _change(picture, member, workload, gives_way=gives_way, guest=guest)
     # The claim of a bound member is not re-created. An empty claim would only prevent the old one from being restored.
-    if member.entry.condemned or member.claim is None or member.claim.deleting:
+    if member.entry.replacement_reason or member.claim is None or member.claim.deleting:
         return None
     return CreateStatefulSet(member.number, member.name, wished(picture, member))
 
@@ -79,7 +79,7 @@ def _change(
     current = workload.template == picture.seen.template
     halted = (workload.halted if current else "") or _refusal(picture, member)
     room = gives_way or guest
-    to_stop = bool(halted or room or member.entry.condemned)
+    to_stop = bool(halted or room or member.entry.replacement_reason)
     replicas = 0 if to_stop and stays_stopped(picture, member, guest=guest) else 1
     halted = "" if replicas else halted
     host, pinned = _place(picture, member, workload)
@@ -129,7 +129,7 @@ def _refusal(picture: Picture, member: MemberView) -> str:
 def _place(picture: Picture, member: MemberView, workload: StatefulSetView) -> tuple[str, bool]:
     """Returns the host of a member's log buffer, and whether the member is pinned to that host."""
     seen, pod, host = picture.seen, member.pod, workload.host
-    if not picture.spec.ring_host_path:
+    if not picture.spec.log_buffer_path:
         return host, bool(host)
     if pod is not None and pod.host and (not host or member.node is not None):
         # A member that responds has its log buffer on its current host, or does not need the old buffer.

@@ -13,7 +13,7 @@ from raftkv_operator.observe.interfaces import BACKUPS
 _OPTIONS: Final = ("endpoint", "region", "style")
 
 
-class NoPlaceError(Exception):
+class DestinationError(Exception):
     """The backup destination is missing or invalid."""
 
 
@@ -22,14 +22,14 @@ def place(text: str, secret: str | None) -> Object:
     if not text.startswith("s3://"):
         claim, _, path = text.partition(":")
         if secret or not claim or "/" in claim:
-            raise NoPlaceError(f"--to: {text} is neither CLAIM:PATH nor s3://BUCKET/PATH, for which --secret is")
+            raise DestinationError(f"--to: {text} is neither CLAIM:PATH nor s3://BUCKET/PATH, for which --secret is")
         return {"volume": {"claimName": claim, **({"path": path.strip("/")} if path.strip("/") else {})}}
     parts = urlsplit(text)
     options: dict[str, str] = dict(parse_qsl(parts.query))
     unknown = sorted(options.keys() - set(_OPTIONS))
     if unknown or not parts.netloc:
         what = f"has no option {unknown[0]}, only {', '.join(_OPTIONS)}" if unknown else "names no bucket"
-        raise NoPlaceError(f"--to: {text} {what}")
+        raise DestinationError(f"--to: {text} {what}")
     within = {"path": parts.path.strip("/")} if parts.path.strip("/") else {}
     return {"s3": {"bucket": parts.netloc, **within, **options, **({"secretName": secret} if secret else {})}}
 
@@ -40,7 +40,7 @@ def of_schedules(cluster: str, schedules: Sequence[Object]) -> Object:
         (one for one in schedules if one["spec"]["cluster"] == cluster), key=lambda o: str(o["metadata"]["name"])
     )
     if not found:
-        raise NoPlaceError(f"{cluster} has no schedule that says where backups go: name a place with --to")
+        raise DestinationError(f"{cluster} has no schedule that says where backups go: name a place with --to")
     to: Object = found[0]["spec"]["to"]
     return to
 

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from raftkv_operator.api import constants
 from raftkv_operator.api.types import Names, Object
-from raftkv_operator.kubectl.edits import Edit, NoEditError, address
+from raftkv_operator.kubectl.edits import Edit, EditRejectedError, address
 from raftkv_operator.kubectl.table import Cell, Colour, Column, Screen, table
 from raftkv_operator.observe.state import format_time, parse_time
 
@@ -60,7 +60,7 @@ def _purposes(names: Names) -> dict[str, str]:
     return {
         names.tls_secret: "members",
         names.client_tls_secret: "clients",
-        names.authority_secret: "the cluster's own authority",
+        names.ca_secret: "the cluster's own authority",
     }
 
 
@@ -73,10 +73,10 @@ def renew(cluster: Object, now: datetime, *, authority: bool) -> Edit:
     """Returns the edit that makes the operator renew the certificates and, with ``authority``, also rotate the CA."""
     tls = cluster["spec"].get("tls")
     if tls is None:
-        raise NoEditError("it has no TLS: spec.tls is not set")
+        raise EditRejectedError("it has no TLS: spec.tls is not set")
     if "secretName" in tls or "issuerRef" in tls:
         who = "cert-manager" if "issuerRef" in tls else f"whoever keeps Secret {tls['secretName']}"
-        raise NoEditError(f"its certificates are made by {who}: renew them there, and the members take them")
+        raise EditRejectedError(f"its certificates are made by {who}: renew them there, and the members take them")
     name = constants.ANNOTATION_ROTATE if authority else constants.ANNOTATION_RENEW
     text = "Members and clients get new certificates within two minutes. Nobody restarts, and connections go on."
     if authority:

@@ -36,7 +36,7 @@ ZONE: Final = "topology.kubernetes.io/zone"
 ASKED_AT_ONCE: Final = 16
 
 
-class NotThereError(Exception):
+class NotFoundError(Exception):
     """The requested cluster, member or pod does not exist or does not respond."""
 
 
@@ -45,8 +45,8 @@ class BackupFailedError(Exception):
 
 
 FAILURES: Final = (
-    *(NoAccessError, KubeError, NotThereError, edits.NoEditError, bug_report.FileError),
-    *(backups.NoPlaceError, BackupFailedError),
+    *(NoAccessError, KubeError, NotFoundError, edits.EditRejectedError, bug_report.FileError),
+    *(backups.DestinationError, BackupFailedError),
 )
 _BACKUP_LOOK_SECONDS: Final = 1.0
 
@@ -178,7 +178,7 @@ async def _counts(access: Access, cluster: Object) -> dict[str, rates.Counts]:
     answers = await asyncio.gather(*(_or_say(ask(pod), pod, silent) for pod in names))
     found = {name.removesuffix("-0"): one for name, one in zip(names, answers, strict=True) if one is not None}
     if not found:
-        raise NotThereError(
+        raise NotFoundError(
             f"no member of {cluster['metadata']['name']} answers: {'; '.join(silent) or 'it has no pods'}"
         )
     return found
@@ -266,12 +266,12 @@ async def _logs(access: Access, options: argparse.Namespace) -> None:
     try:
         pods = [pod_of(names, member) for member in options.members]
     except ValueError as error:
-        raise NotThereError(str(error)) from error
+        raise NotFoundError(str(error)) from error
     if not pods:
         found = await access.select(PODS, options.namespace, selects(cluster))
         pods = sorted((pod["metadata"]["name"] for pod in found), key=lambda name: (len(name), name))
     if not pods:
-        raise NotThereError(f"{options.name} has no pods now")
+        raise NotFoundError(f"{options.name} has no pods now")
     query = {"tailLines": str(options.tail)}
     query |= {name: "true" for name in ("previous", "timestamps") if getattr(options, name)}
     several = len(pods) > 1
@@ -319,7 +319,7 @@ async def _report(access: Access, options: argparse.Namespace) -> None:
 async def _cluster(access: Access, options: argparse.Namespace) -> Object:
     found = await access.get(CLUSTERS, options.namespace, options.name)
     if found is None:
-        raise NotThereError(f"there is no RaftKVCluster {options.name} in namespace {options.namespace}")
+        raise NotFoundError(f"there is no RaftKVCluster {options.name} in namespace {options.namespace}")
     return found
 
 

@@ -15,14 +15,14 @@ from datetime import datetime, timedelta
 from typing import Any, Final
 
 from raftkv_operator.api import constants
-from raftkv_operator.api.types import REPLACE_AFTER_LEAST, ClusterSpec, Latch, Names, Object, milliseconds
+from raftkv_operator.api.types import MIN_REPLACE_AFTER, ClusterIdentity, ClusterSpec, Names, Object, milliseconds
 from raftkv_operator.kubectl.status_document import pod_of
 
 WRITERS: Final = "Writers"
 _ASKED: Final = re.compile(re.escape(constants.ANNOTATION_RESTART) + r"=(\S+)")
 
 
-class NoEditError(Exception):
+class EditRejectedError(Exception):
     """The request is invalid or needs no change to the custom resource. The message gives the reason."""
 
 
@@ -44,7 +44,7 @@ class Edit:
 def hibernate(cluster: Object) -> Edit:
     """Returns the edit that hibernates the cluster: all members stop, and their membership and disks are kept."""
     if cluster["spec"]["replicas"] == 0:
-        raise NoEditError("it hibernates already: spec.replicas is 0")
+        raise EditRejectedError("it hibernates already: spec.replicas is 0")
     return Edit(
         {"spec": {"replicas": 0}},
         "Every member stops cleanly, and clients find no server until the cluster is woken. No member is removed, and "
@@ -55,12 +55,16 @@ def hibernate(cluster: Object) -> Edit:
 def wake(cluster: Object, replicas: int | None = None) -> Edit:
     """Returns the edit that resumes a hibernated cluster. `replicas` defaults to the number of retained members."""
     if cluster["spec"]["replicas"]:
-        raise NoEditError(f"it does not hibernate: spec.replicas is {cluster['spec']['replicas']}")
-    latch = Latch.parse(_status(cluster))
-    kept = sum(1 for entry in latch.members if not entry.condemned) if latch is not None else 0
+        raise EditRejectedError(f"it does not hibernate: spec.replicas is {cluster['spec']['replicas']}")
+    cluster_identity = ClusterIdentity.parse(_status(cluster))
+    kept = (
+        sum(1 for entry in cluster_identity.members if not entry.replacement_reason)
+        if cluster_identity is not None
+        else 0
+    )
     wished = replicas or kept
     if not wished:
-        raise NoEditError("it has never had members: say how many it is to have by --replicas")
+        raise EditRejectedError("it has never had members: say how many it is to have by --replicas")
     after = {-1: f"; then {kept - wished} of them leave", 0: "", 1: f"; then {wished - kept} more join"}
     first = f"The {kept} members that it has start again" if kept else "The cluster is created"
     return Edit({"spec": {"replicas": wished}}, f"{first}{after[(wished > kept) - (wished < kept)] if kept else ''}.")
@@ -81,7 +85,7 @@ def restart(cluster: Object, now: datetime) -> Edit:
             "more than one, clients are served meanwhile.",
         )
     if (cluster["metadata"].get("annotations") or {}).get(constants.ANNOTATION_RESTART) == asked[1]:
-        raise NoEditError("the word is given already: the operator will act on it")
+        raise EditRejectedError("the word is given already: the operator will act on it")
     member = asked[1].rpartition("-")[0]
     return Edit(
         {"metadata": {"annotations": {constants.ANNOTATION_RESTART: asked[1]}}},
@@ -99,23 +103,23 @@ def move_leader(cluster: Object, places: Sequence[str], zones: Mapping[str, str]
     names = {member["name"] for member in status.get("members") or ()}
     if named := next((place for place in wished if place in names), None):
         if len(wished) > 1:
-            raise NoEditError(f"a member stands alone: name {named}, or zones and perhaps {WRITERS}")
+            raise EditRejectedError(f"a member stands alone: name {named}, or zones and perhaps {WRITERS}")
         return _hand_over(cluster, _member(cluster, named))
     if wished == (cluster["spec"].get("consensus") or {}).get("leaderPreference", []):
-        raise NoEditError("spec.consensus.leaderPreference says that already")
+        raise EditRejectedError("spec.consensus.leaderPreference says that already")
     return Edit({"spec": {"consensus": {"leaderPreference": wished}}}, _leader_outlook(wished, status, zones))
 
 
 def _hand_over(cluster: Object, member: Object) -> Edit:
     name, status, spec = member["name"], _status(cluster), cluster["spec"]
     if not status.get("leader"):
-        raise NoEditError("no leader answers that could hand over")
+        raise EditRejectedError("no leader answers that could hand over")
     if name == status["leader"]:
-        raise NoEditError(f"{name} leads already")
+        raise EditRejectedError(f"{name} leads already")
     if member.get("role") != "Voter":
-        raise NoEditError(f"{name} has no vote, and only a voter can lead")
+        raise EditRejectedError(f"{name} has no vote, and only a voter can lead")
     if member["id"] in (spec.get("replaceMembers") or ()):
-        raise NoEditError(f"{name} is to be replaced: spec.replaceMembers names it")
+        raise EditRejectedError(f"{name} is to be replaced: spec.replaceMembers names it")
     outlook = (
         f"{status['leader']} hands the lead to {name} when that is well and caught up. This is done once: the wish "
         "ends with any change of the leader."
@@ -131,12 +135,12 @@ def _member(cluster: Object, word: str) -> Object:
     try:
         name = pod_of(Names(meta["namespace"], meta["name"]), word).removesuffix("-0")
     except ValueError as error:
-        raise NoEditError(str(error)) from error
+        raise EditRejectedError(str(error)) from error
     found: Object | None = next((one for one in members if one["name"] == name), None)
     if found is None:
-        raise NoEditError(f"{name} is no member: it has {', '.join(one['name'] for one in members) or 'none'}")
+        raise EditRejectedError(f"{name} is no member: it has {', '.join(one['name'] for one in members) or 'none'}")
     if not found.get("id"):
-        raise NoEditError(f"{name} has not joined yet")
+        raise EditRejectedError(f"{name} has not joined yet")
     return found
 
 
@@ -165,7 +169,7 @@ def leave_hosts(cluster: Object, hosts: Sequence[str], back: Sequence[str] = ())
     before = sorted((cluster["spec"].get("scheduling") or {}).get("leaveHosts") or ())
     wished = sorted({*before, *hosts} - {*back}) if hosts or back else []
     if wished == before:
-        raise NoEditError(f"spec.scheduling.leaveHosts says that already: it names {', '.join(before) or 'none'}")
+        raise EditRejectedError(f"spec.scheduling.leaveHosts says that already: it names {', '.join(before) or 'none'}")
     patch = {"spec": {"scheduling": {"leaveHosts": wished}}}
     if not hosts:
         free = f"{' and '.join(sorted({*before} - {*wished}))} again" if wished else "any host again"
@@ -192,7 +196,7 @@ def replace_members(cluster: Object, members: Sequence[str], kept: Sequence[str]
     before = {one for one in cluster["spec"].get("replaceMembers") or () if one in there}
     wished = before | meant.keys() if members else before - meant.keys()
     if wished == before:
-        raise NoEditError("spec.replaceMembers says that already: the operator's sentence says what it waits for")
+        raise EditRejectedError("spec.replaceMembers says that already: the operator's sentence says what it waits for")
     patch, names = {"spec": {"replaceMembers": sorted(wished)}}, ", ".join(meant.values())
     if not members:
         return Edit(patch, f"{names}: not replaced, unless the new member has taken the place already.")
@@ -212,17 +216,17 @@ def replace(cluster: Object, after: str | None) -> Edit:
     """
     policy = {"nodeLossPolicy": cluster["spec"].get("nodeLossPolicy") or {}}
     before = ClusterSpec.parse({"replicas": 0, **policy}).replace_after
-    wished = timedelta(milliseconds=_milliseconds(after)) if after else REPLACE_AFTER_LEAST
+    wished = timedelta(milliseconds=_milliseconds(after)) if after else MIN_REPLACE_AFTER
     missing = [one["name"] for one in _status(cluster).get("members") or () if one.get("missingSince")]
     if not missing and after is None:
-        raise NoEditError(
+        raise EditRejectedError(
             "no member has lost its host, disk or log buffer, so none would be replaced. One whose data are proven "
             "lost or damaged is replaced at once, without an edit. To change the time beforehand, name it by --after"
         )
-    if wished < REPLACE_AFTER_LEAST:
-        raise NoEditError("a member is waited for one minute at least")
+    if wished < MIN_REPLACE_AFTER:
+        raise EditRejectedError("a member is waited for one minute at least")
     if wished == before:
-        raise NoEditError(
+        raise EditRejectedError(
             f"members are replaced after {text(before)} already: the operator's sentence says what it waits for"
         )
     who = ", ".join(missing) if missing else "a member that loses its host, disk or log buffer"
@@ -245,7 +249,7 @@ def _milliseconds(duration: str) -> int:
     try:
         return milliseconds(duration)
     except ValueError as error:
-        raise NoEditError(f"{duration} is no duration such as 90s, 5m or 1h") from error
+        raise EditRejectedError(f"{duration} is no duration such as 90s, 5m or 1h") from error
 
 
 def remark(cluster: Object) -> str:

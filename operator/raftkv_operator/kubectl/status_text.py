@@ -220,10 +220,10 @@ def _troubles(picture: Object, now: datetime) -> Iterator[str]:
 def _conditions(picture: Object, now: datetime) -> Iterator[str]:
     """Yields a line for each unhealthy condition. Its message is omitted if the status message already contains it."""
     said = picture.get("message", "")
-    asleep = picture.get("wishedReplicas") == 0
+    hibernated = picture.get("wishedReplicas") == 0
     for one in picture.get("conditions", ()):
         wished = _WISHED.get(one["type"])
-        if wished is None or one["status"] == wished or (asleep and one["status"] == "Unknown"):
+        if wished is None or one["status"] == wished or (hibernated and one["status"] == "Unknown"):
             continue
         message = one.get("message", "")
         more = "" if not message or message.lower() in said.lower() else f": {message}"

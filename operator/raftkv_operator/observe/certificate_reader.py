@@ -11,8 +11,8 @@ from raftkv_operator.api.template import Template
 from raftkv_operator.api.tls import Stage, Tls
 from raftkv_operator.api.types import ClusterSpec, Names, Object
 from raftkv_operator.certificates import pem
-from raftkv_operator.certificates.plan import LEAVES, Certificates, Held, Role, Wish, look
-from raftkv_operator.certificates.secret_format import Stored
+from raftkv_operator.certificates.plan import LEAVES, Certificates, DesiredTls, ObservedSecrets, Role, look
+from raftkv_operator.certificates.secret_format import CertificateSecret
 from raftkv_operator.observe.interfaces import CERTIFICATES, SECRETS, Credentials, Kube
 
 
@@ -22,7 +22,7 @@ class Certified:
 
     kube: Kube
     names: Names
-    _held: Held = field(default_factory=Held)
+    _held: ObservedSecrets = field(default_factory=ObservedSecrets)
 
     async def read(
         self, spec: ClusterSpec, cluster: Object, pods: Iterable[Object], inherited: Collection[str] = ()
@@ -33,7 +33,7 @@ class Certified:
         """
         wish, uid = self._wish(spec, cluster), cluster["metadata"]["uid"]
         if spec.tls is None and not any(map(_speaks_tls, pods)):
-            self._held = Held()
+            self._held = ObservedSecrets()
             return
         requests: dict[Role, Object] = {}
         for role in LEAVES if wish.tls.issuer is not None else ():
@@ -46,16 +46,16 @@ class Certified:
         own = {
             role: replace(one, foreign=False) if one.name in inherited else one for role, one in _there(ours).items()
         }
-        self._held = Held(own, _there(given), requests)
+        self._held = ObservedSecrets(own, _there(given), requests)
 
-    async def _secret(self, name: str, uid: str) -> Stored | None:
+    async def _secret(self, name: str, uid: str) -> CertificateSecret | None:
         raw = await self.kube.get(SECRETS, self.names.namespace, name)
-        return Stored.read(raw, uid) if raw is not None else None
+        return CertificateSecret.read(raw, uid) if raw is not None else None
 
-    def _wish(self, spec: ClusterSpec, cluster: Object) -> Wish:
+    def _wish(self, spec: ClusterSpec, cluster: Object) -> DesiredTls:
         notes = cluster["metadata"].get("annotations") or {}
         asked = (notes.get(name, "") for name in (constants.ANNOTATION_ROTATE, constants.ANNOTATION_RENEW))
-        return Wish(spec.tls or Tls(), self.names, *asked)
+        return DesiredTls(spec.tls or Tls(), self.names, *asked)
 
     def look(self, spec: ClusterSpec, cluster: Object, now: datetime) -> Certificates | None:
         """Returns the certificates' state and the changes that are due, or None if ``spec.tls`` is unset."""
@@ -74,5 +74,5 @@ def _speaks_tls(pod: Object) -> bool:
     return bool(Stage.read(Template.read(pod["metadata"].get("annotations") or {}).settings))
 
 
-def _there(found: Mapping[Role, Stored | None]) -> dict[Role, Stored]:
+def _there(found: Mapping[Role, CertificateSecret | None]) -> dict[Role, CertificateSecret]:
     return {role: one for role, one in found.items() if one is not None}

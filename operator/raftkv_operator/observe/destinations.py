@@ -48,8 +48,12 @@ class Room:
         These are the destinations of members that must leave their hosts, and the voters that could leave a crowded
         host.
         """
-        crowded = critical_host(seen) if spec.ring_host_path else ""
-        leaving = [e.number for e in (seen.latch.members if seen.latch else ()) if _leaves(spec, seen, e.number)]
+        crowded = critical_host(seen) if spec.log_buffer_path else ""
+        leaving = [
+            e.number
+            for e in (seen.cluster_identity.members if seen.cluster_identity else ())
+            if _leaves(spec, seen, e.number)
+        ]
         if not leaving and not crowded:
             self._volumes.clear()
             self._hosts, self._read_for = [], None

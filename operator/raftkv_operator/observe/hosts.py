@@ -51,7 +51,7 @@ class Hosts:
         to_leave = {number for number, pod in seen.pods.items() if pod.host in leave}
         late = [
             e.number
-            for e in (seen.latch.members if seen.latch else ())
+            for e in (seen.cluster_identity.members if seen.cluster_identity else ())
             if seen.unready_for(e.number) >= LOOK_AFTER or e.number in to_leave
         ]
         for number in late:

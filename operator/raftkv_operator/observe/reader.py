@@ -9,7 +9,7 @@ from datetime import datetime
 from typing import Any, Final
 
 from raftkv_operator.api import constants
-from raftkv_operator.api.types import Latch, Names, Object, hex_id
+from raftkv_operator.api.types import ClusterIdentity, Names, Object, hex_id
 from raftkv_operator.api.versions import latest
 from raftkv_operator.observe.interfaces import REFUSED, MemberError, Members
 from raftkv_operator.observe.probes import Prober
@@ -76,7 +76,7 @@ async def observe(
         uid=meta["uid"],
         generation=int(meta.get("generation", 1)),
         resource_version=meta["resourceVersion"],
-        latch=read_latch(status, claims.values()),
+        cluster_identity=read_latch(status, claims.values()),
         has_status="status" in raw,
         deleting_since=parse_time(meta.get("deletionTimestamp")),
         claims=claims,
@@ -102,20 +102,20 @@ async def observe(
     )
 
 
-def read_latch(status: Mapping[str, Any], claims: Iterable[ClaimView]) -> Latch | None:
+def read_latch(status: Mapping[str, Any], claims: Iterable[ClaimView]) -> ClusterIdentity | None:
     """Returns the cluster identity from the status, or None if none has been issued.
 
     Release 0.1.0 drops ``defaults`` and ``declined`` whenever it writes the identity. They are restored from the
     claims.
     """
-    latch = Latch.parse(status)
-    if latch is None or latch.defaults:
-        return latch
-    mine = [claim for claim in claims if claim.cluster_id == latch.cluster_id and not claim.deleting]
+    cluster_identity = ClusterIdentity.parse(status)
+    if cluster_identity is None or cluster_identity.defaults:
+        return cluster_identity
+    mine = [claim for claim in claims if claim.cluster_id == cluster_identity.cluster_id and not claim.deleting]
     return replace(
-        latch,
+        cluster_identity,
         defaults=next((claim.defaults for claim in mine if claim.defaults), {}),
-        declined=latch.declined or next((claim.declined for claim in mine if claim.declined), ""),
+        declined=cluster_identity.declined or next((claim.declined for claim in mine if claim.declined), ""),
     )
 
 
@@ -132,15 +132,15 @@ def _oldest_version(
     missed a rise of the feature level, and in a hibernated cluster none responds. If a cluster was deleted and is
     re-created on its old disks, only the claims remain (M3).
     """
-    latch = Latch.parse(status)
-    if latch is None:
+    cluster_identity = ClusterIdentity.parse(status)
+    if cluster_identity is None:
         return ""
-    said = [node for node in nodes.values() if node.cluster_id == latch.cluster_id]
+    said = [node for node in nodes.values() if node.cluster_id == cluster_identity.cluster_id]
     found = [node.oldest_release for node in said]
     led = conf is not None and any(node.member_id == conf.leader_id for node in said)
     if not led:
-        found += [claim.oldest_version for claim in claims.values() if claim.cluster_id == latch.cluster_id]
-        if status.get("clusterID") == hex_id(latch.cluster_id):
+        found += [claim.oldest_version for claim in claims.values() if claim.cluster_id == cluster_identity.cluster_id]
+        if status.get("clusterID") == hex_id(cluster_identity.cluster_id):
             found.append(status.get("oldestVersion", ""))
     return latest(found)
 
@@ -203,7 +203,7 @@ def _unled_since(status: Mapping[str, Any]) -> datetime | None:
     unready. This excludes a preceding hibernation, during which the cluster was also unavailable.
     """
     for condition in status.get("conditions", ()):
-        if condition.get("type") == "Available" and condition.get("reason") in constants.REASONS_UNLED:
+        if condition.get("type") == "Available" and condition.get("reason") in constants.REASONS_NO_LEADER:
             since = parse_time(condition.get("lastTransitionTime"))
             unready = min(_unready_since(status).values(), default=None)
             return max(since, unready) if since is not None and unready is not None else since

@@ -182,10 +182,10 @@ def _following(follow: Follow | None, found: Following, source: str, trouble: st
     if silent:
         text = f"nothing has been heard of {source}: see the log of the follower. {_IF_LOST}"
         return Stage("Following", _but(text, trouble))
-    given_up = "; should that refuse writes since a cutover was given up, run etcdctl alarm disarm there"
+    abandoned = "; should that refuse writes since a cutover was given up, run etcdctl alarm disarm there"
     text = (
         f"it follows {source} and refuses writes: set spec.bootstrap.follow.cutover to true to take its place"
-        f"{given_up if found.state is not None and found.state.claims else ''}"
+        f"{abandoned if found.state is not None and found.state.claims else ''}"
     )
     return Stage("Following", text, rests=True)
 

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from raftkv_operator.api.last_backup import LABEL, LastBackup
 from raftkv_operator.api.restore import Restore
-from raftkv_operator.api.types import ClusterSpec, Latch, Object, hex_id
+from raftkv_operator.api.types import ClusterIdentity, ClusterSpec, Object, hex_id
 from raftkv_operator.observe.interfaces import BACKUPS, Kube, KubeError
 
 
@@ -16,17 +16,17 @@ async def located(kube: Kube, spec: ClusterSpec, cluster: Object) -> ClusterSpec
     ``bootstrap.restore`` is resolved only until the cluster is opened to clients. ``recovery.backTo`` is resolved while
     it applies to this cluster, or to its predecessor until this cluster is opened.
     """
-    latch, namespace = Latch.parse(cluster.get("status") or {}), cluster["metadata"]["namespace"]
-    opened, wish = latch is not None and latch.phase == "Opened", spec.recovery
+    cluster_identity, namespace = ClusterIdentity.parse(cluster.get("status") or {}), cluster["metadata"]["namespace"]
+    opened, wish = cluster_identity is not None and cluster_identity.phase == "Opened", spec.recovery
 
     async def found(restore: Restore) -> Restore:
         return restore.located(await kube.get(BACKUPS, namespace, restore.backup)) if restore.backup else restore
 
     if spec.restore is not None and not opened:
         spec = replace(spec, restore=await found(spec.restore))
-    if latch is None or wish is None or wish.back_to is None:
+    if cluster_identity is None or wish is None or wish.back_to is None:
         return spec
-    if wish.cluster_id == latch.cluster_id or (wish.cluster_id == latch.given_up and not opened):
+    if wish.cluster_id == cluster_identity.cluster_id or (wish.cluster_id == cluster_identity.abandoned and not opened):
         return replace(spec, recovery=replace(wish, back_to=await found(wish.back_to)))
     return spec
 
@@ -36,13 +36,13 @@ async def last_backup(kube: Kube, spec: ClusterSpec, cluster: Object) -> LastBac
 
     Returns None if there is none, or if ``spec.recovery.backTo`` does not apply to this cluster.
     """
-    latch, wish = Latch.parse(cluster.get("status") or {}), spec.recovery
-    if latch is None or latch.phase != "Opened" or wish is None or wish.back_to is None:
+    cluster_identity, wish = ClusterIdentity.parse(cluster.get("status") or {}), spec.recovery
+    if cluster_identity is None or cluster_identity.phase != "Opened" or wish is None or wish.back_to is None:
         return None
-    if wish.cluster_id != latch.cluster_id:
+    if wish.cluster_id != cluster_identity.cluster_id:
         return None
     try:
-        text = f"{LABEL}={hex_id(latch.cluster_id)}"
+        text = f"{LABEL}={hex_id(cluster_identity.cluster_id)}"
         return LastBackup.newest(await kube.select(BACKUPS, cluster["metadata"]["namespace"], text))
     except KubeError as error:
         if error.code != 404:

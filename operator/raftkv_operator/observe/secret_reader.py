@@ -14,7 +14,7 @@ from typing import Final
 from raftkv_operator.api import constants
 from raftkv_operator.api.auth import ROOT
 from raftkv_operator.api.types import ClusterSpec, Names, Object
-from raftkv_operator.certificates.plan import LEAVES, Wish
+from raftkv_operator.certificates.plan import LEAVES, DesiredTls
 from raftkv_operator.observe.interfaces import CLAIMS, SECRETS, Kube
 from raftkv_operator.observe.secrets import SecretView, generated
 
@@ -100,7 +100,7 @@ def _written(spec: ClusterSpec, names: Names) -> tuple[str, ...]:
 
 def _sources(spec: ClusterSpec, names: Names) -> list[str]:
     """Returns the names of the Secrets from which the operator copies certificates and passwords."""
-    certificates = [Wish(spec.tls, names).given(role) for role in LEAVES] if spec.tls is not None else []
+    certificates = [DesiredTls(spec.tls, names).given(role) for role in LEAVES] if spec.tls is not None else []
     passwords = [user.password_secret for user in spec.auth.users] if spec.auth is not None else []
     return [name for name in (*certificates, *passwords) if name]
 

@@ -23,7 +23,7 @@ from raftkv_operator.api.last_backup import LastBackup
 from raftkv_operator.api.quantities import quantity
 from raftkv_operator.api.template import Template
 from raftkv_operator.api.tls import Stage
-from raftkv_operator.api.types import Latch, Object, hex_id
+from raftkv_operator.api.types import ClusterIdentity, Object, hex_id
 from raftkv_operator.api.versions import leads_to, older
 from raftkv_operator.certificates.plan import Certificates
 from raftkv_operator.observe.containers import (
@@ -269,8 +269,8 @@ class ClaimView:
     supersedes: frozenset[int] = frozenset()
     """IDs of the clusters that this claim's cluster superseded."""
     declined: str = ""
-    """A copy of ``Latch.declined``: the data source of a ``spec.recovery`` that was declined."""
-    given_up: bool = False
+    """A copy of ``ClusterIdentity.declined``: the data source of a ``spec.recovery`` that was declined."""
+    abandoned: bool = False
     """Whether a user has abandoned the claim's cluster."""
     bootstrap_requests: tuple[str, ...] | None = None
     """The requests in ``spec.bootstrap`` that produced the claim's data. None if they were not recorded."""
@@ -356,7 +356,7 @@ class ClaimView:
                 int(one, 16) for one in notes.get(constants.ANNOTATION_SUPERSEDES, "").split(",") if one
             ),
             declined=notes.get(constants.ANNOTATION_DECLINED, ""),
-            given_up=notes.get(constants.ANNOTATION_GIVEN_UP, "") == notes.get(constants.ANNOTATION_CLUSTER_ID),
+            abandoned=notes.get(constants.ANNOTATION_ABANDONED, "") == notes.get(constants.ANNOTATION_CLUSTER_ID),
             bootstrap_requests=decode_requests(notes.get(constants.ANNOTATION_BOOTSTRAP_REQUESTS)),
             configuration=NotedConfiguration.parse(notes.get(constants.ANNOTATION_CONFIGURATION, "")),
             oldest_version=notes.get(constants.ANNOTATION_OLDEST, ""),
@@ -368,7 +368,7 @@ class ClaimView:
             capacity=str((status.get("capacity") or {}).get("storage", "")),
             storage_class=spec.get("storageClassName") or "",
             class_named=constants.ANNOTATION_CLASS_NAMED in notes,
-            fixed_at=notes.get(constants.ANNOTATION_FIXED, ""),
+            fixed_at=notes.get(constants.ANNOTATION_CANNOT_GROW, ""),
             resize="; ".join(one["message"] for one in status.get("conditions") or () if one.get("message")),
             access_mode=next(iter(spec.get("accessModes") or ()), ""),
             missing_protection=missing_protection(notes),
@@ -542,7 +542,7 @@ class Observed:
     uid: str
     generation: int
     resource_version: str
-    latch: Latch | None
+    cluster_identity: ClusterIdentity | None
     has_status: bool = True
     deleting_since: datetime | None = None
     claims: Mapping[int, ClaimView] = field(default_factory=dict)
@@ -629,10 +629,14 @@ class Observed:
     @property
     def member_claims(self) -> list[ClaimView]:
         """The claims of the current members, without retained claims of removed members or other clusters."""
-        latch = self.latch
-        if latch is None:
+        cluster_identity = self.cluster_identity
+        if cluster_identity is None:
             return []
-        return [one for one in self.claims.values() if one.cluster_id == latch.cluster_id and latch.member(one.number)]
+        return [
+            one
+            for one in self.claims.values()
+            if one.cluster_id == cluster_identity.cluster_id and cluster_identity.member(one.number)
+        ]
 
     @property
     def shut_out(self) -> bool:

@@ -45,7 +45,7 @@ def access(
     With ``admin``, the pod authenticates with the admin token instead of as root. The token works where a user login
     does not: a replica cluster has no root Secret, and a login requires a quorum.
     """
-    by_tls = takes_tls(spec, members)
+    by_tls = accepts_tls(spec, members)
     endpoints = ",".join(
         f"https://{one}" if by_tls else one for one in _endpoints(names, () if by_service else members, any_member)
     )
@@ -70,7 +70,7 @@ def access(
     )
 
 
-def takes_tls(spec: ClusterSpec, members: Sequence[Mapping[str, Any]]) -> bool:
+def accepts_tls(spec: ClusterSpec, members: Sequence[Mapping[str, Any]]) -> bool:
     """Returns whether clients should connect with TLS, which requires that every ready member accepts it.
 
     While a running cluster migrates to TLS, this becomes true once all members have restarted. Until then, they accept

@@ -22,7 +22,7 @@ def template_hash(spec: ClusterSpec) -> str:
 
 
 def _pod(spec: ClusterSpec) -> Object:
-    ring = spec.ring_host_path
+    ring = spec.log_buffer_path
     volumes: list[Any] = [
         {"name": "data", "persistentVolumeClaim": {"claimName": "data-cluster-0"}},
         {"name": "admin", "secret": {"secretName": "cluster-admin", "defaultMode": 0o440}},
@@ -60,7 +60,7 @@ def _container(spec: ClusterSpec) -> Object:
     mounts: list[Any] = [
         {"name": "data", "mountPath": "/var/lib/raftkv"},
         {"name": "admin", "mountPath": "/etc/raftkv/admin", "readOnly": True},
-        *([{"name": "ring", "mountPath": "/mnt/raftkv-ring"}] if spec.ring_host_path else []),
+        *([{"name": "ring", "mountPath": "/mnt/raftkv-ring"}] if spec.log_buffer_path else []),
     ]
     return {
         "name": "node",
@@ -117,7 +117,7 @@ def _arguments(spec: ClusterSpec) -> list[str]:
         "--admin-token-file=/etc/raftkv/admin/token",
         f"--heartbeat-interval={spec.heartbeat_milliseconds}",
         f"--election-timeout={spec.election_milliseconds}",
-        *(ring if spec.ring_host_path else ()),
+        *(ring if spec.log_buffer_path else ()),
     ]
 
 

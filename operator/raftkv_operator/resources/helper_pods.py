@@ -11,7 +11,7 @@ from copy import deepcopy
 from typing import Final
 
 from raftkv_operator.api import constants
-from raftkv_operator.api.template import OWN_USER
+from raftkv_operator.api.template import DEFAULT_SECURITY_CONTEXT
 from raftkv_operator.api.types import ClusterSpec, Object
 from raftkv_operator.api.versions import older
 
@@ -34,7 +34,7 @@ def runs_as(spec: ClusterSpec) -> Object:
         **({SETTINGS: settings} if settings else {}),
         **({"imagePullSecrets": secrets} if secrets else {}),
         "imagePullPolicy": spec.image_pull_policy,
-        "securityContext": dict(OWN_USER if spec.security_context is None else spec.security_context),
+        "securityContext": dict(DEFAULT_SECURITY_CONTEXT if spec.security_context is None else spec.security_context),
     }
 
 

@@ -15,7 +15,7 @@ from raftkv_operator.api import constants
 from raftkv_operator.api.claims import READ_WRITE_ONCE, missing_protection
 from raftkv_operator.api.pods import REQUIRED_AFFINITY
 from raftkv_operator.api.preparation import Preparation
-from raftkv_operator.api.template import OWN_USER, Template, settings
+from raftkv_operator.api.template import DEFAULT_SECURITY_CONTEXT, Template, settings
 from raftkv_operator.api.tls import Stage
 from raftkv_operator.api.types import ClusterSpec, Names, Object
 from raftkv_operator.resources import common, first_release
@@ -111,8 +111,8 @@ def template(spec: ClusterSpec) -> Template:
     text = json.dumps(_pod_template(spec, _PATTERN, 0, ""), sort_keys=True, separators=(",", ":"))
     whole = hashlib.sha256(text.encode()).hexdigest()[:16]
     own_image = replace(spec, image_repository=ClusterSpec.image_repository)
-    first = first_release.template_hash(own_image if "image.repository" in spec.left_open else spec)
-    return Template(first, settings(spec), whole, spec.left_open)
+    first = first_release.template_hash(own_image if "image.repository" in spec.defaulted_settings else spec)
+    return Template(first, settings(spec), whole, spec.defaulted_settings)
 
 
 def arguments(spec: ClusterSpec, names: Names, number: int) -> list[str]:
@@ -140,9 +140,9 @@ def arguments(spec: ClusterSpec, names: Names, number: int) -> list[str]:
         f"--heartbeat-interval={spec.heartbeat_milliseconds}",
         f"--election-timeout={spec.election_milliseconds}",
     ]
-    if spec.ring_host_path:
+    if spec.log_buffer_path:
         found += [
-            f"--adr-path={constants.RING_DIR}",
+            f"--adr-path={constants.LOG_BUFFER_DIR}",
             f"--adr-size={spec.ring_size}",
             f"--adr-drain-interval={spec.drain_milliseconds}ms",
             f"--adr-drain-size={spec.drain_size}",
@@ -182,17 +182,17 @@ def _pod(spec: ClusterSpec, names: Names, number: int, host: str) -> Object:
     if spec.stage:
         volumes.append({"name": "tls", "secret": {"secretName": names.tls_secret, "defaultMode": 0o440}})
         mounts.append({"name": "tls", "mountPath": constants.TLS_DIR, "readOnly": True})
-    if spec.ring_host_path:
+    if spec.log_buffer_path:
         # With type Directory, a missing path keeps the pod from starting. The kubelet never creates it (D11).
-        volumes.append({"name": "ring", "hostPath": {"path": spec.ring_host_path, "type": "Directory"}})
-        mounts.append({"name": "ring", "mountPath": constants.RING_DIR})
+        volumes.append({"name": "ring", "hostPath": {"path": spec.log_buffer_path, "type": "Directory"}})
+        mounts.append({"name": "ring", "mountPath": constants.LOG_BUFFER_DIR})
     return {
         "automountServiceAccountToken": False,
         "enableServiceLinks": False,
         "terminationGracePeriodSeconds": constants.TERMINATION_GRACE_SECONDS,
         "securityContext": {
             "runAsNonRoot": True,
-            **(OWN_USER if spec.security_context is None else spec.security_context),
+            **(DEFAULT_SECURITY_CONTEXT if spec.security_context is None else spec.security_context),
             "fsGroupChangePolicy": "OnRootMismatch",
             "seccompProfile": {"type": "RuntimeDefault"},
         },

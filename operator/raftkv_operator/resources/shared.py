@@ -7,7 +7,7 @@ import json
 from dataclasses import dataclass
 
 from raftkv_operator.api import constants
-from raftkv_operator.api.pods import ServiceWishes
+from raftkv_operator.api.pods import ServiceSettings
 from raftkv_operator.api.types import Object, hex_id
 from raftkv_operator.observe.interfaces import DISRUPTION_BUDGETS, SECRETS, SERVICES, Resource
 from raftkv_operator.resources import common
@@ -27,13 +27,13 @@ class Shared:
         return str(self.body["metadata"]["name"])
 
 
-def shared_objects(owner: common.Owner, token: str, service: ServiceWishes | None = None) -> tuple[Shared, ...]:
+def shared_objects(owner: common.Owner, token: str, service: ServiceSettings | None = None) -> tuple[Shared, ...]:
     """Returns the shared objects in the order in which they are created.
 
     ``token`` is the admin token for a new Secret. An existing Secret keeps its token. ``service`` holds the user's
     settings for the client Service.
     """
-    wishes = service or ServiceWishes()
+    wishes = service or ServiceSettings()
     names = owner.names
 
     def meta(name: str) -> Object:
@@ -96,22 +96,22 @@ def shared_objects(owner: common.Owner, token: str, service: ServiceWishes | Non
     )
 
 
-def _noted(wishes: ServiceWishes) -> Object:
+def _noted(wishes: ServiceSettings) -> Object:
     """Returns the annotation that lists the user's label and annotation keys, so that removed keys can be detected."""
     keys = {part: sorted(one) for part, one in (("labels", wishes.labels), ("annotations", wishes.annotations)) if one}
-    return {constants.ANNOTATION_WISHES: json.dumps(keys)} if keys else {}
+    return {constants.ANNOTATION_SERVICE_KEYS: json.dumps(keys)} if keys else {}
 
 
-def not_wished(actual: Object, wished: Shared) -> dict[str, dict[str, None]]:
+def removed_metadata(actual: Object, wished: Shared) -> dict[str, dict[str, None]]:
     """Returns a metadata merge patch that deletes the labels and annotations removed from ``spec.service``."""
     meta, found = wished.body["metadata"], actual["metadata"]
-    note = (found.get("annotations") or {}).get(constants.ANNOTATION_WISHES)
+    note = (found.get("annotations") or {}).get(constants.ANNOTATION_SERVICE_KEYS)
     try:
         keys = {**json.loads(note)} if note else {}
     except (TypeError, ValueError):
         keys = {}  # The annotation is malformed, from a manual edit.
     if note:
-        keys["annotations"] = [*keys.get("annotations", ()), constants.ANNOTATION_WISHES]
+        keys["annotations"] = [*keys.get("annotations", ()), constants.ANNOTATION_SERVICE_KEYS]
     gone = {
         part: {
             key: None for key in keys.get(part, ()) if key in (found.get(part) or {}) and key not in meta.get(part, {})
@@ -135,7 +135,7 @@ def in_place(actual: Object | None, wished: Shared) -> bool:
     if wished.resource is DISRUPTION_BUDGETS and evictions(actual) is not None:
         spec = {**spec, "maxUnavailable": evictions(actual)}
     found, meta = actual["metadata"], wished.body["metadata"]
-    if not_wished(actual, wished):
+    if removed_metadata(actual, wished):
         return False
     return common.covers(actual.get("spec"), spec) and all(
         common.covers(found.get(part) or {}, meta.get(part, {})) for part in ("labels", "annotations")

@@ -15,7 +15,7 @@ from datetime import timedelta
 from typing import Any, Final
 
 from raftkv_operator.api import constants
-from raftkv_operator.api.types import REPLACE_AFTER_LEAST, ClusterSpec, Object, hex_id
+from raftkv_operator.api.types import MIN_REPLACE_AFTER, ClusterSpec, Object, hex_id
 from raftkv_operator.observe.spread import critical_host
 from raftkv_operator.observe.state import ClaimView, Configuration, NodePhase, Observed, Role, format_time
 from raftkv_operator.status import replication, tls, upgrade
@@ -29,27 +29,27 @@ from raftkv_operator.status.phase import phase
 from raftkv_operator.status.planned import REASON_PLANNED, is_planned
 from raftkv_operator.status.quorum_loss import advice, survey
 from raftkv_operator.status.spread import voters_spread
-from raftkv_operator.status.summary import Outlook
+from raftkv_operator.status.summary import DecisionSummary
 
 DURABILITY_ORDER: Final = ("process", "kernel", "power")
 """Durability levels from the weakest to the strongest (D12)."""
 
 
-def build_status(spec: ClusterSpec | None, seen: Observed, outlook: Outlook, old: Mapping[str, Any]) -> Object:
+def build_status(spec: ClusterSpec | None, seen: Observed, outlook: DecisionSummary, old: Mapping[str, Any]) -> Object:
     """Returns the whole status except ``identity``, which is state and not a report.
 
     Transition times are carried over from the ``old`` status. ``spec`` is None if it could not be parsed.
     """
-    quorum = "Unknown" if spec is not None and spec.hibernates else quorum_word(seen, old)
+    quorum = "Unknown" if spec is not None and spec.hibernates else quorum_state(seen, old)
     conf = seen.configuration
-    asleep = spec is not None and spec.hibernates
-    members = member_list(seen, old, asleep)
+    hibernated = spec is not None and spec.hibernates
+    members = member_list(seen, old, hibernated)
     ready_count = sum(1 for m in members if m["ready"])
     updated = upgrade.updated(spec, seen, old)
     alarm = active_alarm(seen)
     if alarm is not None and outlook.rest:
         outlook = replace(outlook, kind=alarm.reason, text=alarm.message, stalled=alarm.needs_action, rest=False)
-    recovery = survey(spec, seen, members, old) if not asleep else None
+    recovery = survey(spec, seen, members, old) if not hibernated else None
     text = _sentence(spec, seen, outlook, quorum, members, upgrade.progress(updated.reason, updated.message))
     if alarm is not None and alarm.message not in text:
         text = f"{alarm.message}. {text}"
@@ -77,8 +77,8 @@ def build_status(spec: ClusterSpec | None, seen: Observed, outlook: Outlook, old
         "members": members,
         "conditions": [_timed(c, seen, old) for c in conditions],
     }
-    if seen.latch is not None:
-        status["clusterID"] = hex_id(seen.latch.cluster_id)
+    if seen.cluster_identity is not None:
+        status["clusterID"] = hex_id(seen.cluster_identity.cluster_id)
     if conf is not None:
         status["votingMembers"] = len(conf.voters)
         status["term"] = conf.term
@@ -100,7 +100,7 @@ def build_status(spec: ClusterSpec | None, seen: Observed, outlook: Outlook, old
     return status
 
 
-def unseen_status(seen: Observed, error: str, old: Mapping[str, Any]) -> Object:
+def unobserved_status(seen: Observed, error: str, old: Mapping[str, Any]) -> Object:
     """Returns the status for a cluster that could not be observed.
 
     The message and ``Ready`` report the error. All other conditions keep their previous values.
@@ -125,7 +125,7 @@ def _over(value: Any, old: Any) -> Any:
     return {**dict.fromkeys(old.keys() - value.keys()), **value}
 
 
-def quorum_word(seen: Observed, old: Mapping[str, Any]) -> str:
+def quorum_state(seen: Observed, old: Mapping[str, Any]) -> str:
     """Returns the value of ``status.quorum``.
 
     The value is ``Safe`` (one more voter may fail), ``Critical`` (no voter may fail), ``Lost`` (no quorum) or
@@ -135,7 +135,7 @@ def quorum_word(seen: Observed, old: Mapping[str, Any]) -> str:
     if conf is not None and conf.voters:
         spare = conf.live_voters - conf.quorum
         return "Lost" if spare < 0 else "Critical" if spare == 0 else "Safe"
-    if seen.latch is None or seen.latch.phase != "Opened" or seen.shut_out:
+    if seen.cluster_identity is None or seen.cluster_identity.phase != "Opened" or seen.shut_out:
         return "Unknown"
     voters = [m for m in old.get("members", ()) if m.get("role") in ("Leader", "Voter")]
     reachable = {hex_id(n.member_id) for n in seen.nodes.values() if n.phase is NodePhase.OPENED}
@@ -143,7 +143,7 @@ def quorum_word(seen: Observed, old: Mapping[str, Any]) -> str:
     return "Lost" if voters and alive < len(voters) // 2 + 1 else "Unknown"
 
 
-def member_list(seen: Observed, old: Mapping[str, Any], asleep: bool) -> list[Object]:
+def member_list(seen: Observed, old: Mapping[str, Any], hibernated: bool) -> list[Object]:
     """Returns ``status.members``, ordered by member number and matched with the Raft configuration by member ID.
 
     A hibernated member does not count as missing. Its replacement grace period starts when the cluster wakes (M17).
@@ -151,7 +151,7 @@ def member_list(seen: Observed, old: Mapping[str, Any], asleep: bool) -> list[Ob
     before: dict[str, Mapping[str, Any]] = {m["name"]: m for m in old.get("members", ())}
     conf = seen.configuration
     found: list[Object] = []
-    for entry in sorted(seen.latch.members if seen.latch else (), key=lambda e: e.number):
+    for entry in sorted(seen.cluster_identity.members if seen.cluster_identity else (), key=lambda e: e.number):
         name = f"{seen.name}-{entry.number}"
         pod, node = seen.pods.get(entry.number), seen.nodes.get(entry.number)
         ready = pod is not None and pod.ready and not pod.deleting
@@ -163,7 +163,7 @@ def member_list(seen: Observed, old: Mapping[str, Any], asleep: bool) -> list[Ob
             state["role"] = role
         if pod is not None and pod.host:
             state["host"] = pod.host
-        if tls.takes_tls(pod):
+        if tls.accepts_tls(pod):
             state["tls"] = True
         if node is not None and node.version:
             state["version"] = node.version
@@ -171,14 +171,14 @@ def member_list(seen: Observed, old: Mapping[str, Any], asleep: bool) -> list[Ob
             state["durability"] = node.durability
             state["medium"] = node.medium
         why = trouble(seen, entry.number)
-        if pod is None and not why.reason and not asleep:
+        if pod is None and not why.reason and not hibernated:
             # Between two pods no reason is reported. Keep the previous one, because it will block the next pod too.
             why = Trouble(before.get(name, {}).get("reason", ""), before.get(name, {}).get("message", ""))
-        if (why.reason or entry.condemned) and not ready:
-            state["reason"] = why.reason or entry.condemned
+        if (why.reason or entry.replacement_reason) and not ready:
+            state["reason"] = why.reason or entry.replacement_reason
         if why.message and not ready:
             state["message"] = why.message
-        if not ready and not asleep:
+        if not ready and not hibernated:
             state["notReadySince"] = before.get(name, {}).get("notReadySince") or format_time(seen.now)
         if role == "Removed":
             state["removedSince"] = before.get(name, {}).get("removedSince") or format_time(seen.now)
@@ -198,7 +198,12 @@ def _role(conf: Configuration, member_id: int) -> str:
 
 
 def _sentence(
-    spec: ClusterSpec | None, seen: Observed, outlook: Outlook, quorum: str, members: list[Object], progress: str
+    spec: ClusterSpec | None,
+    seen: Observed,
+    outlook: DecisionSummary,
+    quorum: str,
+    members: list[Object],
+    progress: str,
 ) -> str:
     errors = "; ".join(_upper(error) for error in outlook.errors)
     if outlook.stalled:
@@ -218,7 +223,7 @@ def _sentence(
     return "; ".join(part for part in parts if part)
 
 
-def _because(outlook: Outlook, members: list[Object]) -> str:
+def _because(outlook: DecisionSummary, members: list[Object]) -> str:
     """Returns the description of the current wait, followed by the message of a blocked member.
 
     The message is that of the member being awaited. Otherwise it is that of the first blocked member, which is often
@@ -237,7 +242,7 @@ def _remarks(spec: ClusterSpec | None, seen: Observed) -> Iterable[str]:
     """Yields remarks for the status message, mainly about spec fields that are not applied as written."""
     if spec is None:
         return
-    if timedelta(milliseconds=spec.replace_after_milliseconds) < REPLACE_AFTER_LEAST:
+    if timedelta(milliseconds=spec.replace_after_milliseconds) < MIN_REPLACE_AFTER:
         yield "nodeLossPolicy.replaceAfter is taken as one minute, the least that it can be"
     if seen.refused_size:
         yield f"storage.size is taken as {spec.storage_size}, which the disks have"
@@ -247,37 +252,42 @@ def _remarks(spec: ClusterSpec | None, seen: Observed) -> Iterable[str]:
     followed = replication.remark(spec, seen)
     if followed:
         yield followed
-    latch = seen.latch
-    if latch is not None and latch.declined:
+    cluster_identity = seen.cluster_identity
+    if cluster_identity is not None and cluster_identity.declined:
         yield "spec.recovery was declined, since a leader answered: remove it"
-    elif latch is not None and latch.untried and spec.recovery is not None:
+    elif cluster_identity is not None and cluster_identity.awaiting_first_start and spec.recovery is not None:
         yield "spec.recovery waits until a member has run for half a minute without a leader"
     wish = spec.recovery
-    if latch is not None and latch.last_backup and wish is not None and wish.cluster_id == latch.given_up:
-        yield f"it went back, and what cluster {hex_id(latch.given_up)} had is in the last backup {latch.last_backup}"
-    if spec.restore is None or latch is None or latch.last_backup:
+    if (
+        cluster_identity is not None
+        and cluster_identity.last_backup
+        and wish is not None
+        and wish.cluster_id == cluster_identity.abandoned
+    ):
+        yield f"it went back, and what cluster {hex_id(cluster_identity.abandoned)} had is in the last backup {cluster_identity.last_backup}"
+    if spec.restore is None or cluster_identity is None or cluster_identity.last_backup:
         return  # a cluster restored in place started from another backup
-    if not latch.founder:
+    if not cluster_identity.first_member:
         # The origin of an adopted cluster is unknown, but its claims show which custom resource created them.
-        claims = (seen.claims.get(entry.number) for entry in latch.members if entry.bound)
+        claims = (seen.claims.get(entry.number) for entry in cluster_identity.members if entry.bound)
         if any(claim is not None and claim.issued_for not in ("", seen.uid) for claim in claims):
             yield (
                 f"{BOOTSTRAP_IGNORED}: this cluster goes on with the disks that an earlier one of its name has left. "
                 "To begin with the backup, delete it and create it again with spec.bootstrap.identity: New"
             )
         return
-    if spec.restore.title != latch.origin:
-        began = f"with {latch.origin}" if latch.origin else "without data"
+    if spec.restore.title != cluster_identity.origin:
+        began = f"with {cluster_identity.origin}" if cluster_identity.origin else "without data"
         yield f"{BOOTSTRAP_IGNORED}: this cluster began {began}"
 
 
 def _is_unknown(seen: Observed, number: int, claim: ClaimView) -> bool:
     """Returns whether a claim belongs to no member and has no identity, but may still hold data."""
-    in_use = seen.latch is None or seen.latch.member(number) is not None
+    in_use = seen.cluster_identity is None or seen.cluster_identity.member(number) is not None
     return not (in_use or claim.stamped or claim.deleting or claim.unused_by(seen.uid))
 
 
-def _operation(seen: Observed, outlook: Outlook, old: Mapping[str, Any]) -> Object | None:
+def _operation(seen: Observed, outlook: DecisionSummary, old: Mapping[str, Any]) -> Object | None:
     if outlook.rest or outlook.stalled or not outlook.kind:
         return None
     before = old.get("currentOperation") or {}
@@ -292,9 +302,9 @@ def _operation(seen: Observed, outlook: Outlook, old: Mapping[str, Any]) -> Obje
 
 
 def _conditions(
-    spec: ClusterSpec | None, seen: Observed, outlook: Outlook, quorum: str, text: str, degraded: Condition
+    spec: ClusterSpec | None, seen: Observed, outlook: DecisionSummary, quorum: str, text: str, degraded: Condition
 ) -> Iterable[Condition]:
-    asleep = spec is not None and spec.hibernates
+    hibernated = spec is not None and spec.hibernates
     yield (
         Condition("Ready", "True", "AsWished", text)
         if outlook.rest and not outlook.errors and seen.deleting_since is None
@@ -310,7 +320,7 @@ def _conditions(
         if outlook.stalled
         else Condition("Stalled", "False", "", "")
     )
-    if asleep:
+    if hibernated:
         yield Condition("Available", "False", "Hibernated", "spec.replicas is 0: no member is to run")
         yield Condition("Degraded", "False", "Hibernated", "")
     else:
@@ -327,7 +337,7 @@ def _available(seen: Observed, quorum: str) -> Condition:
         return Condition("Available", "False", "Loading", "No member serves until a snapshot is taken in")
     if conf is not None and conf.settings.opened:
         return Condition("Available", "True", "LinearizableRead", "A linearizable read succeeds")
-    if seen.latch is None or seen.latch.phase != "Opened" or conf is not None:
+    if seen.cluster_identity is None or seen.cluster_identity.phase != "Opened" or conf is not None:
         return Condition("Available", "False", "NotOpened", "The cluster has not been opened to clients yet")
     if seen.shut_out:
         text = "Members are ready, and cannot be asked until they have read the operator's token"
@@ -340,7 +350,7 @@ def _available(seen: Observed, quorum: str) -> Condition:
 
 
 def _degraded(seen: Observed, members: list[Object], current_phase: str) -> Condition:
-    if seen.latch is None or seen.latch.phase != "Opened":
+    if seen.cluster_identity is None or seen.cluster_identity.phase != "Opened":
         return Condition("Degraded", "False", "NotOpened", "")
     if replication.loading(seen):
         return Condition("Degraded", "False", "Loading", "")

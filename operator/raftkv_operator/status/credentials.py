@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from raftkv_operator.api.auth import ROOT
 from raftkv_operator.api.types import ClusterSpec, Names, Object
-from raftkv_operator.certificates.plan import TRUSTED_FOR
+from raftkv_operator.certificates.plan import OLD_CA_TRUSTED_FOR
 from raftkv_operator.observe.secrets import generated
 from raftkv_operator.observe.state import Observed, format_time, parse_time
 from raftkv_operator.status.condition import Condition
@@ -45,9 +45,9 @@ def deleted_secrets(spec: ClusterSpec, seen: Observed, secrets: list[Object]) ->
             continue
         if name not in seen.secrets:
             yield _missing_text(name)
-        elif name == names.authority_secret:
-            if seen.now < deleted_at + TRUSTED_FOR:
-                deadline = format_time(deleted_at + TRUSTED_FOR)
+        elif name == names.ca_secret:
+            if seen.now < deleted_at + OLD_CA_TRUSTED_FOR:
+                deadline = format_time(deleted_at + OLD_CA_TRUSTED_FOR)
                 yield (
                     f"Secret {name} was deleted, and the cluster has a new CA. Give clients the ca.crt from Secret "
                     f"{names.client_tls_secret} before {deadline}, when the old CA is retired"
@@ -59,13 +59,16 @@ def deleted_secrets(spec: ClusterSpec, seen: Observed, secrets: list[Object]) ->
 
 def unmanaged_auth(spec: ClusterSpec, seen: Observed) -> Condition | None:
     """Returns the condition for a cluster that requires a login although ``spec.auth`` is unset, otherwise None."""
-    if spec.auth is not None or not seen.auth_enabled or seen.latch is None:
+    if spec.auth is not None or not seen.auth_enabled or seen.cluster_identity is None:
         return None
     root = seen.secrets.get(Names(seen.namespace, seen.name).user_secret(ROOT))
     if root is not None and root.controlled:
         reason, problem = "AuthRemovedFromSpec", "spec.auth was removed, but authentication stays enabled"
-    elif seen.latch.origin:
-        reason, problem = "AuthNotInSpec", f"authentication is enabled in the data restored from {seen.latch.origin}"
+    elif seen.cluster_identity.origin:
+        reason, problem = (
+            "AuthNotInSpec",
+            f"authentication is enabled in the data restored from {seen.cluster_identity.origin}",
+        )
         problem += ", but spec.auth is unset"
     else:
         reason, problem = "AuthNotInSpec", "authentication is enabled, but spec.auth is unset"

@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from raftkv_operator.api.bootstrap_requests import NEW, superseded_id
-from raftkv_operator.api.types import ClusterSpec, Latch, hex_id
+from raftkv_operator.api.types import ClusterIdentity, ClusterSpec, hex_id
 from raftkv_operator.observe.replication import FollowPhase
 from raftkv_operator.observe.state import Configuration, Observed
 
@@ -31,54 +31,65 @@ def ignored_requests(spec: ClusterSpec, seen: Observed) -> Iterator[Ignored]:
     yield from _recovery(spec, seen)
     yield from _follow(spec, seen)
     yield from _settings(spec, seen)
-    latch, configuration = seen.latch, seen.configuration
-    if latch is None:
+    cluster_identity, configuration = seen.cluster_identity, seen.configuration
+    if cluster_identity is None:
         return
-    yield from _identity(spec, seen, latch)
+    yield from _identity(spec, seen, cluster_identity)
     if configuration is not None and configuration.settings.opened:
-        yield from _members(spec, latch, configuration)
+        yield from _members(spec, cluster_identity, configuration)
 
 
 def _recovery(spec: ClusterSpec, seen: Observed) -> Iterator[Ignored]:
-    request, latch = spec.recovery, seen.latch
+    request, cluster_identity = spec.recovery, seen.cluster_identity
     if request is None:
         return
     named = hex_id(request.cluster_id)
-    if latch is None:
+    if cluster_identity is None:
         kept = {claim.cluster_id for claim in seen.claims.values() if claim.stamped}
         if kept and request.cluster_id not in kept:
             others = ", ".join(map(hex_id, sorted(kept)))
             yield Ignored("recovery", f"its clusterID is {named}, but the kept claims belong to {others}")
         return
-    actual = hex_id(latch.cluster_id)
-    if request.cluster_id == latch.cluster_id:
+    actual = hex_id(cluster_identity.cluster_id)
+    if request.cluster_id == cluster_identity.cluster_id:
         if spec.hibernates:
             yield Ignored("recovery", "the cluster hibernates. Set spec.replicas above 0")
-        elif latch.phase != "Opened" and not latch.given_up:
+        elif cluster_identity.phase != "Opened" and not cluster_identity.abandoned:
             yield Ignored("recovery", "the cluster has not opened yet, so it has no data to recover")
-    elif request.cluster_id not in latch.superseded:
+    elif request.cluster_id not in cluster_identity.superseded:
         yield Ignored("recovery", f"its clusterID is {named}, but this cluster is {actual}. Correct or remove it")
-    elif request.cluster_id != latch.given_up or (latch.phase == "Opened" and latch.origin):
+    elif request.cluster_id != cluster_identity.abandoned or (
+        cluster_identity.phase == "Opened" and cluster_identity.origin
+    ):
         why = f"cluster {named} was already replaced. Remove the field, or set clusterID to {actual} to recover again"
-        other_target = request.back_to is not None and bool(latch.origin) and request.back_to.title != latch.origin
+        other_target = (
+            request.back_to is not None
+            and bool(cluster_identity.origin)
+            and request.back_to.title != cluster_identity.origin
+        )
         yield Ignored("recovery", why, expected=not other_target)
 
 
-def _identity(spec: ClusterSpec, seen: Observed, latch: Latch) -> Iterator[Ignored]:
+def _identity(spec: ClusterSpec, seen: Observed, cluster_identity: ClusterIdentity) -> Iterator[Ignored]:
     named = spec.adopt if spec.adopt is not None else superseded_id(spec)
-    why = f"it is read only when the object is created, and this cluster is {hex_id(latch.cluster_id)}. Remove it"
-    if spec.adopt is not None and named != latch.cluster_id:
-        yield Ignored("bootstrap.identity", why, expected=named in latch.superseded)
-    elif spec.adopt is None and named is not None and named not in latch.superseded:
+    why = f"it is read only when the object is created, and this cluster is {hex_id(cluster_identity.cluster_id)}. Remove it"
+    if spec.adopt is not None and named != cluster_identity.cluster_id:
+        yield Ignored("bootstrap.identity", why, expected=named in cluster_identity.superseded)
+    elif spec.adopt is None and named is not None and named not in cluster_identity.superseded:
         yield Ignored("bootstrap.identity", why)
-    elif spec.bootstrap_identity == NEW and spec.restore is None and latch.phase == "Opened" and not latch.superseded:
+    elif (
+        spec.bootstrap_identity == NEW
+        and spec.restore is None
+        and cluster_identity.phase == "Opened"
+        and not cluster_identity.superseded
+    ):
         claims = seen.member_claims
         if claims and not any(claim.bootstrap_requests for claim in claims):
             yield Ignored("bootstrap.identity", why)
 
 
-def _members(spec: ClusterSpec, latch: Latch, configuration: Configuration) -> Iterator[Ignored]:
-    known = {entry.member_id for entry in latch.members} | configuration.removed
+def _members(spec: ClusterSpec, cluster_identity: ClusterIdentity, configuration: Configuration) -> Iterator[Ignored]:
+    known = {entry.member_id for entry in cluster_identity.members} | configuration.removed
     if unknown := sorted(spec.replace_members - known):
         why = f"no member has the ID {', '.join(map(hex_id, unknown))}. Use an ID from status.members"
         yield Ignored("replaceMembers", why)
@@ -118,7 +129,7 @@ def _settings(spec: ClusterSpec, seen: Observed) -> Iterator[Ignored]:
         "drain.interval": spec.drain_milliseconds != ClusterSpec.drain_milliseconds,
     }
     for name, changed in log_buffer.items():
-        if changed and spec.ring_host_path is None:
+        if changed and spec.log_buffer_path is None:
             yield Ignored(f"logBuffer.{name}", "medium Disk has no log buffer")
     for flag in spec.options.ignored:
         yield Ignored(f"options.extraArgs --{flag}", "members accept this etcd flag, but it has no effect")

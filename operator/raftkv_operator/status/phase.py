@@ -9,36 +9,36 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
-from raftkv_operator.api.types import ClusterSpec, LatchedMember
+from raftkv_operator.api.types import ClusterSpec, MemberIdentity
 from raftkv_operator.observe.state import Observed
 from raftkv_operator.status import replication
-from raftkv_operator.status.summary import Outlook
+from raftkv_operator.status.summary import DecisionSummary
 
 _UNFINISHED: Final = ("Bootstrapping", "Scaling", "Updating", "Waking", "Recovering")
 """Phases that last until the cluster matches its spec, even if only starting members are still awaited."""
 
 
-def phase(spec: ClusterSpec | None, seen: Observed, outlook: Outlook, old: Mapping[str, Any]) -> str:
+def phase(spec: ClusterSpec | None, seen: Observed, outlook: DecisionSummary, old: Mapping[str, Any]) -> str:
     """Returns the value of ``status.phase``. ``old`` is the previous status."""
-    asleep = spec is not None and spec.hibernates
+    hibernated = spec is not None and spec.hibernates
     if seen.deleting_since is not None:
         return "Deleting"
     if outlook.kind == "Paused":
         return "Paused"
     if outlook.stalled:
         return "Stalled"
-    if asleep:
+    if hibernated:
         return "Hibernated" if outlook.rest else "Hibernating"
-    if seen.latch is None or seen.latch.phase != "Opened":
+    if seen.cluster_identity is None or seen.cluster_identity.phase != "Opened":
         return "Bootstrapping"
     move = replication.phase(spec, seen)
     if move and (outlook.rest or outlook.kind == "Following"):
         return move
     if outlook.rest:
         return "Running"
-    if seen.latch.asleep:
+    if seen.cluster_identity.hibernated:
         return "Waking"
-    if any(entry.condemned for entry in seen.latch.members):
+    if any(entry.replacement_reason for entry in seen.cluster_identity.members):
         return "Recovering"
     before, conf = str(old.get("phase", "")), seen.configuration
     if before == "Bootstrapping":
@@ -48,14 +48,14 @@ def phase(spec: ClusterSpec | None, seen: Observed, outlook: Outlook, old: Mappi
     to_leave = spec.leave_hosts if spec is not None else ()
     if any(seen.template.outdates(pod.template) or pod.host in to_leave for pod in seen.pods.values()):
         return "Updating"
-    if spec is not None and any(entry.member_id in spec.replace_members for entry in seen.latch.members):
+    if spec is not None and any(entry.member_id in spec.replace_members for entry in seen.cluster_identity.members):
         return "Updating"
     if before in _UNFINISHED:
         return before
-    unwell = any(_unwell(seen, entry) for entry in seen.latch.members)
+    unwell = any(_unwell(seen, entry) for entry in seen.cluster_identity.members)
     return "Recovering" if unwell or (conf is None and not seen.shut_out) else "Running"
 
 
-def _unwell(seen: Observed, entry: LatchedMember) -> bool:
+def _unwell(seen: Observed, entry: MemberIdentity) -> bool:
     pod = seen.pods.get(entry.number)
     return pod is None or not pod.ready or pod.deleting

@@ -14,7 +14,7 @@ from typing import Any
 from raftkv_operator.api.types import Object
 
 
-class Unkept:
+class PrunedFields:
     """The status fields of one object whose stored values differ from the written ones."""
 
     def __init__(self) -> None:

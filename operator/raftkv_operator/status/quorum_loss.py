@@ -13,7 +13,7 @@ from collections.abc import Mapping, Sequence
 from datetime import timedelta
 from typing import Any, Final
 
-from raftkv_operator.api.types import ClusterSpec, Latch, LatchedMember, Object, hex_id
+from raftkv_operator.api.types import ClusterIdentity, ClusterSpec, MemberIdentity, Object, hex_id
 from raftkv_operator.observe.state import Observed
 
 TOLD_AFTER: Final = timedelta(minutes=1)
@@ -32,23 +32,28 @@ def survey(
 
     ``members`` is the new ``status.members``, which contains the members' exit messages.
     """
-    latch, since = seen.latch, seen.unled_since
-    if latch is None or latch.phase != "Opened" or seen.configuration is not None or seen.deleting_since is not None:
+    cluster_identity, since = seen.cluster_identity, seen.unled_since
+    if (
+        cluster_identity is None
+        or cluster_identity.phase != "Opened"
+        or seen.configuration is not None
+        or seen.deleting_since is not None
+    ):
         return None
-    if since is None or seen.now - since < TOLD_AFTER or latch.rewinding:
+    if since is None or seen.now - since < TOLD_AFTER or cluster_identity.rewinding:
         return None
     before = {one["name"]: one for one in (old.get("recovery") or {}).get("members", ())}
     said = {one["name"]: one.get("message", "") for one in members}
-    left = [_member(seen, entry, said, before) for entry in latch.members if entry.bound]
+    left = [_member(seen, entry, said, before) for entry in cluster_identity.members if entry.bound]
     if not left:
         return None
     known = [one for one in left if one["disk"] == "there"]
     best = max(known, key=lambda one: [one.get(name, 0) for name in _FIGURES], default=None)
     return {
-        "clusterID": hex_id(latch.cluster_id),
+        "clusterID": hex_id(cluster_identity.cluster_id),
         "members": left,
-        "message": _message(left, best) + (_DECLINED if best and latch.declined else ""),
-        **({"member": best["name"], "command": _command(spec, seen, latch, best["name"])} if best else {}),
+        "message": _message(left, best) + (_DECLINED if best and cluster_identity.declined else ""),
+        **({"member": best["name"], "command": _command(spec, seen, cluster_identity, best["name"])} if best else {}),
     }
 
 
@@ -57,16 +62,16 @@ def advice(spec: ClusterSpec | None, seen: Observed, recovery: Object | None) ->
 
     The text is empty once a recovery is requested.
     """
-    latch, requested = seen.latch, spec.recovery if spec is not None else None
-    if recovery is None or latch is None:
+    cluster_identity, requested = seen.cluster_identity, spec.recovery if spec is not None else None
+    if recovery is None or cluster_identity is None:
         return ""
-    if requested is not None and requested.cluster_id == latch.cluster_id and not latch.declined:
+    if requested is not None and requested.cluster_id == cluster_identity.cluster_id and not cluster_identity.declined:
         return ""
     return ": ".join(recovery[part] for part in ("message", "command") if part in recovery)
 
 
 def _member(
-    seen: Observed, entry: LatchedMember, said: Mapping[str, str], before: Mapping[str, Mapping[str, Any]]
+    seen: Observed, entry: MemberIdentity, said: Mapping[str, str], before: Mapping[str, Mapping[str, Any]]
 ) -> Object:
     name, node = f"{seen.name}-{entry.number}", seen.nodes.get(entry.number)
     found: Object = {"name": name, "disk": _disk(seen, entry.number)}
@@ -90,20 +95,20 @@ def _disk(seen: Observed, number: int) -> str:
     return "there" if view is None or view.usable else f"on host {host}, which does not answer"
 
 
-def _command(spec: ClusterSpec | None, seen: Observed, latch: Latch, member: str) -> str:
+def _command(spec: ClusterSpec | None, seen: Observed, cluster_identity: ClusterIdentity, member: str) -> str:
     """Returns the ``kubectl patch`` command that requests a recovery from ``member``.
 
     A merge patch keeps the fields that it does not mention, so stale fields are removed explicitly. If an earlier
     request was declined, the command only removes that request, because repeating it would change nothing.
     ``switchedOff`` from the recovery of another cluster is removed, because those hosts may be running again.
     """
-    group: Object = {"clusterID": hex_id(latch.cluster_id), "member": member}
+    group: Object = {"clusterID": hex_id(cluster_identity.cluster_id), "member": member}
     before = spec.recovery if spec is not None else None
     if before is not None and before.back_to is not None:
         group["backTo"] = None
-    if before is not None and before.switched_off and before.cluster_id != latch.cluster_id:
+    if before is not None and before.switched_off and before.cluster_id != cluster_identity.cluster_id:
         group["switchedOff"] = None
-    text = json.dumps({"spec": {"recovery": None if latch.declined else group}}, separators=(",", ":"))
+    text = json.dumps({"spec": {"recovery": None if cluster_identity.declined else group}}, separators=(",", ":"))
     return f"kubectl patch rkv {seen.name} -n {seen.namespace} --type merge -p '{text}'"
 
 

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 
 @dataclass(frozen=True, slots=True)
-class Outlook:
+class DecisionSummary:
     """The operation in progress, or the reason why there is none."""
 
     kind: str = ""

@@ -13,7 +13,7 @@ READY: Final = "CertificatesReady"
 _ORDER: Final[tuple[Mode, ...]] = ("Off", "Both", "Required")
 
 
-def takes_tls(pod: PodView | None) -> bool:
+def accepts_tls(pod: PodView | None) -> bool:
     """Returns whether a member's client port accepts TLS connections."""
     return pod is not None and Stage.read(pod.template.settings).clients != "Off"
 

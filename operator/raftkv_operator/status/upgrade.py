@@ -51,10 +51,10 @@ def progress(reason: str, message: str) -> str:
 
 def _pods(seen: Observed) -> list[PodView | None]:
     """Returns the pod of each member that has not been removed, with None for a member that has no pod."""
-    if seen.latch is None or seen.latch.phase != "Opened":
+    if seen.cluster_identity is None or seen.cluster_identity.phase != "Opened":
         return []
     removed = seen.configuration.removed if seen.configuration is not None else frozenset()
-    return [seen.pods.get(entry.number) for entry in seen.latch.members if entry.member_id not in removed]
+    return [seen.pods.get(entry.number) for entry in seen.cluster_identity.members if entry.member_id not in removed]
 
 
 def _runs(pod: PodView, version: str) -> bool:
@@ -77,7 +77,7 @@ def final(spec: ClusterSpec | None, seen: Observed, old: Mapping[str, Any]) -> C
     condition keeps its last value while there is no leader.
     """
     conf, before = seen.configuration, _before(old, FINAL)
-    if seen.latch is None or seen.latch.phase != "Opened":
+    if seen.cluster_identity is None or seen.cluster_identity.phase != "Opened":
         return Condition(FINAL, "Unknown", "NotOpened", "")
     if conf is None:
         told = before.get("status", "Unknown"), before.get("reason", "NotObserved"), before.get("message", "")

@@ -18,7 +18,7 @@ from raftkv_node.store import StoreCorrupt
 from raftkv_operator.api import constants
 from raftkv_operator.api.location import BackupLocation
 from raftkv_operator.api.restore import Restore
-from raftkv_operator.api.types import ClusterSpec, Latch, LatchedMember
+from raftkv_operator.api.types import ClusterIdentity, ClusterSpec, MemberIdentity
 from raftkv_operator.decide.bootstrap.from_backup import founding
 from raftkv_operator.decide.cluster_view import Picture
 from raftkv_operator.observe.state import ClaimView, NodePhase, NodeView, Observed
@@ -140,13 +140,15 @@ def test_the_operators_own_words_make_the_member(tmp_path: Path) -> None:
         disk = node.describe().identity.disk_uuid.hex()
         assert node.stop() == 0
         restore = Restore(BackupLocation(claim_name="backups", path="demo.db"), bump_revision=1000)
-        latch = Latch(CLUSTER_ID, "Latched", 2, founder=1, members=(LatchedMember(1, 0xA1, disk),), last_revision=5000)
+        cluster_identity = ClusterIdentity(
+            CLUSTER_ID, "Latched", 2, founder=1, members=(MemberIdentity(1, 0xA1, disk),), last_revision=5000
+        )
         seen = Observed(
-            datetime.now(UTC), "demo", "default", "uid", 1, "1", latch,
+            datetime.now(UTC), "demo", "default", "uid", 1, "1", cluster_identity,
             claims={1: ClaimView("data-demo-1", "uid", 1, CLUSTER_ID, 0xA1, disk)},
             nodes={1: NodeView(NodePhase.WAITING, 1, disk)},
         )  # fmt: skip
-        picture = Picture(ClusterSpec(replicas=1, restore=restore), seen, latch)
+        picture = Picture(ClusterSpec(replicas=1, restore=restore), seen, cluster_identity)
         made = founding(picture, picture.members[0])
         assert made is not None
         paths = {"/backups/": f"{backups}/", constants.DATA_DIR: str(node.data_dir)}

@@ -13,7 +13,7 @@ from raftkv_operator.api.location import BackupLocation
 from raftkv_operator.api.restore import Restore
 from raftkv_operator.api.types import Object
 from raftkv_operator.backups.backup import MAX_FAILURES
-from raftkv_operator.backups.reconciler import Keeper
+from raftkv_operator.backups.reconciler import BackupReconciler
 from raftkv_operator.observe.interfaces import BACKUPS, CLUSTERS, DEPLOYMENTS, PODS, SCHEDULES
 from raftkv_operator.observe.state import parse_time
 
@@ -58,7 +58,7 @@ def test_a_watch_that_begins_anew_asks_only_for_what_has_not_ended() -> None:
     gone = world.objects[BACKUPS.plural, "done"]
     kept = {key: value for key, value in gone["metadata"].items() if key != "deletionTimestamp"}
     for raw, due in (({**gone, "metadata": kept}, False), (gone, True)):
-        keeper = Keeper(world, lambda: world.now)
+        keeper = BackupReconciler(world, lambda: world.now)
         keeper.seen(BACKUPS, raw, deleted=False)
         assert bool(keeper._due) == due
     keeper.seen(BACKUPS, world.objects[BACKUPS.plural, "new"], deleted=False)

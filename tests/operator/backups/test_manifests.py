@@ -117,8 +117,8 @@ def test_pods_are_pulled_as_the_members_are() -> None:
         "retentionTime": "1h",
         "retentionRevisions": "1",
     }
-    latch = {"clusterID": "00000000deadbeef", "phase": "Opened", "nextNumber": 4, "defaults": defaults}
-    cluster["status"]["identity"] = latch
+    cluster_identity = {"clusterID": "00000000deadbeef", "phase": "Opened", "nextNumber": 4, "defaults": defaults}
+    cluster["status"]["identity"] = cluster_identity
     cluster["spec"]["image"] = {"pullSecrets": [{"name": "registry"}]}
     started: list[Any] = []
     world.fate = lambda pod: started.append(pod["spec"]) or ""

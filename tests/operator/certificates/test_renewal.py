@@ -191,7 +191,7 @@ def test_given_secrets_are_looked_at_before_a_member_shows_them(tmp_path: Path) 
         world.step(loop)
     assert "there is no Secret mine" in world.condition("CertificatesReady")["message"]
     assert world.pod_of(1)["metadata"]["annotations"][constants.ANNOTATION_SETTINGS].count("tls") == 0
-    first, second = (pem.new_authority(name, world.now) for name in ("first", "second"))
+    first, second = (pem.new_ca(name, world.now) for name in ("first", "second"))
     give(world, "mine", first, ("elsewhere",))
     give(world, "mine-too", first, ())
     for _ in range(20):
@@ -232,7 +232,7 @@ def test_cert_manager_is_asked() -> None:
     assert "db.example.com" in asked["spec"]["dnsNames"]
     assert "10.0.0.9" in asked["spec"]["ipAddresses"]
     assert "cert-manager has not issued" in world.condition("CertificatesReady")["message"]
-    authority = pem.new_authority("company", world.now)
+    authority = pem.new_ca("company", world.now)
     give(world, f"{MEMBERS}-issued", authority, HOSTS)
     give(world, f"{CLIENTS}-issued", authority, ())
     loop = world.settle(loop)

@@ -11,7 +11,7 @@ from raftkv_operator.observe.interfaces import CLAIMS, PODS, STATEFUL_SETS
 from tests.support.operator.world import NAME, World, sample, settled
 
 
-def asleep(replicas: int) -> World:
+def hibernated(replicas: int) -> World:
     """A cluster that was put to sleep and has come to rest."""
     world = settled(replicas)
     world.scale(0)
@@ -41,7 +41,7 @@ def test_m17_sleep_stops_every_member_and_removes_nothing() -> None:
 
 
 def test_m17_a_cluster_at_rest_in_its_sleep_causes_no_write() -> None:
-    world = asleep(3)
+    world = hibernated(3)
     loop = world.operator()
     world.step(loop)
     before = world.side_effects
@@ -53,7 +53,7 @@ def test_m17_a_cluster_at_rest_in_its_sleep_causes_no_write() -> None:
 
 @pytest.mark.parametrize("replicas", [1, 3, 5])
 def test_m17_waking_wakes_all_members_first_and_then_scales(replicas: int) -> None:
-    world = asleep(3)
+    world = hibernated(3)
     world.now += timedelta(days=30)
     late = world.of(CLAIMS)[0]["metadata"]["uid"]
     world.refusals[late] = (137, "killed")  # its host is slow
@@ -75,7 +75,7 @@ def test_m17_waking_wakes_all_members_first_and_then_scales(replicas: int) -> No
 
 def test_m17_a_member_that_does_not_wake_is_missed_from_the_waking_on() -> None:
     """The patience with a missing member is not used up by the sleep, and it ends the waiting."""
-    world = asleep(3)
+    world = hibernated(3)
     world.now += timedelta(days=30)
     lost = world.of(CLAIMS)[2]["metadata"]["uid"]
     world.refusals[lost] = (65, "raftkv: the log buffer is on host n3")
@@ -115,7 +115,7 @@ def test_m17_a_cluster_put_to_sleep_while_it_is_created_goes_on_when_it_wakes() 
 
 
 def test_m17_a_cluster_can_be_deleted_in_its_sleep() -> None:
-    world = asleep(3)
+    world = hibernated(3)
     world.delete_cluster()
     world.settle()
     assert not world.of(CLAIMS) and not world.of(STATEFUL_SETS)

@@ -12,7 +12,7 @@ from typing import Any
 
 import pytest
 from raftkv_operator.act.executor import Executor
-from raftkv_operator.api.types import Latch
+from raftkv_operator.api.types import ClusterIdentity
 from raftkv_operator.decide import actions, rules
 from raftkv_operator.decide.bootstrap import identity, new_cluster
 from raftkv_operator.decide.cluster_view import Picture
@@ -53,7 +53,7 @@ def test_m10_a_member_destroyed_before_its_id_is_removed(monkeypatch: pytest.Mon
 def test_m10_a_disk_wiped_before_its_id_is_removed(monkeypatch: pytest.MonkeyPatch) -> None:
     def eager(picture: Picture) -> actions.Action | None:
         for m in picture.leaving:
-            ground = Retirement(picture.latch.cluster_id, m.entry.member_id, m.entry.disk_uuid)
+            ground = Retirement(picture.cluster_identity.cluster_id, m.entry.member_id, m.entry.disk_uuid)
             return actions.Retire(m.number, m.name, m.address, ground)
         return None
 
@@ -76,8 +76,8 @@ def test_m7_a_voter_removed_by_the_operator(monkeypatch: pytest.MonkeyPatch) -> 
 
 
 def test_m2_a_latch_written_by_merge_patch(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def careless(self: Executor, latch: Latch) -> None:
-        patch = {"status": {"identity": latch.to_status()}}
+    async def careless(self: Executor, cluster_identity: ClusterIdentity) -> None:
+        patch = {"status": {"identity": cluster_identity.to_status()}}
         await self.kube.merge(CLUSTERS, self.seen.namespace, self.seen.name, patch, "status")
 
     monkeypatch.setattr(Executor, "_write_latch", careless)
@@ -89,10 +89,12 @@ def test_m2_a_latch_replaced_after_the_cluster_was_opened(monkeypatch: pytest.Mo
     """Nobody answers: what was promised to clients is still on the disks, and a new cluster would forget it."""
 
     def anew(picture: Picture) -> actions.Action | None:
-        if picture.latch.phase != "Opened" or picture.configuration is not None:
+        if picture.cluster_identity.phase != "Opened" or picture.configuration is not None:
             return None
-        latch = replace(picture.latch, cluster_id=picture.latch.cluster_id ^ 1, phase="Latched")
-        return actions.WriteLatch("Form", latch, "forming the cluster anew")
+        cluster_identity = replace(
+            picture.cluster_identity, cluster_id=picture.cluster_identity.cluster_id ^ 1, phase="Latched"
+        )
+        return actions.WriteLatch("Form", cluster_identity, "forming the cluster anew")
 
     world = settled(3)
     _with_rule(monkeypatch, anew)
@@ -150,16 +152,16 @@ def test_m1_a_number_issued_twice(monkeypatch: pytest.MonkeyPatch) -> None:
     def reuse(picture: Picture) -> Any:
         answer = right(picture)
         if isinstance(answer, actions.WriteLatch) and answer.step == "ReserveNumbers":
-            fresh = type(picture.latch.members[0])(1) if picture.latch.members else None
-            if fresh is not None and picture.latch.member(1) is None:
-                latch = type(picture.latch)(
-                    picture.latch.cluster_id,
-                    picture.latch.phase,
-                    picture.latch.next_number,
-                    picture.latch.founder,
-                    (*picture.latch.members, fresh),
+            fresh = type(picture.cluster_identity.members[0])(1) if picture.cluster_identity.members else None
+            if fresh is not None and picture.cluster_identity.member(1) is None:
+                cluster_identity = type(picture.cluster_identity)(
+                    picture.cluster_identity.cluster_id,
+                    picture.cluster_identity.phase,
+                    picture.cluster_identity.next_number,
+                    picture.cluster_identity.first_member,
+                    (*picture.cluster_identity.members, fresh),
                 )
-                return actions.WriteLatch("ReserveNumbers", latch, "reusing a number")
+                return actions.WriteLatch("ReserveNumbers", cluster_identity, "reusing a number")
         return answer
 
     monkeypatch.setattr(decide_module, "RULES", tuple(reuse if r is right else r for r in decide_module.RULES))

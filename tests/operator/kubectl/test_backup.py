@@ -36,7 +36,7 @@ def test_places_in_words(text: str, shown: str) -> None:
     ],
 )
 def test_what_is_no_place_is_refused(text: str, secret: str | None, told: str) -> None:
-    with pytest.raises(backups.NoPlaceError, match=told):
+    with pytest.raises(backups.DestinationError, match=told):
         backups.place(text, secret)
 
 

@@ -162,7 +162,7 @@ def test_a_custom_resource_of_the_first_release_is_shown() -> None:
         for name in ("message", "removedSince", "missingSince"):
             member.pop(name, None)
     assert "demo-3: not ready for" in shown(pictured(record))
-    with pytest.raises(edits.NoEditError):
+    with pytest.raises(edits.EditRejectedError):
         edits.replace(record["cluster"], None)
 
 
@@ -174,7 +174,7 @@ def blocked() -> World:
     return world
 
 
-def asleep() -> World:
+def hibernated() -> World:
     world = settled(3)
     world.apply({**world.cluster["spec"], **edits.hibernate(world.cluster).patch["spec"]})
     world.settle()
@@ -193,7 +193,7 @@ def quorum_lost() -> World:
     return world
 
 
-@pytest.mark.parametrize("make", [lambda: settled(1), blocked, asleep, quorum_lost, lambda: World(sample(3))])
+@pytest.mark.parametrize("make", [lambda: settled(1), blocked, hibernated, quorum_lost, lambda: World(sample(3))])
 def test_the_operators_own_sentence_stands_above_all(make: Callable[[], World]) -> None:
     world = make()
     found = seen(world)
@@ -203,9 +203,9 @@ def test_the_operators_own_sentence_stands_above_all(make: Callable[[], World]) 
 
 
 def test_hibernating_and_waking_do_what_they_say() -> None:
-    world = asleep()
+    world = hibernated()
     assert not world.of(PODS)
-    with pytest.raises(edits.NoEditError, match="hibernates already"):
+    with pytest.raises(edits.EditRejectedError, match="hibernates already"):
         edits.hibernate(world.cluster)
     edit = edits.wake(world.cluster)
     assert edit.patch == {"spec": {"replicas": 3}} and "The 3 members" in edit.outlook
@@ -214,7 +214,7 @@ def test_hibernating_and_waking_do_what_they_say() -> None:
     world.scale(3)
     world.settle()
     world.check_settled()
-    with pytest.raises(edits.NoEditError, match="does not hibernate"):
+    with pytest.raises(edits.EditRejectedError, match="does not hibernate"):
         edits.wake(world.cluster)
 
 
@@ -223,7 +223,7 @@ def test_the_word_for_a_restart_is_the_one_that_the_operator_waits_for() -> None
     edit = edits.restart(world.cluster, world.now)
     assert edit.outlook.startswith("demo-2 restarts")
     world.cluster["metadata"].setdefault("annotations", {}).update(edit.patch["metadata"]["annotations"])
-    with pytest.raises(edits.NoEditError, match="given already"):
+    with pytest.raises(edits.EditRejectedError, match="given already"):
         edits.restart(world.cluster, world.now)
     world.touch(world.cluster)
     world.settle()
@@ -242,7 +242,7 @@ def test_a_restart_is_one_of_all_members() -> None:
 
 def test_members_are_replaced_sooner_where_one_is_missing() -> None:
     cluster = deepcopy(settled(3).cluster)
-    with pytest.raises(edits.NoEditError, match="so none would be replaced"):
+    with pytest.raises(edits.EditRejectedError, match="so none would be replaced"):
         edits.replace(cluster, None)
     cluster["status"]["members"][1]["missingSince"] = "2026-01-01T00:00:00Z"
     edit = edits.replace(cluster, None)
@@ -250,7 +250,7 @@ def test_members_are_replaced_sooner_where_one_is_missing() -> None:
     assert "demo-2 after 1m instead of 10m" in edit.outlook and "--after=10m" in edit.outlook
     assert edits.replace(cluster, "1h30m").patch["spec"]["nodeLossPolicy"] == {"replaceAfter": "1h30m"}
     for wrong in ("10s", "soon", "10m"):
-        with pytest.raises(edits.NoEditError):
+        with pytest.raises(edits.EditRejectedError):
             edits.replace(cluster, wrong)
 
 
@@ -272,7 +272,7 @@ def test_hosts_are_left_by_an_edit_that_says_who_moves() -> None:
         f"\nkubectl raftkv leave-hosts demo -n default --return={host}"
     )
     assert "No member is on n99" in edits.leave_hosts(cluster, ["n99"]).outlook
-    with pytest.raises(edits.NoEditError, match="says that already"):
+    with pytest.raises(edits.EditRejectedError, match="says that already"):
         edits.leave_hosts(cluster, [])
     cluster["spec"]["scheduling"] = {"leaveHosts": ["n98", host]}
     assert edits.leave_hosts(cluster, []).patch == {"spec": {"scheduling": {"leaveHosts": []}}}
@@ -289,7 +289,7 @@ def test_a_host_that_is_to_be_left_stays_so_when_another_one_is_named() -> None:
     assert edit.patch == {"spec": {"scheduling": {"leaveHosts": ["n97"]}}}
     assert "Members may be on n98 again" in edit.outlook
     for hosts, back in ((["n97"], []), ([], ["n99"])):
-        with pytest.raises(edits.NoEditError, match="it names n97, n98"):
+        with pytest.raises(edits.EditRejectedError, match="it names n97, n98"):
             edits.leave_hosts(cluster, hosts, back)
 
 

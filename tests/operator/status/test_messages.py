@@ -128,7 +128,7 @@ def test_the_latest_warning_about_what_is_held_up(pod: PodView | None, about: st
         uid="u",
         generation=1,
         resource_version="1",
-        latch=None,
+        cluster_identity=None,
         sets={1: StatefulSetView("demo-1", "set", 1, "u", 1, 7, "")},
         claims={1: ClaimView("data-demo-1", "claim", 1)},
         pods={1: pod} if pod is not None else {},

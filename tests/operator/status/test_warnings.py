@@ -179,11 +179,11 @@ def test_alarms_are_read_from_a_describe_response():
 
 def test_a_permission_error_in_the_log_buffer_names_the_host_and_its_directory():
     world = settled(3)
-    error = f"raftkv: cannot use {constants.RING_DIR}: Permission denied; it belongs to 0:0 with mode 0755"
+    error = f"raftkv: cannot use {constants.LOG_BUFFER_DIR}: Permission denied; it belongs to 0:0 with mode 0755"
     world.refusals[world.claim_uid(world.pod_of(2))] = (70, error)
     _run(world)
     assert world.status["message"].endswith(
-        f"{error}. {constants.RING_DIR} is the hostPath /mnt/pmem0/raftkv on host {world.host_of('demo-2')}. "
+        f"{error}. {constants.LOG_BUFFER_DIR} is the hostPath /mnt/pmem0/raftkv on host {world.host_of('demo-2')}. "
         "On that host, run: chown -R 65532 /mnt/pmem0/raftkv"
     )
 

@@ -13,7 +13,7 @@ from typing import Any
 from raftkv_operator.api.types import Object
 from raftkv_operator.backups.attempt import finished
 from raftkv_operator.backups.objects import LABEL_TASK
-from raftkv_operator.backups.reconciler import Keeper
+from raftkv_operator.backups.reconciler import BackupReconciler
 from raftkv_operator.observe.interfaces import BACKUPS, CLUSTERS, PODS, SCHEDULES, KubeError, Resource
 from raftkv_operator.observe.state import format_time
 from raftkv_operator.resources.common import covers, selector
@@ -62,7 +62,7 @@ class BackupWorld:
 
     def restart_operator(self) -> None:
         """Starts an operator that remembers nothing."""
-        self.keeper = Keeper(self, lambda: self.now, self.archivers.probe)
+        self.keeper = BackupReconciler(self, lambda: self.now, self.archivers.probe)
 
     # --- people ---
 

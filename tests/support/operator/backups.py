@@ -95,8 +95,8 @@ class Backups:
         notes = (world.get(CLAIMS, f"data-{NAME}-{issued.number}") or claim)["metadata"].get("annotations") or {}
         if notes.get(constants.ANNOTATION_MEMBER_ID) != f"{issued.member_id:016x}":
             raise ViolationError("an identity was given before it stood on the claim")
-        given_up = world.status["identity"].get("superseded", ())
-        if any(f"{one:016x}" not in given_up for one in world.clusters):
+        abandoned = world.status["identity"].get("superseded", ())
+        if any(f"{one:016x}" not in abandoned for one in world.clusters):
             raise ViolationError("a second cluster was founded")
         disk.identity = NodeIdentity(
             issued.cluster_id,

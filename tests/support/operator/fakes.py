@@ -264,7 +264,7 @@ class FakeKube:
             raise ViolationError("an opened cluster was closed")
         if old.get("founder") and new.get("founder") != old["founder"]:
             self._check_unused_founder(old, new)
-        self.world.rules.condemned(old, new)
+        self.world.rules.replacement_reason(old, new)
         before = {m["number"]: m for m in old.get("members", ())}
         for member in new["members"]:
             was = before.get(member["number"])

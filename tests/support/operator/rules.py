@@ -164,10 +164,10 @@ class Rules:
         if all(self._is_early(number, losses[number]) for number in lost):
             raise ViolationError(f"J6: {NAME}-{lost[0]} is replaced before its time")
 
-    def _none_can_restore(self, latch: Object, numbers: list[int]) -> bool:
+    def _none_can_restore(self, cluster_identity: Object, numbers: list[int]) -> bool:
         """Whether the cluster awaits a restore from a node-local claim, and all these disks are on other hosts."""
         world, restore = self._world, self._world.spec.restore
-        if restore is None or restore.location is None or int(latch["clusterID"], 16) in world.clusters:
+        if restore is None or restore.location is None or int(cluster_identity["clusterID"], 16) in world.clusters:
             return False
         backup = world.get(CLAIMS, restore.location.claim_name)
         disks = [world.get(CLAIMS, f"data-{NAME}-{number}") for number in numbers]
@@ -183,7 +183,7 @@ class Rules:
         since = self._lost_since.get(number, self._world.now)
         return loss in ("Gone", "Absent") and self._world.now - since < self._world.spec.replace_after - SLACK
 
-    def condemned(self, old: Object, new: Object) -> None:
+    def replacement_reason(self, old: Object, new: Object) -> None:
         """J1, J4, J6: what the latch says of members that are given up."""
         self._check_replacement(old, new)
         before = {m["number"]: m.get("condemned", "") for m in old["members"]}
@@ -220,8 +220,8 @@ class Rules:
         if given_up_by_a_person(world.cluster["spec"], raft) or raft.cluster_id in self.rewinds:
             return
         member = disk.identity.member_id
-        asleep = not world.cluster["spec"]["replicas"] or world.status.get("identity", {}).get("asleep")
-        if asleep or member not in _voters(raft):
+        hibernated = not world.cluster["spec"]["replicas"] or world.status.get("identity", {}).get("asleep")
+        if hibernated or member not in _voters(raft):
             return
         pod = world.get(PODS, f"{NAME}-{number}-0")
         if pod is not None and disk.ring not in ("", pod["spec"].get("nodeName")):

@@ -148,8 +148,10 @@ class World(Machines):
     @property
     def spec(self) -> ClusterSpec:
         """Its spec."""
-        latch = read_latch(self.status, filter(None, map(ClaimView.read, self.of(CLAIMS))))
-        return ClusterSpec.completed(self.cluster["spec"], latch.defaults if latch is not None else {})
+        cluster_identity = read_latch(self.status, filter(None, map(ClaimView.read, self.of(CLAIMS))))
+        return ClusterSpec.completed(
+            self.cluster["spec"], cluster_identity.defaults if cluster_identity is not None else {}
+        )
 
     @property
     def status(self) -> Object:
@@ -486,10 +488,10 @@ class World(Machines):
     def check_settled(self) -> None:
         """The wish is fulfilled and nothing is left over."""
         spec = self.spec
-        given_up = self.status["identity"].get("superseded", ())
-        (raft,) = [r for i, r in self.clusters.items() if r.settings.opened and f"{i:016x}" not in given_up]
+        abandoned = self.status["identity"].get("superseded", ())
+        (raft,) = [r for i, r in self.clusters.items() if r.settings.opened and f"{i:016x}" not in abandoned]
         assert len(raft.members) == spec.replicas
-        assert len(raft_voters(raft)) == spec.wished_voters
+        assert len(raft_voters(raft)) == spec.desired_voters
         assert len(self.of(STATEFUL_SETS)) == len(self.of(PODS)) == spec.replicas
         assert {i.number for i, _ in raft.members.values()} == {m["number"] for m in self.status["identity"]["members"]}
         assert self.condition("Ready")["status"] == "True"

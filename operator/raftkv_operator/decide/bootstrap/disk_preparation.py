@@ -52,7 +52,7 @@ def prepare(picture: Picture) -> Iterator[Answer]:
             why = f"its disk is to be made of {title}" if title else "its disk is to be left as it is"
             yield RestartMember(member.number, member.name, pod.uid, why)
         elif wish is None:
-            if pod.borrows and not pod.preparing and picture.latch.phase == "Latched":
+            if pod.borrows and not pod.preparing and picture.cluster_identity.phase == "Latched":
                 yield RestartMember(member.number, member.name, pod.uid, "it gives back the volume of the backup")
         elif pod.unprepared:
             text = f"{member.name} cannot be made of {title}: {pod.unprepared}; {wish.remedy}"

@@ -16,7 +16,7 @@ from typing import Final
 from raftkv_operator.api import constants
 from raftkv_operator.api.preparation import Preparation, changes_disk
 from raftkv_operator.api.restore import Restore
-from raftkv_operator.api.types import ClusterSpec, Latch
+from raftkv_operator.api.types import ClusterIdentity, ClusterSpec
 from raftkv_operator.decide.actions import Action, Stall, Wait, WriteLatch
 from raftkv_operator.decide.cluster_view import Picture
 from raftkv_operator.decide.member_view import MemberView
@@ -36,21 +36,26 @@ def founding(picture: Picture, member: MemberView) -> Preparation | None:
 
     Returns None for any other member, if there is nothing to restore, and after the restore has completed.
     """
-    latch, restore = picture.latch, source(picture)
-    if restore is None or latch.phase != "Latched" or member.number != latch.founder or not member.stamped:
+    cluster_identity, restore = picture.cluster_identity, source(picture)
+    if (
+        restore is None
+        or cluster_identity.phase != "Latched"
+        or member.number != cluster_identity.first_member
+        or not member.stamped
+    ):
         return None
     begun = member.set is not None and changes_disk(member.set.preparation)
     if any(m.carries_identity for m in picture.present) or not (member.empty or begun) or restore.location is None:
         return None
-    served = _served(latch)
+    served = _served(cluster_identity)
     request = bootstrap_request(picture.identity(member), first_settings(picture.spec))
     return Preparation(
         title=restore.title,
-        remedy=_remedy(latch),
+        remedy=_remedy(cluster_identity),
         arguments=(
             "snapshot",
             "restore",
-            *_revised(restore, latch).arguments(restore.location.place()),
+            *_revised(restore, cluster_identity).arguments(restore.location.place()),
             *((f"--served-revision={served}",) if served else ()),
             f"--bootstrap={request}",
             "--formatted",
@@ -65,35 +70,39 @@ def founding(picture: Picture, member: MemberView) -> Preparation | None:
     )
 
 
-def _remedy(latch: Latch) -> str:
-    if latch.rewinding:
-        back = f"; the backup {latch.last_backup} has all that there was" if latch.last_backup else ""
+def _remedy(cluster_identity: ClusterIdentity) -> str:
+    if cluster_identity.rewinding:
+        back = (
+            f"; the backup {cluster_identity.last_backup} has all that there was"
+            if cluster_identity.last_backup
+            else ""
+        )
         return f"correct spec.recovery.backTo{back}"
     return "correct spec.bootstrap.restore, or remove it to begin without data"
 
 
-def _revised(restore: Restore, latch: Latch) -> Restore:
+def _revised(restore: Restore, cluster_identity: ClusterIdentity) -> Restore:
     """Returns ``restore`` with a revision bump of at least ``REVISION_STEP`` if the cluster replaces an abandoned one.
 
     No revision may be served a second time with different data.
     """
-    if not latch.given_up:
+    if not cluster_identity.abandoned:
         return restore
     return replace(restore, bump_revision=max(restore.bump_revision, REVISION_STEP))
 
 
-def _served(latch: Latch) -> int:
+def _served(cluster_identity: ClusterIdentity) -> int:
     """Returns the revision from which the bump is counted if the backup's own revision is lower."""
-    if not latch.given_up:
-        return latch.last_revision
-    return max(latch.last_revision, (latch.revision_steps - 1) * REVISION_STEP)
+    if not cluster_identity.abandoned:
+        return cluster_identity.last_revision
+    return max(cluster_identity.last_revision, (cluster_identity.revision_steps - 1) * REVISION_STEP)
 
 
-def next_steps(latch: Latch) -> int:
+def next_steps(cluster_identity: ClusterIdentity) -> int:
     """Returns the value of ``revision_steps`` for a cluster that replaces this one."""
-    times = len(latch.superseded)
+    times = len(cluster_identity.superseded)
     # Release 0.2 did not record the steps. Its first recovery added one step, its second added two, and so on.
-    return max(latch.revision_steps, times * (times + 1) // 2) + 1
+    return max(cluster_identity.revision_steps, times * (times + 1) // 2) + 1
 
 
 def note_steps(picture: Picture) -> Action | None:
@@ -101,11 +110,17 @@ def note_steps(picture: Picture) -> Action | None:
 
     A recovery needs this value at a time when no member may be left to report it.
     """
-    leader, latch = picture.leader, picture.latch
-    if leader is None or leader.node is None or leader.node.revision // REVISION_STEP <= latch.revision_steps:
+    leader, cluster_identity = picture.leader, picture.cluster_identity
+    if (
+        leader is None
+        or leader.node is None
+        or leader.node.revision // REVISION_STEP <= cluster_identity.revision_steps
+    ):
         return None
     steps = leader.node.revision // REVISION_STEP
-    return WriteLatch("NoteRevision", replace(latch, revision_steps=steps), f"revisions have come to step {steps}")
+    return WriteLatch(
+        "NoteRevision", replace(cluster_identity, revision_steps=steps), f"revisions have come to step {steps}"
+    )
 
 
 def awaited(picture: Picture) -> Wait | Stall | None:
@@ -117,21 +132,31 @@ def awaited(picture: Picture) -> Wait | Stall | None:
     if restore is None or restore.location is not None:
         return None
     if restore.problem:
-        return Stall("PreparationFailed", f"{restore.problem}: {_remedy(picture.latch)}")
+        return Stall("PreparationFailed", f"{restore.problem}: {_remedy(picture.cluster_identity)}")
     text = f"waiting for the RaftKVBackup {restore.backup} of this namespace to be there and completed"
     return Wait("Preparing", text)
 
 
 def note_origin(picture: Picture) -> Action | None:
     """Records the source of the first member's data in the cluster identity, before its StatefulSet drops it."""
-    latch = picture.latch
-    founder = next((m for m in picture.present if m.number == latch.founder), None)
-    if (latch.phase != "Latched" and not latch.given_up) or latch.origin or founder is None or founder.pod is None:
+    cluster_identity = picture.cluster_identity
+    first_member = next((m for m in picture.present if m.number == cluster_identity.first_member), None)
+    if (
+        (cluster_identity.phase != "Latched" and not cluster_identity.abandoned)
+        or cluster_identity.origin
+        or first_member is None
+        or first_member.pod is None
+    ):
         return None
-    origin = founder.pod.preparation
-    if not changes_disk(origin) or not founder.carries_identity:
+    origin = first_member.pod.preparation
+    if not changes_disk(origin) or not first_member.carries_identity:
         return None
-    return WriteLatch("NoteOrigin", replace(latch, origin=origin), f"{founder.name} was made of {origin}", founder.name)
+    return WriteLatch(
+        "NoteOrigin",
+        replace(cluster_identity, origin=origin),
+        f"{first_member.name} was made of {origin}",
+        first_member.name,
+    )
 
 
 def first_settings(spec: ClusterSpec) -> Settings:

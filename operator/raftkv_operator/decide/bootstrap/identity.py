@@ -30,7 +30,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 from raftkv_operator.api.bootstrap_requests import superseded_id
-from raftkv_operator.api.types import ClusterSpec, Latch, LatchedMember, hex_id
+from raftkv_operator.api.types import ClusterIdentity, ClusterSpec, MemberIdentity, hex_id
 from raftkv_operator.decide.actions import Action, Stall, WriteLatch
 from raftkv_operator.decide.bootstrap import repeated_requests
 from raftkv_operator.observe.state import ClaimView, Observed
@@ -45,15 +45,19 @@ def conflict(seen: Observed) -> Stall | None:
     """Returns a stall if an object has this cluster's name but another owner or a conflicting cluster ID."""
     if seen.name_conflict:
         return Stall("NameConflict", seen.name_conflict)
-    latch = seen.latch
-    if latch is None:
+    cluster_identity = seen.cluster_identity
+    if cluster_identity is None:
         return None
-    foreign = {what: one for what, one in _witnesses(seen) if one not in (latch.cluster_id, *latch.superseded)}
+    foreign = {
+        what: one
+        for what, one in _witnesses(seen)
+        if one not in (cluster_identity.cluster_id, *cluster_identity.superseded)
+    }
     if not foreign:
         return None
     return Stall(
         IDENTITY_CONFLICT,
-        f"{_first(foreign)}, and this cluster is {hex_id(latch.cluster_id)}: delete what is no longer needed, or give "
+        f"{_first(foreign)}, and this cluster is {hex_id(cluster_identity.cluster_id)}: delete what is no longer needed, or give "
         f"this cluster another name",
     )
 
@@ -66,14 +70,14 @@ def establish(spec: ClusterSpec, seen: Observed) -> Action | Stall:
     witnesses = dict(_witnesses(seen))
     if not witnesses:
         return _issue(seen, ())
-    given_up = frozenset(claim.cluster_id for claim in _stamped(seen) if claim.given_up).union(
-        *(claim.supersedes for claim in _stamped(seen) if not claim.given_up)
+    abandoned = frozenset(claim.cluster_id for claim in _stamped(seen) if claim.abandoned).union(
+        *(claim.supersedes for claim in _stamped(seen) if not claim.abandoned)
     )
     all_ids = {*witnesses.values()}
-    ids = sorted(all_ids - given_up)
+    ids = sorted(all_ids - abandoned)
     own = sorted({claim.cluster_id for claim in _stamped(seen) if claim.issued_for == seen.uid} & {*ids})
     wish = spec.recovery
-    lost = {c.cluster_id for c in _stamped(seen) if wish is not None and c.declined != wish.origin} - given_up
+    lost = {c.cluster_id for c in _stamped(seen) if wish is not None and c.declined != wish.origin} - abandoned
     if wish is not None and wish.cluster_id in lost:
         return _adopt(seen, wish.cluster_id)  # adopted only to be abandoned, so no quorum is required
     stale = repeated_requests.repeated_adopt(seen, spec.adopt, ids) if spec.adopt is not None else ""
@@ -161,14 +165,14 @@ def _no_quorum(seen: Observed, cluster_id: int) -> str:
 def _issue(seen: Observed, superseded: tuple[int, ...]) -> Action:
     """Returns the action that issues a new cluster ID. Member numbers start above every observed number (M3)."""
     cluster_id = next(one for one in seen.fresh_ids if one not in superseded)
-    latch = Latch(
+    cluster_identity = ClusterIdentity(
         cluster_id=cluster_id,
         phase="Latched",
         next_number=_highest(seen) + 1,
         superseded=superseded,
         defaults=seen.defaults,
     )
-    return WriteLatch("IssueIdentity", latch, f"issuing cluster id {hex_id(cluster_id)}")
+    return WriteLatch("IssueIdentity", cluster_identity, f"issuing cluster id {hex_id(cluster_id)}")
 
 
 def _adopt(seen: Observed, cluster_id: int) -> Action:
@@ -181,21 +185,23 @@ def _adopt(seen: Observed, cluster_id: int) -> Action:
     noted = [claim.configuration for claim in claims if claim.configuration is not None]
     newest = max(noted, key=lambda one: one.index, default=None)
     members = tuple(
-        LatchedMember(claim.number, claim.member_id, claim.disk_uuid)
+        MemberIdentity(claim.number, claim.member_id, claim.disk_uuid)
         for claim in sorted(claims, key=lambda one: one.number)
         if claim.configuration is None or newest is None or claim.member_id in newest.members
     )
-    latch = Latch(
+    cluster_identity = ClusterIdentity(
         cluster_id=cluster_id,
         phase="Opened",
         next_number=_highest(seen) + 1,
         members=members,
         superseded=tuple(sorted({claim.cluster_id for claim in _stamped(seen)} - {cluster_id})),
         declined=next((claim.declined for claim in claims if claim.declined), ""),
-        untried=True,
+        awaiting_first_start=True,
         defaults=next((claim.defaults for claim in claims if claim.defaults), {}),
     )
-    return WriteLatch("AdoptIdentity", latch, f"adopting cluster {hex_id(cluster_id)} with {len(members)} members")
+    return WriteLatch(
+        "AdoptIdentity", cluster_identity, f"adopting cluster {hex_id(cluster_id)} with {len(members)} members"
+    )
 
 
 def _highest(seen: Observed) -> int:

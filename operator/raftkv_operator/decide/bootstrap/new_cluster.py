@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from raftkv_operator.api import constants
 from raftkv_operator.api.quantities import quantity
-from raftkv_operator.api.types import LatchedMember, hex_id
+from raftkv_operator.api.types import MemberIdentity, hex_id
 from raftkv_operator.decide.actions import Action, Bootstrap, Stall, StampClaim, Wait, WriteLatch
 from raftkv_operator.decide.bootstrap.from_backup import awaited, first_settings, founding
 from raftkv_operator.decide.bootstrap.restore_placement import member_limit
@@ -21,7 +21,7 @@ def numbers(picture: Picture) -> Action | Stall | None:
 
     Only an unbound number can be released directly. It never had a member ID, so no removal must be committed.
     """
-    latch = picture.latch
+    cluster_identity = picture.cluster_identity
     for member in picture.present:
         workload = member.set
         taken = member.number in picture.seen.taken_numbers or (
@@ -30,13 +30,13 @@ def numbers(picture: Picture) -> Action | Stall | None:
         if taken and not member.entry.bound:
             return WriteLatch(
                 "ReleaseNumber",
-                latch.without(member.number),
+                cluster_identity.without(member.number),
                 f"skipping {member.name}: an object of that name belongs to another owner",
                 member.name,
             )
         if taken:
             return Stall("NameConflict", f"an object of the name {member.name} belongs to another owner")
-    if latch.phase == "Opened" and picture.configuration is None:
+    if cluster_identity.phase == "Opened" and picture.configuration is None:
         return None  # the membership is unknown, and a new member could not join
     allowed = member_limit(picture) - len(picture.counted)
     missing = max(allowed, picture.spec.replicas - len(picture.counted))
@@ -47,7 +47,7 @@ def numbers(picture: Picture) -> Action | Stall | None:
     if useless or (missing < 0 and unbound):
         spare = (useless or unbound)[-1]
         words = f"giving up {spare.name}, which has no identity"
-        return WriteLatch("ReleaseNumber", latch.without(spare.number), words, spare.name)
+        return WriteLatch("ReleaseNumber", cluster_identity.without(spare.number), words, spare.name)
     return None
 
 
@@ -70,9 +70,13 @@ def _is_useless(picture: Picture, member: MemberView) -> bool:
 
 
 def _reserve(picture: Picture, missing: int) -> Action:
-    latch = picture.latch
-    fresh = tuple(LatchedMember(latch.next_number + i) for i in range(missing))
-    wider = replace(latch, next_number=latch.next_number + missing, members=(*latch.members, *fresh))
+    cluster_identity = picture.cluster_identity
+    fresh = tuple(MemberIdentity(cluster_identity.next_number + i) for i in range(missing))
+    wider = replace(
+        cluster_identity,
+        next_number=cluster_identity.next_number + missing,
+        members=(*cluster_identity.members, *fresh),
+    )
     words = f"reserving {', '.join(picture.names.member(entry.number) for entry in fresh)}"
     if not picture.replaced or len(picture.sound) < picture.spec.replicas:
         return WriteLatch("ReserveNumbers", wider, words)
@@ -98,27 +102,27 @@ def bind(picture: Picture) -> Action | None:
 
 def stamp_claim(picture: Picture, member: MemberView, claim: ClaimView) -> Action:
     """Returns the action that records a member's identity on its claim (M3)."""
-    latch, entry = picture.latch, member.entry
+    cluster_identity, entry = picture.cluster_identity, member.entry
     return StampClaim(
         member.number,
         member.name,
         claim.uid,
-        latch.cluster_id,
+        cluster_identity.cluster_id,
         entry.member_id,
         entry.disk_uuid,
-        latch.superseded,
+        cluster_identity.superseded,
     )
 
 
 def _bind(picture: Picture, member: MemberView, disk_uuid: str) -> Action:
-    latch = picture.latch
-    used = {entry.member_id for entry in latch.members}
+    cluster_identity = picture.cluster_identity
+    used = {entry.member_id for entry in cluster_identity.members}
     if picture.configuration is not None:
         used |= picture.configuration.removed | {m.member_id for m in picture.configuration.members}
     member_id = next(i for i in picture.seen.fresh_ids if i not in used)
-    bound = latch.with_member(replace(member.entry, member_id=member_id, disk_uuid=disk_uuid))
-    if not bound.founder:
-        bound = replace(bound, founder=member.number)
+    bound = cluster_identity.with_member(replace(member.entry, member_id=member_id, disk_uuid=disk_uuid))
+    if not bound.first_member:
+        bound = replace(bound, first_member=member.number)
     return WriteLatch("BindMember", bound, f"binding {member.name} to member id {hex_id(member_id)}", member.name)
 
 
@@ -127,54 +131,60 @@ def bootstrap(picture: Picture) -> Action | Wait | Stall | None:
 
     This happens once, in phase ``Latched``, and only while no running member has an identity (M1, M2).
     """
-    latch = picture.latch
-    if latch.phase != "Latched" or picture.configuration is not None:
+    cluster_identity = picture.cluster_identity
+    if cluster_identity.phase != "Latched" or picture.configuration is not None:
         return None
-    founder = next((m for m in picture.present if m.number == latch.founder), None)
-    if founder is None or not founder.entry.bound:
+    first_member = next((m for m in picture.present if m.number == cluster_identity.first_member), None)
+    if first_member is None or not first_member.entry.bound:
         return awaited(picture) or Wait("Starting", "waiting for the first node to start")
-    pod = founder.pod
+    pod = first_member.pod
     lost = (
-        founder.other_disk
-        or founder.claim is None
+        first_member.other_disk
+        or first_member.claim is None
         or (pod is not None and picture.seen.last_exit(pod) in (constants.EXIT_PROVEN_LOST, constants.EXIT_CORRUPT))
     )
     if lost:
         again = "delete this cluster with its claims and create it again"
-        if latch.given_up:
-            again = f"set spec.recovery.clusterID to {hex_id(latch.cluster_id)}"
+        if cluster_identity.abandoned:
+            again = f"set spec.recovery.clusterID to {hex_id(cluster_identity.cluster_id)}"
         return Stall(
             "BootstrapFailed",
-            f"the first member, {founder.name}, was lost before the cluster was opened; no write was ever accepted: "
+            f"the first member, {first_member.name}, was lost before the cluster was opened; no write was ever accepted: "
             f"{again}",
         )
     if any(m.carries_identity for m in picture.present):
         return None
-    if not founder.empty or not founder.stamped:
-        return Wait("Starting", f"waiting for {founder.name} to start", founder.name)
-    if founding(picture, founder) is not None:
+    if not first_member.empty or not first_member.stamped:
+        return Wait("Starting", f"waiting for {first_member.name} to start", first_member.name)
+    if founding(picture, first_member) is not None:
         return None  # the pod's init container restores the backup and bootstraps the member
     waits = awaited(picture)
     if waits is not None:
         return waits
-    if latch.given_up:
-        field = f"recovery.backTo of cluster {hex_id(latch.given_up)}" if latch.rewinding else "bootstrap.restore"
+    if cluster_identity.abandoned:
+        field = (
+            f"recovery.backTo of cluster {hex_id(cluster_identity.abandoned)}"
+            if cluster_identity.rewinding
+            else "bootstrap.restore"
+        )
         return Stall(
             "RecoveryImpossible",
-            f"cluster {hex_id(latch.given_up)} was given up for a backup, and spec.{field} names none now",
+            f"cluster {hex_id(cluster_identity.abandoned)} was given up for a backup, and spec.{field} names none now",
         )
     settings = first_settings(picture.spec)
-    return Bootstrap(founder.number, founder.name, founder.address, picture.identity(founder), settings)
+    return Bootstrap(
+        first_member.number, first_member.name, first_member.address, picture.identity(first_member), settings
+    )
 
 
 def open_cluster(picture: Picture) -> Action | None:
     """Opens the cluster to clients when it has the desired number of voters (M2). This is irreversible."""
-    conf, latch = picture.configuration, picture.latch
-    if latch.phase != "Latched" or conf is None or conf.changing:
+    conf, cluster_identity = picture.configuration, picture.cluster_identity
+    if cluster_identity.phase != "Latched" or conf is None or conf.changing:
         return None
     # A recovered cluster opens with one voter, because its clients are waiting and hosts may be lost.
-    wished = 1 if latch.given_up else picture.spec.wished_voters
+    wished = 1 if cluster_identity.abandoned else picture.spec.desired_voters
     if len(conf.voters) < wished or conf.live_voters < len(conf.voters):
         return None
     words = f"opening the cluster with {len(conf.voters)} voters"
-    return WriteLatch("OpenCluster", replace(latch, phase="Opened", rewinding=False), words)
+    return WriteLatch("OpenCluster", replace(cluster_identity, phase="Opened", rewinding=False), words)

@@ -26,7 +26,7 @@ def record(picture: Picture) -> Action | None:
     new = [key for key in (*_before_recovery(picture), *_carried_out(picture)) if key not in known]
     # The newest claim has the most recent order, so each key counts at its last position.
     keys = tuple(reversed(dict.fromkeys(reversed([*known, *new]))))[-MAX_REQUESTS:]
-    if not keys and not picture.latch.given_up:
+    if not keys and not picture.cluster_identity.abandoned:
         return None  # a recovered cluster records even an empty list, to differ from claims of release 0.2.0
     for member in picture.present:
         claim = member.claim
@@ -43,7 +43,7 @@ def _before_recovery(picture: Picture) -> list[str]:
     A recovery replaces the origin in the status, so only the spec is left. A wrong guess costs one confirmation.
     """
     recorded = any(claim.bootstrap_requests is not None for claim in _claims(picture.seen))
-    if recorded or not picture.latch.given_up or picture.spec.bootstrap_identity != NEW:
+    if recorded or not picture.cluster_identity.abandoned or picture.spec.bootstrap_identity != NEW:
         return []
     return [_new_key(picture.spec)]
 
@@ -54,14 +54,22 @@ def _new_key(spec: ClusterSpec) -> str:
 
 def _carried_out(picture: Picture) -> list[str]:
     """Returns the requests that created this cluster. The spec alone is no evidence, because it can be edited later."""
-    spec, latch = picture.spec, picture.latch
-    keys = [adopt_key(latch.cluster_id)] if spec.adopt == latch.cluster_id else []
-    if latch.origin:
-        from_bootstrap = not latch.given_up or (spec.restore is not None and spec.restore.title == latch.origin)
-        return [*keys, restore_key(latch.origin)] if from_bootstrap else keys
-    requested = bool(latch.superseded) or (latch.phase == "Latched" and spec.bootstrap_identity == NEW)
+    spec, cluster_identity = picture.spec, picture.cluster_identity
+    keys = [adopt_key(cluster_identity.cluster_id)] if spec.adopt == cluster_identity.cluster_id else []
+    if cluster_identity.origin:
+        from_bootstrap = not cluster_identity.abandoned or (
+            spec.restore is not None and spec.restore.title == cluster_identity.origin
+        )
+        return [*keys, restore_key(cluster_identity.origin)] if from_bootstrap else keys
+    requested = bool(cluster_identity.superseded) or (
+        cluster_identity.phase == "Latched" and spec.bootstrap_identity == NEW
+    )
     started = any(member.carries_identity for member in picture.present)
-    return [*keys, NEW] if requested and started and latch.founder and not latch.given_up else keys
+    return (
+        [*keys, NEW]
+        if requested and started and cluster_identity.first_member and not cluster_identity.abandoned
+        else keys
+    )
 
 
 def repeated_new(spec: ClusterSpec, seen: Observed, current: Collection[int]) -> str:

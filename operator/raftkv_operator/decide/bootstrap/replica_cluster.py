@@ -50,7 +50,7 @@ class StopFollower(Action):
 def follower(picture: Picture) -> Iterator[Answer]:
     """Creates, updates or deletes the follower's Deployment, and reports the replication stage as a wait or a stall."""
     found = picture.seen.following
-    if found is None or picture.latch.phase != "Opened":
+    if found is None or picture.cluster_identity.phase != "Opened":
         return
     present, wished = found.follower, _plan(picture, found)
     if wished is None and present is not None:
@@ -63,7 +63,7 @@ def follower(picture: Picture) -> Iterator[Answer]:
     yield Stall(now.word, now.text) if now.word in ("CutoverFailed", "PromotionFailed") else Wait(FOLLOWING, now.text)
 
 
-def asleep(picture: Picture) -> Action | None:
+def hibernated(picture: Picture) -> Action | None:
     """Deletes the follower's Deployment while the cluster hibernates."""
     found = picture.seen.following
     return StopFollower(found.follower.uid) if found is not None and found.follower is not None else None

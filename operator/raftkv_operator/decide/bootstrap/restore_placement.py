@@ -49,7 +49,11 @@ def placement(picture: Picture, member: MemberView) -> Preparation | None:
     if location is None:
         return None
     candidates = [m.number for m in _candidates(picture)]
-    chosen = picture.latch.founder if picture.latch.founder in candidates else next(iter(candidates), 0)
+    chosen = (
+        picture.cluster_identity.first_member
+        if picture.cluster_identity.first_member in candidates
+        else next(iter(candidates), 0)
+    )
     if member.number != chosen:
         return None
     return Preparation.placement(location.claim_name, tuple(location.volumes()))
@@ -77,8 +81,8 @@ def change_first_member(picture: Picture) -> Action | None:
     The previous choice must report its empty disk from a pod that restores nothing. Its next pod must restore nothing
     either.
     """
-    latch = picture.latch
-    old = next((m for m in picture.present if m.number == latch.founder), None)
+    cluster_identity = picture.cluster_identity
+    old = next((m for m in picture.present if m.number == cluster_identity.first_member), None)
     if old is None or old.number not in _passed_over(picture) or picture.configuration is not None:
         return None
     if not old.empty or old.pod is None or old.set is None or old.pod.preparation != old.set.preparation:
@@ -87,7 +91,7 @@ def change_first_member(picture: Picture) -> Action | None:
     if new is None:
         return None
     words = f"restoring on {new.name}, because the disk of {old.name} is on another host than the backup's volume"
-    return WriteLatch("ChangeFirstMember", replace(latch, founder=new.number), words, new.name)
+    return WriteLatch("ChangeFirstMember", replace(cluster_identity, first_member=new.number), words, new.name)
 
 
 def unschedulable(picture: Picture, member: MemberView) -> Wait | None:
@@ -139,5 +143,9 @@ def _candidates(picture: Picture) -> list[MemberView]:
 
 
 def _pending(picture: Picture) -> bool:
-    latch = picture.latch
-    return latch.phase == "Latched" and not latch.origin and not any(m.carries_identity for m in picture.present)
+    cluster_identity = picture.cluster_identity
+    return (
+        cluster_identity.phase == "Latched"
+        and not cluster_identity.origin
+        and not any(m.carries_identity for m in picture.present)
+    )

@@ -16,7 +16,7 @@ from typing import Final
 
 from raftkv_operator.api import constants
 from raftkv_operator.api.quantities import quantity
-from raftkv_operator.api.types import FINAL, ClusterSpec, Condemned
+from raftkv_operator.api.types import FINAL, ClusterSpec, ReplacementReason
 from raftkv_operator.decide.member_view import MemberView, join
 from raftkv_operator.observe.state import Observed
 
@@ -28,7 +28,7 @@ ELECTION: Final = timedelta(seconds=30)
 class Ground:
     """A reason to replace a member."""
 
-    reason: Condemned
+    reason: ReplacementReason
     words: str
     since: datetime | None = None
     """When the cause arose, if that is known."""
@@ -155,12 +155,12 @@ def remember(spec: ClusterSpec, seen: Observed) -> Observed:
     Any interruption restarts the timer. Time does not count while the cluster is paused, hibernated or without a
     leader, or while the member is halted or scaled to 0. An election is not an interruption.
     """
-    if seen.latch is None:
+    if seen.cluster_identity is None:
         return seen
     kept = {} if _was_unled(seen) else seen.missing_since
     since: dict[int, datetime] = {}
     if not spec.paused and not spec.hibernates:
-        for member in join(seen, seen.latch):
+        for member in join(seen, seen.cluster_identity):
             if ground(seen, member) is None or not _free(member):
                 continue
             if seen.configuration is not None or member.number in kept:

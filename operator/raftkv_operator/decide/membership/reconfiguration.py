@@ -10,7 +10,7 @@ from dataclasses import replace
 from datetime import timedelta
 from typing import Final
 
-from raftkv_operator.api.types import LatchedMember, hex_id
+from raftkv_operator.api.types import MemberIdentity, hex_id
 from raftkv_operator.decide.actions import (
     Action,
     AddMember,
@@ -133,7 +133,7 @@ def clean_up(picture: Picture) -> Iterator[Action | Wait]:
 
 
 def _clean_up_one(picture: Picture, member: MemberView) -> Action | Wait:
-    destroy = picture.spec.when_scaled == "Delete" and member.entry.condemned != "Corrupt"
+    destroy = picture.spec.when_scaled == "Delete" and member.entry.replacement_reason != "Corrupt"
     if member.set is not None and not member.set.deleting:
         wipe = _wipe(picture, member) if destroy and member.set.replicas else None
         return wipe or DeleteStatefulSet(member.number, member.name, member.set.name, member.set.uid)
@@ -143,7 +143,9 @@ def _clean_up_one(picture: Picture, member: MemberView) -> Action | Wait:
         if member.claim.deleting:
             return Wait("DeleteClaim", f"waiting for the disk of {member.name} to be deleted", member.name)
         return DeleteClaim(member.number, member.name, member.claim.name, member.claim.uid)
-    return WriteLatch("ForgetMember", picture.latch.without(member.number), f"forgetting {member.name}", member.name)
+    return WriteLatch(
+        "ForgetMember", picture.cluster_identity.without(member.number), f"forgetting {member.name}", member.name
+    )
 
 
 def _wipe(picture: Picture, member: MemberView) -> Action | Wait | None:
@@ -155,7 +157,7 @@ def _wipe(picture: Picture, member: MemberView) -> Action | Wait | None:
         return None
     if member.carries_identity and member.address:
         entry = member.entry
-        ground = Retirement(picture.latch.cluster_id, entry.member_id, entry.disk_uuid, conf.index)
+        ground = Retirement(picture.cluster_identity.cluster_id, entry.member_id, entry.disk_uuid, conf.index)
         return Retire(member.number, member.name, member.address, ground)
     return Wait("Retire", f"waiting for {member.name} to wipe its disk and log buffer", member.name)
 
@@ -167,39 +169,39 @@ def recall(picture: Picture) -> Action | None:
     number was issued for this cluster, so the operator manages it. If its claim is missing, its disk is lost, and the
     member is marked for replacement.
     """
-    conf, latch = picture.configuration, picture.latch
+    conf, cluster_identity = picture.configuration, picture.cluster_identity
     if conf is None or conf.changing:
         return None
     for entry in (*_forgotten_members(conf, picture.seen), *_forgotten_newcomers(conf, picture)):
-        if 0 < entry.number < latch.next_number and latch.member(entry.number) is None:
+        if 0 < entry.number < cluster_identity.next_number and cluster_identity.member(entry.number) is None:
             name = picture.names.member(entry.number)
-            wider = replace(latch, members=(*latch.members, entry))
+            wider = replace(cluster_identity, members=(*cluster_identity.members, entry))
             return WriteLatch("RecallMember", wider, f"recalling {name}, which lives on", name)
     return None
 
 
-def _forgotten_members(conf: Configuration, seen: Observed) -> Iterator[LatchedMember]:
+def _forgotten_members(conf: Configuration, seen: Observed) -> Iterator[MemberIdentity]:
     for state in conf.members:
         claim = seen.claims.get(state.number)
         kept = claim is not None and claim.member_id == state.member_id
         if state.disk_uuid:
-            yield LatchedMember(state.number, state.member_id, state.disk_uuid, "" if kept else "Gone")
+            yield MemberIdentity(state.number, state.member_id, state.disk_uuid, "" if kept else "Gone")
 
 
-def _forgotten_newcomers(conf: Configuration, picture: Picture) -> Iterator[LatchedMember]:
+def _forgotten_newcomers(conf: Configuration, picture: Picture) -> Iterator[MemberIdentity]:
     for number, workload in picture.seen.sets.items():
         claim = picture.seen.claims.get(number)
         if claim is None or workload.owner_uid != picture.seen.uid or workload.deleting:
             continue
-        if claim.cluster_id == picture.latch.cluster_id and claim.member_id not in conf.removed:
-            yield LatchedMember(number, claim.member_id, claim.disk_uuid)
+        if claim.cluster_id == picture.cluster_identity.cluster_id and claim.member_id not in conf.removed:
+            yield MemberIdentity(number, claim.member_id, claim.disk_uuid)
 
 
 def roles_reached(picture: Picture) -> Wait | None:
     """Waits for the steps that only the leader and the members can perform: catching up, promotion and demotion."""
     conf = picture.configuration
     if conf is None:
-        if picture.latch.phase == "Opened" or any(m.carries_identity for m in picture.present):
+        if picture.cluster_identity.phase == "Opened" or any(m.carries_identity for m in picture.present):
             return Wait("NoLeader", "waiting for a leader to answer")
         return None
     for member in picture.leaving:
@@ -208,12 +210,14 @@ def roles_reached(picture: Picture) -> Wait | None:
     for member in picture.staying:
         if member.state is not None and not member.state.caught_up:
             return Wait("CatchUp", f"waiting for {member.name} to catch up", member.name)
-    if len(conf.voters) != picture.spec.wished_voters:
-        text = f"waiting for the leader to reach {picture.spec.wished_voters} voters, now {len(conf.voters)}"
+    if len(conf.voters) != picture.spec.desired_voters:
+        text = f"waiting for the leader to reach {picture.spec.desired_voters} voters, now {len(conf.voters)}"
         return Wait("Roles", text)
     if conf.changing:
         return Wait("Configuration", "waiting for a change of the configuration to be committed")
-    strangers = [m for m in conf.members if not any(e.member_id == m.member_id for e in picture.latch.members)]
+    strangers = [
+        m for m in conf.members if not any(e.member_id == m.member_id for e in picture.cluster_identity.members)
+    ]
     if strangers:
         ids = ", ".join(hex_id(m.member_id) for m in strangers)
         return Wait("Strangers", f"members that the operator did not add are in the cluster: {ids}")

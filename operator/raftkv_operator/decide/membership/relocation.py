@@ -28,7 +28,7 @@ def is_to_move(picture: Picture, member: MemberView) -> bool:
     pod = member.pod
     named = pod is not None and pod.host in picture.spec.leave_hosts
     # A member that is down may have entries left in its log buffer. It must first recover on the buffer's host.
-    runs = member.node is not None or not picture.spec.ring_host_path
+    runs = member.node is not None or not picture.spec.log_buffer_path
     return named and runs and bool(picture.seen.ways_out.get(member.number))
 
 
@@ -98,16 +98,16 @@ def _held_by_host(picture: Picture, member: MemberView) -> str:
     waits = f"waiting for host {home}, which {why}"
     back = f"kubectl uncordon {home} lets it go back" if view.cordoned else "it goes back when that is put right"
     # Suggest a replacement only if there is a leader. Without one it is impossible, and the quorum may need this disk.
-    given_up = ""
+    abandoned = ""
     if misses_buffer(member, home):
         if picture.configuration is not None:
             claim = picture.names.claim(member.number)
-            given_up = f"; if that buffer is lost, kubectl delete pvc {claim} has another member take its place"
-        return f"{waits}: the log buffer of {name} there has what its disk has not. {back}{given_up}"
+            abandoned = f"; if that buffer is lost, kubectl delete pvc {claim} has another member take its place"
+        return f"{waits}: the log buffer of {name} there has what its disk has not. {back}{abandoned}"
     if local:
         if picture.configuration is not None:
-            given_up = f"; {home} in scheduling.leaveHosts has another member take its place"
-        return f"{waits}: the disk of {name} lies there. {back}{given_up}"
+            abandoned = f"; {home} in scheduling.leaveHosts has another member take its place"
+        return f"{waits}: the disk of {name} lies there. {back}{abandoned}"
     if refounding(picture, member) is not None:
         return f"{waits}: the log buffer of {name} there may have what its disk has not. {back}"
     return "" if seen.ways_out.get(member.number) else f"{waits}, or for another one that could take {name}"

@@ -52,9 +52,9 @@ def surplus(
 
 
 def replaceable(
-    spec: ClusterSpec, conf: Configuration, counted: Sequence[MemberView], given_up: Sequence[MemberView]
+    spec: ClusterSpec, conf: Configuration, counted: Sequence[MemberView], abandoned: Sequence[MemberView]
 ) -> tuple[MemberView, ...]:
-    """Returns those of the members being replaced (``given_up``) that can be removed now.
+    """Returns those of the members being replaced (``abandoned``) that can be removed now.
 
     A voter is removed when the other members can fill the desired number of voters. The replacement is then a single
     swap, and the number of voters never drops. A non-voting member that is still serving is removed when its
@@ -67,7 +67,7 @@ def replaceable(
         if m.entry.member_id in told:
             return True
         if votes(m):
-            return fit >= spec.wished_voters
+            return fit >= spec.desired_voters
         return not m.active or sum(1 for one in counted if one.active) >= spec.replicas
 
-    return tuple(m for m in given_up if m.entry.bound and may_go(m))
+    return tuple(m for m in abandoned if m.entry.bound and may_go(m))

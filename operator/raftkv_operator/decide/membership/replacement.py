@@ -34,19 +34,19 @@ def condemn(picture: Picture) -> Action | None:
     """
     if picture.configuration is None:
         return None
-    under_way = any(m.entry.condemned and votes(m) for m in picture.present)
+    under_way = any(m.entry.replacement_reason and votes(m) for m in picture.present)
     for member in picture.sound:
         why = picture.doomed.get(member.number)
         if why is None or member.active or (under_way and votes(member)) or objection(picture, member):
             continue
         if not why.final and not _in_the_way(picture, member):
             continue
-        latch = picture.latch.with_member(replace(member.entry, condemned=why.reason))
+        cluster_identity = picture.cluster_identity.with_member(replace(member.entry, replacement_reason=why.reason))
         if why.final:
             words = f"replacing {member.name}: {why.words}"
-            return WriteLatch("CondemnMember", latch, words, member.name, why.reason)
+            return WriteLatch("CondemnMember", cluster_identity, words, member.name, why.reason)
         words = f"stopping {member.name}, whose host is needed to replace it: {why.words}"
-        return WriteLatch("CondemnMember", latch, words, member.name)
+        return WriteLatch("CondemnMember", cluster_identity, words, member.name)
     return None
 
 
@@ -70,12 +70,12 @@ def pardon(picture: Picture) -> Action | None:
     member whose data is proven lost or corrupt stays marked (J4).
     """
     for member in picture.present:
-        if not member.entry.condemned or member.entry.final:
+        if not member.entry.replacement_reason or member.entry.final:
             continue
         why = _pardon(picture, member)
         if why:
-            latch = picture.latch.with_member(replace(member.entry, condemned=""))
-            return WriteLatch("PardonMember", latch, f"keeping {member.name}: {why}", member.name)
+            cluster_identity = picture.cluster_identity.with_member(replace(member.entry, replacement_reason=""))
+            return WriteLatch("PardonMember", cluster_identity, f"keeping {member.name}: {why}", member.name)
     return None
 
 
@@ -84,7 +84,7 @@ def _pardon(picture: Picture, member: MemberView) -> str:
         return "it runs"
     if picture.configuration is None:
         return "no leader answers without it" if picture.unled else ""
-    if member.entry.condemned == "Gone" and ground(picture.seen, member) is None:
+    if member.entry.replacement_reason == "Gone" and ground(picture.seen, member) is None:
         return "its disk and its host are there"
     return ""
 

@@ -78,7 +78,7 @@ def making_room(picture: Picture) -> frozenset[int]:
     A member without an identity also stays stopped while the cluster wakes. It could take the host of a member that is
     being awaited, and no member joins or leaves until that member is awake (M17).
     """
-    new = frozenset(m.number for m in picture.present if picture.latch.asleep and not m.entry.bound)
+    new = frozenset(m.number for m in picture.present if picture.cluster_identity.hibernated and not m.entry.bound)
     new |= _after_rolling_restart(picture)
     return new | _giving_way(picture) if picture.unled else new
 
@@ -118,7 +118,7 @@ def _giving_way(picture: Picture) -> frozenset[int]:
 
 
 def _needs_host(member: MemberView) -> bool:
-    return member.claim is not None and not member.entry.condemned and not _host(member)
+    return member.claim is not None and not member.entry.replacement_reason and not _host(member)
 
 
 def _is_late(picture: Picture, member: MemberView) -> bool:

@@ -39,7 +39,7 @@ from typing import Final
 from raftkv_operator.api import constants
 from raftkv_operator.api.preparation import Preparation
 from raftkv_operator.api.recovery import Recovery
-from raftkv_operator.api.types import LatchedMember, hex_id
+from raftkv_operator.api.types import MemberIdentity, hex_id
 from raftkv_operator.decide.actions import Action, Answer, NoteRecovery, Stall, UpdateStatefulSet, Wait, WriteLatch
 from raftkv_operator.decide.bootstrap.from_backup import next_steps
 from raftkv_operator.decide.bootstrap.new_cluster import stamp_claim
@@ -56,21 +56,23 @@ _OTHER_PLACE: Final = "the data folder belongs to cluster "
 
 def wanted(picture: Picture) -> bool:
     """Returns whether ``spec.recovery`` requests that this cluster be abandoned now, and has not been declined."""
-    wish, latch = picture.spec.recovery, picture.latch
-    if wish is None or wish.origin == latch.declined or latch.untried:
+    wish, cluster_identity = picture.spec.recovery, picture.cluster_identity
+    if wish is None or wish.origin == cluster_identity.declined or cluster_identity.awaiting_first_start:
         return False
-    if wish.cluster_id != latch.cluster_id:
-        return _unfounded(picture) and wish.member not in ("", picture.names.member(latch.founder))
+    if wish.cluster_id != cluster_identity.cluster_id:
+        return _unfounded(picture) and wish.member not in ("", picture.names.member(cluster_identity.first_member))
     if restore_in_place.wished(picture) is not None:
-        return latch.rewinding
-    return latch.phase == "Opened" or bool(latch.given_up)  # A cluster that never opened has acknowledged no writes.
+        return cluster_identity.rewinding
+    return cluster_identity.phase == "Opened" or bool(
+        cluster_identity.abandoned
+    )  # A cluster that never opened has acknowledged no writes.
 
 
 def _unfounded(picture: Picture) -> bool:
     """Returns whether the cluster in ``spec.recovery`` is abandoned, but its successor has not been created yet."""
-    wish, latch = picture.spec.recovery, picture.latch
-    given_up = wish is not None and wish.cluster_id == latch.given_up
-    return given_up and latch.phase == "Opened" and not latch.origin
+    wish, cluster_identity = picture.spec.recovery, picture.cluster_identity
+    abandoned = wish is not None and wish.cluster_id == cluster_identity.abandoned
+    return abandoned and cluster_identity.phase == "Opened" and not cluster_identity.origin
 
 
 def decline(picture: Picture) -> Action | None:
@@ -82,13 +84,13 @@ def decline(picture: Picture) -> Action | None:
         "spec.recovery is declined, since a leader answers: remove it, and write it again if the quorum is ever lost; "
         "a cluster that is well goes back by spec.recovery.backTo"
     )
-    return WriteLatch("DeclineRecovery", replace(picture.latch, declined=wish.origin), words)
+    return WriteLatch("DeclineRecovery", replace(picture.cluster_identity, declined=wish.origin), words)
 
 
 def _stands(picture: Picture) -> bool:
     """Returns whether the declined recovery request is still in the spec."""
-    wish, latch = picture.spec.recovery, picture.latch
-    return bool(latch.declined) and wish is not None and wish.origin == latch.declined
+    wish, cluster_identity = picture.spec.recovery, picture.cluster_identity
+    return bool(cluster_identity.declined) and wish is not None and wish.origin == cluster_identity.declined
 
 
 def note(picture: Picture) -> Action | None:
@@ -98,35 +100,42 @@ def note(picture: Picture) -> Action | None:
     that was abandoned because the user returned to the cluster that it had superseded. Without the mark, its disks
     could be adopted as the current cluster, with stale data.
     """
-    latch = picture.latch
-    declined = latch.declined if _stands(picture) else ""
+    cluster_identity = picture.cluster_identity
+    declined = cluster_identity.declined if _stands(picture) else ""
     for number, claim in sorted(picture.seen.claims.items()):
         if claim.deleting or not claim.stamped:
             continue
-        given_up = 0
-        if claim.cluster_id != latch.cluster_id:
-            gone = latch.given_up in (claim.cluster_id, *claim.supersedes) or latch.cluster_id in claim.supersedes
-            if latch.member(number) is not None or not gone:
+        abandoned = 0
+        if claim.cluster_id != cluster_identity.cluster_id:
+            gone = (
+                cluster_identity.abandoned in (claim.cluster_id, *claim.supersedes)
+                or cluster_identity.cluster_id in claim.supersedes
+            )
+            if cluster_identity.member(number) is not None or not gone:
                 continue
-            given_up = claim.cluster_id
-        wished = ("" if given_up else declined, bool(given_up))
-        if (claim.declined, claim.given_up) != wished:
-            return NoteRecovery(number, picture.names.member(number), claim.uid, wished[0], given_up)
+            abandoned = claim.cluster_id
+        wished = ("" if abandoned else declined, bool(abandoned))
+        if (claim.declined, claim.abandoned) != wished:
+            return NoteRecovery(number, picture.names.member(number), claim.uid, wished[0], abandoned)
     return None
 
 
 def tried(picture: Picture) -> Action | None:
-    """Clears the ``untried`` flag once the members of an adopted cluster have run.
+    """Clears the ``awaiting_first_start`` flag once the members of an adopted cluster have run.
 
     They have run if there is a leader, or if a member has been running without one for longer than an election takes.
     Members that refuse to start on a copied disk never run, so they are not awaited.
     """
-    if not picture.latch.untried:
+    if not picture.cluster_identity.awaiting_first_start:
         return None
     ran = picture.configuration is not None or (picture.unled and any(_ran(picture, one) for one in picture.members))
     if not ran and not any(map(_is_copy, picture.members)):
         return None
-    return WriteLatch("NoteTried", replace(picture.latch, untried=False), "the members that were adopted have run")
+    return WriteLatch(
+        "NoteTried",
+        replace(picture.cluster_identity, awaiting_first_start=False),
+        "the members that were adopted have run",
+    )
 
 
 def _ran(picture: Picture, member: MemberView) -> bool:
@@ -144,10 +153,10 @@ def forget_declined(picture: Picture) -> Action | None:
 
     ``note`` has already cleared the record on the claims by then.
     """
-    latch = picture.latch
-    if not latch.declined or _stands(picture):
+    cluster_identity = picture.cluster_identity
+    if not cluster_identity.declined or _stands(picture):
         return None
-    return WriteLatch("ForgetDeclined", replace(latch, declined=""), "spec.recovery may be given anew")
+    return WriteLatch("ForgetDeclined", replace(cluster_identity, declined=""), "spec.recovery may be given anew")
 
 
 def give_up(picture: Picture) -> Iterator[Answer]:
@@ -182,7 +191,7 @@ def _doubt(picture: Picture) -> Iterator[Answer]:
     """Yields a result if the observed state does not allow the cluster to be abandoned now."""
     wish = picture.spec.recovery
     assert wish is not None
-    promised = picture.latch.phase == "Opened" and not _unfounded(picture)
+    promised = picture.cluster_identity.phase == "Opened" and not _unfounded(picture)
     if wish.back_to is not None and promised:
         doubt = restore_in_place.doubt(picture, wish)
         yield from (doubt,) if doubt is not None else ()
@@ -217,10 +226,14 @@ def _impossible(picture: Picture, wish: Recovery) -> str:
 
 def _disks(picture: Picture) -> list[ClaimView]:
     """Returns the claims of the cluster named in ``spec.recovery``, without retained claims of its removed members."""
-    wish, latch = picture.spec.recovery, picture.latch
+    wish, cluster_identity = picture.spec.recovery, picture.cluster_identity
     found = [one for _, one in sorted(picture.seen.claims.items()) if wish and one.cluster_id == wish.cluster_id]
-    members = {entry.member_id for entry in latch.members}
-    return [one for one in found if not one.lost and (one.member_id in members or one.cluster_id != latch.cluster_id)]
+    members = {entry.member_id for entry in cluster_identity.members}
+    return [
+        one
+        for one in found
+        if not one.lost and (one.member_id in members or one.cluster_id != cluster_identity.cluster_id)
+    ]
 
 
 def _chosen(picture: Picture) -> ClaimView | None:
@@ -253,33 +266,35 @@ def _way_on(picture: Picture, pod: PodView, is_chosen: bool) -> str:
 
 def _begin(picture: Picture) -> Iterator[Answer]:
     """Yields the single write of the cluster identity that abandons the old cluster and issues the new IDs."""
-    latch, wish, chosen = picture.latch, picture.spec.recovery, _chosen(picture)
+    cluster_identity, wish, chosen = picture.cluster_identity, picture.spec.recovery, _chosen(picture)
     assert wish is not None
     restore = wish.back_to or picture.spec.restore
-    saved = wish.back_to is not None or latch.phase == "Latched"  # a cluster that never opened has served nothing
-    known = {latch.cluster_id, *latch.superseded, *(m.entry.member_id for m in picture.members)}
+    saved = (
+        wish.back_to is not None or cluster_identity.phase == "Latched"
+    )  # a cluster that never opened has served nothing
+    known = {cluster_identity.cluster_id, *cluster_identity.superseded, *(m.entry.member_id for m in picture.members)}
     cluster_id, member_id, *disk = [one for one in picture.seen.fresh_ids if one not in known][:4]
-    founder = (LatchedMember(chosen.number, member_id, "".join(map(hex_id, disk))),) if chosen is not None else ()
+    first_member = (MemberIdentity(chosen.number, member_id, "".join(map(hex_id, disk))),) if chosen is not None else ()
     anew = replace(
-        latch,
+        cluster_identity,
         cluster_id=cluster_id,
-        phase="Opened" if founder else "Latched",
-        founder=founder[0].number if founder else 0,
-        members=founder,
-        asleep=False,
+        phase="Opened" if first_member else "Latched",
+        first_member=first_member[0].number if first_member else 0,
+        members=first_member,
+        hibernated=False,
         origin="",
-        given_up=wish.cluster_id,
+        abandoned=wish.cluster_id,
         declined="",
         rewinding=wish.back_to is not None,
-        last_backup=latch.last_backup if saved else "",
-        last_revision=latch.last_revision if saved else 0,
-        revision_steps=next_steps(latch),
+        last_backup=cluster_identity.last_backup if saved else "",
+        last_revision=cluster_identity.last_revision if saved else 0,
+        revision_steps=next_steps(cluster_identity),
         clients=picture.spec.stage.clients if picture.spec.tls is not None else "",
-        superseded=(*latch.superseded, latch.cluster_id),
+        superseded=(*cluster_identity.superseded, cluster_identity.cluster_id),
     )
     data = f"what {wish.member} has" if chosen is not None else restore.title if restore is not None else "nothing"
     words = (
-        f"giving up cluster {hex_id(latch.cluster_id)}: {hex_id(cluster_id)} goes on with {data}, and all other disks "
+        f"giving up cluster {hex_id(cluster_identity.cluster_id)}: {hex_id(cluster_id)} goes on with {data}, and all other disks "
         "are kept"
     )
     if anew.last_backup:
@@ -292,18 +307,18 @@ RULES: Final = (decline, give_up)
 
 def _founder(picture: Picture) -> MemberView | None:
     """Returns the member from whose disk the recovered cluster is being created, or None if none is pending."""
-    latch = picture.latch
-    if not latch.given_up or latch.origin or latch.phase != "Opened":
+    cluster_identity = picture.cluster_identity
+    if not cluster_identity.abandoned or cluster_identity.origin or cluster_identity.phase != "Opened":
         return None
-    return next((m for m in picture.members if m.number == latch.founder), None)
+    return next((m for m in picture.members if m.number == cluster_identity.first_member), None)
 
 
 def stamp(picture: Picture) -> Action | None:
     """Records the new identity on the chosen member's claim, before the disk receives it (M3)."""
-    founder = _founder(picture)
-    if founder is None or founder.claim is None or founder.stamped:
+    first_member = _founder(picture)
+    if first_member is None or first_member.claim is None or first_member.stamped:
         return None
-    return stamp_claim(picture, founder, founder.claim)
+    return stamp_claim(picture, first_member, first_member.claim)
 
 
 def refounding(picture: Picture, member: MemberView) -> Preparation | None:
@@ -311,18 +326,18 @@ def refounding(picture: Picture, member: MemberView) -> Preparation | None:
 
     It applies from the moment the new identity is written, so no pod can start on that disk without it.
     """
-    founder, spec, latch = _founder(picture), picture.spec, picture.latch
-    if founder is None or member.number != founder.number or founder.carries_identity:
+    first_member, spec, cluster_identity = _founder(picture), picture.spec, picture.cluster_identity
+    if first_member is None or member.number != first_member.number or first_member.carries_identity:
         return None
     issued = picture.identity(member)
     ids = (
-        f"from={hex_id(latch.given_up)},cluster={hex_id(issued.cluster_id)},member={hex_id(issued.member_id)},"
+        f"from={hex_id(cluster_identity.abandoned)},cluster={hex_id(issued.cluster_id)},member={hex_id(issued.member_id)},"
         f"disk={issued.disk_uuid}"
     )
-    ring = (f"--adr-path={constants.RING_DIR}", f"--adr-size={spec.ring_size}") if spec.ring_host_path else ()
+    ring = (f"--adr-path={constants.LOG_BUFFER_DIR}", f"--adr-size={spec.ring_size}") if spec.log_buffer_path else ()
     quota = (f"--quota-backend-bytes={spec.quota_bytes}",) if spec.quota_bytes else ()
     return Preparation(
-        title=f"the data of cluster {hex_id(latch.given_up)}",
+        title=f"the data of cluster {hex_id(cluster_identity.abandoned)}",
         remedy="if that cannot be put right, name another member in spec.recovery",
         arguments=(
             "node",

@@ -6,7 +6,7 @@ The restore discards all later writes, so they are saved first:
    Nothing else happens until both have succeeded.
 2. An alarm stops writes. The revision of a member that reports the alarm no longer changes, so a backup at that
    revision is complete. If clients have written since the backup, another backup is taken, which is then complete.
-3. ``Latch.rewinding`` and the revision are recorded in the cluster identity. The remaining steps are those of a
+3. ``ClusterIdentity.rewinding`` and the revision are recorded in the cluster identity. The remaining steps are those of a
    recovery from quorum loss (`recovery`). Every member is stopped and observed to be gone, and a new cluster is
    bootstrapped from the restore target.
 
@@ -28,7 +28,7 @@ from raftkv_operator.api.last_backup import LastBackup, goal, name_of
 from raftkv_operator.api.location import BackupLocation
 from raftkv_operator.api.recovery import Recovery
 from raftkv_operator.api.restore import Restore
-from raftkv_operator.api.types import Latch, hex_id
+from raftkv_operator.api.types import ClusterIdentity, hex_id
 from raftkv_operator.decide.actions import Action, Answer, LetWrite, MakeLastBackup, Stall, StopWrites, Wait, WriteLatch
 from raftkv_operator.decide.cluster_view import Picture
 from raftkv_operator.decide.member_view import MemberView
@@ -48,8 +48,13 @@ The previous backup saved about the same data. After this time, writes are allow
 
 def wished(picture: Picture) -> Recovery | None:
     """Returns ``spec.recovery`` if it requests an in-place restore of this opened cluster, otherwise None."""
-    wish, latch = picture.spec.recovery, picture.latch
-    if wish is None or wish.back_to is None or wish.cluster_id != latch.cluster_id or latch.phase != "Opened":
+    wish, cluster_identity = picture.spec.recovery, picture.cluster_identity
+    if (
+        wish is None
+        or wish.back_to is None
+        or wish.cluster_id != cluster_identity.cluster_id
+        or cluster_identity.phase != "Opened"
+    ):
         return None
     return wish
 
@@ -60,10 +65,10 @@ def source(picture: Picture) -> Restore | None:
     A cluster that is created by an in-place restore uses ``spec.recovery.backTo``. It never uses
     ``spec.bootstrap.restore``, which applies to the first cluster of this name.
     """
-    wish, latch = picture.spec.recovery, picture.latch
-    if not latch.rewinding:
+    wish, cluster_identity = picture.spec.recovery, picture.cluster_identity
+    if not cluster_identity.rewinding:
         return picture.spec.restore
-    return wish.back_to if wish is not None and wish.cluster_id == latch.given_up else None
+    return wish.back_to if wish is not None and wish.cluster_id == cluster_identity.abandoned else None
 
 
 def lacking(back_to: Restore) -> str:
@@ -122,19 +127,21 @@ def _save(picture: Picture, leader: MemberView, back_to: Restore) -> Answer:
         return StopWrites(leader.address)
     if behind:
         return _next(picture, leader, last, to, last.goal, opened=True)
-    latch = replace(picture.latch, rewinding=True, last_backup=last.name, last_revision=node.revision)
+    cluster_identity = replace(
+        picture.cluster_identity, rewinding=True, last_backup=last.name, last_revision=node.revision
+    )
     words = f"going back: all up to revision {node.revision} is in the last backup {last.name}"
-    return WriteLatch("Rewind", latch, words)
+    return WriteLatch("Rewind", cluster_identity, words)
 
 
 def _late(picture: Picture, last: LastBackup) -> str:
     """Returns the reason why an unfinished last backup is overdue and must stop blocking writes. Empty if it is not."""
-    asked = parse_time(last.asked_at)
+    asked = parse_time(last.created_at)
     passed = picture.seen.now - asked if asked is not None else timedelta()
     if last.phase != "Running":
         return f"does not begin ({last.message or 'no pod runs'})" if passed > START_LIMIT else ""
     began, done = (
-        (parse_time(one) for one in (last.before.asked_at, last.before.done_at)) if last.before else (None, None)
+        (parse_time(one) for one in (last.before.created_at, last.before.completed_at)) if last.before else (None, None)
     )
     if began is None or done is None or passed <= START_LIMIT + PATIENCE * (done - began):
         return ""
@@ -157,15 +164,15 @@ def _next(
             "delete those that you don't need"
         )
         return _let_write(leader) or Stall("LastBackupFailed", words)
-    cluster_id = hex_id(picture.latch.cluster_id)
+    cluster_id = hex_id(picture.cluster_identity.cluster_id)
     return MakeLastBackup(name_of(picture.seen.name, cluster_id, number), number, to, goal, opened)
 
 
 def _stay(picture: Picture) -> Action | None:
     """Cancels an in-place restore and allows writes again, because the request was removed or names another cluster."""
-    latch = picture.latch
-    if latch.rewinding and latch.phase == "Opened":
-        return _keep(latch, "going on with this cluster: nobody wants it to go back any more")
+    cluster_identity = picture.cluster_identity
+    if cluster_identity.rewinding and cluster_identity.phase == "Opened":
+        return _keep(cluster_identity, "going on with this cluster: nobody wants it to go back any more")
     return _let_write(picture.leader)
 
 
@@ -180,16 +187,16 @@ def doubt(picture: Picture, wish: Recovery) -> Action | None:
     The restore is canceled if it would leave clients without a cluster until a user intervenes. It is also canceled if
     someone has re-enabled writes, because the last backup may then be incomplete.
     """
-    latch, leader = picture.latch, picture.leader
+    cluster_identity, leader = picture.cluster_identity, picture.leader
     against = (lacking(wish.back_to) if wish.back_to is not None else "") or held(picture, wish)
     if against:
-        return _keep(latch, f"going on with this cluster: {against}")
+        return _keep(cluster_identity, f"going on with this cluster: {against}")
     if leader is None or leader.node is None:
         return None
-    if leader.node.writes_stopped and leader.node.revision <= latch.last_revision:
+    if leader.node.writes_stopped and leader.node.revision <= cluster_identity.last_revision:
         return None
-    return _keep(latch, "saving once more: clients may have written since the last backup")
+    return _keep(cluster_identity, "saving once more: clients may have written since the last backup")
 
 
-def _keep(latch: Latch, words: str) -> Action:
-    return WriteLatch("StayAsIs", replace(latch, rewinding=False, last_backup="", last_revision=0), words)
+def _keep(cluster_identity: ClusterIdentity, words: str) -> Action:
+    return WriteLatch("StayAsIs", replace(cluster_identity, rewinding=False, last_backup="", last_revision=0), words)

@@ -51,7 +51,7 @@ def first_hold(picture: Picture, answer: Answer) -> Iterator[Answer]:
 
 def _counts(picture: Picture, member: MemberView) -> bool:
     """Returns whether the cluster is open to clients and its quorum may depend on this member."""
-    return picture.latch.phase == "Opened" and picture.may_vote(member)
+    return picture.cluster_identity.phase == "Opened" and picture.may_vote(member)
 
 
 def _stopped(picture: Picture, member: MemberView) -> bool:

@@ -56,14 +56,14 @@ def _former_clients(seen: Observed) -> set[str]:
 
     The set is empty for a new cluster.
     """
-    latch, claims = seen.latch, seen.member_claims
+    cluster_identity, claims = seen.cluster_identity, seen.member_claims
     noted = {one.clients for one in claims if one.clients}
-    if noted or latch is None:
+    if noted or cluster_identity is None:
         return noted
-    if latch.clients:
-        return {latch.clients}
+    if cluster_identity.clients:
+        return {cluster_identity.clients}
     # Release 0.1.0 records neither the mode nor the defaults, and has no TLS.
-    return {"Off"} if claims and not latch.defaults else set()
+    return {"Off"} if claims and not cluster_identity.defaults else set()
 
 
 def _next(wished: Mode, running: Collection[Mode]) -> Mode:

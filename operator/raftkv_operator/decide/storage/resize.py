@@ -24,7 +24,7 @@ def kept_size(spec: ClusterSpec, seen: Observed) -> tuple[ClusterSpec, str]:
     unintentionally.
     """
     least = min((one.granted for one in _holding(seen) if one.granted), key=quantity, default=spec.storage_size)
-    if "storage.size" in spec.left_open:
+    if "storage.size" in spec.defaulted_settings:
         return replace(spec, storage_size=least), ""
     if quantity(spec.storage_size) < quantity(least):
         return replace(spec, storage_size=least), spec.storage_size
@@ -37,9 +37,9 @@ def _holding(seen: Observed) -> list[ClaimView]:
     These are the members' claims. While a recovered cluster has none, they are the claims of the last members of the
     cluster that it replaces. Retained claims of removed members are excluded, because they may predate an expansion.
     """
-    if seen.member_claims or seen.latch is None or not seen.latch.given_up:
+    if seen.member_claims or seen.cluster_identity is None or not seen.cluster_identity.abandoned:
         return seen.member_claims
-    former = [one for one in seen.claims.values() if one.cluster_id == seen.latch.given_up]
+    former = [one for one in seen.claims.values() if one.cluster_id == seen.cluster_identity.abandoned]
     last = max((one.configuration for one in former if one.configuration), key=lambda one: one.index, default=None)
     return [one for one in former if last is None or one.member_id in last.members]
 
@@ -66,7 +66,7 @@ def shrinking(picture: Picture) -> Stall | None:
     only a remark in its status, because its claims may have been expanded manually, and it was healthy that way.
     """
     wished, size = picture.seen.refused_size, picture.spec.storage_size
-    if not wished or not picture.latch.defaults:
+    if not wished or not picture.cluster_identity.defaults:
         return None
     name = picture.names.member(min(one.number for one in _holding(picture.seen) if one.granted == size))
     text = f"storage.size says {wished}, and the disk of {name} has {size}: disks only grow, wish no less"

@@ -29,8 +29,8 @@ def picture(world: World) -> Picture:
         return await loop._observe(objects, fresh=True)  # with the token that the first look has found
 
     spec, seen = asyncio.run(look())
-    assert spec is not None and seen.latch is not None
-    return Picture(spec, seen, seen.latch)
+    assert spec is not None and seen.cluster_identity is not None
+    return Picture(spec, seen, seen.cluster_identity)
 
 
 def member(found: Picture, number: int) -> MemberView:
@@ -66,7 +66,7 @@ def test_j7_without_a_leader_and_a_node_that_tells_who_votes_everybody_may() -> 
     """The leader moves votes while no operator looks, so that claims may name a voter of yesterday."""
     found = picture(settled(3))
     nodes = {number: replace(node, voters=frozenset()) for number, node in found.seen.nodes.items()}
-    blind = Picture(found.spec, replace(found.seen, configuration=None, nodes=nodes), found.latch)
+    blind = Picture(found.spec, replace(found.seen, configuration=None, nodes=nodes), found.cluster_identity)
     assert all(blind.may_vote(m) for m in blind.present)
 
 

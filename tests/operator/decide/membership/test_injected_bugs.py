@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 from raftkv_operator.api import constants
-from raftkv_operator.api.types import LatchedMember, Names
+from raftkv_operator.api.types import MemberIdentity, Names
 from raftkv_operator.decide import actions, cluster_view
 from raftkv_operator.decide.member_view import MemberView
 from raftkv_operator.decide.membership import evidence, removal, replacement, stop_safety
@@ -142,7 +142,7 @@ MISTAKES: dict[str, tuple[Scenario, list[Plant]]] = {
     "J4": (
         lambda: refusing(66, 2),
         [
-            (LatchedMember, "final", property(lambda _: False)),
+            (MemberIdentity, "final", property(lambda _: False)),
             (replacement, "_pardon", lambda *_: "its host is there"),
         ],
     ),

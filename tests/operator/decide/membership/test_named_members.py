@@ -147,7 +147,7 @@ def test_the_edit_keeps_who_was_named_before_and_drops_who_is_gone() -> None:
         (["9"], [], "no member"),
         (["x"], [], "no member"),
     ):
-        with pytest.raises(edits.NoEditError, match=why):
+        with pytest.raises(edits.EditRejectedError, match=why):
             edits.replace_members(cluster, members, kept)
 
 
@@ -195,13 +195,13 @@ def test_who_cannot_take_the_lead_is_refused_with_the_reason() -> None:
         ([by_role["Standby"]], "has no vote"),
         ([by_role["Voter"], "zone-a"], "a member stands alone"),
     ):
-        with pytest.raises(edits.NoEditError, match=why):
+        with pytest.raises(edits.EditRejectedError, match=why):
             edits.move_leader(cluster, places, {})
     cluster["spec"]["consensus"] = {"leaderPreference": ["zone-a"]}
     assert "may move it on" in edits.move_leader(cluster, [by_role["Voter"]], {}).outlook
     cluster["spec"]["replaceMembers"] = [one["id"] for one in cluster["status"]["members"]]
-    with pytest.raises(edits.NoEditError, match="is to be replaced"):
+    with pytest.raises(edits.EditRejectedError, match="is to be replaced"):
         edits.move_leader(cluster, [by_role["Voter"]], {})
     cluster["status"]["leader"] = ""
-    with pytest.raises(edits.NoEditError, match="no leader answers"):
+    with pytest.raises(edits.EditRejectedError, match="no leader answers"):
         edits.move_leader(cluster, [by_role["Voter"]], {})

@@ -61,7 +61,7 @@ def check(world: World, old: int, size: int = 3) -> None:
         assert "initContainers" not in workload["spec"]["template"]["spec"]
 
 
-def given_up(switched_off: bool = True) -> tuple[World, int]:
+def abandoned(switched_off: bool = True) -> tuple[World, int]:
     """The same, with a person's word; and the old cluster's id."""
     world = without_quorum()
     old = int(world.status["clusterID"], 16)
@@ -79,7 +79,7 @@ def stuck(world: World, loop: ClusterLoop | None = None) -> ClusterLoop:
 
 
 def test_m2_a_new_cluster_goes_on_with_what_one_member_has() -> None:
-    world, old = given_up()
+    world, old = abandoned()
     loop = world.settle()
     check(world, old)
     assert any(event["reason"] == "ClusterGivenUp" for event in world.events)
@@ -116,7 +116,7 @@ def test_the_status_says_what_is_left_and_the_way_on() -> None:
 
 @pytest.mark.parametrize("moment", ["before", "after"])
 def test_m2_a_crash_at_any_side_effect_makes_one_new_cluster(moment: str) -> None:
-    start, old = given_up()
+    start, old = abandoned()
     start.scale(1)  # what follows is scaling out, which has tests of its own
     whole = start.fork()
     first = whole.side_effects
@@ -180,7 +180,7 @@ def test_m2_a_new_cluster_waits_for_the_log_buffer_of_a_member_that_was_killed(n
 
 
 def test_m2_a_host_that_nobody_has_named_is_waited_for() -> None:
-    world, old = given_up(switched_off=False)
+    world, old = abandoned(switched_off=False)
     loop = world.operator()
     for _ in range(60):
         world.step(loop)
@@ -192,7 +192,7 @@ def test_m2_a_host_that_nobody_has_named_is_waited_for() -> None:
 
 
 def test_m2_a_host_that_is_named_and_answers_is_not_believed_to_be_off() -> None:
-    world, old = given_up()
+    world, old = abandoned()
     loop = world.operator()
     world.dead_hosts.pop()
     for _ in range(60):
@@ -245,7 +245,7 @@ def test_m2_what_cannot_be_is_told_before_anything_is_stopped(member: str, said:
 
 def test_m2_a_stale_operator_starts_no_old_member_into_the_new_cluster() -> None:
     """One that was stopped before the cluster was given up, and goes on afterwards with what it had decided."""
-    start, old = given_up()
+    start, old = abandoned()
     for passes in range(2, 12):
         world = start.fork()
         loop, stale = world.operator(), world.operator()
@@ -261,7 +261,7 @@ def test_m2_a_stale_operator_starts_no_old_member_into_the_new_cluster() -> None
 def test_m2_planted_a_cluster_given_up_before_its_members_are_stopped_is_found(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    world, _ = given_up(switched_off=False)
+    world, _ = abandoned(switched_off=False)
     monkeypatch.setattr(recovery, "_stopped", lambda _: ())
     with pytest.raises(ViolationError, match="may still acknowledge"):
         world.settle()
@@ -291,7 +291,7 @@ def test_m2_another_member_can_be_named_when_the_disk_of_the_first_cannot_be_rea
 @pytest.mark.parametrize("created_again", [False, True])
 def test_m3_a_cluster_that_was_given_up_is_never_taken_for_the_new_one(created_again: bool) -> None:
     """The word is in Git for ever, and the old disks lie beside the new ones: then the status is lost."""
-    world, old = given_up()
+    world, old = abandoned()
     world.cluster["spec"]["storage"]["retentionPolicy"]["whenDeleted"] = "Retain"
     loop = world.settle()
     world.dead_hosts.clear()
@@ -369,7 +369,7 @@ def test_m2_a_declined_word_gives_up_no_cluster_that_is_created_again(noted: boo
 
 
 def test_m2_a_cluster_without_status_and_quorum_is_given_up_when_its_members_have_run() -> None:
-    world, old = given_up()
+    world, old = abandoned()
     world.cluster.pop("status")
     loop, survivor = world.operator(), world.pod_of(3)["metadata"]["uid"]
     for _ in range(15):
@@ -381,7 +381,7 @@ def test_m2_a_cluster_without_status_and_quorum_is_given_up_when_its_members_hav
 
 def test_m3_a_cluster_that_was_given_up_comes_back_by_a_persons_word_only() -> None:
     """The new one's disks went with it, and the old ones, two of three, are there."""
-    world, old = given_up()
+    world, old = abandoned()
     loop = world.settle()
     world.dead_hosts.clear()
     spec = {key: value for key, value in world.cluster["spec"].items() if key != "recovery"}
@@ -412,7 +412,7 @@ def test_the_way_on_begins_with_taking_a_declined_word_away() -> None:
 
 
 def test_m3_a_cluster_put_to_sleep_while_it_is_given_up_has_its_new_identity_on_the_claim() -> None:
-    world, old = given_up()
+    world, old = abandoned()
     loop = world.operator()
     while world.status["clusterID"] == hex_id(old):
         world.step(loop)

@@ -223,8 +223,8 @@ def test_planted_a_cluster_that_goes_back_unsaved_is_found(monkeypatch: pytest.M
 
 
 def _rewind(picture: Any) -> Any:
-    latch = replace(picture.latch, rewinding=True, last_revision=1 << 60)
-    return WriteLatch("Rewind", latch, "going back")
+    cluster_identity = replace(picture.cluster_identity, rewinding=True, last_revision=1 << 60)
+    return WriteLatch("Rewind", cluster_identity, "going back")
 
 
 def test_what_cannot_be_restored_is_told_before_anything_is_stopped() -> None:
@@ -403,9 +403,9 @@ class Rewinding(Life):
                         assert f"delete the RaftKVBackup {made['metadata']['name']}" in stalled["message"]
                         world.objects.pop((BACKUPS.plural, made["metadata"]["name"]))
             elif stalled["reason"] == "RecoveryImpossible":
-                given_up = world.status["identity"]["givenUp"]
-                assert f"spec.recovery.backTo of cluster {given_up} names none now" in stalled["message"]
-                word(world, clusterID=given_up)
+                abandoned = world.status["identity"]["givenUp"]
+                assert f"spec.recovery.backTo of cluster {abandoned} names none now" in stalled["message"]
+                word(world, clusterID=abandoned)
             else:
                 raise AssertionError(stalled)
         return self.loop

@@ -207,7 +207,7 @@ SUPPLIED = {"secretName": "servers", "clientSecretName": "apps"}
 )
 def test_certificates_from_two_cas_are_not_ready_and_reach_no_member(tls, names, remedy):
     world = created({**sample(1), "tls": tls})
-    first, second = (pem.new_authority(name, world.now) for name in ("first", "second"))
+    first, second = (pem.new_ca(name, world.now) for name in ("first", "second"))
     give(world, names[0], first, HOSTS)
     give(world, names[1], second, ())
     run(world)
@@ -222,7 +222,7 @@ def test_certificates_from_two_cas_are_not_ready_and_reach_no_member(tls, names,
 @pytest.mark.parametrize(("client_cert_auth", "ready"), [(False, "True"), (True, "False")])
 def test_members_must_trust_the_clients_ca_only_with_client_cert_auth(client_cert_auth, ready):
     world = created({**sample(1), "tls": {**SUPPLIED, "clientCertAuth": client_cert_auth, "names": ["db.example.com"]}})
-    first, second = (pem.new_authority(name, world.now) for name in ("first", "second"))
+    first, second = (pem.new_ca(name, world.now) for name in ("first", "second"))
     give(world, "servers", first, HOSTS)
     give(world, "apps", second, ())
     world.get(SECRETS, "apps")["data"]["ca.crt"] = base64.b64encode(pem.write([first[0], second[0]])).decode()
@@ -233,7 +233,7 @@ def test_members_must_trust_the_clients_ca_only_with_client_cert_auth(client_cer
 
 def test_a_mismatched_pair_that_is_already_in_use_is_not_ready():
     world = created({**sample(1), "tls": SUPPLIED})
-    first, second = (pem.new_authority(name, world.now) for name in ("first", "second"))
+    first, second = (pem.new_ca(name, world.now) for name in ("first", "second"))
     give(world, "servers", first, HOSTS)
     give(world, "apps", first, ())
     world.settle()
