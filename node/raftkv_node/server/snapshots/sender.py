@@ -117,6 +117,8 @@ class SnapshotSender:
         self._failures: dict[int, tuple[int, float]] = {}
         """For each member, the number of consecutive failures and the earliest time for the next transfer."""
         self._number = 0
+        self._now = 0.0
+        """Time of the latest tick or request. The retry delay after a worker's failure starts at this time."""
 
     @property
     def running(self) -> int:
@@ -131,6 +133,7 @@ class SnapshotSender:
 
     def wanted(self, peer: int, now: float) -> None:
         """Starts a transfer to `peer` at the Raft core's request. Reports a failure during backoff or at the limit."""
+        self._now = now
         if peer in self._opening:
             return  # a view is already being opened for an earlier term, and is used for this request
         self._close(peer)
@@ -144,7 +147,7 @@ class SnapshotSender:
                 source = self._open_source()
             except Exception as error:
                 reason = str(error)
-                self._workers.done.append(lambda: self._not_opened(peer, now, reason))
+                self._workers.done.append(lambda: self._not_opened(peer, reason))
                 return
             self._workers.done.append(lambda: self._opened(peer, source, now))
 
@@ -155,9 +158,9 @@ class SnapshotSender:
             return
         self._opening.add(peer)
 
-    def _not_opened(self, peer: int, now: float, reason: str) -> None:
+    def _not_opened(self, peer: int, reason: str) -> None:
         self._opening.discard(peer)
-        self._failed(peer, now, reason)
+        self._failed(peer, self._now, reason)
 
     def _opened(self, peer: int, source: SnapshotSource, now: float) -> None:
         self._opening.discard(peer)
@@ -235,7 +238,7 @@ class SnapshotSender:
             out.source.close()
             return
         self._close(out.peer)
-        self._failed(out.peer, out.progressed, reason)
+        self._failed(out.peer, self._now, reason)
 
     def _was_read(self, out: Outgoing, data: bytes) -> None:
         out.reading = False
@@ -273,6 +276,7 @@ class SnapshotSender:
 
     def tick(self, now: float) -> None:
         """Closes finished, stalled and overdue transfers, and resends chunks that appear to be lost."""
+        self._now = now
         for peer, out in list(self._running.items()):
             if not self._raft.awaits_snapshot(peer):
                 self._ended(out, now)

@@ -445,3 +445,25 @@ def test_the_log_behind_a_snapshot_on_its_way_is_kept_for_its_receiver(sent: int
     )
     Member._release(member)
     assert released == [first_kept]
+
+
+@pytest.mark.parametrize("failing", ["open", "read"])
+def test_the_retry_delay_starts_when_a_slow_backend_fails(
+    scene: Scene, monkeypatch: pytest.MonkeyPatch, failing: str
+) -> None:
+    def fail(*_: object) -> None:
+        raise OSError("Input/output error")
+
+    if failing == "open":
+        monkeypatch.setattr(scene.sending, "_open_source", fail)
+    else:
+        monkeypatch.setattr(SnapshotSource, "read", fail)
+        scene.workers.work()  # opens the view and queues the first read
+    scene.tick(10 * sending_module.RETRY_SECONDS)
+    scene.workers.work()
+    assert scene.core.failed == [RECEIVER]
+
+    scene.sending.wanted(RECEIVER, scene.now + sending_module.RETRY_SECONDS / 2)
+    assert scene.sending.running == 0
+    scene.sending.wanted(RECEIVER, scene.now + sending_module.RETRY_SECONDS)
+    assert scene.sending.running == 1
