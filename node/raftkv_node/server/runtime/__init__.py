@@ -1,1 +1,1 @@
-"""Utilities for all layers of the server: identity, logging, metrics, certificates, threads and file descriptors."""
+"""Process utilities for all layers: logging, worker threads, memory, file descriptors and responses to calls."""

@@ -1,0 +1,1 @@
+"""The listeners of a member, and their TLS settings and certificates."""
