@@ -31,7 +31,7 @@ def adopt_log(options: LogOptions, new: Identity) -> None:
         try:
             fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError as error:
-            raise Owned(f"another process uses the data folder {options.data_dir}: stop it first") from error
+            raise Owned(f"another process uses the data directory {options.data_dir}: stop it first") from error
         _adopt(options, new)
     finally:
         os.close(fd)
@@ -82,17 +82,19 @@ def _adopt(options: LogOptions, new: Identity) -> None:
     old = options.identity
     ours = [(f"{one.cluster_id:016x}", f"{one.member_id:016x}") for one in (old, new)]
     if manifest is None or (manifest.cluster_id, manifest.member_id) not in ours:
-        raise Refused(Refusal.MISMATCH, f"the log in {options.data_dir} belongs to neither of the two members")
+        raise Refused(
+            Refusal.MISMATCH, f"the log in {options.data_dir} belongs to neither the old nor the new member ID"
+        )
     if (manifest.cluster_id, manifest.member_id) == ours[1]:
         return  # the manifest is rewritten last, so the transfer is complete
     if manifest.state != State.CLEAN:
-        raise Refused(Refusal.MISMATCH, f"the log in {options.data_dir} was not closed clean")
+        raise Refused(Refusal.MISMATCH, f"the log in {options.data_dir} was not closed cleanly")
     make_folder(options.files, options.segment_folder)
     for path in sorted(options.segment_folder.glob("*" + SEGMENT_SUFFIX)):
         data = path.read_bytes()
         header = decode_header(data, path)
         if header is None or header[0] not in (old.member, new.member):
-            raise Refused(Refusal.CORRUPT, f"segment {path} has no valid header of this member")
+            raise Refused(Refusal.CORRUPT, f"segment {path} has no valid header, or belongs to another member")
         owner, generation, start_lsn = header
         if owner != new.member:
             stamped = encode_header(new.member, generation, start_lsn)

@@ -72,7 +72,7 @@ def inspect(
 
 def _inspected(data_dir: Path, adr_path: Path | None, drain_dir: Path | None) -> dict[str, Any]:
     if not data_dir.is_dir():
-        raise NotADirectoryError(20, "there is no such folder", str(data_dir))
+        raise NotADirectoryError(20, "no such directory", str(data_dir))
     level = noted_level(data_dir)
     manifest = read_manifest(data_dir)
     document: dict[str, Any] = {"feature_level": level, "manifest": None, "rings": [], "segments": []}
@@ -101,18 +101,20 @@ def _ring(path: Path, manifest: Manifest) -> dict[str, Any]:
         "path": str(path),
         "file_size_bytes": path.stat().st_size,
         "headers": [_header(header) for header in copies],
-        "is": "no ring (no valid header)",
+        "is": "not a log buffer (no valid header)",
     }
     if not copies:
         return ring
     header = copies[0]
     if (f"{header.cluster_id:016x}", f"{header.member_id:016x}") != (manifest.cluster_id, manifest.member_id):
-        ring["is"] = f"of member {header.member_id:016x} of cluster {header.cluster_id:016x}"
+        ring["is"] = f"belongs to member {header.member_id:016x} of cluster {header.cluster_id:016x}"
     elif (header.generation, header.uuid.hex()) == (manifest.generation, manifest.ring_uuid):
-        ring["is"] = "the manifest's"
+        ring["is"] = "current"
         ring |= _contents(RingSeen(path, header, ring["file_size_bytes"]), manifest)
     else:
-        ring["is"] = "older" if header.generation < manifest.generation else "newer than the disk, or another history"
+        ring["is"] = (
+            "older" if header.generation < manifest.generation else "newer than the disk, or from a different history"
+        )
     return ring
 
 
@@ -171,7 +173,7 @@ def _show(found: Mapping[str, Any], say: Print) -> None:
     for name, value in (manifest or {}).items():
         say(f"manifest {name}: {value}")
     for ring in found["rings"]:
-        say(f"ring {ring['path']}: {ring['is']}, {ring['file_size_bytes']} bytes")
+        say(f"log buffer {ring['path']}: {ring['is']}, {ring['file_size_bytes']} bytes")
         for header in ring["headers"]:
             say("  header " + ", ".join(f"{name} {value}" for name, value in header.items()))
         if "end_lsn" in ring:
@@ -180,7 +182,7 @@ def _show(found: Mapping[str, Any], say: Print) -> None:
                 f"are not known to be on disk; {ring['fill']:.1%} full"
             )
             if ring["torn_tail_bytes"]:
-                say(f"  behind them {ring['torn_tail_bytes']} bytes of a torn batch, never acknowledged")
+                say(f"  followed by {ring['torn_tail_bytes']} bytes of a torn batch that was never acknowledged")
         if ring.get("damage"):
             say(f"  damaged: {ring['damage']}")
     for segment in found["segments"]:
@@ -220,7 +222,9 @@ def verify(
 def _noted(data_dir: Path, manifest: Manifest | None) -> str:
     """Returns the refusal message if the member has recorded a data loss, and an empty string otherwise."""
     reason = noted_loss(data_dir, int(manifest.member_id, 16)) if manifest is not None else None
-    return f"refused ({Refusal.PROVEN_LOST}): the member has noted a loss, which stays ({reason})" if reason else ""
+    return (
+        f"refused ({Refusal.PROVEN_LOST}): the member has recorded a permanent data loss ({reason})" if reason else ""
+    )
 
 
 def drain(
@@ -290,7 +294,7 @@ def _examined(
 
 def _no_log(data_dir: Path, drain_dir: Path | None, say: Print) -> int:
     if not data_dir.is_dir():
-        say(f"the data folder {data_dir} does not exist")
+        say(f"the data directory {data_dir} does not exist")
         return EXIT_UNUSABLE
     folder = drain_dir if drain_dir is not None else data_dir / SEGMENT_FOLDER
     if has_segments(folder):
@@ -348,7 +352,7 @@ def _tell(found: Examined, say: Print, as_json: bool, lost: str, drained: bool =
         }
         say(json.dumps(document, indent=2))
         return
-    say(f"whole up to LSN {found.end_lsn}: entries {index.first_index} to {last_index} (term {last_term})")
+    say(f"intact up to LSN {found.end_lsn}: entries {index.first_index} to {last_index} (term {last_term})")
     say(f"hard state: term {term}, vote {vote:016x}, commit {commit}")
     if drained:
         return
@@ -356,4 +360,4 @@ def _tell(found: Examined, say: Print, as_json: bool, lost: str, drained: bool =
         f"{found.segments.count()} segments with {found.segments.total_bytes()} bytes; {found.replayed} records "
         f"({found.ring_bytes} bytes) in the log buffer only; {found.torn_tail_bytes} bytes of a torn batch dropped"
     )
-    say(lost or f"a start takes row {found.verdict.row} of the decision table ({found.verdict.action})")
+    say(lost or f"the member can start: row {found.verdict.row} of the decision table applies ({found.verdict.action})")

@@ -135,22 +135,22 @@ def _before_manifest(seen: Seen) -> Verdict | None:
         return _refuse(
             2,
             Refusal.CORRUPT,
-            f"{what} beside segments or a backend in the data folder",
+            f"{what}, but the data directory contains segments or a backend",
             f"{REPLACE} (its files were left as they are)",
         )
     if seen.manifest is None and seen.rings:
         return _refuse(
             3,
             Refusal.MISMATCH,
-            f"the data folder is empty but this member's log buffer {seen.rings[0].path} exists: the disk was lost, or "
-            "another one is mounted",
+            f"the data directory is empty but this member's log buffer {seen.rings[0].path} exists: the disk was "
+            "lost, or the wrong volume is mounted",
         )
     if seen.manifest is None and seen.begun:
         return _refuse(
             4,
             Refusal.PROVEN_LOST,
-            "the data folder is empty but for the identity of a member that was started before: its log was lost, and "
-            "with it votes and entries that it promised",
+            "the data directory contains only the identity of a member that has run before: its log was lost, "
+            "including its votes and the entries that it acknowledged",
             REPLACE,
         )
     if seen.manifest is None:
@@ -164,12 +164,14 @@ def _wrong_disk(seen: Seen, manifest: Manifest) -> Verdict | None:
         return _refuse(
             0,
             Refusal.MISMATCH,
-            f"the data folder belongs to member {manifest.member_id} of cluster {manifest.cluster_id}, not to member "
-            f"{member.member_id:016x} of cluster {member.cluster_id:016x}",
+            f"the data directory belongs to member {manifest.member_id} of cluster {manifest.cluster_id}, not to "
+            f"member {member.member_id:016x} of cluster {member.cluster_id:016x}",
         )
     if manifest.disk_uuid != member.disk_uuid.hex():
         return _refuse(
-            0, Refusal.MISMATCH, f"the manifest is of disk {manifest.disk_uuid}, not of {member.disk_uuid.hex()}"
+            0,
+            Refusal.MISMATCH,
+            f"the manifest belongs to disk {manifest.disk_uuid}, not to disk {member.disk_uuid.hex()}",
         )
     return None
 
@@ -187,9 +189,8 @@ def _wrong_mode(seen: Seen, manifest: Manifest) -> Verdict | None:
         )
     else:
         message = (
-            "this member was not stopped cleanly in disk mode, but it was started with --adr-path: start it "
-            "without, and "
-            "stop it cleanly before changing to a log buffer"
+            "this member was not stopped cleanly in disk mode, but it was started with --adr-path: start it without "
+            "--adr-path, and stop it cleanly before changing to a log buffer"
         )
     return _refuse(0, Refusal.MISMATCH, message)
 
@@ -200,9 +201,8 @@ def _newer_ring(seen: Seen, manifest: Manifest) -> Verdict | None:
         return _refuse(
             5,
             Refusal.MISMATCH,
-            f"the log buffer is of generation {newest}, the disk only of {manifest.generation}: the disk is older "
-            "than the "
-            "log buffer (a restored or wrong volume?)",
+            f"the log buffer is at generation {newest}, but the disk is at generation {manifest.generation}: the disk "
+            "is older than the log buffer (a restored or wrong volume?)",
         )
     return None
 
@@ -222,9 +222,8 @@ def _at_rest(seen: Seen, manifest: Manifest) -> Verdict:
             return _refuse(
                 6,
                 Refusal.MISMATCH,
-                f"log buffer and disk are both of generation {manifest.generation}, but of two histories: this "
-                "disk, or the "
-                "log buffer, is a copy",
+                f"the log buffer and the disk are both at generation {manifest.generation}, but their histories "
+                "differ: one of them is a copy",
             )
     if manifest.state == State.PREPARED:
         for ring in seen.all_rings():
@@ -234,9 +233,8 @@ def _at_rest(seen: Seen, manifest: Manifest) -> Verdict:
                 return _refuse(
                     7,
                     Refusal.MISMATCH,
-                    f"the log buffer was in use in generation {manifest.generation}, which the disk only "
-                    "prepares: the disk "
-                    "is older than the log buffer (a restored volume?)",
+                    f"the log buffer was in use in generation {manifest.generation}, but the disk records that "
+                    "generation as not yet started: the disk is older than the log buffer (a restored volume?)",
                 )
     return Verdict(8, Action.SWITCH)
 
@@ -253,8 +251,8 @@ def _in_use(seen: Seen, manifest: Manifest) -> Verdict:
         return _refuse(
             9,
             Refusal.PROVEN_LOST,
-            f"host {named} was rebooted while this member ran at durability level process: what its log buffer held "
-            "may be lost",
+            f"host {named} was rebooted while this member ran at durability level process: the contents of its log "
+            "buffer may be lost",
             REPLACE,
             matching,
         )
@@ -265,7 +263,7 @@ def _in_use(seen: Seen, manifest: Manifest) -> Verdict:
             10,
             Refusal.PROVEN_LOST,
             f"the platform reports {now - before} unsafe shutdown(s) of the persistent memory since this member "
-            "started: its log buffer cannot be relied upon",
+            "started: its log buffer may have lost data",
             REPLACE,
             matching,
         )
@@ -275,8 +273,8 @@ def _in_use(seen: Seen, manifest: Manifest) -> Verdict:
         return _refuse(
             12,
             Refusal.MISMATCH,
-            "the log buffer gave up bytes that this disk does not have: the disk is an old copy of this member's "
-            "volume",
+            "the log buffer has already drained records that are missing on this disk: the disk is an old copy of "
+            "this member's volume",
         )
     return Verdict(13, Action.RECOVER, ring=matching)
 
@@ -303,7 +301,7 @@ def _absent(seen: Seen, manifest: Manifest, is_mounted: bool) -> tuple[str, str]
             "",
         )
     if is_mounted:
-        missing = f"is missing in {where} on this host ({seen.host}), where it was: bring the file back"
+        missing = f"is missing in {where} on this host ({seen.host}): restore the file"
     else:
-        missing = f"was in {where} on this host ({seen.host}), on a file system that is not there now: mount it"
+        missing = f"was in {where} on this host ({seen.host}), on a file system that is no longer mounted: mount it"
     return f"{ring} {missing} and start again", f"if it is lost, {REPLACE}"

@@ -33,7 +33,7 @@ VOLATILE_OPTIONS = frozenset({"volatile", "fsync=volatile"})
 #: Maximum number of nested layers (overlays and loop devices) that are followed.
 LAYERS_MAXIMUM = 8
 MOUNTINFO = Path("/proc/self/mountinfo")
-NO_PLACE_TO_BEGIN = "no new cluster begins there, since a member's database is mapped into memory"
+NO_PLACE_TO_BEGIN = "a new cluster cannot be bootstrapped there, because a member's database is memory-mapped"
 
 _ESCAPED = re.compile(r"\\([0-7]{3})")
 _RAM_DEVICE = re.compile(r"z?ram[0-9]+")
@@ -110,9 +110,9 @@ class Disks:
     def _worth(self, path: Path, mount: Mount, layers: int) -> Worth:
         kind = mount.kind
         if kind in VOLATILE_FILE_SYSTEMS:
-            return Worth(Level.PROCESS, f"{kind} is gone at a reboot")
+            return Worth(Level.PROCESS, f"{kind} loses its contents at a reboot")
         if layers == 0:
-            return Worth(Level.POWER, f"{kind}: what lies beneath so many layers is not looked at")
+            return Worth(Level.POWER, f"{kind}: the storage is nested too deeply, so its lower layers were not checked")
         if kind == "overlay":
             return self._overlay(mount, layers)
         beneath = self._beneath(mount, layers)
@@ -127,22 +127,24 @@ class Disks:
             return beneath
         if kind == "unknown":
             return Worth(
-                Level.POWER, "fdatasync, as far as what lies beneath keeps it; mountinfo does not show the mount"
+                Level.POWER, "fdatasync, assuming that the storage honors it; mountinfo does not list the mount"
             )
         if kind in REMOTE_FILE_SYSTEMS or kind.startswith("fuse."):
-            because = f"fdatasync by {kind}, as far as what is behind it keeps what it acknowledges"
+            because = f"fdatasync on {kind}, assuming that its server makes acknowledged writes durable"
             return Worth(Level.POWER, f"{because}; {NO_PLACE_TO_BEGIN}" if is_network(kind) else because)
-        return Worth(Level.POWER, "fdatasync, as far as the device keeps what it acknowledges")
+        return Worth(Level.POWER, "fdatasync, assuming that the device makes acknowledged writes durable")
 
     def _overlay(self, mount: Mount, layers: int) -> Worth:
         volatile = next((word for word in mount.options if word in VOLATILE_OPTIONS), None)
         if volatile is not None:
-            return Worth(Level.PROCESS, f"overlay is mounted with {volatile}: it syncs nothing")
+            return Worth(Level.PROCESS, f"overlay is mounted with {volatile}, which disables syncs")
         upper = mount.option("upperdir")
         found = self._layer(Path(upper), mount, layers) if upper else None
         if found is None:
             return Worth(
-                Level.POWER, "fdatasync by overlay, as far as its upper layer keeps it, which cannot be seen from here"
+                Level.POWER,
+                "fdatasync on overlay, assuming that its upper layer is durable; that layer is not visible to "
+                "this process",
             )
         return Worth(found.level, f"overlay with its upper layer in {upper}: {found.because}")
 
@@ -151,7 +153,11 @@ class Disks:
         found: list[Worth] = []
         for device in self._devices(mount):
             if _RAM_DEVICE.fullmatch(device.name):
-                found.append(Worth(Level.PROCESS, f"the device {device.name} is memory, and gone at a reboot"))
+                found.append(
+                    Worth(
+                        Level.PROCESS, f"the device {device.name} is a RAM disk, which loses its contents at a reboot"
+                    )
+                )
             backing = _text(device / "loop" / "backing_file") or _text(device.parent / "loop" / "backing_file")
             if backing is not None:
                 found.append(self._loop(device.name, backing, mount, layers))
@@ -162,10 +168,10 @@ class Disks:
         if worth is None:
             return Worth(
                 Level.POWER,
-                f"fdatasync to the loop device {name}, as far as its file {backing} keeps it, which cannot be seen "
-                "from here",
+                f"fdatasync to the loop device {name}, assuming that its backing file {backing} is durable; that file "
+                "is not visible to this process",
             )
-        return Worth(worth.level, f"the loop device {name} lies in {backing}: {worth.because}")
+        return Worth(worth.level, f"the loop device {name} is backed by {backing}: {worth.because}")
 
     def _layer(self, path: Path, above: Mount, layers: int) -> Worth | None:
         """Returns the durability level of the layer at `path`, or None if that layer is not visible.

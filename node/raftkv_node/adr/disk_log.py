@@ -59,7 +59,7 @@ class DiskLog(Log):
         held = self._lsn - self._durable
         if held and held >= self._options.adr_size_bytes:
             self._counts["ring_full"] += 1
-            raise RingFull(f"{held} bytes wait for the disk")
+            raise RingFull(f"{held} bytes are waiting to be written to disk")
         before = self._lsn
         boundary = before - self._segment_start >= self._options.segment_size_bytes
         self._enqueue([*self._preamble(), *batch] if boundary else batch, boundary)

@@ -144,7 +144,7 @@ class DurableLog:
         """
         items = [data] if isinstance(data, bytes) else list(data)
         if not all(isinstance(item, bytes) for item in items):
-            raise TypeError("an item is bytes: encode what you append")
+            raise TypeError("items must be bytes: encode them before appending")
         with self._appending:
             first = self._log.last_index + 1
             batch = [entry(_TERM, first + n, _KIND, item) for n, item in enumerate(items)]
@@ -160,9 +160,11 @@ class DurableLog:
                 break
             except RingFull as error:
                 if self._closing:
-                    raise LogFailed("the log was closed while it had no room: nothing was appended") from error
+                    raise LogFailed(
+                        "the log was closed while the append was waiting for space: nothing was appended"
+                    ) from error
                 if deadline is not None and time.monotonic() >= deadline:
-                    raise TimeoutError(f"the log buffer had no room within {timeout_seconds} s: {error}") from error
+                    raise TimeoutError(f"the log buffer was still full after {timeout_seconds} s: {error}") from error
                 time.sleep(ROOM_CHECK_SECONDS)
         with self._progress:
             self._last = self._log.last_index
@@ -183,7 +185,9 @@ class DurableLog:
         # Records never wrap around, so the largest record may leave a gap of its own size at the end of the ring.
         needed = sum(sizes) + max(sizes, default=0) + _PREAMBLE_BYTES
         if needed > capacity:
-            raise ValueError(f"the batch takes {needed} bytes of a log buffer of {capacity}: append it in parts")
+            raise ValueError(
+                f"the batch needs {needed} bytes, but the log buffer holds only {capacity}: append it in parts"
+            )
 
     def wait(self, position: int, timeout_seconds: float | None = None) -> None:
         """Blocks until the item at `position` and all earlier items are durable.
@@ -193,7 +197,7 @@ class DurableLog:
         which case the item may or may not be durable.
         """
         if not 0 <= position <= self._last:
-            raise ValueError(f"position {position} is not one of a log that ends at {self._last}")
+            raise ValueError(f"position {position} does not exist: the log ends at {self._last}")
         self._wait(lambda: self._durable >= position, f"position {position}", timeout_seconds)
 
     def _wait(self, done: Callable[[], bool], what: str, timeout_seconds: float | None) -> None:
@@ -202,7 +206,9 @@ class DurableLog:
             if done():
                 return
         if self._ended:
-            raise LogFailed(f"the log ended before {what} was known to be durable ({self._log.failed or 'closed'})")
+            raise LogFailed(
+                f"the log failed or was closed before {what} was known to be durable ({self._log.failed or 'closed'})"
+            )
         raise TimeoutError(f"{what} is not durable after {timeout_seconds} s")
 
     @property
@@ -274,7 +280,7 @@ class DurableLog:
         """
         with self._appending:
             if below > self._last + 1:
-                raise ValueError(f"only what was appended can be released: the log ends at {self._last}")
+                raise ValueError(f"cannot release positions that were not appended: the log ends at {self._last}")
             if below <= self._released_below:
                 return
             lsn = self._append([mark(_RELEASED, _TERM, below)], None)
@@ -338,7 +344,7 @@ def _level(level: Level | str) -> Level:
     try:
         return Level(level)
     except ValueError as error:
-        raise ValueError(f"durability {level!r} is none of {', '.join(Level)}") from error
+        raise ValueError(f"unknown durability level {level!r}: use one of {', '.join(Level)}") from error
 
 
 def _document(files: Files, folder: Path) -> dict[str, Any]:
@@ -369,7 +375,9 @@ def _new_document(files: Files, folder: Path) -> dict[str, Any]:
             return document
         others = [path.name for path in folder.iterdir() if path.name not in ("lost+found", LOG_FILE + ".tmp")]
         if others:
-            raise Unusable(f"{folder} is no log and not empty (it has {sorted(others)[0]}): give an empty folder")
+            raise Unusable(
+                f"{folder} holds no log and is not empty (it contains {sorted(others)[0]}): use an empty directory"
+            )
         document = {
             "format": LOG_FORMAT,
             "log_id": f"{secrets.randbits(63) + 1:016x}",

@@ -108,10 +108,10 @@ class Newer(Unusable):
 
     def __init__(self, what: object, found: str, release: str = "", oldest: str = "") -> None:
         writer = f"release {release}" if release else "a newer release"
-        start = f"release {oldest or release}" if release else "that one"
+        start = f"release {oldest or release}" if release else "that release"
         super().__init__(
-            f"{what} ({found}) was written by {writer}, and this one, {__version__}, cannot read it: start {start} or "
-            "newer; nothing was changed"
+            f"{what} ({found}) was written by {writer}, and this release ({__version__}) cannot read it: start "
+            f"{start} or newer; nothing was changed"
         )
 
 

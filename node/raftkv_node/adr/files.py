@@ -191,7 +191,7 @@ def decode_document(data: bytes) -> dict[str, Any]:
         raise ValueError("the checksum does not match")
     document = json.loads(body)
     if not isinstance(document, dict):
-        raise ValueError("no document")
+        raise ValueError("the content is not a JSON object")
     return document
 
 
@@ -203,7 +203,7 @@ def check_format(path: Path, document: dict[str, Any], newest: int) -> None:
     """
     found = document.get("format")
     if not isinstance(found, int) or found < 1:
-        raise ValueError(f"there is no format {found!r}")
+        raise ValueError(f"invalid format version {found!r}")
     if found > newest:
         raise Newer(path, f"format {found}", *(str(document.get(name, "")) for name in ("release", "oldest_release")))
 

@@ -335,7 +335,7 @@ class Log(ABC):
             self._mark_clean()
         except (OSError, LogCorrupt) as error:
             self._fail(error)
-            raise LogFailed(f"the log could not be brought to disk and is not marked clean: {error}") from error
+            raise LogFailed(f"the log could not be written to disk and is not marked clean: {error}") from error
 
     @abstractmethod
     def _mark_clean(self) -> None:
@@ -400,14 +400,20 @@ class Log(ABC):
         if trouble is not None:
             reason = trouble.strerror or str(trouble)
             if may_retry(trouble):
-                found[ALARM_NO_SPACE] = f"no room for the log in {where}: {reason}; make room, it goes on by itself"
+                found[ALARM_NO_SPACE] = (
+                    f"no space for the log in {where}: {reason}; free disk space, and writing resumes automatically"
+                )
             else:
-                found[ALARM_FAILING] = f"the log could not be written to {where}: {reason}; it is tried on a new file"
+                found[ALARM_FAILING] = (
+                    f"the log could not be written to {where}: {reason}; retrying with a new segment file"
+                )
         if lag > limit:
-            found[ALARM_STALLED] = f"nothing was brought to disk in {where} for {lag:.0f} s"
+            found[ALARM_STALLED] = f"no log records were written to disk in {where} for {lag:.0f} s"
         since = self._full_since
         if since is not None and now() - since > limit:
-            found[ALARM_FULL] = f"the log buffer is {self.pressure():.0%} full: writes wait until more is on disk"
+            found[ALARM_FULL] = (
+                f"the log buffer is {self.pressure():.0%} full: writes are blocked until more of it is drained to disk"
+            )
         return found
 
     def stats(self) -> dict[str, int]:

@@ -41,4 +41,4 @@ def noted_loss(data_dir: Path, member_id: int) -> str | None:
             return None
         return str(document["reason"])
     except (ValueError, KeyError):
-        return "the note of it is damaged"
+        return "the file that records the loss is damaged"

@@ -115,12 +115,12 @@ def _check(manifest: Manifest) -> None:
         _within(name, int(getattr(manifest, name), 16), 0, _WORD_LIMIT)
     for name in ("level", "host", "boot_id", "file_system", "namespace", "cluster_name", "adr_path", "ring_file"):
         if not isinstance(getattr(manifest, name), str):
-            raise TypeError(f"{name} is no text")
+            raise TypeError(f"{name} is not a string")
     _within("generation", manifest.generation, 0, GENERATION_LIMIT)
     _within("number", manifest.number, 0, _WORD_LIMIT)
     _within("drained_lsn", manifest.drained_lsn, 0, LSN_LIMIT)
     if manifest.drained_lsn % _LSN_ALIGN_BYTES:
-        raise ValueError(f"drained_lsn {manifest.drained_lsn} is no multiple of {_LSN_ALIGN_BYTES}")
+        raise ValueError(f"drained_lsn {manifest.drained_lsn} is not a multiple of {_LSN_ALIGN_BYTES}")
     if manifest.unsafe_shutdowns is not None:
         _within("unsafe_shutdowns", manifest.unsafe_shutdowns, 0, _WORD_LIMIT // 2)
     low = DATA_OFFSET_BYTES + 1 if manifest.mode == Mode.RING else 0
@@ -129,6 +129,6 @@ def _check(manifest: Manifest) -> None:
 
 def _within(name: str, value: object, low: int, end: int) -> None:
     if not isinstance(value, int):
-        raise TypeError(f"{name} is no number")
+        raise TypeError(f"{name} is not an integer")
     if not low <= value < end:
-        raise ValueError(f"{name} is {value}, but from {low} to {end - 1} is possible")
+        raise ValueError(f"{name} is {value}, but must be from {low} to {end - 1}")

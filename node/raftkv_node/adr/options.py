@@ -98,8 +98,8 @@ class LogOptions:
         if self.drain_interval_seconds <= 0 or self.drain_size_bytes <= 0 or self.segment_size_bytes <= 0:
             raise Unusable("drain interval, drain size and segment size must be positive")
         if self.zero_ahead_bytes < 0:
-            raise Unusable("what is written ahead on disk cannot be less than nothing")
+            raise Unusable("zero_ahead_bytes must not be negative")
         if self.stalled_after_seconds <= 0:
             raise Unusable("the time after which a drain counts as stalled must be positive")
         if len(self.identity.disk_uuid) != 16:
-            raise Unusable("a disk uuid has 16 bytes")
+            raise Unusable("the disk UUID must be 16 bytes long")

@@ -44,18 +44,26 @@ def sentence(error: OSError) -> str:
     if error.errno in (errno.EACCES, errno.EPERM) and error.filename:
         return _not_permitted(Path(os.fsdecode(error.filename)), why)
     if error.errno == errno.EROFS:
-        return f"cannot write{where}: {why}; mount it writable (after an error of the disk, check that first)"
+        return (
+            f"cannot write{where}: {why}; mount it writable (if a disk error made it read-only, check the disk first)"
+        )
     if error.errno == errno.EMFILE:
         limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
-        return f"cannot open{where}: {why}; this process may have {limit}: raise that (ulimit -n, LimitNOFILE)"
+        return (
+            f"cannot open{where}: {why}; this process is limited to {limit} open files: raise the limit (ulimit -n, "
+            "LimitNOFILE)"
+        )
     if error.errno == errno.ENFILE:
-        return f"cannot open{where}: {why}; the whole machine has no more: raise fs.file-max, or end what holds them"
+        return (
+            f"cannot open{where}: {why}; the host has run out of file descriptors: raise fs.file-max, or stop the "
+            "processes that hold them"
+        )
     if error.errno == errno.ENOMEM:
         return f"cannot use{where}: {why}; give this process more memory, or more address space (ulimit -v)"
     if error.errno in (errno.ENOSPC, errno.EDQUOT):
-        return f"there is no room for{where}: {why}; make room on its disk"
+        return f"there is no space for{where}: {why}; free space on its disk"
     if error.errno in OUT_OF_REACH:
-        return f"cannot use{where}: {why}; its storage does not answer: check disk, mount and network"
+        return f"cannot use{where}: {why}; its storage is not responding: check the disk, the mount and the network"
     return f"cannot use{where}: {why}"
 
 
@@ -69,8 +77,8 @@ def _not_permitted(path: Path, why: str) -> str:
     owner = f"{found.st_uid}:{found.st_gid}"
     if may_use(place):
         return (
-            f"cannot use {place}: {why}, although its owner ({owner}) and mode allow it to this process, which runs as "
-            f"{runs_as}: look for an immutable attribute (lsattr) or a security policy of the machine"
+            f"cannot use {place}: {why}, although its owner ({owner}) and mode permit access by this process, which "
+            f"runs as {runs_as}: look for an immutable attribute (lsattr) or a security policy on the host"
         )
     return (
         f"cannot use {place}: {why}; it belongs to {owner} with mode {found.st_mode & 0o7777:04o}, and this process "

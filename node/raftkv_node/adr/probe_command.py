@@ -54,7 +54,7 @@ def probe(folder: Path, say: Print = print, environment: Environment | None = No
         }
         say(json.dumps(document, indent=2))
         return 0
-    _line(say, "folder", str(folder))
+    _line(say, "directory", str(folder))
     for one in found:
         _line(say, one.check, f"{one.value} ({one.means})")
     _line(say, "host, boot", f"{environment.host()}, {boot}")
@@ -76,10 +76,10 @@ def _findings(folder: Path, ring: Probe, environment: Environment) -> list[Findi
     counted = media.unsafe_shutdowns(folder) if ring.unsafe_shutdowns is None else ring.unsafe_shutdowns
     flush = "not needed" if ring.flush == "none" else probe_flush()
     flushing = {
-        "not needed": "caches are in the persistence domain; the fence is enough",
-        "none": "this processor has no known instruction to write cache lines back",
+        "not needed": "CPU caches are in the persistence domain, so a fence is sufficient",
+        "none": "this CPU has no supported instruction to flush cache lines",
     }
-    where = "" if bad.extents is not None else ", where is not told"
+    where = "" if bad.extents is not None else ", at unreported locations"
     return [
         Finding(
             "file system", ring.file_system, f"identity {ring.identity}; {'memory' if volatile else 'not volatile'}"
@@ -92,9 +92,9 @@ def _findings(folder: Path, ring: Probe, environment: Environment) -> list[Findi
         Finding(
             "MAP_SYNC",
             _yes(ring.map_sync),
-            "a flushed store is durable, the file's metadata too"
+            "flushed writes are durable, including the file's metadata"
             if ring.map_sync
-            else "refused: the kernel may still lose what was stored",
+            else "not supported: flushed writes can still be lost in a kernel crash",
         ),
         Finding(
             "memory regions",
@@ -104,18 +104,22 @@ def _findings(folder: Path, ring: Probe, environment: Environment) -> list[Findi
         Finding(
             "persistence domain",
             domain or "none",
-            "what the platform saves at power loss" if domain else "no region promises anything at power loss",
+            "data that has reached it survives a power loss"
+            if domain
+            else "no region guarantees that data survives a power loss",
         ),
-        Finding("cache line flush", flush, flushing.get(flush, "the best instruction that this processor has")),
+        Finding("cache line flush", flush, flushing.get(flush, "the fastest instruction that this CPU supports")),
         Finding(
             "bad blocks",
             str(bad.sectors),
-            f"known bad sectors of the device{where}; a log buffer is never put on them",
+            f"known bad sectors of the device{where}; a log buffer is never allocated on them",
         ),
         Finding(
             "unsafe shutdowns",
             "not counted" if counted is None else str(counted),
-            "row 10 cannot be told here" if counted is None else "if it rises while a log buffer is in use, it is lost",
+            "this platform does not report a failure to save data at power loss"
+            if counted is None
+            else "if the count rises while a log buffer is in use, that buffer is treated as lost",
         ),
     ]
 
@@ -127,13 +131,13 @@ def _yes(value: bool) -> str:
 def ring_reason(ring: Probe) -> str:
     """Returns the reason for a log buffer's durability level: the first check that rules out a higher level."""
     if ring.file_system in VOLATILE_FILE_SYSTEMS:
-        return f"{ring.file_system} is gone at a reboot"
+        return f"{ring.file_system} loses its contents at a reboot"
     if not ring.dax:
-        return "files there are not in DAX state: mount with -o dax=always, on persistent memory"
+        return "files in this directory do not use DAX: mount a file system on persistent memory with -o dax=always"
     if not ring.map_sync:
-        return "the file system does not grant MAP_SYNC"
+        return "the file system does not support MAP_SYNC"
     if ring.level == Level.PROCESS:
-        return "this processor cannot write cache lines back"
+        return "this CPU cannot flush cache lines"
     if ring.level == Level.KERNEL:
-        return "no region names a persistence domain: emulated memory, it survives a warm reboot only"
-    return f"MAP_SYNC on memory whose platform saves it at power loss ({ring.persistence_domain})"
+        return "no region reports a persistence domain: the memory is emulated and survives only a warm reboot"
+    return f"MAP_SYNC on memory that the platform preserves at power loss ({ring.persistence_domain})"

@@ -209,7 +209,7 @@ def wipe(
         for ring in find_rings(folder):
             if ring.header.cluster_id != cluster_id:
                 raise Refused(
-                    Refusal.MISMATCH, f"the log buffer {ring.path} is of cluster {ring.header.cluster_id:016x}", 1
+                    Refusal.MISMATCH, f"the log buffer {ring.path} belongs to cluster {ring.header.cluster_id:016x}", 1
                 )
     for folder in folders:
         paths = ring_files(folder)

@@ -140,7 +140,7 @@ class RingSeen:
         offsets.
         """
         if self.header.size_bytes != size_bytes:
-            return f"its header says {self.header.size_bytes} bytes, the manifest {size_bytes}"
+            return f"its header records a size of {self.header.size_bytes} bytes, but the manifest records {size_bytes}"
         if self.file_size_bytes != size_bytes:
             return f"the file has {self.file_size_bytes} of {size_bytes} bytes"
         return None

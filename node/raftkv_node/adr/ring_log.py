@@ -44,8 +44,8 @@ def check_room(index: LogIndex, size_bytes: int) -> None:
     needed = max(2 * max(sizes), sum(sizes) + max(sizes))
     if needed > data_bytes:
         raise Unusable(
-            f"a log buffer of {size_bytes} bytes is too small: this log's membership and marks need "
-            f"{needed + DATA_OFFSET_BYTES}; make it larger (nothing was changed)"
+            f"a log buffer of {size_bytes} bytes is too small: this log's membership and metadata records need "
+            f"{needed + DATA_OFFSET_BYTES} bytes; increase its size (nothing was changed)"
         )
 
 
@@ -125,7 +125,7 @@ class RingLog(Log):
             if hi - lo > self._ring.data_bytes:
                 # Such a range is never entirely undrained. Its start has left the buffer, and the segment that holds it
                 # may have been released too.
-                raise LogCorrupt(f"LSN {lo} to {hi} is more than the ring holds")
+                raise LogCorrupt(f"LSN {lo} to {hi} is larger than the log buffer")
             data = self._ring.read_raw(lo, hi)
             found = log_extract(data, lo, generation.number, generation.seed, [place[1] for place in run])
         except LogCorrupt as error:

@@ -202,7 +202,7 @@ class Segments:
             if match is not None:
                 named.append((int(match[1], 16), int(match[2], 16), path))
             elif path.suffix == SEGMENT_SUFFIX:
-                raise _corrupt(path, "its name is not a segment's")
+                raise _corrupt(path, "its file name is not a valid segment name")
         named.sort()
         below = [item for item in named if item[0] < drained_lsn]
         released = log_may_begin_there and any(start == drained_lsn for start, _, _ in named)
@@ -229,7 +229,7 @@ class Segments:
                 f"{owner.disk_uuid.hex()}, not to this member",
             )
         if start != start_lsn or segment_name(start, generation.number) != path.name:
-            raise _corrupt(path, "its header is another segment's")
+            raise _corrupt(path, "its header does not match its file name")
         return generation
 
     def _read_whole(self, path: Path, start: int, end: int, index: LogIndex) -> Segment:
@@ -261,13 +261,13 @@ class Segments:
             data = _read(path)
             if decode_header(data, path) is None:
                 if log_scan(data[SEGMENT_HEADER_BYTES:], start, generation.number, generation.seed)[1]:
-                    raise _corrupt(path, "records, but no valid header")
+                    raise _corrupt(path, "it has records but no valid header")
                 continue
             found = self._header(path, data, start)
             end = self._chain[-1].end_lsn if self._chain else start
             if found != generation or start != end:
                 raise _corrupt(
-                    self._chain[-1].path, f"its records end at LSN {end}, the next segment begins at {start}"
+                    self._chain[-1].path, f"its records end at LSN {end}, but the next segment begins at {start}"
                 )
             segment = Segment(path, generation, start, start)
             if len(data) > SEGMENT_HEADER_BYTES:
@@ -340,11 +340,11 @@ class Segments:
         The previous segment must be synced (D14). After an error the file is removed, and the call can be retried with
         a new file.
         """
-        assert not self._unsynced, "the segment before is synced first (D14)"
-        assert not self._chain or self._chain[-1].end_lsn == lsn, "segments are one chain"
+        assert not self._unsynced, "the previous segment must be synced first (D14)"
+        assert not self._chain or self._chain[-1].end_lsn == lsn, "segments must be contiguous"
         self.close()
         path = self._folder / segment_name(lsn, generation.number)
-        assert all(segment.path != path for segment in self._chain), "what the log relies upon is never removed here"
+        assert all(segment.path != path for segment in self._chain), "a segment that is in use must not be replaced"
         if path.exists():
             self._files.unlink(path)  # left by a failed attempt that also failed to remove it
         fd = self._files.create(path)

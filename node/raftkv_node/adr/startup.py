@@ -76,7 +76,7 @@ UUID_BYTES = 16
 NONCE_BYTES = 16
 #: Maximum number of attempts to create a log buffer file without bad blocks.
 MEDIA_TRIES = 3
-SHARED = "give each member of a host an --adr-path of its own"
+SHARED = "give each member on a host its own --adr-path"
 #: Files that, like the identity files, do not mark a data directory as used: entries that file systems create
 #: themselves, and documents that do not imply that log data exists.
 _DOCUMENTS = (MANIFEST_FILE, LOSS_FILE, LEVEL_FILE)
@@ -166,8 +166,8 @@ def _look(opened: Opened) -> Findings:
     options = opened.options
     environment = options.environment
     if not is_folder(options.data_dir):
-        raise Unusable(f"the data folder {options.data_dir} does not exist")
-    opened.locks.append(lock(options.data_dir, "data folder"))
+        raise Unusable(f"the data directory {options.data_dir} does not exist")
+    opened.locks.append(lock(options.data_dir, "data directory"))
     mode = Mode.DISK if options.adr_path is None else Mode.RING
     folder = _own_ring_folder(options)
     if folder is not None and is_folder(folder):
@@ -205,7 +205,7 @@ def _look(opened: Opened) -> Findings:
     if mode == Mode.RING and ring_probe is None:
         raise Refused(
             Refusal.ABSENT,
-            f"the log buffer's folder {options.adr_path} does not exist on {seen.host}: is it mounted?",
+            f"the log buffer directory {options.adr_path} does not exist on {seen.host}: is it mounted?",
         )
     probe = _check_durability(opened, ring_probe)
     found = Findings(previous, verdict, probe, later=[])
@@ -294,6 +294,7 @@ def _check_place(options: LogOptions, previous: Manifest | None) -> None:
     if place != recorded:
         raise Refused(
             Refusal.MISMATCH,
+            # Released operators match the start of this text, so it must not change.
             f"the data folder belongs to cluster {'/'.join(recorded)}, not to {'/'.join(place)}",
         )
 
@@ -321,8 +322,8 @@ def _check_durability(opened: Opened, ring_probe: Probe | None) -> Probe:
     if weaker.level.rank < options.minimum_durability.rank:
         why = f", {weaker.because}" if weaker.because else ""
         raise DurabilityTooLow(
-            f"{where} ({weaker.file_system}{why}) gives durability level {weaker.level}, weaker than the minimum "
-            f"{options.minimum_durability}: give it a stronger medium, or lower --minimum-durability"
+            f"{where} ({weaker.file_system}{why}) provides durability level {weaker.level}, weaker than the minimum "
+            f"{options.minimum_durability}: use more durable storage, or lower --minimum-durability"
         )
     return probe
 
@@ -368,8 +369,8 @@ def _check_segments(options: LogOptions, previous: Manifest) -> None:
         raise Refused(Refusal.CORRUPT, f"the log's segments are missing in {options.segment_folder}", remedy=REPLACE)
     raise Refused(
         Refusal.ABSENT,
-        f"the log's segments are not in {options.segment_folder}: mount what belongs there, or correct "
-        "--wal-dir or --adr-drain-dir, and start again",
+        f"the log's segments are not in {options.segment_folder}: mount their volume there, or correct --wal-dir or "
+        "--adr-drain-dir, and start again",
         remedy=f"if they are lost, {REPLACE}",
     )
 
@@ -556,7 +557,7 @@ def _begin_ring(opened: Opened, found: Findings) -> RingLog:
     if not opened.has_ring_folder:
         _lock_ring_folder(opened, folder)
         if ring_files(folder):  # the directory did not exist during the read-only phase
-            raise Owned(f"another member has just begun its log buffer in {folder}: {SHARED}")
+            raise Owned(f"another member has just created its log buffer in {folder}: {SHARED}")
     path = _prepare(opened, found, folder)
     ring = _map(opened, found, path, opened.manifest.ring_size_bytes)
     header = _header(opened)
@@ -632,8 +633,8 @@ def _make_ring(opened: Opened, found: Findings, folder: Path) -> Path:
             uuid = secrets.token_bytes(UUID_BYTES).hex()
             _take(opened, opened.manifest.replace(ring_uuid=uuid, ring_file=uuid + RING_SUFFIX))
         raise Unusable(
-            f"wherever the log buffer was put in {folder} it has bad blocks ({found.probe.bad_sectors} sectors are "
-            "known to be bad): repair the memory (ndctl clear-errors), or choose another --adr-path"
+            f"every attempt to create the log buffer in {folder} hit bad blocks ({found.probe.bad_sectors} sectors "
+            "are known to be bad): repair the memory (ndctl clear-errors), or choose another --adr-path"
         )
     finally:
         for path in bad:
@@ -658,11 +659,11 @@ def _no_room(folder: Path, size_bytes: int) -> str:
     status = os.statvfs(folder)
     others = len(list(folder.parent.parent.glob(f"*/*/*{RING_SUFFIX}")))
     aside = len(list(folder.parent.parent.glob(f"*/*/*{DAMAGED_SUFFIX}")))
-    first = f"move the {aside} damaged ones (*{DAMAGED_SUFFIX}) elsewhere, " if aside else ""
+    first = f"move the {aside} damaged log buffers (*{DAMAGED_SUFFIX}) elsewhere, " if aside else ""
     return (
         f"a log buffer of {size_bytes} bytes does not fit into {folder.parent.parent} "
-        f"({status.f_bavail * status.f_frsize} bytes are free, {others} log buffers are there): {first}make room, "
-        "lower --adr-size, or choose another --adr-path"
+        f"({status.f_bavail * status.f_frsize} bytes are free, {others} log buffers are there): {first}free some "
+        "space, lower --adr-size, or choose another --adr-path"
     )
 
 
@@ -678,7 +679,9 @@ def _map(opened: Opened, found: Findings, path: Path, size_bytes: int) -> Ring:
     )
     if found.probe.map_sync and not ring.map_sync and opened.level != Level.PROCESS:
         ring.close()
-        raise DurabilityTooLow(f"{path} cannot be mapped with MAP_SYNC, though its folder's probe could")
+        raise DurabilityTooLow(
+            f"{path} cannot be mapped with MAP_SYNC, although a test file in the same directory could"
+        )
     return ring
 
 

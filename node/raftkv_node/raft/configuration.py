@@ -92,17 +92,17 @@ class Configuration:
     def _check(self) -> None:
         ids = self.ids
         if any(not 0 < member < 1 << 64 for member in (*ids, *self.removed, *self.members)):
-            raise ConfigurationError("a member id is not in 1..2^64-1")
+            raise ConfigurationError("a member ID is outside the range 1..2^64-1")
         if set(self.members) != ids:
-            raise ConfigurationError("the members are not exactly the ids that have a role")
+            raise ConfigurationError("the member list does not match the IDs that have a role")
         if self.removed & ids:
-            raise ConfigurationError("a removed id has a role")
+            raise ConfigurationError("a removed member still has a role")
         followers = self.learners | self.standbys
         if self.learners & self.standbys or followers & self.all_voters:
-            raise ConfigurationError("an id has two roles")
+            raise ConfigurationError("a member has two roles")
         leaving = self.voters_outgoing - self.voters
         if self.learners_next & self.standbys_next or not self.learners_next | self.standbys_next <= leaving:
-            raise ConfigurationError("an id is to be demoted that does not lose its vote, or twice")
+            raise ConfigurationError("a member is demoted twice, or is demoted but is not an outgoing voter")
         if not self.voters and ids:
             raise ConfigurationError("there are members but no voter")
 
@@ -131,7 +131,7 @@ class Configuration:
         Raises `ConfigurationError` if the change is invalid or has no effect.
         """
         if self.joint:
-            raise ConfigurationError("a joint configuration is left before the next change")
+            raise ConfigurationError("the previous change is still in joint consensus")
         self._check_change(change)
         voters = self.voters - change.remove if change.voters is None else change.voters
         if not voters:
@@ -153,34 +153,34 @@ class Configuration:
             settings=self.settings if change.settings is None else change.settings,
         )
         if result == self:
-            raise ConfigurationError("the change changes nothing")
+            raise ConfigurationError("the change has no effect")
         return result
 
     def _check_change(self, change: ConfigurationChange) -> None:
         ids = self.ids
         added = change.add_learners.keys() | change.add_standbys.keys()
         if change.add_learners.keys() & change.add_standbys.keys():
-            raise ConfigurationError("an id is added twice")
+            raise ConfigurationError("a member is added as both a learner and a standby")
         for member in sorted(added):
             if member in self.removed:
-                raise ConfigurationError(f"id {member:x} was removed and never returns")
+                raise ConfigurationError(f"member {member:x} was removed, and its ID cannot be reused")
             if member in ids:
-                raise ConfigurationError(f"id {member:x} is a member already")
+                raise ConfigurationError(f"member {member:x} already exists")
         if added & change.remove:
-            raise ConfigurationError("an id is added and removed at once")
+            raise ConfigurationError("a member is both added and removed")
         if change.remove & self.removed:
-            raise ConfigurationError("an id to remove was removed before")
+            raise ConfigurationError("a member to remove was already removed")
         if not change.attributes.keys() <= ids - change.remove:
-            raise ConfigurationError("attributes are given for an id that is not a member")
+            raise ConfigurationError("attributes are given for an ID that is not a member")
         if not change.standbys <= self.learners - change.remove:
-            raise ConfigurationError("an id is to become a standby that is no learner")
+            raise ConfigurationError("only a learner can become a standby")
         if change.voters is not None:
             if change.voters & change.standbys:
-                raise ConfigurationError("an id is made a voter and a standby at once")
+                raise ConfigurationError("a member cannot become both a voter and a standby")
             if not change.voters <= ids:
                 raise ConfigurationError("a new voter must be a member already (add it as a learner first)")
             if change.voters & change.remove:
-                raise ConfigurationError("an id is made a voter and removed at once")
+                raise ConfigurationError("a member cannot both become a voter and be removed")
 
     def leave(self) -> Configuration:
         """Returns the configuration that ends joint consensus, with the outgoing voters demoted or removed."""
@@ -223,7 +223,7 @@ class Configuration:
         if version > CONFIGURATION_VERSION:
             raise ConfigurationTooNew(f"version {version}")
         if version != CONFIGURATION_VERSION:
-            raise ConfigurationError(f"there is no configuration version {version}")
+            raise ConfigurationError(f"invalid configuration version {version}")
         sets = {name: reader.ids() for name in _SETS}
         members: dict[int, bytes] = {}
         previous = 0
@@ -250,7 +250,7 @@ class _Reader:
     def take(self, length: int) -> bytes:
         end = self._offset + length
         if end > len(self._data):
-            raise ConfigurationError("configuration ends early")
+            raise ConfigurationError("the configuration is truncated")
         part = self._data[self._offset : end]
         self._offset = end
         return part
@@ -258,19 +258,19 @@ class _Reader:
     def count(self, item_bytes: int) -> int:
         (count,) = _COUNT.unpack(self.take(_COUNT.size))
         if count * item_bytes > len(self._data) - self._offset:
-            raise ConfigurationError("configuration ends early")
+            raise ConfigurationError("the configuration is truncated")
         return int(count)
 
     def ids(self) -> frozenset[int]:
         count = self.count(8)
         ids = struct.unpack(f"<{count}Q", self.take(8 * count))
         if any(left >= right for left, right in pairwise(ids)):
-            raise ConfigurationError("ids are not sorted")
+            raise ConfigurationError("IDs are not sorted")
         return frozenset(ids)
 
     def finish(self) -> None:
         if self._offset != len(self._data):
-            raise ConfigurationError("bytes follow the configuration")
+            raise ConfigurationError("the configuration has trailing bytes")
 
 
 def initial_configuration(members: Mapping[int, bytes] | Iterable[int], settings: bytes = b"") -> Configuration:

@@ -37,7 +37,7 @@ class NotLeaderError(ProposalError):
     """This member is not the leader. `leader_id` is the current leader, or 0 if unknown."""
 
     def __init__(self, leader_id: int) -> None:
-        known = f"member {leader_id:x} leads" if leader_id else "no leader is known"
+        known = f"member {leader_id:x} is the leader" if leader_id else "no leader is known"
         super().__init__(ProposalReason.NOT_LEADER if leader_id else ProposalReason.NO_LEADER, known)
         self.leader_id = leader_id
 
@@ -70,8 +70,8 @@ class LostLogError(RaftError):
 
     def __init__(self, leader_id: int, term: int, match: int, durable_index: int) -> None:
         super().__init__(
-            f"leader {leader_id:x} of term {term} holds index {match} as durable here, "
-            f"but the log ends at {durable_index}"
+            f"leader {leader_id:x} of term {term} recorded that this member acknowledged index {match}, but the local "
+            f"log ends at {durable_index}"
         )
         self.leader_id = leader_id
         self.term = term

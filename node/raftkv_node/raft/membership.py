@@ -28,7 +28,9 @@ class Membership(Reading):
         if self.role is not LEADER:
             raise NotLeaderError(self.leader_id)
         if self._transferee:
-            raise ProposalPausedError(ProposalReason.TRANSFERRING, f"leadership moves to {self._transferee:x}")
+            raise ProposalPausedError(
+                ProposalReason.TRANSFERRING, f"leadership is being transferred to {self._transferee:x}"
+            )
         if not self._change_has_own_term():
             raise ChangeRefusedError(
                 ProposalReason.NO_OWN_TERM_COMMIT, "no entry of this leader's term is committed yet"
@@ -39,7 +41,8 @@ class Membership(Reading):
             )
         if decided_at_index != self.configuration_index:
             detail = (
-                f"decided on the configuration of index {decided_at_index}, it is that of {self.configuration_index}"
+                f"the change is based on the configuration at index {decided_at_index}, but the current one is at "
+                f"index {self.configuration_index}"
             )
             raise ChangeRefusedError(ProposalReason.STALE_CONFIGURATION, detail)
         try:
@@ -48,7 +51,7 @@ class Membership(Reading):
             raise ChangeRefusedError(ProposalReason.INVALID_CHANGE, str(error)) from error
         if not self._new_quorum_lives(target.voters):
             raise ChangeRefusedError(
-                ProposalReason.DEAD_QUORUM, "no quorum of the new voters has answered within the last election timeout"
+                ProposalReason.DEAD_QUORUM, "no quorum of the new voters has responded within the last election timeout"
             )
         return self._append_change(target)
 
@@ -77,7 +80,7 @@ class Membership(Reading):
     def _append_change(self, target: Configuration) -> ProposalRef:
         invariant(Invariant.OWN_TERM_BEFORE_CHANGE, self._change_has_own_term(), f"term {self.term}")
         settled = self.configuration_index <= self._log.committed
-        invariant(Invariant.ONE_CHANGE_IN_FLIGHT, settled, f"the one of index {self.configuration_index}")
+        invariant(Invariant.ONE_CHANGE_IN_FLIGHT, settled, f"the configuration at index {self.configuration_index}")
         return self._append_as_leader(EntryType.CONFIG, target.encode())
 
     def _after_commit(self) -> None:

@@ -256,11 +256,11 @@ def messages_of_frame(frame: bytes, offset: int) -> list[Message]:
     end = len(frame)
     while offset < end:
         if offset + LENGTH_BYTES > end:
-            raise MessageError("a frame is cut short")
+            raise MessageError("the frame is truncated")
         length: int = _LENGTH.unpack_from(frame, offset)[0]
         offset += LENGTH_BYTES
         if offset + length > end:
-            raise MessageError("a frame is cut short")
+            raise MessageError("the frame is truncated")
         messages.append(decode_message(frame[offset : offset + length]))
         offset += length
     return messages
@@ -283,15 +283,15 @@ def decode_message(data: bytes) -> Message:
     data_bytes: int = header[13]
     entry_count: int = header[14]
     if version != MESSAGE_VERSION:
-        raise MessageError(f"message version {version} is not known (newest: {MESSAGE_VERSION})")
+        raise MessageError(f"unsupported message version {version} (supported: {MESSAGE_VERSION})")
     if kind not in _TYPES or flags & ~_KNOWN_FLAGS:
-        raise MessageError(f"message type {kind} with flags {flags:#x} is not known")
+        raise MessageError(f"unknown message type {kind} or flags {flags:#x}")
     if not sender or not to:
-        raise MessageError("message from or to nobody")
+        raise MessageError("message has no sender or no recipient")
     context_end = _HEADER_BYTES + context_bytes
     offset = context_end + data_bytes
     if offset > len(data):
-        raise MessageError("message ends early")
+        raise MessageError("message is truncated")
     block = NO_ENTRIES
     end = offset
     if entry_count:
@@ -299,7 +299,7 @@ def decode_message(data: bytes) -> Message:
             raise MessageError("only an append carries entries")
         block, end = _decode_entries(data, offset, entry_count, index, header[8], term)
     if end != len(data):
-        raise MessageError("bytes follow the message")
+        raise MessageError("message has trailing bytes")
     return Message(
         kind,
         sender,
@@ -326,22 +326,22 @@ def _decode_entries(
     Returns the entries and the offset after them.
     """
     if count * _ENTRY_BYTES > len(data) - offset or index + count > _MAX_INDEX:
-        raise MessageError("message ends early")
+        raise MessageError("message is truncated")
     entries: list[Entry] = []
     for _ in range(count):
         if offset + _ENTRY_BYTES > len(data):
-            raise MessageError("message ends early")
+            raise MessageError("message is truncated")
         header = _ENTRY.unpack_from(data, offset)
         entry_term: int = header[0]
         kind: int = header[1]
         offset += _ENTRY_BYTES
         end: int = offset + header[2]
         if end > len(data):
-            raise MessageError("message ends early")
+            raise MessageError("message is truncated")
         if not previous_term <= entry_term <= term:
-            raise MessageError("terms of entries decrease or exceed the message's")
+            raise MessageError("entry terms decrease or exceed the message's term")
         if kind not in _ENTRY_TYPES:
-            raise MessageError(f"entry type {kind} is not known")
+            raise MessageError(f"unknown entry type {kind}")
         index += 1
         entries.append(Entry(entry_term, index, kind, data[offset:end]))
         previous_term = entry_term

@@ -181,7 +181,9 @@ class Raft(Elections):
         if not data:
             raise ValueError("an empty entry is a leader's no-op, not a proposal")
         if self._transferee:
-            raise ProposalPausedError(ProposalReason.TRANSFERRING, f"leadership moves to {self._transferee:x}")
+            raise ProposalPausedError(
+                ProposalReason.TRANSFERRING, f"leadership is being transferred to {self._transferee:x}"
+            )
         limit = self.config.max_uncommitted_bytes
         if self._uncommitted_bytes and self._uncommitted_bytes + len(data) > limit:
             detail = f"{self._uncommitted_bytes} bytes are not committed yet, the limit is {limit}"

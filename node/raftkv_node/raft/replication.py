@@ -183,7 +183,7 @@ class Replication(Core):
                 and log.term_at(index) in (entry.term, UNKNOWN_TERM)
             )
             term = entry.term
-        detail = f"fetched {len(block)} entries from {first} that are not this log's"
+        detail = f"fetched {len(block)} entries from {first} that do not match this log"
         invariant(Invariant.LOG_MATCHING, good and index <= log.last_index, detail)
 
     def entries_released(self, index: int) -> None:
@@ -240,7 +240,10 @@ class Replication(Core):
             self._handle_rejection(message, progress)
             return
         if message.index > self._log.last_index:
-            detail = f"{message.sender:x} acknowledges {message.index}, the leader's last is {self._log.last_index}"
+            detail = (
+                f"{message.sender:x} acknowledges {message.index}, but the leader's last index is "
+                f"{self._log.last_index}"
+            )
             raise InvariantViolation(Invariant.LEADER_APPEND_ONLY, detail)
         progress.eager = bool(message.flags & EAGER)
         advanced = progress.advance_match(message.index)

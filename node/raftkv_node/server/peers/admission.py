@@ -223,11 +223,13 @@ class Introductions:
             self._surroundings.keep(replace(self._identity, bindings=MappingProxyType(known)))
         except OSError as error:
             # An error such as a full disk must not stop this member. The peer will retry.
-            self._logger.warn("a member's disk cannot be noted", id=shown(hello.from_id), reason=error.strerror)
-            return f"member {self._identity.member_id:x} cannot note that disk now ({error.strerror}): try again"
+            self._logger.warn("failed to record a peer's disk UUID", id=shown(hello.from_id), reason=error.strerror)
+            return (
+                f"member {self._identity.member_id:x} cannot record the peer's disk UUID ({error.strerror}): try again"
+            )
         self._bindings = MappingProxyType({**self._bindings, hello.from_id: hello.disk_uuid})
         if waiting and self._founders_known:
-            self._logger.info("all founders have shown their disks", members=len(self._founders) + 1)
+            self._logger.info("all initial members have connected", members=len(self._founders) + 1)
         return None
 
     def rejected(self, by: int, reason: str) -> None:
@@ -239,12 +241,12 @@ class Introductions:
         """
         if OLDER_DISK in reason or RUNS_TWICE in reason:
             self._surroundings.keep(replace(self._identity, disowned=True))
-            raise Refused(Refusal.MISMATCH, f"{identities.DISOWNED} (member {by:x} says: {reason})")
+            raise Refused(Refusal.MISMATCH, f"{identities.DISOWNED} (member {by:x} reports: {reason})")
         if BOOTSTRAPPED in reason and self._founds:
             raise Refused(
                 Refusal.MISMATCH,
-                f"{reason} (says member {by:x}): this disk is new, but the cluster runs; remove the member, add it "
-                "again, and start it with --initial-cluster-state existing",
+                f"{reason} (reported by member {by:x}): this disk is new, but the cluster is already running; remove "
+                "the member, add it again, and start it with --initial-cluster-state existing",
             )
         if REMOVED in reason:
             self._surroundings.was_removed()
@@ -308,4 +310,4 @@ class Introductions:
         if not self._gate.look(Electorate(known.voters, known.voters_outgoing), now):
             return
         say = self._logger.warn if self._gate.reason == Reason.PATIENCE else self._logger.info
-        say("takes part", reason=self._gate.reason)
+        say("member is participating in consensus", reason=self._gate.reason)

@@ -92,7 +92,7 @@ class Discovery:
             try:
                 found = self._find(frames[0])
             except (HelloError, RaftError) as error:
-                self._say(f"the answer of {self._links[link]} makes no sense: {error}")
+                self._say(f"invalid response from {self._links[link]}: {error}")
                 found = None
             self._drop(link)
             if found is not None:
@@ -105,7 +105,10 @@ class Discovery:
         urls = {one: attributes(known).peer_url for one, known in configuration.members.items()}
         own = [one for one, url in urls.items() if url in self._own]
         if not own:
-            self._say(f"no member of cluster {cluster_id:x} has the URL {', '.join(sorted(self._own))}: add it first")
+            self._say(
+                f"no member of cluster {cluster_id:x} has the URL {', '.join(sorted(self._own))}: add it with etcdctl "
+                "member add first"
+            )
             return None
         return replace(
             self._identity,

@@ -75,17 +75,17 @@ class Told:
             offset += _COUNT.size
             end = offset + number * _OPENING.size
             if asks > 1 or end != len(data):
-                raise HelloError("openings of another length than they say")
+                raise HelloError("the log generations frame has an invalid length")
             found = {one: (generation, nonce) for one, generation, nonce in _OPENING.iter_unpack(data[offset:end])}
         except struct.error as error:
-            raise HelloError(f"openings are cut short: {error}") from None
+            raise HelloError(f"the log generations frame is truncated: {error}") from None
         return cls(bool(asks), index, sets[0], sets[1], found)
 
 
 def _counted(data: bytes, offset: int) -> int:
     (number,) = _COUNT.unpack_from(data, offset)
     if number > MAX_TOLD:
-        raise HelloError(f"{number} ids in one list")
+        raise HelloError(f"the log generations frame has too many IDs in one list ({number})")
     return int(number)
 
 
@@ -146,7 +146,7 @@ class DiskOpenings:
             self._workers.submit(partial(self._write, dict(self.known)))
             self._under_way = True
         except Full:
-            self._warn("too much to do")
+            self._warn("the worker queue is full")
 
     def _write(self, openings: Mapping[int, Opening]) -> None:
         """Writes the file. Runs on a worker thread."""

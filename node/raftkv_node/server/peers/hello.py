@@ -114,20 +114,20 @@ class Hello:
     def decode(cls, data: bytes) -> Hello:
         """Parses the output of ``encode``. Raises :class:`HelloError` for any other input."""
         if len(data) < _HEAD.size:
-            raise HelloError("a hello is cut short")
+            raise HelloError("the peer handshake is truncated")
         magic, version, kind, cluster, sender, receiver, disk, *numbers, length = _HEAD.unpack_from(data)
         generation, nonce, term, last_index = numbers
         if magic != _MAGIC:
-            raise HelloError("this is no hello of RaftKV")
+            raise HelloError("not a RaftKV peer handshake")
         if version != HELLO_VERSION:
-            raise HelloError(f"hello version {version} is not known (newest: {HELLO_VERSION})")
+            raise HelloError(f"unsupported peer handshake version {version} (supported: {HELLO_VERSION})")
         if length > MAX_URL_BYTES or len(data) != _HEAD.size + length:
-            raise HelloError("a hello has another length than it says")
+            raise HelloError("the peer handshake has an invalid length")
         try:
             url = data[_HEAD.size :].decode()
             known = HelloKind(kind)
         except ValueError as error:
-            raise HelloError(f"a hello is malformed: {error}") from None
+            raise HelloError(f"the peer handshake is malformed: {error}") from None
         return cls(known, cluster, sender, receiver, disk, generation, nonce, url, term, last_index)
 
 
@@ -155,7 +155,7 @@ class Judge:
         if hello.to_id != self.own_id:
             return f"this is member {self.own_id:x}, not {hello.to_id:x}"
         if hello.from_id == self.own_id:
-            return f"member id {hello.from_id:x} is this member's own"
+            return f"the peer uses this member's own ID {hello.from_id:x}"
         if hello.from_id in self.removed:
             return f"member {hello.from_id:x} {REMOVED}"
         bound = self.bindings.get(hello.from_id)
@@ -178,8 +178,8 @@ class Judge:
         if runs.level >= self.level:
             return None
         return (
-            f"member {hello.from_id:x} runs release {runs.release}, and this cluster is at feature level {self.level}: "
-            f"start {able_releases(self.level)} there"
+            f"member {hello.from_id:x} runs release {runs.release}, and this cluster is at feature level "
+            f"{self.level}: upgrade that member to {able_releases(self.level)}"
         )
 
     def _broken_promise(self, hello: Hello) -> str | None:
@@ -191,7 +191,7 @@ class Judge:
         since, term, index = self.receipts.get(hello.from_id, (0, 0, 0))
         if since < hello.generation and (hello.term < term or (hello.term == term and hello.last_index < index)):
             return (
-                f"member {hello.from_id:x} {OLDER_DISK} (term {hello.term} and entry {hello.last_index}, after "
-                f"it has acknowledged entry {index} in term {term})"
+                f"member {hello.from_id:x} {OLDER_DISK} (term {hello.term} and entry {hello.last_index}, although it "
+                f"had acknowledged entry {index} in term {term})"
             )
         return None

@@ -270,7 +270,7 @@ class Peers:
         """Logs once that no link can be created. It is retried on every tick, because missing files may appear."""
         if self._unreachable.get(member_id) != reason:
             self._unreachable[member_id] = reason
-            self._log.warn("peer cannot be connected to", peer=member(member_id), url=url, reason=reason)
+            self._log.warn("cannot connect to peer", peer=member(member_id), url=url, reason=reason)
 
     def _drop_link(self, member_id: int) -> None:
         link_id = self._link_of.pop(member_id, None)
@@ -351,7 +351,7 @@ class Peers:
                 reason = event[2].decode(errors="replace")
                 if reason != link.last_refusal:
                     link.last_refusal = reason
-                    self._log.warn("peer refuses this member", peer=member(link.member_id), reason=reason)
+                    self._log.warn("peer rejected this member", peer=member(link.member_id), reason=reason)
                     self._introduction.rejected(link.member_id, reason)
 
     def _introduced(self, connection: int, data: bytes, address: str) -> None:
@@ -383,7 +383,7 @@ class Peers:
     def _refuse(self, connection: int, reason: str, address: str) -> None:
         self._transport.peer_reject(connection, reason.encode())
         if self._is_news(reason):
-            self._log.warn("peer is not heard", address=address, reason=reason)
+            self._log.warn("rejected peer connection", address=address, reason=reason)
 
     def _is_news(self, reason: str) -> bool:
         """Returns True, and remembers `reason`, if this rejection has not been logged recently."""
@@ -404,12 +404,17 @@ class Peers:
             hello = Hello.decode(data)
             refusal = self._introduction.refusal(hello)
             if refusal is None and hello.from_id != link.member_id:
-                refusal = f"member {hello.from_id:x} answers in place of {link.member_id:x}"
+                refusal = f"member {hello.from_id:x} responded instead of member {link.member_id:x}"
         except HelloError as error:
             refusal = str(error)
         if refusal is not None:
             if self._is_news(f"{link.url} {refusal}"):
-                self._log.warn("peer link is given up", peer=member(link.member_id), url=link.url, reason=refusal)
+                self._log.warn(
+                    "closed peer link after a failed handshake",
+                    peer=member(link.member_id),
+                    url=link.url,
+                    reason=refusal,
+                )
             self._refused_until[link.member_id] = self._last_tick + REFUSED_PAUSE_SECONDS
             self._drop_link(link.member_id)
             return
@@ -455,7 +460,7 @@ class Peers:
                     else:
                         self._take_other(connection, sender, frame, now)
             except (MessageError, HelloError, struct.error, IndexError) as error:
-                self._log.warn("peer sent a frame that makes no sense", peer=member(sender), error=str(error))
+                self._log.warn("peer sent an invalid frame", peer=member(sender), error=str(error))
                 self._hang_up(connection, sender)
         return messages
 
@@ -494,7 +499,7 @@ class Peers:
         elif kind == FrameKind.OPENINGS:
             self._introduction.told(sender, frame[1:])
         else:
-            raise MessageError(f"frame kind {kind} is not known")
+            raise MessageError(f"unknown frame kind {kind}")
 
     def send(self, messages: Sequence[Message]) -> None:
         """Sends Raft messages. A message that cannot be sent is dropped, and its recipient is added to `dropped`."""
@@ -561,7 +566,7 @@ def _take_messages(frame: bytes, sender: int, messages: list[Message]) -> None:
     """
     for message in messages_of_frame(frame, 1):
         if message.sender != sender:
-            raise MessageError(f"a message of member {message.sender:x}")
+            raise MessageError(f"the frame contains a message from a different member, {message.sender:x}")
         messages.append(message)
 
 
@@ -573,5 +578,5 @@ def members_frame(cluster_id: int, configuration: bytes) -> bytes:
 def parse_members_frame(frame: bytes) -> tuple[int, bytes]:
     """Returns the cluster ID and the encoded configuration of a MEMBERS frame. Raises :class:`HelloError`."""
     if frame[:1] != bytes((FrameKind.MEMBERS,)) or len(frame) < 1 + _CLUSTER.size:
-        raise HelloError("the answer is no list of members")
+        raise HelloError("the response is not a member list")
     return _CLUSTER.unpack_from(frame, 1)[0], frame[1 + _CLUSTER.size :]

@@ -42,10 +42,10 @@ class Electorate(NamedTuple):
 class Reason(StrEnum):
     """The reason why the gate is open."""
 
-    RING = "the log buffer proves that the disk is the newest"
+    RING = "the log buffer proves that the disk is not an older copy"
     ALONE = "there is no other voter"
-    STORED = "a quorum of the others has stored this opening"
-    PATIENCE = "members are missing, and those that are there know of no newer disk"
+    STORED = "a quorum of the other voters has stored this member's log generation"
+    PATIENCE = "timed out waiting for unreachable voters, and no reachable voter knows a newer disk of this member"
 
 
 def others_needed(own: int, voters: Collection[int]) -> int:
