@@ -22,7 +22,7 @@ import sys
 from contextlib import ExitStack
 from pathlib import Path
 
-from raftkv_node.bench import loads
+from raftkv_node.bench import workloads
 
 from benchmarks.clusters import Cluster, EtcdCluster, RaftKVCluster, end_as_interrupted
 from benchmarks.load_generator import run_plan
@@ -54,8 +54,8 @@ def started(kind: str, stack: ExitStack) -> Cluster:
     os.environ.pop("PYTHONPATH", None)
     look_at_fresh(cluster)
     target = cluster.target(leader_only=True)
-    run_plan(target, loads.put(), in_flight=1000, requests=KEYS, existing_keys=0, new_per_mille=1000)
-    run_plan(target, loads.put(), in_flight=1, requests=2 * BURST, existing_keys=KEYS)
+    run_plan(target, workloads.put(), in_flight=1000, requests=KEYS, existing_keys=0, new_per_mille=1000)
+    run_plan(target, workloads.put(), in_flight=1, requests=2 * BURST, existing_keys=KEYS)
     return cluster
 
 
@@ -68,7 +68,7 @@ def burst(cluster: Cluster, seed: int, in_flight: int, renewals: bool) -> list[f
     before, threads = [member.cpu_seconds() for member in cluster.members], leader.thread_seconds()
     calls = BURST if in_flight == 1 else 20 * BURST
     target = cluster.target(leader_only=True)
-    plan, new = (loads.cas(), 0) if renewals else (loads.put(), 500)
+    plan, new = (workloads.cas(), 0) if renewals else (workloads.put(), 500)
     result = run_plan(
         target, plan, in_flight=in_flight, requests=calls, existing_keys=KEYS, new_per_mille=new, seed=seed
     )

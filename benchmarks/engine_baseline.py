@@ -12,15 +12,15 @@ import subprocess
 import sys
 
 from raftkv_node._engine import Engine
-from raftkv_node.bench import loads
-from raftkv_node.bench.loads import LoadPlan
+from raftkv_node.bench import workloads
+from raftkv_node.bench.workloads import LoadPlan
 from raftkv_node.pb import rpc_pb2
 
 from benchmarks.load_generator import run_plan, target_of
 from tests.support.machine import cpu_seconds
 
 _CALLS = 200_000
-_PLANS = {"put": loads.put(), "renewal": LoadPlan([loads.cas_operation()])}
+_PLANS = {"put": workloads.put(), "renewal": LoadPlan([workloads.cas_operation()])}
 
 
 def serve() -> None:
@@ -30,7 +30,7 @@ def serve() -> None:
     txn = rpc_pb2.TxnResponse(header=header, succeeded=True, responses=[rpc_pb2.ResponseOp(response_put=put)])
     replies = [put.SerializeToString(), txn.SerializeToString()]
     engine = Engine()
-    engine.register_methods([(loads.PUT, 0, False), (loads.TXN, 1, False)])
+    engine.register_methods([(workloads.PUT, 0, False), (workloads.TXN, 1, False)])
     print(engine.listen_grpc("127.0.0.1", 0), flush=True)
     engine.start()
     while True:

@@ -15,11 +15,11 @@ from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
 
 import grpc
-from raftkv_node.bench import loads
-from raftkv_node.bench.loads import LoadPlan, Watchers
-from raftkv_node.bench.running import Outcome, Size, build, run
+from raftkv_node.bench import workloads
+from raftkv_node.bench.runner import Outcome, Size, build, run
 from raftkv_node.bench.target import Target
 from raftkv_node.bench.templates import Shape
+from raftkv_node.bench.workloads import LoadPlan, Watchers
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
 from benchmarks.clusters import Cluster, Member
@@ -95,12 +95,12 @@ class Nodes:
     ) -> Outcome:
         """Renewals for so long; without a rate as fast as they go."""
         size = replace(self._size, duration_seconds=seconds, rate=rate)
-        plan = LoadPlan([loads.cas_operation(stamped=True)], Watchers(watchers, watchers), knows_revisions=True)
+        plan = LoadPlan([workloads.cas_operation(stamped=True)], Watchers(watchers, watchers), knows_revisions=True)
         return _whole(run(self.target, plan, size, LEASES), may_miss_events=may_miss_events)
 
     def renew_so_many(self, calls: int) -> Outcome:
         """As fast as they go, lease after lease."""
-        return _whole(run(self.target, loads.cas(), replace(self._size, total=calls, sequential=True), LEASES))
+        return _whole(run(self.target, workloads.cas(), replace(self._size, total=calls, sequential=True), LEASES))
 
     @property
     def _size(self) -> Size:
@@ -108,7 +108,9 @@ class Nodes:
 
     def beside(self, what: Callable[[], object]) -> tuple[float, float]:
         """Does something while leases are renewed: how long it took, and the renewals' p99 meanwhile."""
-        load = build(self.target, loads.cas(), replace(self._size, duration_seconds=_DAY_SECONDS, rate=_PACE), LEASES)
+        load = build(
+            self.target, workloads.cas(), replace(self._size, duration_seconds=_DAY_SECONDS, rate=_PACE), LEASES
+        )
         load.start()
         try:
             while not any(one.latency.count for one in load.snapshot().operations) and not load.wait(0.01):
@@ -283,7 +285,7 @@ def pages(cluster: Cluster, wanted: Wanted) -> Figures:
     alone = nodes.p99_alone()
     found, slowest = Figures(), 0.0
     for page in 500, 10_000:
-        plan = LoadPlan(loads.list_operations(page))
+        plan = LoadPlan(workloads.list_operations(page))
         size = Size(1, 1, total=1, key_space=nodes.leases, call_timeout_seconds=60.0)
         took, p99 = nodes.beside(lambda plan=plan, size=size: _whole(run(nodes.target, plan, size, LEASES)))  # type: ignore[misc]
         found[f"pages-{page}"], slowest = nodes.leases / took, max(slowest, p99)
@@ -293,7 +295,7 @@ def pages(cluster: Cluster, wanted: Wanted) -> Figures:
 def _renewal_cost(nodes: Nodes) -> float:
     """Of all members, for leases at random. Listing them first, as the load does, is no part of it."""
     size = Size(_FULL, _FULL // 20, total=nodes.wanted.calls(_MEASURED_CALLS), key_space=nodes.leases)
-    load = build(nodes.target, loads.cas(), size, LEASES)
+    load = build(nodes.target, workloads.cas(), size, LEASES)
     before = nodes.cluster.cpu_seconds()
     load.start()
     load.wait(_PATIENCE_SECONDS)

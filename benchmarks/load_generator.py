@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from raftkv_node.bench import loads
-from raftkv_node.bench.loads import LoadPlan
+from raftkv_node.bench import workloads
 from raftkv_node.bench.report import summary
-from raftkv_node.bench.running import Outcome, Size, run
+from raftkv_node.bench.runner import Outcome, Size, run
 from raftkv_node.bench.target import Target, parse_endpoints
 from raftkv_node.bench.templates import Shape
+from raftkv_node.bench.workloads import LoadPlan
 
 PREFIX = b"/bench/"
 KEY_BYTES = 23
@@ -105,7 +105,7 @@ def run_load(
     """Puts in a closed loop."""
     return run_plan(
         target_of(endpoints),
-        loads.put(),
+        workloads.put(),
         in_flight=in_flight,
         requests=requests,
         existing_keys=existing_keys,

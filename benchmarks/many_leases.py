@@ -15,10 +15,10 @@ from collections.abc import Callable
 from pathlib import Path
 
 import grpc
-from raftkv_node.bench import loads
-from raftkv_node.bench.loads import LoadPlan
-from raftkv_node.bench.running import Size, grant
+from raftkv_node.bench import workloads
+from raftkv_node.bench.runner import Size, grant
 from raftkv_node.bench.templates import Shape
+from raftkv_node.bench.workloads import LoadPlan
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 
 from benchmarks.clusters import Cluster, Member, RaftKVCluster, end_as_interrupted
@@ -85,7 +85,7 @@ def main() -> None:
     end_as_interrupted()
     machine = this_machine()
     print(f"{machine['processors']} x {machine['processor']}; load {os.getloadavg()[0]:.1f}; {machine['commit']}")
-    plan = loads.keep_alives()
+    plan = workloads.keep_alives()
     with RaftKVCluster(options.members, None, Path("/dev/shm")) as cluster:
         fresh = [member.resident_bytes(shared=False) for member in cluster.members]
         began = time.monotonic()

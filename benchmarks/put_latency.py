@@ -14,7 +14,7 @@ import re
 from dataclasses import dataclass
 from pathlib import Path
 
-from raftkv_node.bench import loads
+from raftkv_node.bench import workloads
 from raftkv_node.server.metrics.collector import STAGES
 
 from benchmarks.clusters import Member, RaftKVCluster, end_as_interrupted
@@ -50,7 +50,7 @@ def measure(cluster: RaftKVCluster, in_flight: int, calls: int) -> None:
     before = look(cluster, leader)
     result = run_plan(
         cluster.target(leader_only=True),
-        loads.put(),
+        workloads.put(),
         in_flight=in_flight,
         requests=calls,
         existing_keys=KEYS,
@@ -81,8 +81,8 @@ def main() -> None:
     with RaftKVCluster(options.size, adr_folder=options.folder) as cluster:
         look_at_fresh(cluster)
         target = cluster.target(leader_only=True)
-        run_plan(target, loads.put(), in_flight=1000, requests=KEYS, existing_keys=0, new_per_mille=1000)
-        run_plan(target, loads.put(), in_flight=1, requests=1000, existing_keys=KEYS)
+        run_plan(target, workloads.put(), in_flight=1000, requests=KEYS, existing_keys=0, new_per_mille=1000)
+        run_plan(target, workloads.put(), in_flight=1, requests=1000, existing_keys=KEYS)
         wait_for_rest(cluster)  # one client alone: without what is left to do of the puts before
         for in_flight, calls in ((1, 5_000), (100, 60_000), (1000, 120_000)):
             measure(cluster, in_flight, calls)

@@ -14,7 +14,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 from benchmarks.snapshot_restore import make
-from tests.moves.moving import etcd_from
+from tests.moves.harness import etcd_from
 from tests.support.server.processes import RAFTKV, NodeProcess, cluster
 
 

@@ -20,7 +20,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from raftkv_node.bench import loads
+from raftkv_node.bench import workloads
 
 from benchmarks.clusters import Cluster, EtcdCluster, RaftKVCluster, end_as_interrupted
 from benchmarks.load_generator import Result, run_plan
@@ -98,7 +98,7 @@ def restore(cluster: Cluster, file: Path, program: Path) -> None:
 def write(cluster: Cluster, puts: int, seed: int) -> Result:
     """A hundred writers, over other keys."""
     target = cluster.target(leader_only=True)
-    return run_plan(target, loads.put(), in_flight=100, requests=puts, existing_keys=KEYS, seed=seed)
+    return run_plan(target, workloads.put(), in_flight=100, requests=puts, existing_keys=KEYS, seed=seed)
 
 
 def main() -> None:

@@ -19,11 +19,11 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 
-from raftkv_node.bench import loads
-from raftkv_node.bench.loads import LoadPlan, Watchers
-from raftkv_node.bench.running import Size, grant
+from raftkv_node.bench import workloads
+from raftkv_node.bench.runner import Size, grant
 from raftkv_node.bench.target import Target
 from raftkv_node.bench.templates import Shape
+from raftkv_node.bench.workloads import LoadPlan, Watchers
 
 from benchmarks.clusters import Cluster, Member
 from benchmarks.load_generator import KEY_BYTES, PREFIX, VALUE_BYTES, Result, run_plan
@@ -94,14 +94,14 @@ class Session:
 
     def puts(self, in_flight: int, calls: int, *, seed: int) -> Result:
         """Puts, half of them to new keys, all others uniform over what is there."""
-        return self.load(loads.put(), in_flight, calls, seed=seed, new_per_mille=500)
+        return self.load(workloads.put(), in_flight, calls, seed=seed, new_per_mille=500)
 
     def fill(self, keys: int, *, value_bytes: int = VALUE_BYTES) -> None:
         """New keys only."""
         keys = self.wanted.calls(keys)
         run_plan(
             self.target,
-            loads.put(),
+            workloads.put(),
             in_flight=1000,
             requests=keys,
             existing_keys=self.keys,
@@ -165,10 +165,10 @@ def writes(cluster: Cluster, wanted: Wanted) -> Figures:
         found["one-client"] = session.puts(1, 1_500, seed=17).mean_us / 1e6
     for name, serializable in (("reads-l", False), ("reads-s", True)):
         if wanted.any([name]):
-            plan = loads.read(serializable=serializable, limit=1)
+            plan = workloads.read(serializable=serializable, limit=1)
             found[name] = session.load(plan, 1000, 100_000, seed=19).per_second
     if wanted.any(["mixed"]):
-        found["mixed"] = session.load(loads.mixed(1, 9, serializable=False), 1000, 60_000, seed=23).per_second
+        found["mixed"] = session.load(workloads.mixed(1, 9, serializable=False), 1000, 60_000, seed=23).per_second
     return found
 
 
@@ -185,7 +185,7 @@ def renewals(cluster: Cluster, wanted: Wanted) -> Figures:
         followers = [member for member in cluster.members if member is not leader] or [leader]
         threads, before = leader.thread_seconds(), sum(member.cpu_seconds() for member in followers)
         of_all = cluster.cpu_seconds()
-        result = session.load(loads.cas(), 1000, 60_000, seed=67)
+        result = session.load(workloads.cas(), 1000, 60_000, seed=67)
         following = sum(member.cpu_seconds() for member in followers) - before
         busiest, of_all = busiest_seconds(leader, threads), cluster.cpu_seconds() - of_all
         found["renewals-1000"] = _renewed_per_second(result)
@@ -193,7 +193,7 @@ def renewals(cluster: Cluster, wanted: Wanted) -> Figures:
         if wanted.any(["renewal-refused"]):
             found["renewal-refused"] = _refused_seconds(session) / max(of_all, _TICK_SECONDS)
     if wanted.any(["renewals-100"]):
-        found["renewals-100"] = _renewed_per_second(session.load(loads.cas(), 100, 30_000, seed=71))
+        found["renewals-100"] = _renewed_per_second(session.load(workloads.cas(), 100, 30_000, seed=71))
     return found
 
 
@@ -210,7 +210,7 @@ def _renewed_per_second(result: Result) -> float:
 def _refused_seconds(session: Session) -> float:
     """What all members use for as many renewals by clients who never learn a key's revision."""
     before = session.cluster.cpu_seconds()
-    result = session.load(LoadPlan([replace(loads.cas_operation(), captures=())]), 1000, 60_000, seed=73)
+    result = session.load(LoadPlan([replace(workloads.cas_operation(), captures=())]), 1000, 60_000, seed=73)
     if result.outcome.snapshot.operations[0].missed != result.ok:
         raise RuntimeError("renewals were taken that compared a wrong revision")
     return max(session.cluster.cpu_seconds() - before, _TICK_SECONDS)
@@ -225,10 +225,10 @@ def leases(cluster: Cluster, wanted: Wanted) -> Figures:
     found: Figures = {}
     for in_flight, calls in (1000, 60_000), (100, 30_000):
         if wanted.any([f"grants-{in_flight}"]):
-            found[f"grants-{in_flight}"] = session.load(loads.grants(), in_flight, calls, seed=59).per_second
+            found[f"grants-{in_flight}"] = session.load(workloads.grants(), in_flight, calls, seed=59).per_second
     alive = [in_flight for in_flight in (1000, 100) if wanted.any([f"keep-alives-{in_flight}"])]
     if alive:
-        plan, session.keys = loads.keep_alives(), wanted.calls(_LEASES)
+        plan, session.keys = workloads.keep_alives(), wanted.calls(_LEASES)
         grant(session.target, plan, Size(key_space=session.keys), Shape(PREFIX, KEY_BYTES, 0))
         for in_flight in alive:
             found[f"keep-alives-{in_flight}"] = session.load(plan, in_flight, 200_000, seed=61).per_second
@@ -274,7 +274,7 @@ def run_through_stall(cluster: Cluster, wanted: Wanted, disk: SlowDisk) -> Stall
     rate = session.puts(100, 20_000, seed=13).per_second / 2
     calls = int(rate * _LOOP_SECONDS / wanted.scale)
     session.settle()  # or what is left of the puts before would be part of what the stall is held against
-    before = session.load(loads.put(), 1000, calls, seed=47, rate=rate, look_seconds=0.1)
+    before = session.load(workloads.put(), 1000, calls, seed=47, rate=rate, look_seconds=0.1)
     elections = cluster.leader_changes()
     ends: list[float] = []
 
@@ -286,7 +286,7 @@ def run_through_stall(cluster: Cluster, wanted: Wanted, disk: SlowDisk) -> Stall
 
     stalling = threading.Thread(target=trouble)
     stalling.start()
-    during = session.load(loads.put(), 1000, calls, seed=53, rate=rate, look_seconds=0.1)
+    during = session.load(workloads.put(), 1000, calls, seed=53, rate=rate, look_seconds=0.1)
     stalling.join()
     return Stalled(rate, before, during, cluster.leader_changes() - elections, ends[0])
 
@@ -315,7 +315,7 @@ def large_range(cluster: Cluster, wanted: Wanted) -> Figures:
     session = Session(cluster, wanted)
     session.fill(10_000, value_bytes=1024)
     session.settle()
-    result = session.load(loads.read(serializable=False, limit=0), 1, 30, seed=29)
+    result = session.load(workloads.read(serializable=False, limit=0), 1, 30, seed=29)
     received = result.outcome.snapshot.operations[0].answer_bytes
     if received < result.ok * session.keys * 1024:
         raise RuntimeError(f"{received} bytes cannot be {result.ok} answers of {session.keys} keys")
@@ -329,7 +329,7 @@ def range_stream(cluster: Cluster, wanted: Wanted) -> Figures:
     look_at_fresh(cluster)
     session = Session(cluster, wanted)
     session.fill(100_000, value_bytes=1024)
-    plan = loads.read(serializable=False, limit=0, stream=cluster.range_stream)
+    plan = workloads.read(serializable=False, limit=0, stream=cluster.range_stream)
     run_plan(session.target, plan, in_flight=1, requests=1, existing_keys=session.keys)
     session.settle()
     leader = cluster.leader()
@@ -346,7 +346,7 @@ def watch_latency(cluster: Cluster, wanted: Wanted) -> Figures:
     """1,000 watchers on 50 streams see every put of an open loop of 20 per second."""
     session = Session(cluster, wanted)
     session.fill(1_000)
-    result = session.load(loads.put(Watchers(1_000, 50)), 10, 200, seed=31, rate=20.0)
+    result = session.load(workloads.put(Watchers(1_000, 50)), 10, 200, seed=31, rate=20.0)
     events = _all_events(result)
     return {"watch-p50": events.percentile(50) / 1e9, "watch-p99": events.percentile(99) / 1e9}
 
@@ -355,12 +355,12 @@ def watch_events(cluster: Cluster, wanted: Wanted) -> Figures:
     """10,000 watchers on 100 streams see puts at full speed."""
     session = Session(cluster, wanted)
     session.fill(1_000)
-    result = session.load(loads.put(Watchers(10_000, 100)), 20, 200, seed=37)
+    result = session.load(workloads.put(Watchers(10_000, 100)), 20, 200, seed=37)
     snapshot = result.outcome.snapshot
     return {"watch-events": _all_events(result).count / snapshot.events_elapsed_seconds}
 
 
-def _all_events(result: Result) -> loads.Histogram:
+def _all_events(result: Result) -> workloads.Histogram:
     snapshot = result.outcome.snapshot
     if snapshot.events.count != snapshot.events_expected:
         raise RuntimeError(f"{snapshot.events.count} of {snapshot.events_expected} events came")
@@ -405,7 +405,7 @@ def cpu_growth(*sizes: int) -> Callable[[Cluster, Wanted], Figures]:
             session.fill(keys - session.keys)
             session.settle()
             before = cluster.cpu_seconds()
-            result = session.load(loads.put(), 1000, 60_000, seed=41)
+            result = session.load(workloads.put(), 1000, 60_000, seed=41)
             found[f"cpu-{keys}"] = (cluster.cpu_seconds() - before) / result.ok * 1e6
             found[f"cpu-growth-{keys}"] = found[f"cpu-{keys}"] / found[f"cpu-{sizes[0]}"]
         return found
@@ -451,7 +451,7 @@ def paced(cluster: Cluster, wanted: Wanted) -> Figures:
     session = Session(cluster, wanted)
     session.target = cluster.target()
     result = session.load(
-        loads.put(),
+        workloads.put(),
         in_flight=_PACED_CONNECTIONS,
         calls=int(_PACED_PER_SECOND * _PACED_SECONDS),
         seed=59,

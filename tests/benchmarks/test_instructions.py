@@ -19,11 +19,11 @@ from pathlib import Path
 import pytest
 from raftkv_node import compiled
 from raftkv_node._engine import Load
-from raftkv_node.bench import loads
-from raftkv_node.bench.loads import LoadPlan
-from raftkv_node.bench.running import Size, build
+from raftkv_node.bench import workloads
+from raftkv_node.bench.runner import Size, build
 from raftkv_node.bench.target import Target, parse_endpoints
 from raftkv_node.bench.templates import Shape
+from raftkv_node.bench.workloads import LoadPlan
 
 from benchmarks.load_generator import KEY_BYTES, PREFIX, VALUE_BYTES
 from tests.support.server.processes import NodeProcess, free_ports, wait_until
@@ -103,7 +103,7 @@ def member() -> Iterator[Counted]:
         counted.start()
         try:
             wait_until("healthy member", counted.healthy)
-            finish(counted.load(loads.put(), 1000, FILLED, new_per_mille=1000))
+            finish(counted.load(workloads.put(), 1000, FILLED, new_per_mille=1000))
             yield counted
         finally:
             counted.kill()
@@ -112,9 +112,9 @@ def member() -> Iterator[Counted]:
 @pytest.mark.parametrize(
     ("plan", "in_flight", "number", "measured"),
     [
-        pytest.param(loads.put(), 1, 300, LONE_PUT, id="lone put"),
-        pytest.param(loads.put(), 1000, 5_000, PUT_OF_MANY, id="puts"),
-        pytest.param(loads.cas(), 1000, 5_000, RENEWAL_OF_MANY, id="renewals"),
+        pytest.param(workloads.put(), 1, 300, LONE_PUT, id="lone put"),
+        pytest.param(workloads.put(), 1000, 5_000, PUT_OF_MANY, id="puts"),
+        pytest.param(workloads.cas(), 1000, 5_000, RENEWAL_OF_MANY, id="renewals"),
     ],
 )
 def test_a_write_costs_a_member_no_more_instructions_than_it_did(

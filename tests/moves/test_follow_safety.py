@@ -5,16 +5,16 @@ import signal
 import socket
 
 import pytest
-from raftkv_node.backup.follow import closure, continuity
-from raftkv_node.backup.follow.follower import Follower
-from raftkv_node.backup.follow.progress import Progress
-from raftkv_node.backup.follow.remote import Access, Remote
-from raftkv_node.backup.follow.source import Rate, Source
-from raftkv_node.backup.follow.steps import FOLLOWING, LOADING, Overtaken, Target
+from raftkv_node.follow import continuity, source_shutdown
+from raftkv_node.follow.progress import Progress
+from raftkv_node.follow.replicator import Follower
+from raftkv_node.follow.source import Rate, Source
+from raftkv_node.follow.target import FOLLOWING, LOADING, Overtaken, Target
 from raftkv_node.pb import rpc_pb2
+from raftkv_node.remote.client import Access, Remote
 from raftkv_node.store.encoding import record, record_id
 
-from tests.moves.moving import Client, Follow, assert_same, urls, wait_level
+from tests.moves.harness import Client, Follow, assert_same, urls, wait_level
 from tests.support.server.etcd_process import EtcdProcess
 from tests.support.server.processes import cluster, wait_until
 from tools.debian import PackageUnavailable
@@ -151,7 +151,7 @@ def test_a_hash_that_times_out_keeps_the_connection_of_the_watch(monkeypatch):
 
 def test_only_an_endpoint_that_was_seen_to_stop_counts_as_closed(etcd, monkeypatch):
     member, url = etcd.members[0], urls(etcd)
-    endpoint = closure.Endpoint(url, Access("source", (url,)))
+    endpoint = source_shutdown.Endpoint(url, Access("source", (url,)))
     wait_until("answer", lambda: endpoint.doubt() == "it answers")
 
     def connecting_raises(error):
@@ -166,7 +166,7 @@ def test_only_an_endpoint_that_was_seen_to_stop_counts_as_closed(etcd, monkeypat
     monkeypatch.undo()
     member.kill()
     wait_until("closed endpoint", lambda: not endpoint.doubt())
-    assert "never saw it stop" in closure.Endpoint(url, Access("source", (url,))).doubt()
+    assert "never saw it stop" in source_shutdown.Endpoint(url, Access("source", (url,))).doubt()
     connecting_raises(socket.gaierror(socket.EAI_NONAME, "Name or service not known"))
     assert "does not resolve" in endpoint.doubt()
     connecting_raises(ExceptionGroup("", [ConnectionRefusedError(), TimeoutError("timed out")]))
@@ -180,11 +180,11 @@ def test_a_restart_of_the_source_starts_the_wait_again(monkeypatch):
         monotonic = staticmethod(lambda: now[0])
         sleep = staticmethod(lambda seconds: now.__setitem__(0, now[0] + seconds))
 
-    monkeypatch.setattr(closure, "time", Clock)
-    waiting = closure.Closure(Access("source", ()), closure.CLOSED_SECONDS, lines.append)
+    monkeypatch.setattr(source_shutdown, "time", Clock)
+    waiting = source_shutdown.Closure(Access("source", ()), source_shutdown.CLOSED_SECONDS, lines.append)
     monkeypatch.setattr(waiting, "doubts", lambda: ["etcd (it answers)"] if 300 <= now[0] <= 310 else [])
     waiting.wait()
-    assert now[0] == 310 + closure.CLOSED_SECONDS
+    assert now[0] == 310 + source_shutdown.CLOSED_SECONDS
     assert all("--source-is-closed" in line for line in lines)
 
 

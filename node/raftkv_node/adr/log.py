@@ -29,7 +29,7 @@ from raftkv_node.adr.options import LogOptions
 from raftkv_node.adr.records import Record, StoredEntry
 from raftkv_node.adr.ring_directories import Place, wipe
 from raftkv_node.adr.segments import DURATIONS_KEPT, Generation, Segments
-from raftkv_node.threads import daemon
+from raftkv_node.util.threads import daemon
 
 #: Fill ratio of the log buffer at which the member starts to propose smaller entries (D6).
 PRESSURE_SHRINK: Final = 0.75

@@ -26,7 +26,7 @@ from raftkv_node.adr.manifest import State
 from raftkv_node.adr.open_state import Opened
 from raftkv_node.adr.records import RECORD_ALIGN_BYTES, Record, StoredEntry, record_bytes
 from raftkv_node.adr.ring_file import DATA_OFFSET_BYTES, HEADER_COPIES, RingHeader
-from raftkv_node.threads import be_nice
+from raftkv_node.util.threads import be_nice
 
 #: Kept small, because the drain holds the GIL while it copies a chunk, which blocks the event loop's thread.
 DRAIN_CHUNK_BYTES = 256 << 10

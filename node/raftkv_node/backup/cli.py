@@ -9,8 +9,8 @@ from raftkv_node.backup.listing import list_main
 from raftkv_node.backup.restore_cli import restore_main, verify_main
 from raftkv_node.backup.save import save_main, status_main
 from raftkv_node.config import EXIT_USAGE
-from raftkv_node.unheeded import nearest
-from raftkv_node.usage import table, tell
+from raftkv_node.util.suggestions import nearest
+from raftkv_node.util.usage import table, tell
 
 COMMANDS: Mapping[str, tuple[Callable[[Sequence[str]], int], str]] = {
     "save": (save_main, "save what a living cluster holds"),

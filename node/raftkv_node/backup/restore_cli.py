@@ -29,7 +29,7 @@ from raftkv_node.config import EXIT_USAGE, FLAGS, ConfigError
 from raftkv_node.pb import admin_pb2
 from raftkv_node.server.datadir.identity import IdentityError
 from raftkv_node.store import StoreCorrupt, StoreError
-from raftkv_node.usage import add_json
+from raftkv_node.util.usage import add_json
 
 _OF_THE_NODE = {flag.name: flag for flag in FLAGS}
 _FROM_NODE = ("name", "data-dir", "initial-cluster", "initial-cluster-token", "initial-advertise-peer-urls")

@@ -21,17 +21,17 @@ import lmdb
 
 from raftkv_node.adr import EXIT_UNUSABLE, os_errors
 from raftkv_node.config import EXIT_USAGE
+from raftkv_node.follow.fence import MEMBER, fences, lift_fence, raise_fence
+from raftkv_node.follow.source import Rate, Source
 from raftkv_node.pb import rpc_pb2
-from raftkv_node.secret_files import read_password
+from raftkv_node.remote.client import CALL_SECONDS, Access, Remote, RemoteError, connect, stub
+from raftkv_node.remote.credentials import Credentials, Metadata
 from raftkv_node.store import StoreCorrupt, StoreError
-from raftkv_node.usage import add_json
+from raftkv_node.util.secret_files import read_password
+from raftkv_node.util.usage import add_json
 
-from .credentials import Credentials, Metadata
 from .errors import Kind, SnapshotFileError
 from .etcd_file import SnapshotFile
-from .fence import MEMBER, fences, lift_fence, raise_fence
-from .follow.remote import CALL_SECONDS, Access, Remote, RemoteError, connect, stub
-from .follow.source import Rate, Source
 from .storage import StorageError, check_file, downloaded, is_remote, make_folder, split_file, upload
 from .stored import INCOMPLETE_WARNING, MAX_RESULT_FILES, is_incomplete, mark_incomplete, matching, write_result
 from .verify import verify

@@ -9,12 +9,13 @@ from collections.abc import Sequence
 from getpass import getpass
 from typing import Any
 
+from raftkv_node.bench import nodes, report, workloads
+from raftkv_node.bench.max_nodes import find
+from raftkv_node.bench.runner import Progress, Size, fill, grant, run
+from raftkv_node.bench.workloads import LoadPlan, Watchers
+
 from ..config import EXIT_USAGE
-from . import loads, nodes, report
-from .loads import LoadPlan, Watchers
-from .most_nodes import find
 from .options import common, node_count, ratio, seconds, whole
-from .running import Progress, Size, fill, grant, run
 from .target import Target, TargetError, parse_endpoints
 from .templates import Shape
 
@@ -88,7 +89,7 @@ def make_parser() -> argparse.ArgumentParser:
         "--api-servers", type=whole(1, 100), default=3, help="that watch and list the nodes' objects (default 3)"
     )
     add("lease", "leases: granted, kept alive, revoked")
-    add("lease-grant", f"leases that are granted for {loads.LONG_LEASE_SECONDS} seconds")
+    add("lease-grant", f"leases that are granted for {workloads.LONG_LEASE_SECONDS} seconds")
     keep = add("lease-keepalive", "leases that are kept alive, by each client on a stream of its own")
     keep.add_argument("--leases", type=whole(1), default=10_000, help="granted first (default 10000)")
     return parser
@@ -98,24 +99,24 @@ def _plan(chosen: argparse.Namespace) -> LoadPlan:
     serializable = getattr(chosen, "consistency", "l").startswith("s")
     match chosen.load:
         case "put":
-            return loads.put()
+            return workloads.put()
         case "txn":
-            return loads.cas() if chosen.cas else loads.txn(chosen.txn_ops)
+            return workloads.cas() if chosen.cas else workloads.txn(chosen.txn_ops)
         case "range":
-            return loads.read(serializable=serializable, limit=chosen.limit, stream=chosen.stream)
+            return workloads.read(serializable=serializable, limit=chosen.limit, stream=chosen.stream)
         case "mixed":
-            return loads.mixed(*chosen.ratio, serializable=serializable)
+            return workloads.mixed(*chosen.ratio, serializable=serializable)
         case "watch" | "watch-latency":
-            return loads.put(Watchers(chosen.watchers, chosen.streams))
+            return workloads.put(Watchers(chosen.watchers, chosen.streams))
         case "kubernetes":
             watchers = Watchers(chosen.watchers, chosen.streams)
-            return loads.kubernetes(chosen.mix, chosen.page, watchers)
+            return workloads.kubernetes(chosen.mix, chosen.page, watchers)
         case "lease-grant":
-            return loads.grants()
+            return workloads.grants()
         case "lease-keepalive":
-            return loads.keep_alives()
+            return workloads.keep_alives()
         case _:
-            return loads.lease()
+            return workloads.lease()
 
 
 def _check(parser: argparse.ArgumentParser, chosen: argparse.Namespace, shape: Shape) -> None:

@@ -13,10 +13,11 @@ import time
 from dataclasses import dataclass, replace
 from typing import Any
 
+from raftkv_node.bench.runner import Interval, Outcome, Size, Watching, grow, run
+from raftkv_node.bench.workloads import Beat, LoadPlan, Operation, Watchers, cas_operation, list_operations
+
 from .._engine import Histogram, LoadSnapshot
 from . import report
-from .loads import Beat, LoadPlan, Operation, Watchers, cas_operation, list_operations
-from .running import Interval, Outcome, Size, Watching, grow, run
 from .target import Target, TargetError
 from .templates import Shape
 

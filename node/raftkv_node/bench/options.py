@@ -6,8 +6,8 @@ import argparse
 from collections.abc import Callable
 from pathlib import Path
 
-from ..usage import add_json
-from .most_nodes import MOST_NODES
+from raftkv_node.bench.max_nodes import MOST_NODES
+from raftkv_node.util.usage import add_json
 
 _MAX_VALUE_BYTES = 16 << 20
 _MAX_CLIENTS = 100_000

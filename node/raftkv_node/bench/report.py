@@ -7,8 +7,9 @@ from typing import Any
 
 import grpc
 
+from raftkv_node.bench.runner import Outcome
+
 from .._engine import Histogram
-from .running import Outcome
 
 PERCENTILES = (10.0, 25.0, 50.0, 75.0, 90.0, 95.0, 99.0, 99.9)
 _BARS = 10

@@ -12,8 +12,9 @@ from urllib.parse import urlsplit
 
 import grpc
 
+from raftkv_node.util.addresses import grpc_target, host_port
+
 from .._engine import TlsConfig
-from ..addresses import grpc_target, host_port
 from ..pb import rpc_pb2, rpc_pb2_grpc
 
 DEFAULT_PORT = 2379

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from raftkv_node.auth_token import AuthToken
+from raftkv_node.config.auth_token import AuthToken
 from raftkv_node.config.flag import Treatment, Verdict
 from raftkv_node.config.node_config import NodeConfig
 from raftkv_node.config.urls import Address

@@ -7,10 +7,10 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 
-from raftkv_node.auth_token import AuthToken
+from raftkv_node.config.auth_token import AuthToken
+from raftkv_node.config.found_anew import FoundAnew
 from raftkv_node.config.urls import Address
 from raftkv_node.config.values import LogRotation
-from raftkv_node.found_anew import FoundAnew
 
 
 @dataclass(frozen=True)

@@ -16,7 +16,7 @@ from raftkv_node.config import file, values
 from raftkv_node.config.errors import ConfigError
 from raftkv_node.config.flag import Flag, Treatment
 from raftkv_node.config.table import BY_NAME, SETTINGS
-from raftkv_node.unheeded import nearest
+from raftkv_node.util.suggestions import nearest
 
 ACTIONS: Final = ("check-config", "help", "version")
 """Flags that select something other than a start. They have no variable and no key in the file."""

@@ -12,9 +12,9 @@ from typing import Any
 
 from raftkv_node.config import conditions, values
 from raftkv_node.config.flag import Flag, Treatment, Verdict
+from raftkv_node.config.found_anew import parse_found_anew
 from raftkv_node.config.node_config import NodeConfig
 from raftkv_node.config.urls import parse_client_urls, parse_initial_cluster, parse_urls
-from raftkv_node.found_anew import parse_found_anew
 
 _LEVELS = ("power", "kernel", "process")
 _TLS_MODES = ("url", "both", "required")

@@ -6,7 +6,7 @@ import re
 from dataclasses import dataclass
 from urllib.parse import urlsplit
 
-from raftkv_node.addresses import host_port
+from raftkv_node.util.addresses import host_port
 
 HOST_MAX_CHARACTERS = 253
 """Maximum length of a URL's host, as for a DNS name. Member URLs are stored in every cluster configuration."""

@@ -8,9 +8,9 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
-from raftkv_node.auth_token import AuthToken, parse_auth_token
-from raftkv_node.key_text import key_text, text_key
-from raftkv_node.unheeded import nearest
+from raftkv_node.config.auth_token import AuthToken, parse_auth_token
+from raftkv_node.util.key_text import key_text, text_key
+from raftkv_node.util.suggestions import nearest
 
 MOST_PREFIXES = 50
 PREFIX_MAX_BYTES = 256

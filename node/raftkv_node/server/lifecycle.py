@@ -88,7 +88,7 @@ from raftkv_node.server.streams.watches import STREAM_QUEUE_HIGH_BYTES
 from raftkv_node.server.transport.certificates import Certificates
 from raftkv_node.server.transport.listeners import ListenError, connection_limits, open_listeners
 from raftkv_node.store.errors import StoreError, StoreUnusable
-from raftkv_node.threads import daemon
+from raftkv_node.util.threads import daemon
 
 EXIT_FAILED = 72
 """Exit code of a node that stopped because it could not continue safely."""

@@ -33,7 +33,7 @@ from raftkv_node.store.backend.database import (
     reading_failed,
 )
 from raftkv_node.store.mvcc.state import Mvcc
-from raftkv_node.threads import nicely
+from raftkv_node.util.threads import nicely
 
 from .encoding import LEASE, LEASE_ID, main_of, record_id, record_lease, signed
 from .errors import StoreCorrupt

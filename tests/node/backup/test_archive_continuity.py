@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 from raftkv_node.backup.archive import archiver as archiver_module
 from raftkv_node.backup.archive import catalogue, segment_writer
+from raftkv_node.backup.archive.cluster_client import ClusterError
 from raftkv_node.backup.archive.continuity import OtherHistory
-from raftkv_node.backup.archive.members import ClusterError
 from raftkv_node.backup.archive.replay import Blended
 from raftkv_node.backup.archive.segments import ENTRY, Damaged
 from raftkv_node.backup.restore_cli import verify_main

@@ -23,7 +23,7 @@ from raftkv_operator.decide.bootstrap.from_backup import founding
 from raftkv_operator.decide.cluster_view import Picture
 from raftkv_operator.observe.state import ClaimView, NodePhase, NodeView, Observed
 
-from tests.node.backup.test_restored_folder import killed_at
+from tests.node.backup.test_restore_data_dir import killed_at
 from tests.node.server.services.test_admin import CLUSTER_ID, Cluster, Operated, settings
 from tests.support.backup.records import example
 from tests.support.server.processes import RAFTKV, cluster, wait_until

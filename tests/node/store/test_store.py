@@ -32,7 +32,7 @@ from raftkv_node.store.backend import install
 from raftkv_node.store.encoding import record_id
 from raftkv_node.store.mvcc import range_counts, sorted_keys
 from raftkv_node.store.reads import views
-from raftkv_node.threads import NICE
+from raftkv_node.util.threads import NICE
 
 from tests.support.store.driver import CLUSTER, MEMBER, TERM, Driver, batch_of
 

@@ -11,7 +11,7 @@ from tempfile import mkdtemp
 
 from raftkv_node import raft
 from raftkv_node.backup.archive.archiver import Archiver, Plan
-from raftkv_node.backup.archive.members import ClusterError
+from raftkv_node.backup.archive.cluster_client import ClusterError
 from raftkv_node.backup.archive.replay import Point, restored
 from raftkv_node.backup.storage import NotStored, Storage, Stored
 from raftkv_node.pb import admin_pb2, kv_pb2, rpc_pb2

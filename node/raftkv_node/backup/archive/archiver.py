@@ -25,6 +25,7 @@ from io import BufferedReader
 from time import monotonic, time
 from typing import Final
 
+from raftkv_node.backup.archive.cluster_client import ClusterError, Members, Snapshot
 from raftkv_node.backup.storage import NotStored, Storage, StorageError
 from raftkv_node.pb import admin_pb2
 
@@ -33,7 +34,6 @@ from .anchors import Position, store_base_anchor
 from .catalogue import Base, Segment
 from .continuity import LiveLog, OtherHistory, archived_position
 from .drill import Mismatch, compare
-from .members import ClusterError, Members, Snapshot
 from .progress import Failure, Progress, Restorable, now_milliseconds
 from .segment_writer import SegmentWriter
 from .segments import Damaged, Entry

@@ -13,19 +13,19 @@ from functools import partial
 from pathlib import Path
 from time import time
 
-from raftkv_node.backup.credentials import Credentials
-from raftkv_node.backup.listen import listen_address
+from raftkv_node.backup.archive.cluster_client import Members
 from raftkv_node.backup.storage import NotStored, StorageError, open_storage
 from raftkv_node.bench.target import Target, TargetError, parse_endpoints
 from raftkv_node.config import EXIT_USAGE
-from raftkv_node.secret_files import read_password
-from raftkv_node.usage import add_json
+from raftkv_node.remote.credentials import Credentials
+from raftkv_node.util.listen import listen_address
+from raftkv_node.util.secret_files import read_password
+from raftkv_node.util.usage import add_json
 
 from . import catalogue
 from .archiver import Archiver, Plan
 from .catalogue import moment
 from .drill import Drill
-from .members import Members
 from .progress import serve
 
 _UNITS = {"s": 1, "m": 60, "h": 3600, "d": 86400}

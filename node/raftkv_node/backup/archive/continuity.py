@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from typing import Final
 
+from raftkv_node.backup.archive.cluster_client import ClusterError, Members
 from raftkv_node.backup.storage import Storage, StorageError
 from raftkv_node.pb import admin_pb2
 
 from .anchors import Anchor, Position, base_position, decode_segment
 from .catalogue import Base, Segment
-from .members import ClusterError, Members
 from .segments import Damaged, Entry
 
 _MAX_ANCHOR_PROBES: Final = 16

@@ -17,13 +17,13 @@ import lmdb
 from raftkv_node.adr import LogError
 from raftkv_node.adr.files import decode_document, encode_document
 from raftkv_node.adr.ring_directories import lock
+from raftkv_node.backup.archive.cluster_client import ClusterError, Members
 from raftkv_node.backup.storage import NotStored, Storage, StorageError
 from raftkv_node.backup.verify import verify
 from raftkv_node.store import StoreCorrupt, StoreError
 
 from . import catalogue
 from .catalogue import Base, Catalogue
-from .members import ClusterError, Members
 from .progress import DrillResults, Progress, now_milliseconds
 from .replay import Point, restored
 from .segments import Damaged

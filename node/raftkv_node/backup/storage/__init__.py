@@ -8,8 +8,17 @@
 also accept local paths. A file appears under its name only when it is complete.
 """
 
-from .folder import make_folder
-from .places import check_file, downloaded, is_remote, open_storage, remove, split_file, upload
+from raftkv_node.backup.storage.directory import make_folder
+from raftkv_node.backup.storage.locations import (
+    check_file,
+    downloaded,
+    is_remote,
+    open_storage,
+    remove,
+    split_file,
+    upload,
+)
+
 from .storage import NotStored, Storage, StorageError, Stored
 
 __all__ = [

@@ -17,7 +17,7 @@ import boto3
 import botocore.session
 from botocore.config import Config
 
-from raftkv_node.secret_files import read_token
+from raftkv_node.util.secret_files import read_token
 
 from .storage import StorageError
 

@@ -21,7 +21,7 @@ from cryptography.exceptions import UnsupportedAlgorithm
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 
-from raftkv_node.auth_token import AuthToken
+from raftkv_node.config.auth_token import AuthToken
 from raftkv_node.store.auth.sessions import encode_proof, hash_token
 
 MAX_REMEMBERED: Final = 10_000

@@ -19,7 +19,7 @@ from itertools import islice
 from pathlib import Path
 from typing import Final
 
-from raftkv_node.addresses import HOSTS_FILE, HOSTS_FILE_MAX_BYTES, parse_hosts
+from raftkv_node.util.addresses import HOSTS_FILE, HOSTS_FILE_MAX_BYTES, parse_hosts
 
 HINT_LIFETIME_SECONDS: Final = 15.0
 """Longer than the operator's polling interval, and shorter than the usual DNS cache time."""

@@ -27,7 +27,7 @@ from time import perf_counter, process_time, sleep
 from raftkv_node.server.metrics.collector import Metrics
 from raftkv_node.server.runtime.heap import BUSY_PROCESSORS
 from raftkv_node.server.runtime.log import Logger
-from raftkv_node.threads import daemon
+from raftkv_node.util.threads import daemon
 
 ENABLED = Path("/sys/kernel/mm/transparent_hugepage/enabled")
 HUGE_BYTES = 2 << 20

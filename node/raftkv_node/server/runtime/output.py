@@ -21,7 +21,7 @@ from collections.abc import Callable, Iterator
 from time import monotonic
 from typing import TYPE_CHECKING, TextIO
 
-from raftkv_node.threads import daemon
+from raftkv_node.util.threads import daemon
 
 if TYPE_CHECKING:
     from _typeshed import ReadableBuffer

@@ -17,7 +17,7 @@ from functools import partial
 from queue import Full, SimpleQueue
 from threading import Event, Thread
 
-from raftkv_node.threads import be_nice, daemon
+from raftkv_node.util.threads import be_nice, daemon
 
 MAX_QUEUED_JOBS = 10_000
 """Maximum number of queued jobs. Submitting another one raises ``queue.Full``."""

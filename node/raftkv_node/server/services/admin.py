@@ -15,7 +15,6 @@ from raftkv_node.config import NodeConfig, parse_url
 from raftkv_node.pb import admin_pb2
 from raftkv_node.raft import Configuration, ConfigurationChange
 from raftkv_node.releases import FEATURE_LEVEL, FIRST_RELEASE, Runs
-from raftkv_node.secret_files import read_token_bytes
 from raftkv_node.server.consensus.alarms import alarm_name
 from raftkv_node.server.consensus.quota import ALARM_NO_SPACE
 from raftkv_node.server.consensus.time_marks import unix_milliseconds
@@ -48,6 +47,7 @@ from raftkv_node.store.errors import (
     UNAUTHENTICATED,
     EtcdError,
 )
+from raftkv_node.util.secret_files import read_token_bytes
 
 NO_TOKEN = EtcdError(UNAUTHENTICATED, "raftkv: the admin service asks for the bearer token of --admin-token-file")
 

@@ -5,7 +5,6 @@ from __future__ import annotations
 from time import monotonic
 
 from raftkv_node.adr import ALARM_STALLED
-from raftkv_node.key_text import key_text
 from raftkv_node.pb import admin_pb2
 from raftkv_node.releases import FEATURE_LEVEL
 from raftkv_node.server.consensus.alarms import alarm_name
@@ -18,6 +17,7 @@ from raftkv_node.server.runtime import versions
 from raftkv_node.server.services.admin import own_role, ring_bytes
 from raftkv_node.server.services.host import Host
 from raftkv_node.store.backend.prefix_metrics import Holding
+from raftkv_node.util.key_text import key_text
 
 _ROLES = {"voter": admin_pb2.ROLE_VOTER, "learner": admin_pb2.ROLE_LEARNER, "standby": admin_pb2.ROLE_STANDBY}
 _LEVELS = ("power", "kernel", "process")

@@ -1,6 +1,6 @@
 """Maintenance.Snapshot: streams this member's data in etcd's snapshot file format.
 
-A separate process builds the file from the backend directory (`raftkv_node.backup.making`). It runs at a lower priority
+A separate process builds the file from the backend directory (`raftkv_node.backup.snapshot_process`). It runs at a lower priority
 than the member and does not compete for its GIL. The member only waits until the backend has committed the requested
 state, and then sends the finished file as fast as the client reads it. The file is created in the data directory, so
 free space is checked first. It is deleted when the call ends. Files that a killed member left behind are deleted at the
@@ -35,7 +35,7 @@ from raftkv_node.store.errors import RESOURCE_EXHAUSTED, TOO_MANY_REQUESTS, UNAV
 
 FOLDER: Final = "saving"
 """Subdirectory of the data directory in which snapshot files are built."""
-PROGRAM: Final = "raftkv_node.backup.making"
+PROGRAM: Final = "raftkv_node.backup.snapshot_process"
 MAX_SNAPSHOTS: Final = 2
 """Maximum number of concurrent Snapshot calls."""
 BLOB_BYTES: Final = 32 << 10

@@ -23,7 +23,7 @@ from raftkv_node.server.metrics.collector import Metrics
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.transport.handshakes import HandshakeLog
 from raftkv_node.server.transport.tls_settings import TlsSettings, client_settings, metrics_settings, peer_settings
-from raftkv_node.threads import daemon
+from raftkv_node.util.threads import daemon
 
 LOOK_SECONDS: Final = 2.0
 PATIENCE_SECONDS: Final = 10.0

@@ -49,7 +49,7 @@ from raftkv_node.store.backend.pacing import Pace
 from raftkv_node.store.backend.prefix_metrics import Listed, Room
 from raftkv_node.store.encoding import main_of, record_id
 from raftkv_node.store.errors import StoreCorrupt, StoreError, StoreNewer, StoreUnusable
-from raftkv_node.threads import be_nice, daemon
+from raftkv_node.util.threads import be_nice, daemon
 
 FIRST_VERSION = 1
 FORMAT_VERSION = 2

@@ -11,7 +11,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from raftkv_node.store.mvcc.sorted_keys import KeyOrder
-from raftkv_node.threads import daemon
+from raftkv_node.util.threads import daemon
 
 
 class Lifetime:

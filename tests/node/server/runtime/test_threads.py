@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
-from raftkv_node.threads import NICE
+from raftkv_node.util.threads import NICE
 
 from tests.support.server.processes import NodeProcess, free_ports, wait_until
 

@@ -8,10 +8,10 @@ from collections.abc import Callable
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from raftkv_node.key_text import key_text, text_key
 from raftkv_node.store.backend.prefix_matcher import Prefixes
 from raftkv_node.store.backend.prefix_metrics import Listed, behind
 from raftkv_node.store.encoding import record_id, record_key
+from raftkv_node.util.key_text import key_text, text_key
 
 from tests.support.store.driver import Driver
 

@@ -1,0 +1,153 @@
+"""Client for the cluster that is archived. Each call is sent to the endpoints in turn until a member answers."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from io import RawIOBase
+from typing import Any, Final, TypeVar
+
+import grpc
+
+from raftkv_node.bench.target import Target, TargetError, describe
+from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2
+from raftkv_node.remote.client import stub
+from raftkv_node.remote.credentials import Credentials, Metadata
+
+CALL_SECONDS: Final = 10.0
+HASH_SECONDS: Final = 3600.0
+"""A member reads its whole store to answer HashKV."""
+_PIECE_ATTEMPTS: Final = 5
+_BEYOND_ANY_INDEX: Final = 1 << 62
+
+_Result = TypeVar("_Result")
+
+
+class ClusterError(Exception):
+    """No member gave a usable answer."""
+
+
+class Members:
+    """A client for the members of the archived cluster, with failover between endpoints.
+
+    It is not thread-safe. A `Snapshot` has its own connection and can be read by another thread.
+    """
+
+    def __init__(self, target: Target, credentials: Credentials) -> None:
+        self._target = target
+        self._credentials = credentials
+        self._at = 0
+        self._channel: grpc.Channel | None = None
+
+    def _call(self, rpc: Callable[[grpc.Channel, Metadata], _Result]) -> _Result:
+        """Runs `rpc` on each endpoint in turn until it succeeds. Raises `ClusterError` if all endpoints fail.
+
+        Every failure closes the connection, so that the next attempt reads the certificate files again.
+        """
+        failures = []
+        for _ in self._target.endpoints:
+            endpoint = self._target.endpoints[self._at]
+            try:
+                channel = self._channel = self._channel or self._target.channel(endpoint)
+                return self._credentials.call(channel, partial(rpc, channel))
+            except grpc.RpcError as error:
+                failures.append(f"{endpoint}: {describe(error)}")
+            except (OSError, TargetError) as error:
+                raise ClusterError(f"the credentials cannot be read: {error}") from error
+            self.close()
+            self._at = (self._at + 1) % len(self._target.endpoints)
+        raise ClusterError("; ".join(failures))
+
+    def read_log(self, index: int, term: int) -> admin_pb2.ReadLogResponse:
+        """Returns the entries after the given entry, as of a linearizable read."""
+        request = admin_pb2.ReadLogRequest(after_index=index, after_term=term)
+        answer: admin_pb2.ReadLogResponse = self._call(
+            lambda channel, metadata: _admin(channel).ReadLog(request, timeout=CALL_SECONDS, metadata=metadata)
+        )
+        return answer
+
+    def describe(self) -> admin_pb2.ReadLogResponse:
+        """Returns the cluster's id, time, applied index and revision, without any entries."""
+        return self.read_log(_BEYOND_ANY_INDEX, 1)
+
+    def hash(self, revision: int) -> rpc_pb2.HashKVResponse:
+        """Returns HashKV at a revision."""
+        self.describe()  # A linearizable read makes the member catch up first.
+        request = rpc_pb2.HashKVRequest(revision=revision)
+        answer: rpc_pb2.HashKVResponse = self._call(
+            lambda channel, metadata: stub("Maintenance", channel).HashKV(
+                request, timeout=HASH_SECONDS, metadata=metadata
+            )
+        )
+        return answer
+
+    def snapshot(self) -> Snapshot:
+        """Starts a snapshot on a member that answers."""
+        status = self._call(
+            lambda channel, metadata: stub("Maintenance", channel).Status(
+                rpc_pb2.StatusRequest(), timeout=CALL_SECONDS, metadata=metadata
+            )
+        )
+        assert self._channel is not None
+        channel, self._channel = self._channel, None
+        return Snapshot(channel, self._credentials, status.dbSize)
+
+    def close(self) -> None:
+        """Closes the connection. The next call opens a new one."""
+        if self._channel is not None:
+            self._channel.close()
+            self._channel = None
+
+
+def _admin(channel: grpc.Channel) -> Any:
+    return admin_pb2_grpc.AdminStub(channel)  # type: ignore[no-untyped-call]
+
+
+class Snapshot(RawIOBase):
+    """A snapshot that is streamed from a member, as a file that can be read once. It owns its channel."""
+
+    def __init__(self, channel: grpc.Channel, credentials: Credentials, expected_bytes: int) -> None:
+        self._channel = channel
+        self._credentials = credentials
+        self.expected_bytes = expected_bytes
+        try:
+            self.head = self._ask(0, 0)
+        except BaseException:
+            channel.close()
+            raise
+        self._piece, self._offset = self.head, len(self.head.data)
+        self._held = self.head.data
+
+    def _ask(self, number: int, offset: int) -> admin_pb2.ReadSnapshotResponse:
+        request = admin_pb2.ReadSnapshotRequest(number=number, offset=offset)
+        read = _admin(self._channel).ReadSnapshot
+        for left in reversed(range(_PIECE_ATTEMPTS)):
+            try:
+                answer: admin_pb2.ReadSnapshotResponse = self._credentials.call(
+                    self._channel, lambda metadata: read(request, timeout=CALL_SECONDS, metadata=metadata)
+                )
+                return answer
+            except grpc.RpcError as error:
+                if not left or error.code() == grpc.StatusCode.FAILED_PRECONDITION:
+                    raise ClusterError(f"the snapshot broke off: {describe(error)}") from error
+            except OSError as error:
+                raise ClusterError(f"the credentials cannot be read: {error}") from error
+        raise AssertionError
+
+    def readable(self) -> bool:
+        return True
+
+    def readinto(self, buffer: Any) -> int:
+        """Reads the next bytes. Raises `ClusterError` if the member stops sending."""
+        if not self._held and not self._piece.last:
+            self._piece = self._ask(self._piece.number, self._offset)
+            self._offset += len(self._piece.data)
+            self._held = self._piece.data
+        number = min(len(buffer), len(self._held))
+        buffer[:number], self._held = self._held[:number], self._held[number:]
+        return number
+
+    def close(self) -> None:
+        if not self.closed:
+            self._channel.close()
+        super().close()

@@ -1,0 +1,36 @@
+"""The subprocess in which a member writes a snapshot for a client.
+
+It is started as `python -m raftkv_node.backup.snapshot_process BACKEND FILE`. It runs at a reduced CPU priority, and is killed
+when the member exits.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import signal
+import sys
+from pathlib import Path
+
+from raftkv_node.backup.etcd_file import write_snapshot
+from raftkv_node.util.threads import be_nice
+
+_PR_SET_PDEATHSIG = 1
+
+
+def main() -> int:
+    """Writes the snapshot file and returns the exit code. On failure, prints the reason as one line on standard
+    error."""
+    backend, path = map(Path, sys.argv[1:])
+    be_nice()
+    if sys.platform == "linux":
+        ctypes.CDLL(None).prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
+    try:
+        write_snapshot(backend, path)
+    except Exception as error:
+        print(str(error) or repr(error), file=sys.stderr)
+        return 1
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,125 @@
+"""Backup storage in a local directory. Each file is written under a temporary name, synced, and renamed."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import stat
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from time import time
+from typing import BinaryIO
+
+from raftkv_node.adr.files import Files
+from raftkv_node.adr.os_errors import sentence
+from raftkv_node.backup.storage.storage import NotStored, Storage, StorageError, Stored
+
+_UNFINISHED = ".unfinished-"
+"""Name prefix of files that are still being written. Listings omit them."""
+_FILES = Files()
+
+
+class FolderStorage(Storage):
+    """A `Storage` in a local directory. Files are replaced atomically and durably."""
+
+    def __init__(self, folder: Path) -> None:
+        """Does not create the directory. The first `put` creates it."""
+        self.folder = folder
+        self.place = str(folder)
+
+    def put(self, name: str, source: BinaryIO, expected_bytes: int = 0) -> None:
+        path = self._path(name)
+        with _explained(path):
+            make_folder(path.parent)
+            fd, partial = tempfile.mkstemp(prefix=_UNFINISHED, dir=path.parent)
+            try:
+                with os.fdopen(fd, "wb") as target:
+                    shutil.copyfileobj(source, target, 1 << 20)
+                    target.flush()
+                    _FILES.fsync(target.fileno())
+                _FILES.rename(Path(partial), path)
+            except BaseException:
+                Path(partial).unlink(missing_ok=True)
+                raise
+            _FILES.sync_folder(path.parent)
+
+    def get(self, name: str, target: BinaryIO) -> None:
+        path = self._path(name)
+        with _explained(path), path.open("rb") as source:
+            shutil.copyfileobj(source, target, 1 << 20)
+
+    def find(self, name: str) -> Stored | None:
+        path = self._path(name)
+        with suppress(NotStored), _explained(path):
+            found = path.stat()
+            return Stored(name, found.st_size, found.st_mtime)
+        return None
+
+    def list(self, prefix: str = "") -> Iterator[Stored]:
+        with _explained(self.folder):
+            found = sorted(_below(self.folder, "", prefix), key=lambda one: one.name.encode())
+        yield from found
+
+    def delete(self, name: str) -> None:
+        path = self._path(name)
+        with _explained(path):
+            path.unlink(missing_ok=True)
+            if path.parent.is_dir():
+                _FILES.sync_folder(path.parent)
+
+    def clear(self, older_than_seconds: float) -> None:
+        with _explained(self.folder):
+            for path in self.folder.rglob(f"{_UNFINISHED}*"):
+                with suppress(FileNotFoundError):
+                    if time() - path.stat().st_mtime >= older_than_seconds:
+                        path.unlink()
+
+    def _path(self, name: str) -> Path:
+        if not name or any(part in ("", ".", "..") or part.startswith(_UNFINISHED) for part in name.split("/")):
+            raise StorageError(f"{name!r} names no file in {self.place}")
+        return self.folder / name
+
+
+def _below(folder: Path, before: str, prefix: str) -> Iterator[Stored]:
+    """Recursively yields the files under `folder` whose names start with `prefix`.
+
+    `before` is prepended to each name. Files that are deleted during the listing are omitted.
+    """
+    try:
+        entries = list(os.scandir(folder))
+    except FileNotFoundError:
+        return
+    for entry in entries:
+        name = before + entry.name
+        if entry.name.startswith(_UNFINISHED):
+            continue
+        try:
+            found = entry.stat()
+        except FileNotFoundError:
+            continue
+        if stat.S_ISDIR(found.st_mode):
+            if f"{name}/".startswith(prefix) or prefix.startswith(f"{name}/"):
+                yield from _below(folder / entry.name, f"{name}/", prefix)
+        elif stat.S_ISREG(found.st_mode) and name.startswith(prefix):
+            yield Stored(name, found.st_size, found.st_mtime)
+
+
+def make_folder(folder: Path) -> None:
+    """Durably creates a directory and its missing parents."""
+    missing = [one for one in (folder, *folder.parents) if not one.exists()]
+    for one in reversed(missing):
+        one.mkdir(mode=0o700, exist_ok=True)
+        _FILES.sync_folder(one.parent)
+
+
+@contextmanager
+def _explained(path: Path) -> Iterator[None]:
+    """Converts file system errors into `NotStored` or a `StorageError` with a readable message."""
+    try:
+        yield
+    except FileNotFoundError as error:
+        raise NotStored(f"{path} is not there") from error
+    except OSError as error:
+        raise StorageError(f"{path} cannot be used: {sentence(error)}") from error

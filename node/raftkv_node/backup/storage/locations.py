@@ -1,0 +1,116 @@
+"""Parses storage locations (paths and S3 URLs), and uploads, downloads and deletes single files."""
+
+from __future__ import annotations
+
+import os
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from urllib.parse import parse_qsl, urlsplit
+
+from raftkv_node.backup.storage.directory import FolderStorage
+from raftkv_node.backup.storage.storage import Storage, StorageError
+from raftkv_node.config import EXIT_USAGE
+
+S3 = "s3://"
+
+
+class WrongPlace(StorageError):
+    """A string is not a valid storage location."""
+
+    exit_code = EXIT_USAGE
+
+
+def is_remote(place: str) -> bool:
+    """Returns whether the location is an S3 URL rather than a local path."""
+    return place.startswith(S3)
+
+
+def open_storage(place: str) -> Storage:
+    """Returns the storage for a directory or for ``s3://BUCKET/PREFIX?OPTION=VALUE&...`` (docs/reference/storage.md).
+
+    No connection is opened yet. Raises `StorageError` if the location is invalid, or if a required package is not
+    installed.
+    """
+    if is_remote(place):
+        from raftkv_node.backup.storage.s3 import S3Storage, options
+
+        parts = urlsplit(place)
+        if "@" in place:  # credentials in the URL would appear in messages and in `ps`
+            raise WrongPlace(
+                "a place names no credentials: they are found as by AWS's own tools, AWS_ACCESS_KEY_ID say"
+            )
+        try:
+            chosen = options(dict(parse_qsl(parts.query, keep_blank_values=True, strict_parsing=bool(parts.query))))
+        except ValueError as error:
+            raise WrongPlace(f"{place}: {error}") from error
+        if not parts.netloc or parts.fragment:
+            raise WrongPlace(f"{place} is not s3://BUCKET/PREFIX?OPTION=VALUE")
+        return S3Storage(parts.netloc, parts.path.strip("/"), chosen)
+    if "://" in place and not place.startswith("file://"):
+        raise WrongPlace(f"{place}: backups go to a folder or to s3://BUCKET/PREFIX")
+    return FolderStorage(_local(place))
+
+
+def _local(place: str) -> Path:
+    path = Path(place.removeprefix("file://"))
+    if not place.removeprefix("file://"):
+        raise WrongPlace(f"{place!r} names no file or folder")
+    return path
+
+
+def split_file(place: str) -> tuple[str, str]:
+    """Splits a file's location into the location of its directory and the file name."""
+    if is_remote(place):
+        path, mark, query = place.partition("?")
+        folder, slash, name = path[len(S3) :].rpartition("/")
+        if not slash or not name:
+            raise WrongPlace(f"{place} names no file: s3://BUCKET/PATH/FILE")
+        return f"{S3}{folder}{mark}{query}", name
+    local = _local(place)
+    if local.name in ("", ".."):
+        raise WrongPlace(f"{place} names no file")
+    return str(local.parent), local.name
+
+
+def check_file(place: str) -> None:
+    """Raises `StorageError` if `place` is not a valid file location. The storage itself is not contacted."""
+    open_storage(split_file(place)[0])
+
+
+def upload(path: Path, place: str) -> None:
+    """Stores the local file `path` at `place`. Raises `StorageError` on failure, and leaves no partial file there."""
+    folder, name = split_file(place)
+    storage = open_storage(folder)
+    try:
+        source = path.open("rb")
+    except OSError as error:
+        raise StorageError(f"{path} cannot be read: {error.strerror}") from error
+    with source:
+        storage.put(name, source, os.fstat(source.fileno()).st_size)
+
+
+def remove(place: str) -> None:
+    """Deletes the file at `place` if it exists. Raises `StorageError` on failure."""
+    folder, name = split_file(place)
+    open_storage(folder).delete(name)
+
+
+@contextmanager
+def downloaded(place: str, scratch: Path | None = None) -> Iterator[Path]:
+    """Yields a local path for the file at `place`. Raises `StorageError` or `NotStored` if the download fails.
+
+    A local file is yielded as is. A remote file is downloaded to a temporary directory that is deleted on exit. That
+    directory is created under `scratch`, which defaults to the system's temporary directory.
+    """
+    if not is_remote(place):
+        yield _local(place)
+        return
+    folder, name = split_file(place)
+    storage = open_storage(folder)
+    with tempfile.TemporaryDirectory(prefix="raftkv-", dir=scratch) as own:
+        path = Path(own) / name
+        with path.open("wb") as target:
+            storage.get(name, target)
+        yield path

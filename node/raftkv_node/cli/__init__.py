@@ -1,0 +1,236 @@
+"""The ``raftkv`` command, which dispatches to subcommands. ``kubectl raftkv`` runs the same code.
+
+The subcommands in `OWN_COMMANDS` belong to this package. All others are discovered in the entry-point group
+``raftkv.commands`` and are loaded only when invoked, so that starting a member never imports the operator. An entry
+point is a function that takes the arguments after the subcommand's name and returns an exit code.
+"""
+
+from __future__ import annotations
+
+import argparse
+import select
+import signal
+import sys
+from collections.abc import Callable, Sequence
+from importlib.metadata import EntryPoint, entry_points
+from importlib.util import find_spec
+from pathlib import Path
+from typing import TextIO
+
+from raftkv_node import version_line
+from raftkv_node.cli.summaries import ON_KUBERNETES, SUMMARIES
+from raftkv_node.config import EXIT_USAGE
+from raftkv_node.util.suggestions import nearest
+from raftkv_node.util.usage import add_json, forget, one_sentence, table, tell
+
+Command = Callable[[Sequence[str]], int]
+GROUP = "raftkv.commands"
+EXIT_PIPE = 128 + signal.SIGPIPE
+"""The exit code that a shell reports for a process killed by SIGPIPE."""
+EXIT_INTERRUPTED = 128 + signal.SIGINT
+"""The exit code that a shell reports for a process killed by Ctrl-C."""
+
+
+def _node(arguments: Sequence[str]) -> int:
+    from raftkv_node.server.lifecycle import main as run_node
+
+    return run_node(arguments)
+
+
+def adr_parser() -> argparse.ArgumentParser:
+    """Builds the argument parser of ``raftkv adr``."""
+    parser = argparse.ArgumentParser(
+        prog="raftkv adr",
+        description="Looks at a member's log on a host. Exit codes: docs/internals/durability-rules.md.",
+    )
+    commands = parser.add_subparsers(dest="command", required=True, metavar="COMMAND")
+    probing = commands.add_parser("probe", help="which durability a folder gives, and why")
+    probing.add_argument("folder", type=Path)
+    add_json(probing)
+    for name, text in (
+        ("inspect", "show manifest, log buffers and segments; changes nothing"),
+        ("verify", "read every record of a stopped member: what a start would recover, or the first damage"),
+        ("drain", "bring a stopped member's log buffer to disk and mark it clean, so that the member may move"),
+    ):
+        command = commands.add_parser(name, help=text)
+        command.add_argument("data_dir", type=Path, help="the member's --data-dir")
+        command.add_argument("--adr-path", type=Path, help="folder of the log buffer (default: as recorded)")
+        command.add_argument("--adr-drain-dir", type=Path, help="folder of the segments, where it is another one")
+        add_json(command)
+    return parser
+
+
+def _adr(arguments: Sequence[str]) -> int:
+    from raftkv_node.adr import commands as tools
+    from raftkv_node.adr.probe_command import probe
+
+    try:
+        chosen = adr_parser().parse_args(arguments)
+    except SystemExit as end:
+        return EXIT_USAGE if end.code else 0
+    if chosen.command == "probe":
+        return probe(chosen.folder, as_json=chosen.json)
+    runs = {"inspect": tools.inspect, "verify": tools.verify, "drain": tools.drain}
+    return runs[chosen.command](chosen.data_dir, chosen.adr_path, drain_dir=chosen.adr_drain_dir, as_json=chosen.json)
+
+
+def _bench(arguments: Sequence[str]) -> int:
+    from raftkv_node.bench.cli import main as run_bench
+
+    return run_bench(arguments)
+
+
+def _snapshot(arguments: Sequence[str]) -> int:
+    from raftkv_node.backup.cli import main as run_snapshot
+
+    return run_snapshot(arguments)
+
+
+def _follow(arguments: Sequence[str]) -> int:
+    from raftkv_node.follow.cli import main as run_follow
+
+    return run_follow(arguments)
+
+
+def _archive(arguments: Sequence[str]) -> int:
+    from raftkv_node.backup.archive.cli import main as run_archive
+
+    return run_archive(arguments)
+
+
+def _contents(arguments: Sequence[str]) -> int:
+    from raftkv_node.cli.contents import main as run_contents
+
+    return run_contents(arguments)
+
+
+def _completion(arguments: Sequence[str]) -> int:
+    from raftkv_node.cli.completion import main as run_completion
+
+    return run_completion(arguments)
+
+
+def _version(_arguments: Sequence[str]) -> int:
+    print(version_line())
+    return 0
+
+
+OWN_COMMANDS: dict[str, Command] = {
+    "node": _node,
+    "adr": _adr,
+    "archive": _archive,
+    "bench": _bench,
+    "completion": _completion,
+    "contents": _contents,
+    "snapshot": _snapshot,
+    "follow": _follow,
+    "version": _version,
+}
+
+
+def _installed() -> dict[str, EntryPoint]:
+    """Returns the entry points of the subcommands whose package is installed.
+
+    The slim images omit some RaftKV packages but keep their entry points.
+    """
+    return {point.name: point for point in entry_points(group=GROUP) if find_spec(point.module.partition(".")[0])}
+
+
+def _program() -> str:
+    """Returns the command name that the user typed: ``raftkv`` or ``kubectl raftkv``."""
+    return "kubectl raftkv" if Path(sys.argv[0]).name == "kubectl-raftkv" else "raftkv"
+
+
+def _usage() -> str:
+    there = {*OWN_COMMANDS, *_installed()}
+    width = max(map(len, there))
+    if _program() != "raftkv":
+        rows = [(name, text) for name, text in ON_KUBERNETES.items() if name in there]
+        return (
+            f"usage: kubectl raftkv COMMAND [ARGUMENT ...]\n\nClusters on Kubernetes:\n{table(rows, width)}\n\n"
+            "kubectl raftkv COMMAND --help says more. The commands that raftkv --help lists may be given here, too."
+        )
+    parts = ["usage: raftkv COMMAND [ARGUMENT ...]"]
+    for title, summaries in SUMMARIES.items():
+        if rows := [(name, text) for name, text in summaries.items() if name in there]:
+            parts.append(f"{title}:\n{table(rows, width)}")
+        there -= summaries.keys()
+    if there:
+        parts.append(f"Of other packages:\n{table([(name, '') for name in sorted(there)], width)}")
+    parts.append("raftkv COMMAND --help says more, raftkv COMMAND --version which release it is.")
+    return "\n\n".join(parts)
+
+
+def main(arguments: Sequence[str] | None = None) -> int:
+    """Runs the subcommand and returns its exit code.
+
+    Returns :data:`EXIT_USAGE` for an unknown subcommand, :data:`EXIT_PIPE` if the reader of the output has closed the
+    pipe (as with ``| head``), and :data:`EXIT_INTERRUPTED` after Ctrl-C.
+    """
+    try:
+        try:
+            return _run(list(sys.argv[1:] if arguments is None else arguments))
+        finally:
+            if sys.stdout is not None:
+                sys.stdout.flush()  # a broken pipe first detected at interpreter exit would be reported as an error
+    except BrokenPipeError:
+        closed = [stream for stream in (sys.stdout, sys.stderr) if stream is not None and _is_closed(stream)]
+        if not closed:
+            raise
+        for stream in closed:
+            forget(stream)
+        return EXIT_PIPE
+    except KeyboardInterrupt:
+        return EXIT_INTERRUPTED
+
+
+def _is_closed(stream: TextIO) -> bool:
+    """Returns True if the stream is a pipe whose reader has closed it."""
+    try:
+        poll = select.poll()
+        poll.register(stream.fileno(), 0)
+        return bool(poll.poll(0))
+    except (OSError, ValueError):
+        return False
+
+
+def _run(words: list[str]) -> int:
+    if words[:1] == ["help"] and len(words) > 1:
+        words = [*words[1:], "--help"]
+    if not words or words[0] in ("-h", "--help", "help"):
+        print(_usage())
+        return 0 if words else EXIT_USAGE
+    name, rest = words[0], words[1:]
+    if name == "--version" or (_is_ours(name) and _asks_for_version(rest)):
+        name = "version"
+    command = OWN_COMMANDS.get(name)
+    if command is None and (point := _installed().get(name)) is not None:
+        command = point.load()
+    if command is None:
+        return _unknown(name)
+    with one_sentence(rest):
+        return command(rest)
+
+
+def _is_ours(name: str) -> bool:
+    return any(name in summaries for summaries in SUMMARIES.values())
+
+
+def _asks_for_version(words: Sequence[str]) -> bool:
+    """Returns True if the first flag is ``--version``. A later occurrence could be the value of another flag."""
+    return next((word for word in words if word.startswith("-")), "") == "--version"
+
+
+def _unknown(name: str) -> int:
+    if _is_ours(name):
+        tell(f"{_program()}: {name!r} is not part of this installation: the image raftkv and the package have it")
+        return EXIT_USAGE
+    is_flag = name.startswith("-")
+    known = ("--help", "--version") if is_flag else {*OWN_COMMANDS, *_installed()}
+    near = nearest(name, known) or f"; see {_program()} --help"
+    tell(f"{_program()}: {name!r} is not a {'flag' if is_flag else 'command'}{near}")
+    return EXIT_USAGE
+
+
+if __name__ == "__main__":
+    sys.exit(main())

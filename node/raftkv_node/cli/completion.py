@@ -1,0 +1,181 @@
+"""``raftkv completion``: generates a shell script that completes commands, flags and flag values.
+
+The script is generated from the argument parsers once, when the shell starts. Pressing Tab does not run Python.
+"""
+
+from __future__ import annotations
+
+import argparse
+import contextlib
+import re
+import sys
+from collections.abc import Iterator, Mapping, Sequence
+from importlib.metadata import entry_points
+from pkgutil import resolve_name
+from typing import Final
+
+from raftkv_node.cli.summaries import ON_KUBERNETES
+from raftkv_node.config import ACTIONS, EXIT_USAGE, FLAGS
+from raftkv_node.util.usage import flags, subcommands
+
+PARSERS: Final[Mapping[str, str]] = {
+    "adr": "raftkv_node.cli:adr_parser",
+    "archive": "raftkv_node.backup.archive.cli:make_parser",
+    "archive status": "raftkv_node.backup.archive.cli:status_parser",
+    "bench": "raftkv_node.bench.cli:make_parser",
+    "completion": "raftkv_node.cli.completion:make_parser",
+    "contents": "raftkv_node.cli.contents:parser",
+    "follow": "raftkv_node.follow.cli:parser",
+    "operator": "raftkv_operator.arguments:parser",
+    "playground": "raftkv_playground.cli:parser",
+    "snapshot delete": "raftkv_node.backup.delete:delete_parser",
+    "snapshot list": "raftkv_node.backup.listing:list_parser",
+    "snapshot restore": "raftkv_node.backup.restore_cli:restore_parser",
+    "snapshot save": "raftkv_node.backup.save:save_parser",
+    "snapshot status": "raftkv_node.backup.save:status_parser",
+    "snapshot verify": "raftkv_node.backup.restore_cli:verify_parser",
+    **{name: f"raftkv_operator.kubectl.arguments:{name.replace('-', '_')}" for name in ON_KUBERNETES},
+}
+"""The function that builds each command's parser. For commands of other packages, only the name is completed."""
+
+_WORDS: Final = """\
+# Sets REPLY to what may follow the words in $1.
+_raftkv_words() {{
+    case $1 in
+{cases}
+    *) REPLY= ;;
+    esac
+}}
+"""
+_BASH: Final = """\
+_raftkv() {
+    local REPLY at= word current=${COMP_WORDS[COMP_CWORD]}
+    for word in "${COMP_WORDS[@]:1:COMP_CWORD-1}"; do
+        _raftkv_words "$at $word"
+        [[ -z $at || ( -n $REPLY && $word != -* ) ]] && at="$at $word"
+    done
+    _raftkv_words "$at ${COMP_WORDS[COMP_CWORD-1]}"
+    [[ -n $REPLY && ${COMP_WORDS[COMP_CWORD-1]} == -* ]] || _raftkv_words "$at"
+    COMPREPLY=($(compgen -W "$REPLY" -- "$current"))
+    # Flags only where one is begun; else the shell completes names of files.
+    [[ $current == -* ]] || COMPREPLY=($(compgen -X '-*' -W "$REPLY" -- "$current"))
+}
+complete -o default -F _raftkv raftkv
+"""
+_ZSH: Final = """\
+_raftkv() {
+    local REPLY at= word
+    local -a found
+    for word in "${(@)words[2,CURRENT-1]}"; do
+        _raftkv_words "$at $word"
+        [[ -z $at || ( -n $REPLY && $word != -* ) ]] && at="$at $word"
+    done
+    _raftkv_words "$at $words[CURRENT-1]"
+    [[ -n $REPLY && $words[CURRENT-1] == -* ]] || _raftkv_words "$at"
+    found=(${=REPLY})
+    # Flags only where one is begun; else names of files.
+    [[ $words[CURRENT] == -* ]] || found=(${found:#-*})
+    if (( $#found )); then compadd -a found; else _files; fi
+}
+compdef _raftkv raftkv
+"""
+
+_NO_FILES: Final = ":4"
+_FILES: Final = ":0"
+"""The directives that kubectl expects as the last output line. They disable or enable completion of file names."""
+
+
+def make_parser() -> argparse.ArgumentParser:
+    """Builds the argument parser of ``raftkv completion``."""
+    parser = argparse.ArgumentParser(
+        prog="raftkv completion",
+        description="Prints a script that completes commands and flags. In ~/.bashrc write: "
+        "source <(raftkv completion bash), or in ~/.zshrc, behind compinit: source <(raftkv completion zsh)",
+    )
+    parser.add_argument("shell", choices=["bash", "zsh"])
+    return parser
+
+
+def main(arguments: Sequence[str]) -> int:
+    """Runs ``raftkv completion SHELL`` and returns the exit code."""
+    try:
+        chosen = make_parser().parse_args(arguments)
+    except SystemExit as end:
+        return EXIT_USAGE if end.code else 0
+    print(script(chosen.shell), end="")
+    return 0
+
+
+def script(shell: str) -> str:
+    """Returns the completion script for bash or zsh."""
+    cases = "\n".join(f"    '{path}') REPLY='{' '.join(words)}' ;;" for path, words in sorted(following().items()))
+    return _WORDS.format(cases=cases) + (_BASH if shell == "bash" else _ZSH)
+
+
+def for_kubectl() -> int:
+    """Prints the completions for ``kubectl_complete-raftkv WORD ... PARTIAL_WORD``.
+
+    kubectl runs this command when the user presses Tab after ``kubectl raftkv``.
+    """
+    *words, begun = sys.argv[1:] or [""]
+    print(*offered(words, begun), _FILES if words[-1:] == ["--kubeconfig"] else _NO_FILES, sep="\n")
+    return 0
+
+
+def offered(words: Sequence[str], begun: str) -> list[str]:
+    """Returns the completions of the partial word `begun` after ``kubectl raftkv`` and `words`.
+
+    The lookup is the same as in the shell scripts.
+    """
+    if words:
+        found, at = following(words[0]), f" {words[0]}"
+        for word in words[1:]:
+            at = f"{at} {word}" if f"{at} {word}" in found and not word.startswith("-") else at
+        choices = found.get(f"{at} {words[-1]}") if words[-1].startswith("-") else None
+        after = choices or found.get(at, [])
+    else:
+        after = [*(name for name in ON_KUBERNETES if name in _names()), "--help", "--version"]
+    return [one for one in after if one.startswith(begun) and (begun or not one.startswith("-"))]
+
+
+def _names() -> list[str]:
+    from raftkv_node.cli import GROUP, OWN_COMMANDS
+
+    installed = {point.name for point in entry_points(group=GROUP) if re.fullmatch(r"[\w.-]+", point.name)}
+    return sorted({*OWN_COMMANDS, *installed})
+
+
+def following(command: str | None = None) -> dict[str, list[str]]:
+    """Returns a map from each command path to the words that may follow it.
+
+    A path is a sequence of words, each preceded by a space. A command is followed by its subcommands and flags, and a
+    flag by its allowed values. Passing `command` loads only that command's parsers, which is faster.
+    """
+    names = _names()
+    wanted = {*names} if command is None else {*names} & {command}
+    found = {
+        "": [*names, "help", "--help", "--version"],
+        " help": names,
+        " node": [*(f"--{flag.name}" for flag in FLAGS), *(f"--{action}" for action in ACTIONS)],
+    }
+    for path, maker in PARSERS.items():
+        if path.partition(" ")[0] not in wanted:
+            continue
+        above, _, name = f" {path}".rpartition(" ")
+        if above:
+            found.setdefault(above, []).append(name)
+        with contextlib.suppress(ImportError):  # the command's package is not installed
+            for inner, words in _of(f" {path}", resolve_name(maker)()):
+                found.setdefault(inner, []).extend(words)
+    return found
+
+
+def _of(path: str, parser: argparse.ArgumentParser) -> Iterator[tuple[str, list[str]]]:
+    inner = subcommands(parser)
+    yield path, [*inner, *flags(parser), "--version"]
+    for action in parser._actions:
+        if action.choices is not None and not isinstance(action, argparse._SubParsersAction):
+            for place in [f"{path} {flag}" for flag in action.option_strings] or [path]:
+                yield place, [str(one) for one in action.choices]
+    for name, one in inner.items():
+        yield from _of(f"{path} {name}", one)

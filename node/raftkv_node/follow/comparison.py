@@ -1,0 +1,75 @@
+"""Compares the keys and leases of two clusters."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any, Final
+
+from raftkv_node.follow.source import Source
+from raftkv_node.pb import kv_pb2, rpc_pb2, rpc_pb2_grpc
+from raftkv_node.remote.client import Remote, RemoteError
+
+PAGE_KEYS: Final = 1000
+READ_SECONDS: Final = 60.0
+TIMES_COMPARED: Final = 10_000
+"""Maximum number of leases for which granted TTLs are compared. With more leases, only the IDs are compared."""
+
+
+class Different(RemoteError):
+    """The two clusters differ. The message names the difference."""
+
+
+def _read(remote: Remote, **request: Any) -> rpc_pb2.RangeResponse:
+    answer: rpc_pb2.RangeResponse = remote.ask(
+        rpc_pb2_grpc.KVStub, "Range", rpc_pb2.RangeRequest(range_end=b"\0", **request), READ_SECONDS
+    )
+    return answer
+
+
+def keys_at(remote: Remote, revision: int) -> Iterator[kv_pb2.KeyValue]:
+    """Yields every key-value pair at `revision`, in key order."""
+    start = b"\0"
+    while True:
+        page = _read(remote, key=start, revision=revision, limit=PAGE_KEYS)
+        yield from page.kvs
+        if not page.more:
+            return
+        start = page.kvs[-1].key + b"\0"
+
+
+def compare_keys(one: Remote, other: Remote, revision: int, since: int = 0) -> int:
+    """Compares two clusters at `revision`, and returns the number of keys that were compared in full.
+
+    The total key counts must match. Each key modified after `since` must also have the same value, revisions, version
+    and lease. Raises `Different` otherwise.
+    """
+    counts = [_read(remote, key=b"\0", revision=revision, count_only=True).count for remote in (one, other)]
+    if counts[0] != counts[1]:
+        raise Different(f"at revision {revision} there are {counts[0]} keys at the source, and {counts[1]} here")
+    start, compared = b"\0", 0
+    while True:
+        request = {"key": start, "revision": revision, "limit": PAGE_KEYS, "min_mod_revision": since and since + 1}
+        pages = [_read(remote, **request) for remote in (one, other)]
+        there, here = pages[0].kvs, pages[1].kvs
+        if there != here:
+            first = min(one.key for side, others in ((there, here), (here, there)) for one in side if one not in others)
+            raise Different(f"at revision {revision} the key {first!r} is not the same on both sides")
+        compared += len(there)
+        if not there or not pages[0].more:
+            return compared
+        start = there[-1].key + b"\0"
+
+
+def compare_leases(one: Source, other: Source) -> int:
+    """Compares the lease IDs and granted TTLs of two clusters, and returns the number of leases. Raises `Different`."""
+    there, here = set(one.leases()), set(other.leases())
+    if there != here:
+        raise Different(f"there are {len(there)} leases at the source, and {len(here)} here, or others")
+    if len(there) <= TIMES_COMPARED:
+        granted = [dict(side.granted_seconds(sorted(there))) for side in (one, other)]
+        for lease, seconds in granted[0].items():
+            if granted[1].get(lease) != seconds:
+                raise Different(
+                    f"the lease {lease:x} has {seconds} s at the source, and {granted[1].get(lease)} s here"
+                )
+    return len(there)

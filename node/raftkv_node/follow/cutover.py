@@ -1,0 +1,208 @@
+"""The cutover, in which the replica cluster takes over from its source.
+
+No write is lost, because the source is *fenced* (`follow/fence.py`) before its final revision is read. Keep-alives
+still succeed on the source, so a client there still considers its lock valid. No lease may therefore expire in the
+replica cluster until the source is stopped (`closure`). A failure before the takeover request lifts the fence. After
+that request, the fence stays.
+
+Several cutover commands may run at once, and earlier ones may have been killed. Each command *claims* the replica
+cluster before it raises a fence, and the fence's ID contains the claim's number. The cluster takes over only for the
+newest claim. A failing command therefore lifts its own fence and older ones, which are no longer needed. It never lifts
+the fence of the command for which the cluster took over.
+"""
+
+from __future__ import annotations
+
+import time
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from raftkv_node.backup.etcd_file import SnapshotFile
+from raftkv_node.follow.comparison import compare_keys, compare_leases
+from raftkv_node.follow.fence import fences, lift_fence, raise_fence
+from raftkv_node.follow.progress import Progress
+from raftkv_node.follow.replicator import Follower
+from raftkv_node.follow.snapshot_loader import SNAPSHOT, take_in
+from raftkv_node.follow.source import Source
+from raftkv_node.follow.source_shutdown import CLOSED_SECONDS, Closure
+from raftkv_node.follow.target import FOLLOWING, LOADING, OPENED, TAKING_OVER, Target
+from raftkv_node.remote.client import Interrupted, RemoteError, Unfinished, Unreachable
+
+LEVEL_REVISIONS: Final = 1000
+"""Maximum lag at which the source is fenced. Replicating the rest blocks writes for some tens of milliseconds."""
+LOOK_SECONDS: Final = 3.0
+"""Timeout for checking whether the replica cluster accepts writes. It is short because the source is fenced
+meanwhile."""
+CLAIMS: Final = 1 << 24
+"""Size of the range of claim numbers. A fence's ID is the replica's cluster ID with the claim in the low 24 bits."""
+
+
+class Cutover:
+    """Runs a cutover: catches up, fences the source, compares both clusters, and opens the replica cluster for
+    writes."""
+
+    def __init__(self, follower: Follower, fence_seconds: float, closed_seconds: float = CLOSED_SECONDS) -> None:
+        self._follower = follower
+        self._source = follower.source
+        self._target = follower.target
+        self._say = follower.progress.say
+        self._fence_seconds = fence_seconds
+        self._fences = range(0)
+        """The fence IDs of all claims so far. The last one belongs to this command."""
+        self._closure = Closure(self._source.remote.access, closed_seconds, self._say)
+        self._fenced = False
+        """Whether a fence of this command may be in place."""
+
+    def run(self, is_closed: bool) -> None:
+        """Runs or resumes the cutover. `is_closed`: the user confirms that no client can reach the source."""
+        try:
+            self._run(is_closed)
+        except Interrupted:
+            if self._fenced or self._target.state.phase == TAKING_OVER:
+                raise Unfinished(
+                    "interrupted during the cutover: the source refuses writes, and no lease expires in the cluster, "
+                    "until this is run again"
+                ) from None
+            raise RemoteError("interrupted before the cluster took over; the source is unchanged") from None
+
+    def _run(self, is_closed: bool) -> None:
+        state = self._target.look()
+        if state.phase == OPENED:
+            self._say("the cluster is open already")
+            return
+        if state.phase != TAKING_OVER:
+            self._take_over()
+        self._target.source = self._target.state.source_cluster_id
+        if not is_closed:
+            self._closure.doubts()
+            self._say("now close the client ports of the source (stop it): until then no lease ends here")
+            self._closure.wait()
+        self._target.step(OPENED)
+        self._say("done: leases have their whole time from now on")
+
+    def _take_over(self) -> None:
+        self._check_endpoints()
+        self._follower.run(self._is_level)
+        revision = self._target.state.revision
+        keys = compare_keys(self._source.remote, self._target.remote, revision)
+        self._say(f"{keys} keys are the same at revision {revision}")
+        self._closure.doubts()
+        self._claim()
+        began = time.monotonic()
+        try:
+            self._fenced = True
+            raise_fence(self._source.remote, self._fences[-1])
+            self._say("the source refuses writes")
+            last = self._drain(began + self._fence_seconds, revision)
+        except BaseException:
+            self._lift_fence()
+            raise
+        self._open(last, began)
+
+    def _claim(self) -> None:
+        """Takes the next claim number. The replica cluster then rejects a takeover for any earlier claim."""
+        here, _ = Source(self._target.remote, self._source.rate).where()
+        self._target.step(FOLLOWING, claims=True)
+        first = here // CLAIMS * CLAIMS
+        self._fences = range(first + 1, first + self._target.state.claim + 1)
+
+    def _open(self, last: int, began: float) -> None:
+        """Asks the replica cluster to take over, and lifts the fence if the cluster rejects the request.
+
+        If the outcome is unknown, the fence must stay, and `Unfinished` is raised.
+        """
+        try:
+            self._target.step(TAKING_OVER, claim=len(self._fences))
+        except Unreachable as error:
+            raise Unfinished(
+                f"{error}. The cluster may have taken over, so the source goes on refusing writes: run this again"
+            ) from error
+        except RemoteError:
+            self._lift_fence()
+            raise
+        paused = time.monotonic() - began
+        self._say(f"the cluster takes writes behind revision {last}; none were taken for {paused:.1f} s")
+
+    def _check_endpoints(self) -> None:
+        """Raises `RemoteError` if `--source` has fewer endpoints than the source has members.
+
+        Every member's endpoint is needed to verify that the source has stopped.
+        """
+        listed = self._source.members()
+        known = len(self._source.remote.access.endpoints)
+        if known < listed:
+            raise RemoteError(f"the source has {listed} members: name the endpoints of all in --source, not of {known}")
+
+    def _is_level(self) -> bool:
+        progress = self._follower.progress
+        is_known = progress.revision > 0 and progress.source_revision > 0
+        return is_known and progress.source_revision - progress.revision <= LEVEL_REVISIONS
+
+    def _lift_fence(self) -> None:
+        """Lifts this command's fence and the fences of older claims.
+
+        No fence is lifted if the replica cluster already accepts writes, even if it was opened without a claim
+        (`promote`).
+        """
+        with suppress(Unreachable):
+            self._target.look(LOOK_SECONDS)
+        if self._target.state.phase in (TAKING_OVER, OPENED):
+            self._say("another command has opened the cluster: the source goes on refusing writes")
+            return
+        try:
+            standing = fences(self._source.remote)
+            for one in standing:
+                if one in self._fences:
+                    lift_fence(self._source.remote, one)
+        except RemoteError as error:
+            raise Unfinished(
+                f"{error}. The source may go on refusing writes: run this again, or `etcdctl alarm disarm` there"
+            ) from error
+        self._fenced = False
+        if all(one in self._fences for one in standing):
+            self._say("the source takes writes again, and the cluster follows it")
+        else:
+            self._say("the source goes on refusing writes: another command or an alarm has it do so")
+
+    def _drain(self, deadline: float, compared: int) -> int:
+        """Replicates the fenced source's remaining changes, compares both clusters, and returns the final revision.
+
+        Only keys modified after the revision `compared` are compared in full. Raises `RemoteError` if the clusters
+        differ or the `deadline` passes.
+        """
+        _, last = self._source.where()
+        self._follower.run(lambda: time.monotonic() >= deadline or self._target.state.revision >= last)
+        self._follower.follow_leases()
+        self._follower.follow_users()
+        if self._target.state.revision != last:
+            raise RemoteError(f"the cluster has not come to revision {last} in time")
+        keys = compare_keys(self._source.remote, self._target.remote, last, compared)
+        leases = compare_leases(self._source, Source(self._target.remote, self._source.rate))
+        if self._source.where()[1] != last or time.monotonic() >= deadline:
+            raise RemoteError("the source has gone on, or it took too long")
+        self._say(f"{keys} keys that have changed since, and {leases} leases, are the same at revision {last}")
+        return last
+
+
+def promote(target: Target, progress: Progress, buffer: Path | None) -> None:
+    """Opens the replica cluster for writes without contacting its source, which may be unavailable.
+
+    Changes that the source had not sent are lost. If a completely downloaded snapshot is only partly loaded, it is
+    loaded first.
+    """
+    state = target.look()
+    target.source = state.source_cluster_id
+    if state.phase == OPENED:
+        progress.say("the cluster is open already")
+        return
+    if not state.source_cluster_id:
+        raise RemoteError("the cluster follows nobody")
+    if state.phase == LOADING:
+        if buffer is None or not (buffer / SNAPSHOT).exists():
+            raise RemoteError("the cluster has only a part of a snapshot: name the --buffer that has all of it")
+        take_in(SnapshotFile(buffer / SNAPSHOT), target, progress, buffer)
+    missing = max(0, target.state.source_revision - target.state.revision)
+    target.step(OPENED)
+    progress.say(f"the cluster takes writes behind revision {target.state.revision}")
+    progress.say(f"{missing} revisions are known to be missing, and what the source wrote after it was last heard of")

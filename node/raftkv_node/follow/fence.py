@@ -1,0 +1,40 @@
+"""Fences an etcd or RaftKV cluster: makes it reject writes, so that the next read returns its final state.
+
+etcd has no read-only mode, but its CORRUPT alarm rejects all changes to keys and leases, and takes effect in log order.
+Reads, watches and lease keep-alives continue to work.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
+from raftkv_node.remote.client import Remote
+from raftkv_node.store.apply.alarms import FENCE
+
+MEMBER: Final = FENCE
+"""The member ID under which the alarm is raised by default. No member has this ID, so the alarm is recognizable.
+
+An alarm under another ID is a separate fence. The cluster rejects writes while any fence is active.
+"""
+
+
+def _alarm(remote: Remote, action: int, member: int = 0) -> rpc_pb2.AlarmResponse:
+    alarm = rpc_pb2.AlarmRequest(memberID=member, alarm=rpc_pb2.CORRUPT, action=action)  # type: ignore[arg-type]
+    answer: rpc_pb2.AlarmResponse = remote.ask(rpc_pb2_grpc.MaintenanceStub, "Alarm", alarm)
+    return answer
+
+
+def fences(remote: Remote) -> list[int]:
+    """Returns the member IDs of the cluster's active alarms."""
+    return [one.memberID for one in _alarm(remote, rpc_pb2.AlarmRequest.GET).alarms]
+
+
+def raise_fence(remote: Remote, member: int = MEMBER) -> None:
+    """Makes the cluster reject all writes. After a `RemoteError`, the fence may or may not be active."""
+    _alarm(remote, rpc_pb2.AlarmRequest.ACTIVATE, member)
+
+
+def lift_fence(remote: Remote, member: int = MEMBER) -> None:
+    """Removes the fence. Writes succeed again unless another alarm is active."""
+    _alarm(remote, rpc_pb2.AlarmRequest.DEACTIVATE, member)

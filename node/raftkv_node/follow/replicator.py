@@ -1,0 +1,307 @@
+"""Brings the replica cluster up to date with its source, from any position, and keeps it up to date."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final
+
+from raftkv_node.follow.continuity import Diverged, check_same_state, check_snapshot_continues
+from raftkv_node.follow.progress import Progress
+from raftkv_node.follow.snapshot_loader import LEASES_AT_ONCE, SNAPSHOT, accounts_of, take_in, tell_leases
+from raftkv_node.follow.source import Source, Watch
+from raftkv_node.follow.spool import Spool
+from raftkv_node.follow.target import (
+    FOLLOWING,
+    LOADING,
+    OPENED,
+    STEP_BYTES,
+    TAKING_OVER,
+    Changes,
+    Overtaken,
+    Target,
+    in_revisions,
+)
+from raftkv_node.pb import rpc_pb2
+from raftkv_node.remote.client import RemoteError, Unreachable, in_pages
+from raftkv_node.store.encoding import main_of
+from raftkv_node.store.errors import COMPACTED
+
+PROGRESS_SECONDS: Final = 1.0
+QUIET_SECONDS: Final = 2.0
+"""If the watch is silent for this long, the source's revision is queried directly.
+
+That happens only if nothing has changed since the watch started, or if the source is unreachable.
+"""
+LEASES_SECONDS: Final = 5.0
+RARELY_SECONDS: Final = 10.0
+"""Interval at which the source is checked for compactions and for changes to users and roles."""
+AGAIN_SECONDS: Final = 1.0
+
+
+class Compacted(Exception):
+    """The source has compacted the next revision that the replica cluster needs."""
+
+
+class Follower:
+    """Replicates the source into the replica cluster (`target`): loads a snapshot if needed, then follows a watch."""
+
+    def __init__(self, source: Source, target: Target, buffer: Path, buffer_bytes: int, progress: Progress) -> None:
+        self.source = source
+        self.target = target
+        self.progress = progress
+        self._buffer = buffer
+        self._buffer_bytes = buffer_bytes
+        self._watch: Watch | None = None
+        self._spool: Spool | None = None
+        self._changes = Changes()
+        self._leases: dict[int, int] = {}
+        """Granted TTLs, by lease ID, of the leases that were already sent to the replica cluster."""
+        self._next: dict[Callable[[], None], float] = {}
+        self._users_at = 0
+        """The source's auth revision at which users and roles were last synchronized."""
+        self._anew = False
+        """Whether a new snapshot must be loaded, because the watch cannot be resumed."""
+        self._proven = False
+        """Whether the source has shown that it has the replica's history, and no connection has failed since."""
+        self._resumed_revision = 0
+        """A revision whose first part predates the last proof, and could not be read by it. 0 if there is none."""
+
+    def run(self, done: Callable[[], bool]) -> None:
+        """Replicates until `done` returns true or the replica cluster is opened for writes.
+
+        Transient errors are retried. Raises `RemoteError` for an error that requires an administrator's attention.
+        """
+        while not done():
+            try:
+                self._run(done)
+                return
+            except Compacted:
+                self.progress.say("the source has compacted what comes next: a new snapshot is taken")
+                self._anew = True
+            except (Overtaken, Unreachable) as error:
+                self.progress.say(f"{error}; trying again")
+                self._proven = False
+                time.sleep(AGAIN_SECONDS)
+            finally:
+                self._close()
+
+    def _run(self, done: Callable[[], bool]) -> None:
+        state = self.target.look()
+        if state.phase in (OPENED, TAKING_OVER):  # checked first, because the source may no longer exist
+            self.target.source = state.source_cluster_id
+            self.progress.say("the cluster has been opened, and follows nobody any more")
+            return
+        self.target.source, newest = self.source.where()
+        self.source.auth_revision()  # rejects a source without AuthStatus (etcd 3.4) before any change
+        if newest < state.revision and state.source_cluster_id == self.target.source:
+            raise Diverged(f"the source is at revision {newest}, and the cluster at {state.revision}")
+        if self.target.remote.login_refused and state.phase == FOLLOWING:
+            self._copy_users()
+            self._check_login()
+        if not self._proven and state.phase == FOLLOWING and main_of(state.position) > state.revision:
+            self._resumed_revision = main_of(state.position)
+        if state.phase != FOLLOWING or self._anew:
+            self._load()
+            self._anew = False
+        elif not self._proven:
+            self._open(state.revision + 1)
+            self._prove(state.revision)
+        self._proven = True
+        self.follow(done)
+
+    def _prove(self, revision: int) -> None:
+        """Checks that both sides agree at a revision. The watch is already open, so a later restore would end it."""
+        try:
+            check_same_state(self.source.remote, self.target.remote, revision)
+        except RemoteError as error:
+            if COMPACTED.message in str(error):
+                raise Compacted from error
+            raise
+
+    def _prove_resumed(self) -> None:
+        """Checks the replica after it has shown records of an earlier attempt, which could not be read until now."""
+        try:
+            self._prove(self.target.state.revision)
+        except Diverged:
+            self.target.step(LOADING)  # A mixture of two histories must be neither served nor promoted.
+            raise
+        self._resumed_revision = 0
+
+    def _check_login(self) -> None:
+        """Stops if the replica rejects the password although it has the source's users. Each retry costs a snapshot."""
+        remote = self.target.remote
+        self.target.look()  # Every call repeats a refused login.
+        if remote.login_refused:
+            raise RemoteError(
+                f"{remote.access.name}: authentication failed for user {remote.access.user}. "
+                "Set --user and --password-file to a user of the source who has the role root"
+            )
+
+    def _close(self) -> None:
+        """Closes the watch, if one is open."""
+        if self._watch is not None:
+            self._watch.close()
+        self._watch = self._spool = None
+
+    def _open(self, revision: int) -> None:
+        """Opens a new watch on the source, starting at `revision`."""
+        self._close()
+        self._changes = Changes()
+        self._spool = Spool(self._buffer / "spool", self._buffer_bytes)
+        self._watch = self.source.watch(revision, self._spool)
+        self._watch.wait_created()
+
+    # -- a snapshot ---------------------------------------------------------------------------------------------------
+
+    def _load(self) -> None:
+        """Loads a snapshot of the source. The watch for later changes is opened first, so that none is missed."""
+        _, revision = self.source.where()
+        self._open(revision + 1)
+        path = self._buffer / SNAPSHOT
+        snapshot = self.source.snapshot(path)
+        while snapshot.revision < revision:  # the snapshot came from a lagging member
+            snapshot = self.source.snapshot(path)
+        resumes = self.target.state.phase == LOADING and any(self.target.state.position)
+        try:
+            if self.target.state.source_cluster_id == self.target.source:  # Otherwise the first step is refused.
+                check_snapshot_continues(snapshot, self.target, self._buffer / "keys")
+        except Diverged:
+            path.unlink()  # `promote` would load it.
+            raise
+        self._leases = take_in(snapshot, self.target, self.progress, self._buffer)
+        self._users_at = 0
+        if resumes or self._resumed_revision:
+            self._prove_resumed()
+
+    # -- live changes -------------------------------------------------------------------------------------------------
+
+    def follow(self, done: Callable[[], bool]) -> None:
+        """Replicates the source's changes until `done` returns true.
+
+        Raises `Compacted` if the source has already compacted the next changes.
+        """
+        self.progress.reached(self.target.state.revision)
+        if self._watch is None:
+            self._open(self.target.state.revision + 1)
+        while not done():
+            self._look_around()
+            assert self._watch is not None and self._spool is not None
+            ended = self._watch.ended
+            taken = self._spool.take(0.05 if self._changes.whole else 0.2)
+            if taken is not None:
+                self._take(rpc_pb2.WatchResponse.FromString(taken))
+            elif ended is not None:
+                raise ended
+            if self._changes.size_bytes >= STEP_BYTES or not self._spool.waiting_bytes:
+                self._send()
+            if 0 < self._resumed_revision <= self.target.state.revision:
+                self._prove_resumed()
+
+    def _take(self, response: rpc_pb2.WatchResponse) -> None:
+        if response.compact_revision:
+            raise Compacted
+        if response.canceled:
+            raise RemoteError(f"{self.source.remote.access.name}: the watch is refused: {response.cancel_reason}")
+        self._changes.add(response)
+        self.progress.source_at(response.header.revision)
+
+    def _send(self) -> None:
+        """Sends the complete revisions, except for records that a snapshot or another process has already delivered."""
+        records = self._changes.take()
+        self._tell_new_leases()
+        while records := [one for one in records if self._is_next(one[0])]:
+            try:
+                for some, revision in in_revisions(records):
+                    self.target.step(FOLLOWING, some, revision=revision, source_revision=self.progress.source_revision)
+            except Overtaken:
+                if self.target.state.phase != FOLLOWING:
+                    raise
+        self.progress.reached(self.target.state.revision)
+
+    def _tell_new_leases(self) -> None:
+        """Sends the leases that newly received keys are attached to, which must happen before the keys are sent.
+
+        A lease that has already expired at the source is not sent. The replica cluster gives it a default TTL.
+        """
+        named, self._changes.leases = self._changes.leases, set()
+        new = [one for one in named if one and one not in self._leases][:LEASES_AT_ONCE]
+        if new:
+            told = list(self.source.granted_seconds(new))
+            tell_leases(self.target, FOLLOWING, told)
+            self._leases.update(told)
+
+    def _is_next(self, rid: bytes) -> bool:
+        """Returns whether the record ID is after the replica cluster's current position."""
+        state = self.target.state
+        return rid > state.position and main_of(rid) > state.revision
+
+    def _look_around(self) -> None:
+        """Runs the periodic checks that are due, for state that the watch does not report."""
+        now = time.monotonic()
+        for look, seconds in (
+            (self._ask_progress, PROGRESS_SECONDS),
+            (self._look_at_cluster, LEASES_SECONDS),
+            (self.follow_leases, LEASES_SECONDS),
+            (self.follow_users, RARELY_SECONDS),
+            (self._follow_compaction, RARELY_SECONDS),
+        ):
+            if now >= self._next.get(look, 0.0):
+                look()
+                self._next[look] = time.monotonic() + seconds
+
+    def _ask_progress(self) -> None:
+        assert self._watch is not None
+        self._watch.ask_progress()
+        if time.monotonic() - self.progress.heard_at > QUIET_SECONDS:
+            self.progress.source_at(self.source.where()[1])
+        self.progress.tell()
+
+    def _look_at_cluster(self) -> None:
+        """Raises `Overtaken` if the replica cluster no longer follows, for example because another command opened it.
+
+        Otherwise it reports the source's revision to the cluster, which also shows that this information is current.
+        """
+        if self.target.look().phase != FOLLOWING:
+            raise Overtaken(f"{self.target.remote.access.name} does not follow any more")
+        self.target.step(FOLLOWING, source_revision=self.progress.source_revision)
+
+    def _follow_compaction(self) -> None:
+        state = self.target.state
+        compacted = self.source.compact_revision(state.compact_revision)
+        if state.compact_revision < compacted <= state.revision:
+            self.target.step(FOLLOWING, compact_revision=compacted)
+
+    def follow_leases(self) -> None:
+        """Synchronizes the set of leases and their granted TTLs from the source to the replica cluster."""
+        # Read the replica first. Another command may concurrently add a newly granted lease, which must not be taken
+        # for expired.
+        here = set(self._here())
+        there = set(self.source.leases())
+        self._leases = {lease: ttl for lease, ttl in self._leases.items() if lease in there and lease in here}
+        new = [lease for lease in there if lease not in self._leases][:LEASES_AT_ONCE]
+        told = list(self.source.granted_seconds(new))
+        tell_leases(self.target, FOLLOWING, told)
+        self._leases.update(told)
+        for some in in_pages([lease for lease in here if lease not in there], LEASES_AT_ONCE):
+            self.target.step(FOLLOWING, ended_leases=some)
+
+    def _here(self) -> list[int]:
+        """Returns the IDs of the replica cluster's leases."""
+        return Source(self.target.remote, self.source.rate).leases()
+
+    def follow_users(self) -> None:
+        """Copies users and roles if they have changed. That requires a snapshot, the only source of password hashes."""
+        there = self.source.auth_revision()
+        if there == self._users_at:
+            return
+        if there != Source(self.target.remote, self.source.rate).auth_revision():
+            self._copy_users()
+        self._users_at = there
+
+    def _copy_users(self) -> None:
+        self.progress.say("users or roles have changed: they are read from a snapshot")
+        path = self._buffer / "users.db"
+        self.target.step(FOLLOWING, accounts=accounts_of(self.source.snapshot(path)))
+        path.unlink()

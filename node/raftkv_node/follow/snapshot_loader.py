@@ -1,0 +1,99 @@
+"""Loads a snapshot of the source into the replica cluster, on top of the data that the cluster already has."""
+
+from __future__ import annotations
+
+import shutil
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Final
+
+import lmdb
+
+from raftkv_node.backup.etcd_file import SnapshotFile
+from raftkv_node.follow.progress import Progress
+from raftkv_node.follow.target import FOLLOWING, LOADING, Record, Target, in_steps
+from raftkv_node.pb import admin_pb2
+from raftkv_node.remote.client import in_pages
+from raftkv_node.store.encoding import main_of
+
+SNAPSHOT: Final = "snapshot.db"
+"""Name of the snapshot in the buffer directory. The file is always complete, and is kept until it is fully loaded."""
+LEASES_AT_ONCE: Final = 2000
+KEYS_AT_ONCE: Final = 8000
+GONE_AT_ONCE: Final = 1000
+"""Maximum number of keys deleted by one step."""
+
+
+def take_in(snapshot: SnapshotFile, target: Target, progress: Progress, buffer: Path) -> dict[int, int]:
+    """Loads the whole snapshot without contacting the source, deletes its file, and returns the granted TTLs by lease
+    ID."""
+    progress.say(f"a snapshot at revision {snapshot.revision} is taken in")
+    target.step(LOADING, source_revision=snapshot.revision)
+    _drop_gone(snapshot, target, buffer / "keys")
+    leases = {lease: granted for lease, granted, _ in snapshot.leases()}
+    tell_leases(target, LOADING, list(leases.items()))
+    position = target.state.position
+    left = (one for one in snapshot.records(max(0, main_of(position) - 1)) if one[0] > position)
+    for records in in_steps(left):
+        target.step(LOADING, records)
+        progress.loaded(len(records), main_of(records[-1][0]), snapshot.revision)
+    target.step(
+        FOLLOWING,
+        revision=snapshot.revision,
+        compact_revision=max(0, snapshot.compact_revision),
+        accounts=accounts_of(snapshot),
+    )
+    snapshot.path.unlink()
+    progress.say(f"the snapshot is taken in, and the cluster serves reads at revision {snapshot.revision}")
+    return leases
+
+
+def _drop_gone(snapshot: SnapshotFile, target: Target, folder: Path) -> None:
+    """Deletes the previously loaded keys whose newest record is no longer in the snapshot.
+
+    Such a key was deleted or modified at the source in the meantime. Its new value, if any, is loaded afterwards.
+    """
+    shutil.rmtree(folder, ignore_errors=True)
+    if not any(target.state.position):
+        return
+    with lmdb.open(str(folder), map_size=1 << 40, sync=False, metasync=False) as known:
+        for page in _pages(target.keys(), KEYS_AT_ONCE):
+            with known.begin(write=True) as txn:
+                txn.cursor().putmulti(page)
+        with known.begin() as txn:
+            gone = [key for _, key in _missing(iter(txn.cursor()), snapshot.records())]
+    for some in in_pages(gone, GONE_AT_ONCE):
+        target.step(LOADING, gone=some)
+    shutil.rmtree(folder, ignore_errors=True)
+
+
+def tell_leases(target: Target, phase: int, leases: list[tuple[int, int]]) -> None:
+    """Creates the leases in the replica cluster, or updates their granted TTLs. `leases` holds (ID, TTL) pairs."""
+    for some in in_pages(leases, LEASES_AT_ONCE):
+        target.step(phase, leases=[admin_pb2.FollowedLease(id=one, granted_seconds=ttl) for one, ttl in some])
+
+
+def accounts_of(snapshot: SnapshotFile) -> admin_pb2.FollowedAccounts:
+    """Returns the snapshot's users and roles, including password hashes, as a message for a step."""
+    records = [admin_pb2.FollowedAccount(key=key, value=value) for key, value in snapshot.accounts().items()]
+    return admin_pb2.FollowedAccounts(records=records)
+
+
+def _pages(items: Iterator[Record], size: int) -> Iterator[list[Record]]:
+    page: list[Record] = []
+    for one in items:
+        page.append(one)
+        if len(page) >= size:
+            yield page
+            page = []
+    yield page
+
+
+def _missing(known: Iterator[Record], records: Iterator[Record]) -> Iterator[Record]:
+    """Yields the items of `known` whose IDs are not in `records`. Both must be sorted by ID."""
+    there = next(records, None)
+    for one in known:
+        while there is not None and there[0] < one[0]:
+            there = next(records, None)
+        if there is None or there[0] != one[0]:
+            yield one

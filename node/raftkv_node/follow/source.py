@@ -1,0 +1,190 @@
+"""The calls that `raftkv follow` makes to the source cluster."""
+
+from __future__ import annotations
+
+import queue
+import threading
+import time
+from collections.abc import Iterable, Iterator
+from functools import partial
+from pathlib import Path
+from typing import Any, Final
+
+import grpc
+
+from raftkv_node.backup.etcd_file import SnapshotFile
+from raftkv_node.follow.spool import Spool
+from raftkv_node.pb import rpc_pb2
+from raftkv_node.remote.client import CALL_SECONDS, Remote, RemoteError, Unreachable, in_pages, stub, told
+from raftkv_node.store.errors import COMPACTED
+from raftkv_node.util.threads import daemon
+
+_WATCH: Final = "/etcdserverpb.Watch/Watch"
+_NO_KEY: Final = b"\xffraftkv-follow"
+"""A key that is not expected to exist. A watch on it reports the compact revision and no events."""
+_ASKED_AT_ONCE: Final = 16
+WATCH_REQUEST: Final = rpc_pb2.WatchRequest
+
+
+class Rate:
+    """Limits throughput to a number of bytes per second, averaged over one second. 0 means no limit."""
+
+    def __init__(self, bytes_per_second: int) -> None:
+        self._bytes_per_second = bytes_per_second
+        self._free_at = 0.0
+
+    def spend(self, size: int) -> None:
+        """Accounts for `size` bytes, and sleeps as long as the limit requires."""
+        if not self._bytes_per_second:
+            return
+        now = time.monotonic()
+        self._free_at = max(self._free_at, now - 1.0) + size / self._bytes_per_second
+        if self._free_at > now:
+            time.sleep(self._free_at - now)
+
+
+class Watch:
+    """A watch on all keys from a start revision. A background thread writes its responses to a spool."""
+
+    def __init__(self, remote: Remote, start_revision: int, spool: Spool, rate: Rate) -> None:
+        self.ended: RemoteError | None = None
+        """The error that ended the watch, or None while it runs. The spool may still hold earlier responses."""
+        self._remote = remote
+        self._spool = spool
+        self._rate = rate
+        self._requests: queue.SimpleQueue[rpc_pb2.WatchRequest | None] = queue.SimpleQueue()
+        create = rpc_pb2.WatchCreateRequest(
+            key=b"\0", range_end=b"\0", start_revision=start_revision, progress_notify=True, fragment=True
+        )
+        self._requests.put(WATCH_REQUEST(create_request=create))
+        call = remote.channel().stream_stream(
+            _WATCH, request_serializer=WATCH_REQUEST.SerializeToString, response_deserializer=None
+        )
+        try:
+            metadata = (*remote.metadata(), ("hasleader", "true"))
+        except grpc.RpcError as error:
+            raise told(error, remote.access) from error
+        self._call = call(iter(self._requests.get, None), metadata=metadata)
+        self._created = threading.Event()
+        daemon("watch", self._read).start()
+
+    def wait_created(self) -> None:
+        """Blocks until the source has created the watch. From then on, a compaction cannot make it silently miss
+        events."""
+        if not self._created.wait(CALL_SECONDS) or self.ended is not None:
+            raise self.ended or RemoteError(f"{self._remote.access.name}: no watch could be opened")
+
+    def ask_progress(self) -> None:
+        """Requests a progress notification with the source's current revision."""
+        self._requests.put(WATCH_REQUEST(progress_request=rpc_pb2.WatchProgressRequest()))
+
+    def close(self) -> None:
+        """Cancels the watch. Responses that are already in the spool remain readable."""
+        self._requests.put(None)
+        self._call.cancel()
+        self._spool.close()
+
+    def _read(self) -> None:
+        try:
+            for response in self._call:
+                self._rate.spend(len(response))
+                self._spool.put(response)
+                self._created.set()
+            self.ended = Unreachable(f"{self._remote.access.name}: the watch has ended")
+        except grpc.RpcError as error:
+            self.ended = told(error, self._remote.access)
+        self._created.set()
+
+
+class Source:
+    """Reads from a cluster through the etcd API: its revision, watches, snapshots, leases and auth state."""
+
+    def __init__(self, remote: Remote, rate: Rate) -> None:
+        self.remote = remote
+        self.rate = rate
+
+    def _ask(self, service: str, rpc: str, request: Any, seconds: float = CALL_SECONDS) -> Any:
+        return self.remote.ask(partial(stub, service), rpc, request, seconds)
+
+    def where(self) -> tuple[int, int]:
+        """Returns the cluster ID and the current revision, using a linearizable read."""
+        header = self._ask("KV", "Range", rpc_pb2.RangeRequest(key=_NO_KEY, count_only=True)).header
+        return header.cluster_id, header.revision
+
+    def watch(self, start_revision: int, spool: Spool) -> Watch:
+        """Starts a watch on all keys from `start_revision`, whose responses are written to `spool`."""
+        return Watch(self.remote, start_revision, spool, self.rate)
+
+    def snapshot(self, path: Path) -> SnapshotFile:
+        """Downloads a new snapshot to `path` and opens it. The file appears under that name only when it is
+        complete."""
+        partial = path.with_suffix(".partial")
+        maintenance = stub("Maintenance", self.remote.channel())
+        try:
+            with partial.open("wb") as file:
+                for piece in maintenance.Snapshot(rpc_pb2.SnapshotRequest(), metadata=self.remote.metadata()):
+                    self.rate.spend(len(piece.blob))
+                    file.write(piece.blob)
+        except grpc.RpcError as error:
+            raise told(error, self.remote.access) from error
+        partial.replace(path)
+        return SnapshotFile(path, has_digest=True)
+
+    def compact_revision(self, known: int) -> int:
+        """Returns the cluster's compact revision if it is greater than `known`, and 0 otherwise."""
+        try:
+            self._ask("KV", "Range", rpc_pb2.RangeRequest(key=_NO_KEY, revision=max(1, known)))
+        except RemoteError as error:
+            if COMPACTED.message not in str(error):
+                raise
+            return self._told_compaction()
+        return 0
+
+    def _told_compaction(self) -> int:
+        """Returns the compact revision, which the API reports only to a watch that starts before that revision."""
+        requests: queue.SimpleQueue[rpc_pb2.WatchRequest | None] = queue.SimpleQueue()
+        requests.put(WATCH_REQUEST(create_request=rpc_pb2.WatchCreateRequest(key=_NO_KEY, start_revision=1)))
+        watch = stub("Watch", self.remote.channel()).Watch
+        call = watch(iter(requests.get, None), timeout=CALL_SECONDS, metadata=self.remote.metadata())
+        try:
+            return next((int(one.compact_revision) for one in call if one.canceled), 0)
+        except grpc.RpcError as error:
+            raise told(error, self.remote.access) from error
+        finally:
+            requests.put(None)
+            call.cancel()
+
+    def leases(self) -> list[int]:
+        """Returns the IDs of all leases."""
+        answer = self._ask("Lease", "LeaseLeases", rpc_pb2.LeaseLeasesRequest(), 60.0)
+        return [one.ID for one in answer.leases]
+
+    def granted_seconds(self, leases: Iterable[int]) -> Iterator[tuple[int, int]]:
+        """Yields (lease ID, granted TTL in seconds) for each lease. Expired and revoked leases are omitted."""
+        call = stub("Lease", self.remote.channel()).LeaseTimeToLive
+        try:
+            for page in in_pages(list(leases), _ASKED_AT_ONCE):
+                options = {"timeout": CALL_SECONDS, "metadata": self.remote.metadata()}
+                calls = [(one, call.future(rpc_pb2.LeaseTimeToLiveRequest(ID=one), **options)) for one in page]
+                yield from ((one, seconds) for one, answer in calls if (seconds := answer.result().grantedTTL) > 0)
+        except grpc.RpcError as error:
+            raise told(error, self.remote.access) from error
+
+    def members(self) -> int:
+        """Returns the number of members."""
+        return len(self._ask("Cluster", "MemberList", rpc_pb2.MemberListRequest()).members)
+
+    def auth_revision(self) -> int:
+        """Returns the auth revision, which counts the changes to users and roles.
+
+        Raises `RemoteError` if the cluster does not report it, like etcd 3.4.
+        """
+        try:
+            return int(self._ask("Auth", "AuthStatus", rpc_pb2.AuthStatusRequest()).authRevision)
+        except RemoteError as error:
+            if "unknown method" not in str(error):
+                raise
+            name = self.remote.access.name
+            raise RemoteError(
+                f"{name} is older than etcd 3.5: upgrade it first, or restore a snapshot of it"
+            ) from error

@@ -1,0 +1,93 @@
+"""Decides whether the source of a cutover has been stopped.
+
+Until then a client may renew a lease at the source and hold a lock that the new cluster would give to another client.
+Silence is no proof: a name that does not resolve, a timeout or a restart leaves the source alive. Nor is a refused
+connection enough, because a Kubernetes Service without ready pods refuses new connections while established ones
+continue. An endpoint therefore counts as closed only if a connection that this process held to it has ended, and every
+address of the endpoint has refused connections ever since.
+"""
+
+from __future__ import annotations
+
+import socket
+import time
+from collections.abc import Callable
+from typing import Final
+from urllib.parse import urlsplit
+
+import grpc
+
+from raftkv_node.remote.client import Access, connect
+
+CLOSED_SECONDS: Final = 360.0
+"""Default for how long every endpoint must be closed: longer than a kubelet's longest restart delay of five minutes."""
+_PROBE_TIMEOUT_SECONDS: Final = 1.0
+_PROBE_INTERVAL_SECONDS: Final = 0.5
+_REPORT_INTERVAL_SECONDS: Final = 10.0
+_NO_ANSWER: Final = (grpc.StatusCode.UNAVAILABLE, grpc.StatusCode.DEADLINE_EXCEEDED)
+
+
+class Endpoint:
+    """One client URL of the source, and a long-lived connection to it that stands for those of its clients."""
+
+    def __init__(self, url: str, access: Access) -> None:
+        self.url = url
+        self._channel = connect(url, access.cacert, access.cert, access.key)
+        self._was_connected = False
+
+    def doubt(self) -> str:
+        """Returns the reason why the endpoint may still serve clients, or an empty string if it is closed right now."""
+        code = self._call()
+        if code not in _NO_ANSWER:
+            self._was_connected = True
+            return "it answers"
+        if code == grpc.StatusCode.DEADLINE_EXCEEDED:
+            return "it does not answer in time"
+        parts = urlsplit(self.url if "://" in self.url else f"http://{self.url}")
+        address = (parts.hostname, parts.port or 2379)
+        try:
+            socket.create_connection(address, _PROBE_TIMEOUT_SECONDS, all_errors=True).close()
+        except socket.gaierror:
+            return "its name does not resolve"
+        except ExceptionGroup as attempts:
+            other = [error for error in attempts.exceptions if not isinstance(error, ConnectionRefusedError)]
+            if other:
+                return f"it cannot be reached: {other[0]}"
+            return "" if self._was_connected else "it refuses connections, but this command never saw it stop"
+        return "it accepts connections"
+
+    def _call(self) -> grpc.StatusCode:
+        try:
+            self._channel.unary_unary("/grpc.health.v1.Health/Check")(b"", timeout=_PROBE_TIMEOUT_SECONDS)
+        except grpc.RpcError as error:
+            return error.code()
+        return grpc.StatusCode.OK
+
+
+class Closure:
+    """Watches all endpoints of the source."""
+
+    def __init__(self, access: Access, closed_seconds: float, log: Callable[[str], None]) -> None:
+        self._endpoints = [Endpoint(url, access) for url in access.endpoints]
+        self._closed_seconds = closed_seconds
+        self._log = log
+
+    def doubts(self) -> list[str]:
+        """Probes each endpoint. The first call opens the connections, so it must precede the fence."""
+        return [f"{endpoint.url} ({doubt})" for endpoint in self._endpoints if (doubt := endpoint.doubt())]
+
+    def wait(self) -> None:
+        """Returns once every endpoint has been closed for the configured time."""
+        doubted_at = reported_at = time.monotonic()
+        while True:
+            doubts, now = self.doubts(), time.monotonic()
+            if doubts:
+                doubted_at = now
+            left = self._closed_seconds - (now - doubted_at)
+            if not doubts and left <= 0:
+                return
+            if now - reported_at >= _REPORT_INTERVAL_SECONDS:
+                reported_at = now
+                state = f"still open: {', '.join(doubts)}" if doubts else f"waiting {left:.0f} s more for a restart"
+                self._log(f"{state}. If the source is stopped for good, confirm that with --source-is-closed")
+            time.sleep(_PROBE_INTERVAL_SECONDS)

@@ -1,0 +1,162 @@
+"""The client for the replica cluster: reads its replication state, and sends it data in requests called steps."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator
+from itertools import groupby
+from typing import Any, Final
+
+from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2
+from raftkv_node.remote.client import Remote, RemoteError
+from raftkv_node.store.encoding import main_of, record, record_id, tombstone_record
+
+STEP_BYTES: Final = 512 << 10
+"""Size at which no more records are added to a step."""
+RECORD_BYTES: Final = 40
+"""Overhead of a record in a step, in addition to its content."""
+STEP_SECONDS: Final = 60.0
+LOADING, FOLLOWING, OPENED, TAKING_OVER = (
+    admin_pb2.FOLLOW_PHASE_LOADING,
+    admin_pb2.FOLLOW_PHASE_FOLLOWING,
+    admin_pb2.FOLLOW_PHASE_OPENED,
+    admin_pb2.FOLLOW_PHASE_TAKING_OVER,
+)
+Record = tuple[bytes, bytes]
+
+
+class Overtaken(RemoteError):
+    """Another process is replicating into the same replica cluster, or has opened it for writes."""
+
+
+class Target:
+    """The replica cluster. `state` holds its replication state as of the last response."""
+
+    def __init__(self, remote: Remote) -> None:
+        self.remote = remote
+        self.state = admin_pb2.FollowState()
+        self.source = 0
+        """The cluster id of the source."""
+
+    def look(self, seconds: float = STEP_SECONDS) -> admin_pb2.FollowState:
+        """Fetches and returns the replica cluster's replication state."""
+        return self._send(admin_pb2.FollowStep(), seconds)
+
+    def _send(self, step: admin_pb2.FollowStep, seconds: float = STEP_SECONDS) -> admin_pb2.FollowState:
+        self.state = self.remote.ask(admin_pb2_grpc.AdminStub, "Follow", step, seconds)
+        return self.state
+
+    def step(self, phase: int, records: list[Record] | None = None, **more: Any) -> None:
+        """Sends one step that continues from the replica cluster's last known position.
+
+        A step that was applied but whose response was lost is not applied again. Raises `Overtaken` if the cluster was
+        at a different position or in a different phase.
+        """
+        records = records or []
+        step = admin_pb2.FollowStep(
+            source_cluster_id=self.source,
+            phase=phase,  # type: ignore[arg-type]
+            ids=b"".join([rid for rid, _ in records]),
+            records=[data for _, data in records],
+            **more,
+        )
+        while True:
+            step.after = self.state.position or bytes(12)
+            position = records[-1][0] if records else step.after
+            if self._send(step).taken or (self.state.position == position and self.state.phase == phase):
+                return
+            if records or phase != FOLLOWING or self.state.phase != FOLLOWING:
+                raise Overtaken(f"{self.remote.access.name} was brought further by somebody else")
+
+    def keys(self) -> Iterator[Record]:
+        """Yields (ID of the key's newest record, key) for every key in the replica cluster."""
+        after = b""
+        while True:
+            request = admin_pb2.FollowedKeysRequest(after=after)
+            page = self.remote.ask(admin_pb2_grpc.AdminStub, "FollowedKeys", request)
+            if not page.keys:
+                return
+            yield from ((page.ids[12 * at : 12 * at + 12], key) for at, key in enumerate(page.keys))
+            after = page.keys[-1]
+
+
+def in_steps(records: Iterable[Record]) -> Iterator[list[Record]]:
+    """Splits records into batches of about `STEP_BYTES`, one for each step."""
+    some: list[Record] = []
+    size = 0
+    for one in records:
+        some.append(one)
+        size += len(one[1]) + RECORD_BYTES
+        if size >= STEP_BYTES:
+            yield some
+            some, size = [], 0
+    if some:
+        yield some
+
+
+def in_revisions(records: list[Record]) -> Iterator[tuple[list[Record], int]]:
+    """Splits the records of complete revisions into steps, and yields (records, last revision that the step completes).
+
+    A revision is split only if it exceeds `STEP_BYTES`. Its steps other than the last then have the revision 0.
+    """
+    some: list[Record] = []
+    size = 0
+    for main, group in groupby(records, key=lambda one: main_of(one[0])):
+        changes = list(group)
+        cost = sum(len(data) + RECORD_BYTES for _, data in changes)
+        if some and size + cost > STEP_BYTES:
+            yield some, main_of(some[-1][0])
+            some, size = [], 0
+        if cost > STEP_BYTES:
+            *parts, last = in_steps(changes)
+            yield from ((part, 0) for part in parts)
+            yield last, main
+            continue
+        some += changes
+        size += cost
+    if some:
+        yield some, main_of(some[-1][0])
+
+
+class Changes:
+    """Converts watch responses into records. It relies on the watch delivering all events of a revision, in order."""
+
+    def __init__(self) -> None:
+        self.whole: list[Record] = []
+        """The records of the revisions that have been received completely."""
+        self.size_bytes = 0
+        self.leases: set[int] = set()
+        """The IDs of the leases that the received keys are attached to."""
+        self._part: list[Record] = []
+        self._main = 0
+        self._sub = 0
+
+    def add(self, response: rpc_pb2.WatchResponse) -> None:
+        """Adds the events of a watch response, or of a fragment of one."""
+        for event in response.events:
+            kv = event.kv
+            main = kv.mod_revision
+            if main != self._main:
+                self._settle()
+                self._main, self._sub = main, 0
+            deleted = event.type == event.DELETE
+            if deleted:
+                data = tombstone_record(kv.key, main)
+            else:
+                self.leases.add(kv.lease)
+                data = record(kv.key, kv.create_revision, main, kv.version, value=kv.value, lease=kv.lease)
+            self._part.append((record_id(main, self._sub, deleted), data))
+            self._sub += 1
+            self.size_bytes += len(data) + RECORD_BYTES
+        if not response.fragment:
+            self._settle()
+
+    def _settle(self) -> None:
+        """Marks the records received so far as complete."""
+        self.whole += self._part
+        self._part = []
+
+    def take(self) -> list[Record]:
+        """Removes and returns the records of the complete revisions."""
+        taken, self.whole = self.whole, []
+        self.size_bytes = sum(len(data) + RECORD_BYTES for _, data in self._part)
+        return taken

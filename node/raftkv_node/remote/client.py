@@ -1,0 +1,219 @@
+"""A gRPC client for an etcd or RaftKV cluster, with endpoint failover, TLS and user authentication."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any, Final
+
+import grpc
+
+from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
+from raftkv_node.util.addresses import grpc_target
+from raftkv_node.util.secret_files import read_password, read_token
+
+_OPTIONS: Final = (
+    ("grpc.enable_http_proxy", 0),
+    ("grpc.max_receive_message_length", -1),
+    ("grpc.max_send_message_length", -1),
+    ("grpc.keepalive_time_ms", 10_000),
+    ("grpc.max_reconnect_backoff_ms", 1_000),
+)
+_ELSEWHERE: Final = (
+    grpc.StatusCode.UNAVAILABLE,
+    grpc.StatusCode.DEADLINE_EXCEEDED,
+    grpc.StatusCode.RESOURCE_EXHAUSTED,
+)
+"""Status codes after which a call is retried on the next endpoint."""
+_REFUSALS: Final = (
+    grpc.StatusCode.INVALID_ARGUMENT,
+    grpc.StatusCode.PERMISSION_DENIED,
+    grpc.StatusCode.FAILED_PRECONDITION,
+    grpc.StatusCode.UNIMPLEMENTED,
+)
+CALL_SECONDS: Final = 10.0
+PAUSE_SECONDS: Final = 0.2
+
+
+class RemoteError(Exception):
+    """A cluster is unreachable or has rejected a call. The message is meant for the user."""
+
+
+class Unreachable(RemoteError):
+    """No endpoint responded in time. A retry may succeed."""
+
+
+class Interrupted(BaseException):
+    """SIGINT or SIGTERM has arrived. It is raised in the main thread, so that it also cancels a call in progress."""
+
+
+class Unfinished(RemoteError):
+    """A cutover stopped midway. It must be run again, or neither cluster may accept writes."""
+
+
+@dataclass(frozen=True)
+class Access:
+    """The endpoints and credentials for connecting to a cluster."""
+
+    name: str
+    """The cluster's name in error messages."""
+    endpoints: tuple[str, ...]
+    cacert: Path | None = None
+    cert: Path | None = None
+    key: Path | None = None
+    user: str = ""
+    password: str = ""
+    admin_token_file: Path | None = None
+    password_file: Path | None = None
+    """If set, the password is read from this file at each login, so that a long-running command follows a rotation."""
+
+    @staticmethod
+    def urls(text: str) -> tuple[str, ...]:
+        """Parses a comma-separated list of URLs. Raises `ValueError` if it is empty or mixes HTTP and HTTPS."""
+        found = tuple(one.strip() for one in text.split(",") if one.strip())
+        if not found or len({one.startswith("https://") for one in found}) > 1:
+            raise ValueError("endpoints are URLs with commas between them, all http:// or all https://")
+        return found
+
+
+class Remote:
+    """A connection to a cluster that fails over between endpoints and logs in when needed.
+
+    It is not thread-safe, but a stream that was opened on it may be read by another thread.
+    """
+
+    def __init__(self, access: Access) -> None:
+        self.access = access
+        self._at = 0
+        self._channel: grpc.Channel | None = None
+        self._token = ""
+        self.login_refused = False
+        """Whether the last login failed, so that calls carry only the admin token."""
+
+    def close(self) -> None:
+        """Closes the connection, which cancels all calls and streams."""
+        if self._channel is not None:
+            self._channel.close()
+            self._channel = None
+
+    def channel(self) -> grpc.Channel:
+        """Returns the channel to the current endpoint, and creates it if necessary."""
+        if self._channel is None:
+            access = self.access
+            url = access.endpoints[self._at % len(access.endpoints)]
+            try:
+                self._channel = connect(url, access.cacert, access.cert, access.key)
+            except OSError as error:
+                raise RemoteError(f"{access.name}: {error}") from error
+        return self._channel
+
+    def elsewhere(self) -> None:
+        """Closes the connection and switches to the next endpoint."""
+        self.close()
+        self._at += 1
+
+    def metadata(self) -> tuple[tuple[str, str], ...]:
+        """Returns the gRPC metadata that authenticates a call. Logs in first if there is a user but no token."""
+        access = self.access
+        found: list[tuple[str, str]] = []
+        if access.admin_token_file is not None:
+            try:
+                found.append(bearer(access.admin_token_file))
+            except OSError as error:
+                raise RemoteError(f"{access.name}: {error}") from error
+        if access.user and not self._token:
+            self._log_in()
+        if self._token:
+            found.append(("token", self._token))
+        return tuple(found)
+
+    def _log_in(self) -> None:
+        access = self.access
+        try:
+            password = access.password if access.password_file is None else read_password(access.password_file)
+        except OSError as error:
+            raise RemoteError(f"{access.name}: {error}") from error
+        try:
+            self._token, self.login_refused = log_in(self.channel(), access.user, password), False
+        except grpc.RpcError as error:
+            # A replica learns a new password only from its source, and the admin token suffices to send it.
+            if access.admin_token_file is None or "authentication failed" not in (error.details() or ""):
+                raise
+            self.login_refused = True
+
+    def ask(self, service: Callable[[grpc.Channel], Any], rpc: str, request: Any, seconds: float = CALL_SECONDS) -> Any:
+        """Makes a unary call, and retries it across the endpoints for up to `seconds`.
+
+        Raises `Unreachable` if no endpoint responds, and `RemoteError` if the call is rejected. A write may be executed
+        twice if the response to the first attempt was lost.
+        """
+        deadline = time.monotonic() + seconds
+        while True:
+            try:
+                call = getattr(service(self.channel()), rpc)
+                return call(request, timeout=max(0.1, deadline - time.monotonic()), metadata=self.metadata())
+            except grpc.RpcError as error:
+                self._failed(error, rpc, deadline)
+
+    def _failed(self, error: grpc.RpcError, rpc: str, deadline: float) -> None:
+        """Handles a failed call. Returns after a pause if the call should be retried, and raises otherwise."""
+        text = f"{self.access.name}: {rpc}: {error.details() or error.code().name}"
+        outdated = "auth token" in text or "revision of auth store is old" in text or "user name is empty" in text
+        if self.access.user and (outdated or error.code() == grpc.StatusCode.UNAUTHENTICATED):
+            self._token = ""
+        elif error.code() in _ELSEWHERE:
+            self.elsewhere()
+        else:
+            raise RemoteError(text) from error
+        if time.monotonic() + PAUSE_SECONDS >= deadline:
+            raise Unreachable(text) from error
+        time.sleep(PAUSE_SECONDS)
+
+
+def connect(url: str, cacert: Path | None, cert: Path | None, key: Path | None) -> grpc.Channel:
+    """Returns a channel to one endpoint. Raises `OSError` if a certificate or the key cannot be read."""
+    address, named = grpc_target(url.partition("://")[2].rstrip("/") if "://" in url else url)
+    if not url.startswith("https://"):
+        return grpc.insecure_channel(address, _OPTIONS)
+    files = [None if one is None else one.read_bytes() for one in (cacert, key, cert)]
+    return grpc.secure_channel(address, grpc.ssl_channel_credentials(*files), [*_OPTIONS, *named])
+
+
+def bearer(token_file: Path) -> tuple[str, str]:
+    """Returns the metadata entry that carries the members' admin token.
+
+    The file is read on every call, because the token may have been rotated. Raises `OSError` if it cannot be read.
+    """
+    return "authorization", f"Bearer {read_token(token_file)}"
+
+
+def log_in(channel: grpc.Channel, user: str, password: str) -> str:
+    """Logs in and returns the token, or an empty string if auth is disabled. Raises `grpc.RpcError` on failure."""
+    request = rpc_pb2.AuthenticateRequest(name=user, password=password)
+    try:
+        return str(stub("Auth", channel).Authenticate(request, timeout=CALL_SECONDS).token)
+    except grpc.RpcError as error:
+        if "authentication is not enabled" not in (error.details() or ""):
+            raise
+        return ""
+
+
+def stub(service: str, channel: grpc.Channel) -> Any:
+    """Returns the client stub of the etcd service with the given name."""
+    return getattr(rpc_pb2_grpc, f"{service}Stub")(channel)
+
+
+def told(error: grpc.RpcError, access: Access) -> RemoteError:
+    """Converts a stream's error into `RemoteError` for a known rejection, and into `Unreachable` otherwise.
+
+    `Unreachable` is the default, because a broken stream is reported with many different status codes.
+    """
+    kind = RemoteError if error.code() in _REFUSALS else Unreachable
+    return kind(f"{access.name}: {error.details() or error.code().name}")
+
+
+def in_pages(items: Sequence[Any], size: int) -> list[Sequence[Any]]:
+    """Splits `items` into pages of at most `size` items."""
+    return [items[at : at + size] for at in range(0, len(items), size)]

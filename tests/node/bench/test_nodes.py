@@ -1,0 +1,135 @@
+"""``raftkv bench kubernetes --nodes`` against a real member: nodes that live, are refused, and are lost."""
+
+from __future__ import annotations
+
+import json
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import grpc
+import pytest
+from raftkv_node.bench import max_nodes, nodes
+from raftkv_node.bench.nodes import Compactor, Heard, Heartbeats, hear
+from raftkv_node.bench.runner import Size
+from raftkv_node.bench.target import Target, TargetError, parse_endpoints
+from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
+
+from tests.support.server.processes import RAFTKV, NodeProcess, channel, cluster
+
+_SIZE = Size(clients=20, connections=2, duration_seconds=1.5)
+
+
+@pytest.fixture(scope="module")
+def member(tmp_path_factory: pytest.TempPathFactory) -> Iterator[NodeProcess]:
+    with cluster(tmp_path_factory.mktemp("nodes"), 1, "adr") as made:
+        yield made.members[0]
+
+
+def _live(member: NodeProcess, beats: Heartbeats) -> Heard:
+    target = Target(parse_endpoints(member.endpoint)[0])
+    return hear(target, beats, _SIZE, compactor=Compactor(target, beats.prefix))
+
+
+def _stored(member: NodeProcess, prefix: bytes) -> dict[bytes, tuple[int, int]]:
+    with channel(member.endpoint) as made:
+        request = rpc_pb2.RangeRequest(key=prefix, range_end=prefix + b"\xff")
+        answer = rpc_pb2_grpc.KVStub(made).Range(request, timeout=60)
+    return {kv.key: (kv.version, len(kv.value)) for kv in answer.kvs}
+
+
+def test_each_node_renews_its_lease_and_tells_its_status(member: NodeProcess, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(nodes, "RENEW_SECONDS", 0.5)
+    monkeypatch.setattr(nodes, "RENEW_JITTER_SECONDS", 0.02)
+    monkeypatch.setattr(nodes, "STATUS_SECONDS", 1.0)
+    monkeypatch.setattr(nodes, "LIST_SECONDS", 0.6)
+    heard = _live(member, Heartbeats(50, api_servers=2, page=7, prefix=b"/live/"))
+    leases = _stored(member, b"/live/registry/leases/kube-node-lease/")
+    statuses = _stored(member, b"/live/registry/minions/")
+    assert {size for _, size in leases.values()} == {300}
+    assert {size for _, size in statuses.values()} == {2048}
+    assert len(leases) == len(statuses) == 50
+    assert {version for version, _ in leases.values()} <= {3, 4}, "one put, then a renewal each half second"
+    assert heard.renewals.count == sum(version - 1 for version, _ in leases.values())
+    assert (heard.missed, heard.lost, heard.outcome.errors) == (0, 0, 0)
+    written = heard.renewals.count + sum(version - 1 for version, _ in statuses.values())
+    assert heard.outcome.snapshot.events.count == 2 * written, "each API server sees everything"
+    pages = [one.latency.count for one in heard.outcome.snapshot.operations[:2]]
+    assert pages[0] >= 4 and pages[1] == 7 * pages[0], "50 leases in pages of 7"
+    assert heard.within(5.0) and not heard.within(1e-9)
+
+
+def test_more_nodes_join_those_that_are_there_and_fewer_leave_no_others(member: NodeProcess) -> None:
+    for count in (10, 25, 12):
+        assert _live(member, Heartbeats(count, prefix=b"/more/")).missed == 0
+        assert len(_stored(member, b"/more/registry/leases/")) == count
+
+
+def test_a_node_that_is_not_heard_is_lost(member: NodeProcess, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(nodes, "LOST_SECONDS", 0.001)
+    heard = _live(member, Heartbeats(40, prefix=b"/lost/"))
+    assert heard.lost >= 40
+
+
+def test_history_is_compacted_one_round_later(
+    member: NodeProcess, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    target = Target(parse_endpoints(member.endpoint)[0])
+    compactor = Compactor(target, b"/kept/")
+    with channel(member.endpoint) as made:
+        stub = rpc_pb2_grpc.KVStub(made)
+        first = stub.Put(rpc_pb2.PutRequest(key=b"/kept/1"), timeout=60).header.revision
+        stub.Put(rpc_pb2.PutRequest(key=b"/kept/1"), timeout=60)
+        at_first = rpc_pb2.RangeRequest(key=b"/kept/1", revision=first)
+        compactor.look()
+        monkeypatch.setattr(nodes, "COMPACT_SECONDS", 0.0)
+        compactor.look()
+        assert stub.Range(at_first, timeout=60).count == 1
+        compactor.look()
+        compactor.look()  # nothing was written since: it is compacted already, which is no trouble
+        with pytest.raises(grpc.RpcError, match="has been compacted"):
+            stub.Range(at_first, timeout=60)
+    assert capsys.readouterr().err == ""
+
+
+def test_the_search_ends_within_a_tenth_of_the_limit() -> None:
+    for limit in (120, 999, 20_000, 47_000, 5_000_000, 9_999_999):
+        asked: list[int] = []
+
+        def carries(count: int, limit: int = limit, asked: list[int] = asked) -> bool:
+            asked.append(count)
+            return count <= limit
+
+        found = max_nodes.most(carries, 20_000, 5_000_000)
+        assert min(limit, 5_000_000) / 1.1 <= found <= limit
+        assert len(asked) <= 13
+    assert max_nodes.most(lambda count: False, 20_000, 5_000_000) == 0
+
+
+def test_what_a_store_cannot_even_hold_is_too_many(monkeypatch: pytest.MonkeyPatch) -> None:
+    def heard(target: object, beats: Heartbeats, *_: object, **__: object) -> Any:
+        if beats.nodes > 30_000:
+            raise TargetError("no space")
+        return SimpleNamespace(
+            heartbeats=beats, outcome=SimpleNamespace(interrupted=False), within=lambda limit: True, in_short=str
+        )
+
+    monkeypatch.setattr(max_nodes, "hear", heard)
+    monkeypatch.setattr(max_nodes, "Compactor", lambda target, key: None)
+    found = max_nodes.find(Target(()), Heartbeats(0), _SIZE, 0.01)
+    assert found is not None and 30_000 / 1.1 <= found.heartbeats.nodes <= 30_000
+    monkeypatch.setattr(max_nodes, "_FIRST_GUESS", 40_000)
+    with pytest.raises(TargetError, match="no space"):
+        max_nodes.find(Target(()), Heartbeats(0), _SIZE, 0.01)
+
+
+def test_the_command_reports_the_nodes(member: NodeProcess, tmp_path: Path) -> None:
+    command = [str(RAFTKV), "bench", "kubernetes", "--endpoints", member.endpoint, "--nodes", "30", "--duration", "1s"]
+    done = subprocess.run([*command, "--json"], capture_output=True, text=True, timeout=60, check=True)
+    document = json.loads(done.stdout)
+    assert (document["nodes"], document["missed_renewals"], document["lost_nodes"]) == (30, 0, 0)
+    done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=True)
+    assert done.stdout.startswith("30 nodes and 3 API servers, ")
+    assert "Missed renewals: 0. Nodes not heard for 40 s: 0." in done.stdout

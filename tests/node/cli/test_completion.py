@@ -1,0 +1,130 @@
+"""Completion: real shells, and the parsers that it is made from."""
+
+from __future__ import annotations
+
+import argparse
+import os
+import shutil
+import subprocess
+import sys
+import tomllib
+from collections.abc import Iterator
+from pathlib import Path
+from pkgutil import resolve_name
+
+import pytest
+from raftkv_node.backup.cli import COMMANDS
+from raftkv_node.cli import OWN_COMMANDS, completion
+from raftkv_node.config import flags_help
+from raftkv_node.util.usage import subcommands
+
+BASH = """
+read -ra COMP_WORDS <<< "$1"; [[ $1 == *" " ]] && COMP_WORDS+=("")
+COMP_CWORD=$((${#COMP_WORDS[@]} - 1)); _raftkv; echo ${COMPREPLY[@]}
+"""
+ZSH = """
+words=("${(@s: :)1}"); CURRENT=$#words; _raftkv
+"""
+ZSH_ALONE = """
+compdef() { }; _files() { }
+compadd() { print -r -- ${(M)${(@P)2}:#$words[CURRENT]*} }
+"""
+"""What zsh's completion system has for scripts, as far as it is needed."""
+
+
+@pytest.fixture(scope="module", params=["bash", "zsh"])
+def shell(request: pytest.FixtureRequest) -> tuple[str, ...]:
+    """The shell, and what it runs for the words in $1."""
+    name: str = request.param
+    if shutil.which(name) is None:
+        pytest.skip(f"{name} is not installed")
+    script = completion.script(name)
+    return ("bash", "--norc", "-c", script + BASH) if name == "bash" else ("zsh", "-fc", ZSH_ALONE + script + ZSH)
+
+
+@pytest.mark.parametrize(
+    ("typed", "offered"),
+    [
+        ("raftkv sn", "snapshot"),
+        ("raftkv snapshot ", "delete list restore save status verify"),
+        ("raftkv snapshot save ", ""),
+        ("raftkv snapshot save --e", "--endpoints"),
+        ("raftkv node --adr-drain-s", "--adr-drain-size"),
+        ("raftkv bench put -o ", "json"),
+        ("raftkv operator --log-format json --log-level ", "debug info warn warning error"),
+        ("raftkv playground up --no-", "--no-kubelet --no-operator"),
+        ("raftkv help fo", "follow"),
+        ("raftkv status -o ", "text json"),
+        ("raftkv logs demo --t", "--tail --timestamps"),
+        ("raftkv no-such-command ", ""),
+        ("raftkv no-such-command --", ""),
+    ],
+)
+def test_a_shell_completes(shell: tuple[str, ...], typed: str, offered: str) -> None:
+    done = subprocess.run([*shell, shell[0], typed], capture_output=True, text=True, timeout=60, check=False)
+    assert (done.stdout.strip(), done.stderr) == (offered, "")
+
+
+@pytest.mark.parametrize(
+    ("typed", "offered"),
+    [
+        (["to"], "top :4"),
+        (["status", ""], ":4"),
+        (["status", "-o", ""], "text json :4"),
+        (["logs", "demo", "--t"], "--tail --timestamps :4"),
+        (["snapshot", "sa"], "save :4"),
+        (["status", "--kubeconfig", ""], ":0"),
+        (["no-such-command", ""], ":4"),
+        (["no-such-command", "-"], ":4"),
+    ],
+)
+def test_kubectl_completes_its_plugin(
+    typed: list[str], offered: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    monkeypatch.setattr("sys.argv", ["kubectl_complete-raftkv", *typed])
+    assert completion.for_kubectl() == 0
+    assert capsys.readouterr().out.split() == offered.split()
+
+
+def test_kubectl_itself_asks_for_it(tmp_path: Path) -> None:
+    if (kubectl := shutil.which("kubectl")) is None:
+        pytest.skip("kubectl is not installed")
+    for name, call in (("kubectl-raftkv", "cli:main"), ("kubectl_complete-raftkv", "completion:for_kubectl")):
+        module, _, function = call.partition(":")
+        program = tmp_path / name
+        program.write_text(f"#!{sys.executable}\nfrom raftkv_node.{module} import {function}\nexit({function}())\n")
+        program.chmod(0o755)
+    environment = {**os.environ, "PATH": f"{tmp_path}:{os.environ['PATH']}", "KUBECONFIG": os.devnull}
+    asked = [kubectl, "__complete", "raftkv", "status", "--output", ""]
+    done = subprocess.run(asked, capture_output=True, text=True, timeout=60, check=False, env=environment)
+    assert done.stdout.split() == ["text", "json", ":4"], done.stderr
+
+
+def test_every_command_is_completed() -> None:
+    project = tomllib.loads((Path(__file__).parents[3] / "pyproject.toml").read_text())["project"]
+    assert completion.PARSERS.keys() >= project["entry-points"]["raftkv.commands"].keys()
+    assert project["scripts"]["kubectl_complete-raftkv"] == "raftkv_node.cli.completion:for_kubectl"
+    assert {path.partition(" ")[0] for path in completion.PARSERS} >= OWN_COMMANDS.keys() - {"node", "version"}
+    assert completion.PARSERS.keys() >= {f"snapshot {name}" for name in COMMANDS}
+
+
+def test_no_operator_is_loaded_for_it() -> None:
+    """A shell that starts waits for it."""
+    code = "import sys; from raftkv_node.cli.completion import script; script('bash')\n"
+    code += "sys.exit(str({'kopf', 'kubernetes', 'aiohttp'} & sys.modules.keys() or ''))"
+    done = subprocess.run([sys.executable, "-c", code], capture_output=True, text=True, timeout=60, check=False)
+    assert done.stderr.strip() == ""
+
+
+def _all(parser: argparse.ArgumentParser) -> Iterator[argparse.ArgumentParser]:
+    yield parser
+    for one in subcommands(parser).values():
+        yield from _all(one)
+
+
+@pytest.mark.parametrize("columns", ["20", "80"])
+def test_help_is_text_without_markup(columns: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("COLUMNS", columns)
+    texts = [one.format_help() for maker in completion.PARSERS.values() for one in _all(resolve_name(maker)())]
+    for text in [*texts, flags_help()]:
+        assert not any(mark in text for mark in ("`", "**", "](")), text

@@ -1,0 +1,48 @@
+"""`raftkv follow` without clusters: what depends on the order of things."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+from raftkv_node.follow import progress
+from raftkv_node.follow.replicator import Follower
+
+
+def test_the_lag_grows_while_the_source_is_silent(monkeypatch: pytest.MonkeyPatch) -> None:
+    """It may have gone on, and nobody would know what a loss costs."""
+    now = [100.0]
+    monkeypatch.setattr(progress, "time", SimpleNamespace(monotonic=lambda: now[0]))
+    told = progress.Progress()
+    told.source_at(7)
+    now[0] += 20
+    assert told.lag_seconds == 20
+    told.reached(7)
+    assert told.lag_seconds == 0
+    for _ in range(9):
+        now[0] += 1
+        told.source_at(7)
+        told.reached(7)
+    assert told.lag_seconds == 0
+    for _ in range(60):
+        now[0] += 1
+        told.reached(7)
+    assert told.lag_seconds == 60
+    told.source_at(7)
+    assert told.lag_seconds == 0
+
+
+def test_a_lease_that_another_command_has_just_brought_stays(tmp_path: Path) -> None:
+    granted, steps = [1], list[dict[str, Any]]()
+
+    class Beside(Follower):
+        def _here(self) -> list[int]:
+            granted.append(2)
+            return [1, 2]
+
+    source: Any = SimpleNamespace(leases=lambda: list(granted), granted_seconds=lambda new: [(one, 60) for one in new])
+    target: Any = SimpleNamespace(step=lambda _phase, **more: steps.append(more))
+    Beside(source, target, tmp_path, 1, progress.Progress()).follow_leases()
+    assert [list(one) for one in steps] == [["leases"]]
