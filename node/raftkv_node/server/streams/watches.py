@@ -18,6 +18,7 @@ from google.protobuf.message import DecodeError
 from raftkv_node.api.methods import Method
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.metrics.collector import GRPC_CODES, Metrics
+from raftkv_node.server.runtime.faults import INTERNAL_FAULT, REQUEST_FAULTS, RequestFault
 from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.store.auth.checks import permit_reading, permits_of, user_for_keys
 from raftkv_node.store.errors import (
@@ -322,6 +323,9 @@ class Watches:
             message_bytes, part = piece.run()
         except HistoryGone:
             self._workers.done.append(partial(self._piece_lost, stream, call_id))
+        except REQUEST_FAULTS as error:  # not raised, because this may run on the event loop thread
+            self._workers.failures.append(RequestFault(Method.WATCH, error))
+            self._workers.done.append(partial(self.end, call_id, INTERNAL_FAULT))
         else:
             if message_bytes > MAX_MESSAGE_BYTES:
                 self._workers.done.append(partial(self.end, call_id, REVISION_TOO_LONG))

@@ -10,11 +10,13 @@ from typing import Any
 import pytest
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.metrics.collector import Metrics
+from raftkv_node.server.runtime.faults import INTERNAL_FAULT, RequestFault
 from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.server.streams import watches
 from raftkv_node.server.streams.watches import STREAM_QUEUE_HIGH_BYTES, Watches
 from raftkv_node.store import Store, commands
 from raftkv_node.store.errors import HISTORY_COMPACTED
+from raftkv_node.store.watch.large_revision import PieceJob
 
 VALUE = bytes(1_000_000)
 COUNT = 20
@@ -238,3 +240,25 @@ def test_the_member_itself_hears_that_history_is_gone(server: Server) -> None:
     server.turn()
     server.turn()
     assert [one.compact_revision for one in heard] == [8]
+
+
+@pytest.mark.parametrize("workers_busy", [False, True])
+def test_an_internal_error_in_a_large_revision_closes_only_its_stream(
+    server: Server, monkeypatch: pytest.MonkeyPatch, workers_busy: bool
+) -> None:
+    def broken(_: object) -> None:
+        raise IndexError("injected")
+
+    def full(_: object) -> None:
+        raise Full
+
+    monkeypatch.setattr(PieceJob, "run", broken)
+    if workers_busy:
+        monkeypatch.setattr(server.workers, "submit", full)
+    server.watch(7)
+    server.put_many()
+    for _ in range(3):
+        server.turn()
+        server.work()
+    assert server.transport.ended == {7: (INTERNAL_FAULT.grpc_code, INTERNAL_FAULT.message)}
+    assert [type(failure) for failure in server.workers.failures] == [RequestFault]
