@@ -127,10 +127,7 @@ PYTEST := $(BIN)/python -m pytest --durations 25 $(if $(REPORTS),--junitxml=$(RE
 OR_SKIP := $(if $(filter true 1,$(CI)),,|| { code=$$?; [ $$code -eq 77 ] || exit $$code; echo skipped >>"$${SKIP_NOTE:-/dev/null}"; })
 
 # Without the operator's crash sweeps, random scenarios and processes, which take minutes.
-OPERATOR_SWEEPS := api_connection backup_properties backups_served disks given_up life moving_in planted_losses process \
-  properties recovery restore_placement restored_clusters rewinding set_aside tls_steps
-UNIT := tests/node/raft tests/node/store tests/operator tests/histories tests/test_documentation.py \
-  $(OPERATOR_SWEEPS:%=--ignore=tests/operator/test_%.py)
+UNIT := tests/node/raft tests/node/store tests/operator tests/histories tests/test_documentation.py
 test-unit: venv
 	$(PYTEST) -n 2 --dist worksteal -m 'not slow' $(UNIT)
 

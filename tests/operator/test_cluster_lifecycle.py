@@ -31,6 +31,8 @@ from raftkv_operator.observe.zones import LABEL_ZONE, Zones
 from tests.support.operator.fakes import FakeMembers
 from tests.support.operator.world import NAME, OperatorCrash, ViolationError, World, raft_voters, sample, settled
 
+pytestmark = pytest.mark.slow
+
 
 @pytest.mark.parametrize("replicas", [1, 2, 3, 4, 5, 7])
 def test_creates_a_cluster(replicas: int) -> None:

@@ -31,6 +31,8 @@ from raftkv_playground.client import Resource as ApiResource
 from tests.support.operator.fakes import FakeKube, FakeMembers
 from tests.support.operator.world import NAME, NAMESPACE, World, sample, settled
 
+pytestmark = pytest.mark.slow
+
 ROOT = Path(__file__).parents[2]
 PATIENCE_SECONDS = 60.0
 TAKEOVER_SECONDS = 20.0

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any
 
+import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 from raftkv_operator.act.executor import Executor, NameTakenError, NotNowError
@@ -23,6 +24,8 @@ from raftkv_operator.observe.interfaces import CLAIMS, NODES, PODS, STATEFUL_SET
 from tests.support.operator.fakes import FakeMembers
 from tests.support.operator.hosts import HOSTS
 from tests.support.operator.world import NAME, OperatorCrash, World, quorum, raft_voters, sample, settled
+
+pytestmark = pytest.mark.slow
 
 MEMBER = st.integers(0, 6)
 OPERATIONS = st.one_of(

@@ -15,6 +15,8 @@ from raftkv_operator.status.events import transitions
 from tests.operator.test_properties import OPERATIONS, SETTINGS, Life
 from tests.support.operator.world import NAME, World, sample, settled
 
+pytestmark = pytest.mark.slow
+
 QUANTITY = (
     'StatefulSet in version "v1" cannot be handled as a StatefulSet: quantities must match the regular expression '
     "'^([+-]?[0-9.]+)([eEinumkKMGTP]*[-+]?[0-9]*)$'"

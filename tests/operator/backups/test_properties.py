@@ -25,6 +25,8 @@ from tests.support.fixed_seeds import choose_seed
 from tests.support.operator.backup_world import RESULT, BackupWorld
 from tests.support.operator.world import NAME, World, sample
 
+pytestmark = pytest.mark.slow
+
 TO = {"s3": {"bucket": "prod", "secretName": "keys"}}
 NAMES = ("monday", "tuesday")
 STEPS = 14

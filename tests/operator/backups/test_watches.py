@@ -5,12 +5,15 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+import pytest
 from raftkv_operator.observe.interfaces import BACKUPS, SCHEDULES, Resource
 from raftkv_playground.apply import apply, documents
 from raftkv_playground.client import Resource as ApiResource
 
 from tests.operator.test_process import ROOT, Api, Operator, api, start, until
 from tests.support.operator.backup_world import TO
+
+pytestmark = pytest.mark.slow
 
 __all__ = ["api", "start"]
 

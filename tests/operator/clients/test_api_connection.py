@@ -21,6 +21,8 @@ from raftkv_operator.clients.api_connection import NoAccessError
 from raftkv_operator.clients.kube import KubeClient
 from raftkv_operator.observe.interfaces import PODS, KubeError
 
+pytestmark = pytest.mark.slow
+
 SERVER_NAME = "kubernetes.test"
 PLUGIN = f"""#!{sys.executable} -S
 import pathlib

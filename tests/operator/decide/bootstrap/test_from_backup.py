@@ -20,6 +20,8 @@ from raftkv_operator.observe.state import NodeIdentity, Settings
 
 from tests.support.operator.world import NAME, OperatorCrash, World, sample
 
+pytestmark = pytest.mark.slow
+
 PLACE = "s3://backups/demo.db"
 
 

@@ -25,6 +25,8 @@ from tests.support.operator.move import SOURCE
 from tests.support.operator.world import OperatorCrash, World, sample, settled
 from tests.support.server.processes import cluster
 
+pytestmark = pytest.mark.slow
+
 STEPS = 300
 
 

@@ -9,6 +9,8 @@ from raftkv_operator.observe.interfaces import BACKUPS, CLAIMS, PERSISTENT_VOLUM
 from tests.support.operator.hosts import HOSTNAME
 from tests.support.operator.world import World, sample
 
+pytestmark = pytest.mark.slow
+
 ON_CLAIM = {"from": {"volume": {"claimName": "backups", "path": "demo.db"}}}
 MISSING = {"from": {"s3": {"bucket": "backups", "path": "missing.db"}}}
 

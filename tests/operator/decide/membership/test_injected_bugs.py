@@ -24,6 +24,8 @@ from raftkv_operator.resources.member import stateful_set
 from tests.support.operator.hosts import HOSTS
 from tests.support.operator.world import NAME, ViolationError, World, sample, settled
 
+pytestmark = pytest.mark.slow
+
 Scenario = Callable[[], World]
 
 

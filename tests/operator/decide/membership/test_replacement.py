@@ -25,6 +25,8 @@ from tests.support.operator.fakes import FakeKube
 from tests.support.operator.hosts import HOSTS
 from tests.support.operator.world import NAME, World, copy_of, raft_voters, sample, settled
 
+pytestmark = pytest.mark.slow
+
 HOUR = timedelta(hours=1)
 
 

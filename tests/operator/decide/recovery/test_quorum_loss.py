@@ -18,6 +18,8 @@ from raftkv_operator.observe.interfaces import CLAIMS, PODS, STATEFUL_SETS
 
 from tests.support.operator.world import NAME, ViolationError, World, settled
 
+pytestmark = pytest.mark.slow
+
 
 def word(world: World, **more: Any) -> None:
     """A person gives the cluster up as it stands in the status."""

@@ -20,6 +20,8 @@ from tests.operator.test_properties import SETTINGS, Life
 from tests.support.operator.rules import is_saved
 from tests.support.operator.world import NAME, ViolationError, World, settled
 
+pytestmark = pytest.mark.slow
+
 PLACE = "s3://backups/prod/old.db"
 
 

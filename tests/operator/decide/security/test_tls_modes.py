@@ -15,6 +15,8 @@ from raftkv_operator.observe.state import controller_uid
 
 from tests.support.operator.world import NAME, OperatorCrash, World, sample, settled
 
+pytestmark = pytest.mark.slow
+
 
 def secure(**tls: object) -> Object:
     return {**sample(3), "tls": tls}

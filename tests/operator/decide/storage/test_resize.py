@@ -10,6 +10,8 @@ from raftkv_operator.observe.interfaces import CLAIMS, PODS, KubeError
 
 from tests.support.operator.world import NAME, World, raft_voters, sample
 
+pytestmark = pytest.mark.slow
+
 
 @cache
 def _small() -> World:
