@@ -141,7 +141,7 @@ def test_the_operators_own_words_make_the_member(tmp_path: Path) -> None:
         assert node.stop() == 0
         restore = Restore(BackupLocation(claim_name="backups", path="demo.db"), bump_revision=1000)
         cluster_identity = ClusterIdentity(
-            CLUSTER_ID, "Latched", 2, founder=1, members=(MemberIdentity(1, 0xA1, disk),), last_revision=5000
+            CLUSTER_ID, "Latched", 2, first_member=1, members=(MemberIdentity(1, 0xA1, disk),), last_revision=5000
         )
         seen = Observed(
             datetime.now(UTC), "demo", "default", "uid", 1, "1", cluster_identity,
