@@ -455,8 +455,8 @@ def configuration_response(member: Member, now: float) -> admin_pb2.GetConfigura
         shown.recent_active = state.answered_ticks_ago is not None and state.answered_ticks_ago <= ticks
         shown.caught_up = is_caught_up(state, ticks)
         shown.lag_entries = max(0, state.entries_behind)
-        lag = raft.commit_index if state.ticks_behind is None else state.ticks_behind
-        shown.lag_milliseconds = lag * member.config.heartbeat_interval
+        if state.ticks_behind is not None:
+            shown.lag_milliseconds = state.ticks_behind * member.config.heartbeat_interval
     return answer
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import os
+import socket
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -419,3 +420,16 @@ def test_m11_members_restart_one_at_a_time_under_a_ticket_that_later_leaders_kno
     first.start()
     again = granted(cluster, 0xA0 + leader.number)
     assert again.number == leave.number + 1
+
+
+def test_the_lag_of_a_member_that_never_caught_up_is_reported_only_in_entries(cluster: Cluster) -> None:
+    form(cluster)
+    with socket.socket() as silent:
+        silent.bind(("127.0.0.1", 0))
+        url = f"http://127.0.0.1:{silent.getsockname()[1]}"
+        identity = admin_pb2.Identity(member_id=99, number=99, disk_uuid=bytes(range(16)), peer_url=url)
+        cluster.change("AddMember", identity=identity)
+        added = next(state for state in cluster.configuration().members if state.identity.member_id == 99)
+    assert not added.caught_up
+    assert added.lag_entries > 0
+    assert added.lag_milliseconds == 0
