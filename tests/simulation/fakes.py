@@ -7,9 +7,8 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from raftkv_node.raft import Message, MessageType, Snapshot
-from raftkv_node.store import Batch, Store
+from raftkv_node.store import ApplyResult, Batch, Store
 from raftkv_node.store.backend.snapshot import SnapshotSink
-from raftkv_node.store.store import ApplyResult
 
 if TYPE_CHECKING:
     from tests.simulation.member import MemberNode

@@ -12,8 +12,7 @@ from typing import Any
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.pb.kv_pb2 import KeyValue
 from raftkv_node.raft import Configuration, Entry, EntryType, Message, MessageType, Ready
-from raftkv_node.store import Batch, EtcdError, commands
-from raftkv_node.store.store import ApplyResult
+from raftkv_node.store import ApplyResult, Batch, EtcdError, commands
 
 from tests.simulation.checks import Checks
 from tests.simulation.member import MemberNode

@@ -84,7 +84,7 @@ _renew, _apply_lease = Lessor.renew, apply.apply_lease
         pytest.param({Lessor: {"renew": answers_at_once}}, {"E1_NEVER_EARLY", "E2_ENDED_BY_THE_LOG"}, 0, id="E5"),
         pytest.param({Lessor: {"_is_settled": forgets_what_was_told}}, {"E1_NEVER_EARLY"}, 12, id="E6"),
         pytest.param(
-            {"raftkv_node.store.store": {"apply_lease": counts_in_any_term}},
+            {"raftkv_node.store.apply.state_machine": {"apply_lease": counts_in_any_term}},
             {"STATE_MACHINE_SAFETY", "LIVENESS", "E2_ENDED_BY_THE_LOG"},
             10,
             id="E3",

@@ -1,22 +1,33 @@
 """The store: etcd's multi-version key space on LMDB, independent of transport and consensus.
 
-- `store` applies log entries and serves reads.
-- `mvcc`, `index` and `keyorder` hold the in-memory state. `backend` owns the LMDB file, and `recovery` rebuilds the
-  state from it.
-- `watch` sends changes to clients, using `watchers`, `watchcodec` and `intervals`. `catchup` and `resync` serve lagging
-  watchers from history. `parcels` and `longrevision` send very large revisions in pieces.
-- `leases` holds the leases and their keys, and `leasing` applies lease commands.
-- `commands` defines the contents of a log entry.
-- `txn`, `deletion`, `ranges`, `reads` and `rangestream` implement the requests. `validate` rejects invalid ones before
-  they are proposed, with the errors in `errors`.
-- `encoding` has the hand-written protobuf encoders.
+The packages are layers, listed from the top. `pyproject.toml` names the few imports that point upwards.
+
+- `watch` sends changes to clients.
+- `store` has `Store`, the interface for the rest of the member. `recovery` rebuilds its state from the backend.
+- `reads` serves ranges, read-only transactions and hashes at a fixed revision.
+- `apply` applies log entries.
+- `mvcc` holds the in-memory index and cache, and compacts history.
+- `auth` has users, roles and permission checks. `lease` has the leases and their keys.
+- `backend` owns the LMDB file and its snapshots.
+
+All layers share the remaining modules. `commands` defines the contents of a log entry. `validate` rejects invalid
+requests before they are proposed, with the errors in `errors`. `encoding` and `ranges` encode records and responses.
 """
 
+from raftkv_node.store.apply.state_machine import ApplyResult
+from raftkv_node.store.commands import Batch, decode_batch, encode_batch
+from raftkv_node.store.errors import (
+    CommandError,
+    EtcdError,
+    StoreCorrupt,
+    StoreError,
+    StoreNewer,
+    StoreUnusable,
+    UnknownCommand,
+)
+from raftkv_node.store.mvcc.compaction import PendingCompaction
 from raftkv_node.store.reads.views import ColdRead
-
-from .commands import Batch, decode_batch, encode_batch
-from .errors import CommandError, EtcdError, StoreCorrupt, StoreError, StoreNewer, StoreUnusable, UnknownCommand
-from .store import ApplyResult, PendingCompaction, Store
+from raftkv_node.store.store import Store
 
 __all__ = [
     "ApplyResult",

@@ -19,7 +19,7 @@ from typing import Final, final
 
 from mypy_extensions import mypyc_attr
 
-from .errors import CommandError, UnknownCommand
+from raftkv_node.store.errors import CommandError, UnknownCommand
 
 VERSION: Final = 1
 

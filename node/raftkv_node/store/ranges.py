@@ -14,9 +14,8 @@ from itertools import chain
 
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.pb.kv_pb2 import KeyValue
-
-from .encoding import read_varint, varint
-from .errors import COMPACTED, FUTURE_REVISION
+from raftkv_node.store.encoding import read_varint, varint
+from raftkv_node.store.errors import COMPACTED, FUTURE_REVISION
 
 RangeRequest = rpc_pb2.RangeRequest
 _KEY = RangeRequest.KEY

@@ -10,9 +10,7 @@ from collections.abc import Collection, Iterable
 from typing import Final
 
 from raftkv_node.pb import rpc_pb2
-from raftkv_node.store.interval_set import Interval, KeyRanges
-
-from .errors import (
+from raftkv_node.store.errors import (
     DUPLICATE_KEY,
     EMPTY_KEY,
     INVALID_SORT_OPTION,
@@ -24,7 +22,8 @@ from .errors import (
     VALUE_PROVIDED,
     EtcdError,
 )
-from .ranges import has_filters, interval_end
+from raftkv_node.store.interval_set import Interval, KeyRanges
+from raftkv_node.store.ranges import has_filters, interval_end
 
 DEFAULT_MAX_TXN_OPS: Final = 128
 _SORT_ORDERS: Final = frozenset(rpc_pb2.RangeRequest.SortOrder.values())

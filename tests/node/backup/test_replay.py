@@ -17,7 +17,7 @@ from raftkv_node.store import Store, commands
 from raftkv_node.store.apply.replica_cluster import FOLLOWING, LOADING
 from raftkv_node.store.backend.snapshot import SnapshotSource
 from raftkv_node.store.encoding import record, record_id
-from raftkv_node.store.store import MAX_QUEUED_DELETES
+from raftkv_node.store.mvcc.compaction import MAX_QUEUED_DELETES
 
 _CLUSTER = 7
 

@@ -26,11 +26,10 @@ from raftkv_node.store import (
     recovery,
 )
 from raftkv_node.store import errors as e
-from raftkv_node.store import store as store_module
 from raftkv_node.store.backend import database as backend
 from raftkv_node.store.backend import install
 from raftkv_node.store.encoding import record_id
-from raftkv_node.store.mvcc import range_counts, sorted_keys
+from raftkv_node.store.mvcc import compaction, range_counts, sorted_keys
 from raftkv_node.store.reads import views
 from raftkv_node.util.threads import NICE
 
@@ -741,7 +740,7 @@ def test_lists_that_nobody_goes_on_with_are_forgotten(driver: Driver, monkeypatc
 
 def test_what_a_compaction_leaves_goes_by_revision_and_a_stop_in_between_brings_nothing_back(driver: Driver) -> None:
     """Else a deletion could go before what it has deleted, and a start would find the key alive."""
-    turns = store_module.SWEEP_RECORDS
+    turns = compaction.SWEEP_RECORDS
     for turn in range(turns):
         for key in (b"a", b"b", b"c"):
             driver.put(key, b"%d" % turn)
@@ -783,7 +782,7 @@ def test_history_goes_faster_than_it_is_made_however_slow_commits_are(driver: Dr
     def write(count: int) -> None:
         driver.apply(*[rpc_pb2.PutRequest(key=b"k", value=b"v")] * count)
 
-    written = 2 * store_module.MAX_QUEUED_DELETES
+    written = 2 * compaction.MAX_QUEUED_DELETES
     write(3 * written)
     driver.compact(driver.store.revision)
     driver.commit()

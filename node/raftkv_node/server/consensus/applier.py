@@ -16,9 +16,11 @@ from raftkv_node.server.consensus.writes import NOBODY, Proposal, Writes
 from raftkv_node.server.metrics.collector import Metrics
 from raftkv_node.server.runtime.responses import Answers
 from raftkv_node.store import commands
+from raftkv_node.store.apply.state_machine import Result
 from raftkv_node.store.errors import EtcdError, UnknownCommand
+from raftkv_node.store.mvcc.compaction import PendingCompaction
 from raftkv_node.store.mvcc.state import RevisionEvents
-from raftkv_node.store.store import PendingCompaction, Result, Store
+from raftkv_node.store.store import Store
 
 METHOD_OF_KIND: Final = {
     commands.PUT: int(Method.PUT),

@@ -12,7 +12,8 @@ from __future__ import annotations
 from time import monotonic
 from typing import Final
 
-from raftkv_node.store.store import SWEEP_KEYS, Store
+from raftkv_node.store.mvcc.compaction import SWEEP_KEYS
+from raftkv_node.store.store import Store
 
 REST_PER_WORK: Final = 19.0
 """Ratio of pause to work. It gives the sweep a twentieth of the thread's time."""

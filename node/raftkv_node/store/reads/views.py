@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import sys
 import time
-from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING, NamedTuple, cast
 
@@ -20,6 +19,7 @@ from raftkv_node.pb import rpc_pb2
 from raftkv_node.pb.kv_pb2 import KeyValue
 from raftkv_node.store.apply.txn import Path, check_ranges, range_in_path, txn_response
 from raftkv_node.store.encoding import field
+from raftkv_node.store.mvcc.pins import Pins
 
 if TYPE_CHECKING:
     from raftkv_node.store.mvcc.state import Mvcc
@@ -31,62 +31,6 @@ FEWEST_KEYS = 100
 INLINE_KEYS = 512
 INLINE_BYTES = 1 << 20
 """A read above `INLINE_KEYS` or `INLINE_BYTES` is not served on the event loop, even if it is fully cached."""
-
-
-class Pins:
-    """Reference counts of the revisions that running reads need. Only `release` is safe outside the apply thread."""
-
-    __slots__ = ("_counts", "_released")
-
-    def __init__(self) -> None:
-        self._counts: dict[int, int] = {}
-        self._released: deque[int] = deque()
-
-    def add(self, revision: int) -> None:
-        """Pins `revision`, so that compaction keeps the records that it needs until a matching `release`."""
-        self._take_released()  # Otherwise releases would accumulate until the next compaction.
-        self._counts[revision] = self._counts.get(revision, 0) + 1
-
-    def release(self, revision: int) -> None:
-        """Releases one pin of `revision`. It takes no lock, so a finalizer can call it on any thread."""
-        self._released.append(revision)
-
-    def lowest(self) -> int | None:
-        """Returns the lowest pinned revision, or None if nothing is pinned."""
-        self._take_released()
-        return min(self._counts, default=None)
-
-    def _take_released(self) -> None:
-        while self._released:
-            revision = self._released.popleft()
-            left = self._counts[revision] - 1
-            if left:
-                self._counts[revision] = left
-            else:
-                del self._counts[revision]
-
-    def __len__(self) -> int:
-        return sum(self._counts.values()) - len(self._released)
-
-
-def rows_at(
-    mvcc: Mvcc, key: bytes, end: bytes | None, revision: int, limit: int
-) -> tuple[list[tuple[bytes, bytes]], int]:
-    """Returns up to `limit` (key, record id) pairs of [key, end) at `revision`, and the range's total key count.
-
-    A limit of 0 means all. Workers must hold the store's lock.
-    """
-    index = mvcc.index
-    if end == key + b"\0":
-        rid = index.at(key, revision)
-        return ([], 0) if rid is None else ([(key, rid)], 1)
-    if revision >= mvcc.read_revision:
-        entries = index.entries
-        keys = index.live.slice(key, end, limit)
-        total = index.live.count(key, end) if limit and len(keys) == limit else len(keys)
-        return [(k, entries[k].rid) for k in keys], total
-    found = index.select(index.candidates(key, end, 0), revision)
-    return (found[:limit] if limit else found), len(found)
 
 
 class Rows(NamedTuple):
@@ -142,43 +86,6 @@ def read_missed(mvcc: Mvcc, rids: list[bytes], room_bytes: int = sys.maxsize) ->
         with mvcc.lock:
             mvcc.bring_back(rids, records)
     return records
-
-
-class ApplyView:
-    """The apply thread's `View` of the state, including the open revision.
-
-    Cache misses read from LMDB synchronously and are counted.
-    """
-
-    __slots__ = ("_mvcc",)
-
-    def __init__(self, mvcc: Mvcc) -> None:
-        self._mvcc = mvcc
-
-    @property
-    def read_revision(self) -> int:
-        return self._mvcc.read_revision
-
-    def rows(self, key: bytes, end: bytes | None, revision: int, limit: int) -> tuple[list[bytes], int]:
-        mvcc = self._mvcc
-        pairs, total = rows_at(mvcc, key, end, revision, limit)
-        return [mvcc.hot(k, rid) or self._missed(rid) for k, rid in pairs], total
-
-    def _missed(self, rid: bytes) -> bytes:
-        record = self._mvcc.read(rid)
-        self._mvcc.bring_back([rid], [record])
-        return record
-
-    def count(self, key: bytes, end: bytes | None, revision: int) -> int:
-        if revision >= self._mvcc.read_revision:
-            return self._mvcc.index.live.count(key, end)
-        return rows_at(self._mvcc, key, end, revision, 0)[1]
-
-    def numbers(self, key: bytes) -> tuple[int, int, int] | None:
-        entry = self._mvcc.index.entries.get(key)
-        if entry is None or not entry.version:
-            return None
-        return entry.create, entry.main, entry.version
 
 
 class PinnedView:

@@ -1,0 +1,122 @@
+"""Starts reads on the event loop thread: resolves the revision, and serves the read or pins it for a worker."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import final
+
+from raftkv_node.pb import rpc_pb2
+from raftkv_node.store.apply.txn import (
+    range_body,
+)
+from raftkv_node.store.mvcc.pins import Pins
+from raftkv_node.store.mvcc.state import Mvcc
+from raftkv_node.store.mvcc.view import rows_at
+from raftkv_node.store.ranges import (
+    count_response,
+    interval_end,
+    range_response,
+    resolve_revision,
+    scan_limit,
+)
+from raftkv_node.store.reads.hash_kv import hash_records
+from raftkv_node.store.reads.range_stream import RangeCursor
+from raftkv_node.store.reads.views import INLINE_BYTES, INLINE_KEYS, ColdRead, PinnedView, read_only_txn
+
+
+@final
+class Reader:
+    """Starts the reads of one `Mvcc`. Each `header` argument is the encoded response header at the current revision.
+
+    A read of a future or compacted revision raises `EtcdError`.
+    """
+
+    def __init__(self, mvcc: Mvcc, pins: Pins) -> None:
+        self._mvcc = mvcc
+        self._pins = pins
+
+    def start_range(self, request: rpc_pb2.RangeRequest, header: bytes) -> bytes | ColdRead:
+        """Returns the encoded response if the range is small and cached, and otherwise a `ColdRead` for a worker."""
+        mvcc = self._mvcc
+        current = mvcc.revision
+        revision = resolve_revision(request.revision, current, mvcc.compact_revision)
+        key = request.key
+        end = interval_end(request.range_end, key)
+        total = None
+        with mvcc.lock:
+            index = mvcc.index
+            if revision == current and end != key + b"\0":
+                total = index.live.count(key, end)
+                if request.count_only:
+                    return count_response(header, total)
+            limit = scan_limit(request)
+            if end == key + b"\0" or (total is not None and min(total, limit or total) <= INLINE_KEYS):
+                pairs, total = rows_at(mvcc, key, end, revision, limit)
+                if request.count_only:
+                    return count_response(header, total)
+                records = []
+                size = 0
+                for k, rid in pairs:
+                    record = mvcc.hot(k, rid)
+                    if record is None or size > INLINE_BYTES:
+                        break
+                    size += len(record)
+                    records.append(record)
+                else:
+                    if limit and len(pairs) < total:
+                        mvcc.totals.leave(pairs[-1][0] + b"\0", end, revision, total - len(pairs))
+                    return range_response(request, header, records, total)
+        view = PinnedView(mvcc, current)
+        if total is not None:
+            view.remember_total(key, end, total)
+        compacted = mvcc.compact_revision
+        return ColdRead(self._pins, revision, lambda: range_body(request, header, view, compacted))
+
+    def open_range(self, request: rpc_pb2.RangeRequest, header: bytes, answer: bool) -> RangeCursor:
+        """Returns a cursor at the start of the range. The key count is included if it is known without a scan."""
+        mvcc = self._mvcc
+        current = mvcc.revision
+        revision = resolve_revision(request.revision, current, mvcc.compact_revision)
+        end = interval_end(request.range_end, request.key)
+        total = None
+        if revision == current:
+            with mvcc.lock:
+                total = mvcc.index.live.count(request.key, end)
+        else:
+            total = mvcc.totals.left(request.key, end, revision)
+        return RangeCursor(request, revision, header, total, answer)
+
+    def start_piece(self, cursor: RangeCursor, piece_bytes: int) -> ColdRead:
+        """Returns the job that reads the cursor's next piece."""
+        mvcc = self._mvcc
+        revision = resolve_revision(cursor.revision, mvcc.revision, mvcc.compact_revision)
+        return ColdRead(self._pins, revision, lambda: cursor.read(mvcc, piece_bytes))
+
+    def start_txn(self, request: rpc_pb2.TxnRequest, header: bytes) -> ColdRead:
+        """Returns the job for a read-only transaction. It pins the oldest revision that any of its ranges reads."""
+        mvcc = self._mvcc
+        current, compacted = mvcc.revision, mvcc.compact_revision
+        asked = [op.request_range.revision for branch in (request.success, request.failure) for op in branch]
+        lowest = min((revision for revision in asked if compacted <= revision and revision > 0), default=current)
+        view = PinnedView(mvcc, current)
+        return ColdRead(self._pins, min(lowest, current), lambda: read_only_txn(request, header, view, compacted))
+
+    def start_hash(self, revision: int, header: bytes, rest: Callable[[float], object]) -> ColdRead:
+        """Returns the job that computes HashKV. It pins the compact revision, because it reads all history."""
+        mvcc = self._mvcc
+        current, compacted = mvcc.revision, mvcc.compact_revision
+        revision = resolve_revision(revision, current, compacted)
+        pinned = max(compacted, 0)
+        return ColdRead(self._pins, pinned, lambda: hash_records(mvcc, header, revision, compacted, rest))
+
+    def pin(self, revision: int) -> Callable[[], None]:
+        """Protects the records of `revision` from compaction until the returned function is called."""
+        pins = self._pins
+        pins.add(revision)
+        pending = [revision]
+
+        def release() -> None:
+            if pending:
+                pins.release(pending.pop())
+
+        return release
