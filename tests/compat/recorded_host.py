@@ -9,7 +9,7 @@ from pathlib import Path
 
 from raftkv_node import cli
 from raftkv_node.adr import Environment, Probe
-from raftkv_node.adr.environment import Whereabouts
+from raftkv_node.adr.environment import FileSystemInfo
 from raftkv_node.adr.manifest import Manifest, read_manifest
 from raftkv_node.server import member
 
@@ -33,7 +33,7 @@ class Recorded(Environment):
         shutdowns = self.manifest.unsafe_shutdowns
         return replace(found, identity=self.manifest.file_system, unsafe_shutdowns=shutdowns)
 
-    def whereabouts(self, folder: Path) -> Whereabouts:
+    def whereabouts(self, folder: Path) -> FileSystemInfo:
         return replace(super().whereabouts(folder), file_system=self.manifest.file_system)
 
 

@@ -18,7 +18,7 @@ from raftkv_node.server.consensus.replica import initial_state
 from raftkv_node.server.datadir import data_loss, newer_data
 from raftkv_node.server.datadir.identity import load_or_format
 from raftkv_node.server.member import log_options, settle_snapshot
-from raftkv_node.server.peers.generations import DiskOpenings
+from raftkv_node.server.peers.generations import PeerGenerations
 from raftkv_node.store import Store, decode_batch
 from raftkv_node.store.backend import install
 
@@ -111,7 +111,7 @@ def test_what_a_frozen_member_knows_of_others_is_read(tmp_path: Path) -> None:
         folder = tmp_path / archive.parent.name
         unpack(archive, folder)
         others = load_or_format(folder / "data", 0, "").bindings
-        known = DiskOpenings(folder / "data", Workers(), lambda: None, pytest.fail).known
+        known = PeerGenerations(folder / "data", Workers(), lambda: None, pytest.fail).known
         assert len(others) == 2 and others.keys() <= known.keys()
 
 

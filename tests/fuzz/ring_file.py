@@ -174,8 +174,8 @@ def _lay_out(folder: Path, case: Case) -> Member:
     for name, content in case.base.segments.items():
         (member.data / "wal" / name).write_bytes(content)
     write_manifest(Files(), member.data, case.manifest.replace(adr_path=str(member.pmem)))
-    member.ring_folder.mkdir(parents=True)
-    (member.ring_folder / case.manifest.ring_file).write_bytes(case.ring)
+    member.ring_directory.mkdir(parents=True)
+    (member.ring_directory / case.manifest.ring_file).write_bytes(case.ring)
     return member
 
 

@@ -65,7 +65,7 @@ class SimPeers:
     def set_members(self, urls: Mapping[int, str]) -> None: ...
     def refuse_removed(self, removed: Any) -> None: ...
 
-    def cut_off(self, members: Iterable[int]) -> None:
+    def disconnect(self, members: Iterable[int]) -> None:
         """These are not heard any more, until they have introduced themselves anew."""
         self.judged.difference_update(members)
 
@@ -74,10 +74,10 @@ class SimPeers:
         member = self._node.member
         for other in sorted(member.configuration.ids - {self._node.id} - self.judged):
             self._node.world.post(
-                self._node.id, other, "introduced", self._node.id, member.introductions.hello(other).encode(), True
+                self._node.id, other, "introduced", self._node.id, member.admission.hello(other).encode(), True
             )
 
-    def tell(self, to: int, openings: bytes) -> None:
+    def send_generations(self, to: int, openings: bytes) -> None:
         self._node.world.post(self._node.id, to, "told", self._node.id, openings)
 
 

@@ -28,7 +28,7 @@ from enum import Enum, auto
 from errno import EDQUOT, ENOSPC
 from pathlib import Path
 
-from raftkv_node.adr.files import FolderSyncFailed, SyncFailed
+from raftkv_node.adr.files import DirectorySyncFailed, SyncFailed
 from raftkv_node.server.peers import generations as openings
 
 from tests.simulation.checks import Violation
@@ -104,7 +104,7 @@ class DiskErrors:
             return True
         if error.phase is Phase.OTHER:
             return not error.of_openings
-        if isinstance(error.error, FolderSyncFailed):
+        if isinstance(error.error, DirectorySyncFailed):
             return True
         if error.no_room:
             return False
@@ -174,5 +174,5 @@ class FailingFiles(SimFiles):
         super().unlink(path)
 
     def sync_folder(self, path: Path) -> None:
-        self._may_fail("folder sync", path, FolderSyncFailed, rare=RARE)
+        self._may_fail("folder sync", path, DirectorySyncFailed, rare=RARE)
         super().sync_folder(path)

@@ -59,7 +59,7 @@ class LeaseNode(MemberNode):
         """It has answered; what an earlier life has asked came on a connection that is gone."""
         if life == self.incarnation:
             self.member.peers.responses.append(ForwardedResponse(request_id, status, message))
-            self.member.questions.take_answers()
+            self.member.pending_requests.deliver_responses()
             self.turn()
 
 

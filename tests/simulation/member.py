@@ -298,16 +298,14 @@ class MemberNode:
         if not self.world.member(self.world.nodes[sender]).lives_on(said.generation):
             return  # the connection has ended with the life that said it
         self.world.starting = self  # what is written now is written to this disk
-        reason = self.member.introductions.refusal(said)
+        reason = self.member.admission.refusal(said)
         if reason is not None:
             self.world.post(self.id, sender, "refused", self.id, reason, said.generation)
             return
         self._peers.judged.add(sender)
         if first:
-            self.world.post(
-                self.id, sender, "introduced", self.id, self.member.introductions.hello(sender).encode(), False
-            )
-        self._peers.tell(sender, self.member.introductions.openings())
+            self.world.post(self.id, sender, "introduced", self.id, self.member.admission.hello(sender).encode(), False)
+        self._peers.send_generations(sender, self.member.admission.openings())
 
     def lives_on(self, generation: int) -> bool:
         """Whether this member runs, on that opening of its log."""
@@ -317,17 +315,17 @@ class MemberNode:
         """A member does not hear this one. What an earlier life is told comes on its connection, which is gone."""
         if self.lives_on(generation):
             self.world.starting = self
-            self.member.introductions.rejected(by, reason)
+            self.member.admission.rejected(by, reason)
 
     def hung_up(self, other: int) -> None:
         """The connection to a member is gone, as it is when its process ends."""
         self._peers.judged.discard(other)
 
-    def told(self, by: int, openings: bytes) -> None:
+    def handle_generations(self, by: int, openings: bytes) -> None:
         """A member says what it has stored."""
         if by in self._peers.judged:
             self.world.starting = self
-            self.member.introductions.told(by, openings)
+            self.member.admission.handle_generations(by, openings)
             self.turn()
 
     @property

@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 from raftkv_node import adr
 from raftkv_node.adr import Refusal, Refused
-from raftkv_node.server.peers import admission as introductions_module
+from raftkv_node.server.peers import admission as admission_module
 from raftkv_node.server.peers import hello as hello_module
 from raftkv_node.server.peers.vote_gate import Gate
 
@@ -145,9 +145,9 @@ def test_m5_a_restored_clean_disk_is_found_out_before_it_promises_anything(seed:
 
 
 BLIND = {
-    introductions_module: {"Gate": lambda own, ring_proof, patience: Gate(own, True, patience)},
-    hello_module.Judge: {"refusal": lambda self, hello: None},
-    introductions_module.Introductions: {"told": lambda self, by, data: None},
+    admission_module: {"Gate": lambda own, ring_proof, patience: Gate(own, True, patience)},
+    hello_module.HelloValidator: {"refusal": lambda self, hello: None},
+    admission_module.Admission: {"told": lambda self, by, data: None},
 }
 """No gate, and peers that know nothing of openings."""
 

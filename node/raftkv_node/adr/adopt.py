@@ -14,7 +14,7 @@ import os
 from typing import Any
 
 from raftkv_node.adr.errors import Owned, Refusal, Refused
-from raftkv_node.adr.files import make_folder, replace_file
+from raftkv_node.adr.files import make_directory, replace_file
 from raftkv_node.adr.manifest import ManifestInvalid, Mode, State, read_manifest, write_manifest
 from raftkv_node.adr.options import Identity, LogOptions
 from raftkv_node.adr.segments import SEGMENT_HEADER_BYTES, SEGMENT_SUFFIX, decode_header, encode_header
@@ -80,16 +80,16 @@ def forget_ring(options: LogOptions) -> None:
 def _adopt(options: LogOptions, new: Identity) -> None:
     manifest = read_manifest(options.data_dir)
     old = options.identity
-    ours = [(f"{one.cluster_id:016x}", f"{one.member_id:016x}") for one in (old, new)]
-    if manifest is None or (manifest.cluster_id, manifest.member_id) not in ours:
+    ids = [(f"{identity.cluster_id:016x}", f"{identity.member_id:016x}") for identity in (old, new)]
+    if manifest is None or (manifest.cluster_id, manifest.member_id) not in ids:
         raise Refused(
             Refusal.MISMATCH, f"the log in {options.data_dir} belongs to neither the old nor the new member ID"
         )
-    if (manifest.cluster_id, manifest.member_id) == ours[1]:
+    if (manifest.cluster_id, manifest.member_id) == ids[1]:
         return  # the manifest is rewritten last, so the transfer is complete
     if manifest.state != State.CLEAN:
         raise Refused(Refusal.MISMATCH, f"the log in {options.data_dir} was not closed cleanly")
-    make_folder(options.files, options.segment_folder)
+    make_directory(options.files, options.segment_folder)
     for path in sorted(options.segment_folder.glob("*" + SEGMENT_SUFFIX)):
         data = path.read_bytes()
         header = decode_header(data, path)
@@ -101,8 +101,8 @@ def _adopt(options: LogOptions, new: Identity) -> None:
             replace_file(options.files, path, stamped + data[SEGMENT_HEADER_BYTES:])
     stamped_manifest = dataclasses.replace(
         manifest,
-        cluster_id=ours[1][0],
-        member_id=ours[1][1],
+        cluster_id=ids[1][0],
+        member_id=ids[1][1],
         disk_uuid=new.disk_uuid.hex(),
         namespace=new.namespace,
         cluster_name=new.cluster_name,

@@ -2,7 +2,7 @@
 
 `inspect` and `verify` are read-only. `verify` and `drain` take the log's locks and read it with the same code as
 `Log.open`, so they fail with the same message and exit code as a member's start would. Each command takes a function
-`say` that prints a line, and returns an exit code.
+`output` that prints a line, and returns an exit code.
 """
 
 from __future__ import annotations
@@ -22,16 +22,16 @@ from raftkv_node.adr.errors import (
     LogError,
     Refusal,
     Refused,
-    check_known,
+    check_record_format,
 )
-from raftkv_node.adr.feature_level import noted_level
+from raftkv_node.adr.feature_level import read_feature_level
 from raftkv_node.adr.level import Level
 from raftkv_node.adr.loss import noted_loss
 from raftkv_node.adr.manifest import Manifest, ManifestInvalid, Mode, State, read_manifest
-from raftkv_node.adr.options import SEGMENT_FOLDER, Identity, LogOptions
-from raftkv_node.adr.ring_file import DATA_OFFSET_BYTES, RingHeader, RingSeen, read_headers, ring_files, ring_folder
+from raftkv_node.adr.options import SEGMENT_DIRECTORY, Identity, LogOptions
+from raftkv_node.adr.ring_file import DATA_OFFSET_BYTES, RingFile, RingHeader, read_headers, ring_directory, ring_files
 from raftkv_node.adr.segments import SEGMENT_HEADER_BYTES, decode_header, has_segments
-from raftkv_node.adr.startup import Examined, examine
+from raftkv_node.adr.startup import ExaminedLog, examine
 
 Print = Callable[[str], object]
 _SECRET = "secret"
@@ -43,7 +43,7 @@ _SECRET = "secret"
 def inspect(
     data_dir: Path,
     adr_path: Path | None = None,
-    say: Print = print,
+    output: Print = print,
     drain_dir: Path | None = None,
     *,
     as_json: bool = False,
@@ -53,46 +53,48 @@ def inspect(
     It takes no lock, so the values can change during the call if the member is running.
     """
     try:
-        found = _inspected(data_dir, adr_path, drain_dir)
+        found = _inspect(data_dir, adr_path, drain_dir)
     except LogError as error:
-        say(str(error))
+        output(str(error))
         return error.exit_code
     except ManifestInvalid as error:
-        say(f"manifest: damaged: {error}")
+        output(f"manifest: damaged: {error}")
         return EXIT_CORRUPT
     except OSError as error:
-        say(os_errors.sentence(os_errors.at(data_dir, error)))
+        output(os_errors.describe_error(os_errors.with_path(data_dir, error)))
         return EXIT_UNUSABLE
     if as_json:
-        say(json.dumps(found, indent=2))
+        output(json.dumps(found, indent=2))
         return 0
-    _show(found, say)
+    _print_inspection(found, output)
     return 0
 
 
-def _inspected(data_dir: Path, adr_path: Path | None, drain_dir: Path | None) -> dict[str, Any]:
+def _inspect(data_dir: Path, adr_path: Path | None, drain_dir: Path | None) -> dict[str, Any]:
     if not data_dir.is_dir():
         raise NotADirectoryError(20, "no such directory", str(data_dir))
-    level = noted_level(data_dir)
+    level = read_feature_level(data_dir)
     manifest = read_manifest(data_dir)
     document: dict[str, Any] = {"feature_level": level, "manifest": None, "rings": [], "segments": []}
     if manifest is not None:
         # The secret prevents a client's value from being mistaken for a record, so it must never be printed.
         document["manifest"] = {name: getattr(manifest, name) for name in Manifest.__slots__ if name != _SECRET}
         document["rings"] = [
-            _ring(path, manifest) for folder in _ring_folders(manifest, adr_path) for path in ring_files(folder)
+            _ring(path, manifest)
+            for directory in _ring_directories(manifest, adr_path)
+            for path in ring_files(directory)
         ]
-    segment_folder = drain_dir if drain_dir is not None else data_dir / SEGMENT_FOLDER
-    document["segments"] = [_segment(path) for path in sorted(segment_folder.glob("*.seg"))]
+    segment_directory = drain_dir if drain_dir is not None else data_dir / SEGMENT_DIRECTORY
+    document["segments"] = [_segment(path) for path in sorted(segment_directory.glob("*.seg"))]
     return document
 
 
-def _ring_folders(manifest: Manifest, adr_path: Path | None) -> list[Path]:
+def _ring_directories(manifest: Manifest, adr_path: Path | None) -> list[Path]:
     """Returns the member's log buffer directories under the given, the recorded and the former paths."""
     places = [*([str(adr_path)] if adr_path is not None else []), manifest.adr_path]
     places += [path for path, _ in manifest.old_places]
     cluster = int(manifest.cluster_id, 16)
-    return list(dict.fromkeys(ring_folder(Path(path), cluster, manifest.number) for path in places if path))
+    return list(dict.fromkeys(ring_directory(Path(path), cluster, manifest.number) for path in places if path))
 
 
 def _ring(path: Path, manifest: Manifest) -> dict[str, Any]:
@@ -110,7 +112,7 @@ def _ring(path: Path, manifest: Manifest) -> dict[str, Any]:
         ring["is"] = f"belongs to member {header.member_id:016x} of cluster {header.cluster_id:016x}"
     elif (header.generation, header.uuid.hex()) == (manifest.generation, manifest.ring_uuid):
         ring["is"] = "current"
-        ring |= _contents(RingSeen(path, header, ring["file_size_bytes"]), manifest)
+        ring |= _contents(RingFile(path, header, ring["file_size_bytes"]), manifest)
     else:
         ring["is"] = (
             "older" if header.generation < manifest.generation else "newer than the disk, or from a different history"
@@ -134,13 +136,13 @@ def _header(header: RingHeader) -> dict[str, Any]:
     }
 
 
-def _contents(ring: RingSeen, manifest: Manifest) -> dict[str, Any]:
+def _contents(ring: RingFile, manifest: Manifest) -> dict[str, Any]:
     """Returns statistics about the log buffer's undrained records, and any damage that was found."""
     damage = ring.damage(manifest.ring_size_bytes)
     if damage is not None:
         return {"damage": damage}
-    end, records, why, torn = ring.load().scan(manifest.drained_lsn, manifest.generation, manifest.seed)
-    check_known(ring.path, why)
+    end, records, reason, torn = ring.load().scan(manifest.drained_lsn, manifest.generation, manifest.seed)
+    check_record_format(ring.path, reason)
     data_bytes = ring.header.size_bytes - DATA_OFFSET_BYTES
     return {
         "end_lsn": end,
@@ -148,7 +150,7 @@ def _contents(ring: RingSeen, manifest: Manifest) -> dict[str, Any]:
         "undrained_bytes": end - manifest.drained_lsn,
         "fill": round((end - ring.header.reclaimed_lsn) / data_bytes, 4),
         "torn_tail_bytes": torn,
-        "damage": why,
+        "damage": reason,
     }
 
 
@@ -158,38 +160,38 @@ def _segment(path: Path) -> dict[str, Any]:
     segment: dict[str, Any] = {"file": path.name, "size_bytes": len(data), "valid": header is not None}
     if header is not None:
         _, generation, start = header
-        end, _, why, _ = log_scan(data[SEGMENT_HEADER_BYTES:], start, generation.number, generation.seed)
-        check_known(path, why)
+        end, _, reason, _ = log_scan(data[SEGMENT_HEADER_BYTES:], start, generation.number, generation.seed)
+        check_record_format(path, reason)
         segment |= {"generation": generation.number, "start_lsn": start, "end_lsn": end}
     return segment
 
 
-def _show(found: Mapping[str, Any], say: Print) -> None:
+def _print_inspection(found: Mapping[str, Any], output: Print) -> None:
     manifest = found["manifest"]
     if found["feature_level"]:
-        say(f"feature level: {found['feature_level']}")
+        output(f"feature level: {found['feature_level']}")
     if manifest is None:
-        say("manifest: none")
+        output("manifest: none")
     for name, value in (manifest or {}).items():
-        say(f"manifest {name}: {value}")
+        output(f"manifest {name}: {value}")
     for ring in found["rings"]:
-        say(f"log buffer {ring['path']}: {ring['is']}, {ring['file_size_bytes']} bytes")
+        output(f"log buffer {ring['path']}: {ring['is']}, {ring['file_size_bytes']} bytes")
         for header in ring["headers"]:
-            say("  header " + ", ".join(f"{name} {value}" for name, value in header.items()))
+            output("  header " + ", ".join(f"{name} {value}" for name, value in header.items()))
         if "end_lsn" in ring:
-            say(
+            output(
                 f"  {ring['undrained_records']} records ({ring['undrained_bytes']} bytes) up to LSN {ring['end_lsn']} "
                 f"are not known to be on disk; {ring['fill']:.1%} full"
             )
             if ring["torn_tail_bytes"]:
-                say(f"  followed by {ring['torn_tail_bytes']} bytes of a torn batch that was never acknowledged")
+                output(f"  followed by {ring['torn_tail_bytes']} bytes of a torn batch that was never acknowledged")
         if ring.get("damage"):
-            say(f"  damaged: {ring['damage']}")
+            output(f"  damaged: {ring['damage']}")
     for segment in found["segments"]:
         if not segment["valid"]:
-            say(f"segment {segment['file']}: {segment['size_bytes']} bytes, no valid header")
+            output(f"segment {segment['file']}: {segment['size_bytes']} bytes, no valid header")
         else:
-            say(
+            output(
                 f"segment {segment['file']}: {segment['size_bytes']} bytes, generation {segment['generation']}, LSN "
                 f"{segment['start_lsn']} to {segment['end_lsn']}"
             )
@@ -201,7 +203,7 @@ def _show(found: Mapping[str, Any], say: Print) -> None:
 def verify(
     data_dir: Path,
     adr_path: Path | None = None,
-    say: Print = print,
+    output: Print = print,
     drain_dir: Path | None = None,
     environment: Environment | None = None,
     *,
@@ -211,15 +213,15 @@ def verify(
 
     It prints the state that a start would recover, or the first damage, or the reason why a start would be refused.
     """
-    found = _examined(data_dir, adr_path, say, drain_dir, environment, bring_to_disk=False)
-    if not isinstance(found, Examined):
+    found = _examine(data_dir, adr_path, output, drain_dir, environment, drain_to_disk=False)
+    if not isinstance(found, ExaminedLog):
         return found
-    lost = _noted(data_dir, found.manifest)
-    _tell(found, say, as_json, lost)
+    lost = _loss_message(data_dir, found.manifest)
+    _print_summary(found, output, as_json, lost)
     return EXIT_PROVEN_LOST if lost else 0
 
 
-def _noted(data_dir: Path, manifest: Manifest | None) -> str:
+def _loss_message(data_dir: Path, manifest: Manifest | None) -> str:
     """Returns the refusal message if the member has recorded a data loss, and an empty string otherwise."""
     reason = noted_loss(data_dir, int(manifest.member_id, 16)) if manifest is not None else None
     return (
@@ -230,7 +232,7 @@ def _noted(data_dir: Path, manifest: Manifest | None) -> str:
 def drain(
     data_dir: Path,
     adr_path: Path | None = None,
-    say: Print = print,
+    output: Print = print,
     drain_dir: Path | None = None,
     environment: Environment | None = None,
     *,
@@ -241,66 +243,66 @@ def drain(
     The member then no longer needs its log buffer, and can be moved. Nothing is changed if the entire log is already on
     disk.
     """
-    found = _examined(data_dir, adr_path, say, drain_dir, environment, bring_to_disk=True)
-    if not isinstance(found, Examined):
+    found = _examine(data_dir, adr_path, output, drain_dir, environment, drain_to_disk=True)
+    if not isinstance(found, ExaminedLog):
         return found
     assert found.manifest is not None
     if not as_json:
         if found.manifest.state == State.DIRTY:
-            say(f"drained: {found.replayed} records ({found.ring_bytes} bytes) were copied; the log is marked clean")
+            output(f"drained: {found.replayed} records ({found.ring_bytes} bytes) were copied; the log is marked clean")
         else:
-            say(f"nothing to do: all of the log is on disk (the manifest is {found.manifest.state})")
-    _tell(found, say, as_json, "", drained=True)
+            output(f"nothing to do: all of the log is on disk (the manifest is {found.manifest.state})")
+    _print_summary(found, output, as_json, "", drained=True)
     return 0
 
 
-def _examined(
+def _examine(
     data_dir: Path,
     adr_path: Path | None,
-    say: Print,
+    output: Print,
     drain_dir: Path | None,
     environment: Environment | None,
     *,
-    bring_to_disk: bool,
-) -> Examined | int:
+    drain_to_disk: bool,
+) -> ExaminedLog | int:
     """Returns the state that a start would find in the log. On error, prints the reason and returns the exit code."""
     try:
-        noted_level(data_dir)
+        read_feature_level(data_dir)
         manifest = read_manifest(data_dir) if data_dir.is_dir() else None
         if manifest is None:
-            return _no_log(data_dir, drain_dir, say)
-        lost = _noted(data_dir, manifest)
-        if lost and bring_to_disk:
-            say(lost)
+            return _no_log(data_dir, drain_dir, output)
+        lost = _loss_message(data_dir, manifest)
+        if lost and drain_to_disk:
+            output(lost)
             return EXIT_PROVEN_LOST
-        return examine(_options(data_dir, adr_path, drain_dir, environment, manifest), bring_to_disk=bring_to_disk)
+        return examine(_options(data_dir, adr_path, drain_dir, environment, manifest), drain_to_disk=drain_to_disk)
     except ManifestInvalid as error:
-        say(f"damaged: the manifest: {error}")
+        output(f"damaged: the manifest: {error}")
         return EXIT_CORRUPT
     except Refused as error:
         kind = "damaged" if error.exit_code == EXIT_CORRUPT else f"refused ({error.kind}, row {error.row})"
-        say(f"{kind}: {error}")
+        output(f"{kind}: {error}")
         return error.exit_code
     except LogError as error:
-        say(str(error))
+        output(str(error))
         return error.exit_code
     except LogCorrupt as error:
-        say(f"damaged: {error}")
+        output(f"damaged: {error}")
         return EXIT_CORRUPT
     except OSError as error:
-        say(os_errors.sentence(os_errors.at(data_dir, error)))
+        output(os_errors.describe_error(os_errors.with_path(data_dir, error)))
         return EXIT_UNUSABLE
 
 
-def _no_log(data_dir: Path, drain_dir: Path | None, say: Print) -> int:
+def _no_log(data_dir: Path, drain_dir: Path | None, output: Print) -> int:
     if not data_dir.is_dir():
-        say(f"the data directory {data_dir} does not exist")
+        output(f"the data directory {data_dir} does not exist")
         return EXIT_UNUSABLE
-    folder = drain_dir if drain_dir is not None else data_dir / SEGMENT_FOLDER
-    if has_segments(folder):
-        say(f"damaged: there are segments in {folder}, but no manifest")
+    directory = drain_dir if drain_dir is not None else data_dir / SEGMENT_DIRECTORY
+    if has_segments(directory):
+        output(f"damaged: there are segments in {directory}, but no manifest")
         return EXIT_CORRUPT
-    say(f"there is no log in {data_dir}")
+    output(f"there is no log in {data_dir}")
     return EXIT_UNUSABLE
 
 
@@ -329,7 +331,7 @@ def _options(
     )
 
 
-def _tell(found: Examined, say: Print, as_json: bool, lost: str, drained: bool = False) -> None:
+def _print_summary(found: ExaminedLog, output: Print, as_json: bool, lost: str, drained: bool = False) -> None:
     index = found.index
     term, vote, commit = index.hard_state
     last_index, last_term = index.last
@@ -350,14 +352,16 @@ def _tell(found: Examined, say: Print, as_json: bool, lost: str, drained: bool =
             "torn_tail_bytes": found.torn_tail_bytes,
             "refused": lost,
         }
-        say(json.dumps(document, indent=2))
+        output(json.dumps(document, indent=2))
         return
-    say(f"intact up to LSN {found.end_lsn}: entries {index.first_index} to {last_index} (term {last_term})")
-    say(f"hard state: term {term}, vote {vote:016x}, commit {commit}")
+    output(f"intact up to LSN {found.end_lsn}: entries {index.first_index} to {last_index} (term {last_term})")
+    output(f"hard state: term {term}, vote {vote:016x}, commit {commit}")
     if drained:
         return
-    say(
+    output(
         f"{found.segments.count()} segments with {found.segments.total_bytes()} bytes; {found.replayed} records "
         f"({found.ring_bytes} bytes) in the log buffer only; {found.torn_tail_bytes} bytes of a torn batch dropped"
     )
-    say(lost or f"the member can start: row {found.verdict.row} of the decision table applies ({found.verdict.action})")
+    output(
+        lost or f"the member can start: row {found.verdict.row} of the decision table applies ({found.verdict.action})"
+    )

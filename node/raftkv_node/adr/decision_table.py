@@ -15,7 +15,7 @@ from raftkv_node.adr.environment import same_file_system
 from raftkv_node.adr.errors import REPLACE, Refusal
 from raftkv_node.adr.level import Level
 from raftkv_node.adr.manifest import Manifest, Mode, State
-from raftkv_node.adr.ring_file import RingSeen
+from raftkv_node.adr.ring_file import RingFile
 
 
 class Action(StrEnum):
@@ -39,17 +39,17 @@ class Owner:
 
 
 @dataclass(frozen=True, slots=True)
-class Elsewhere:
+class RingDirectoryState:
     """The observed state of the log buffer directory in the manifest, when it differs from the configured one."""
 
     file_system: str
     unsafe_shutdowns: int | None
-    rings: Sequence[RingSeen]
+    rings: Sequence[RingFile]
     kind: str = ""
 
 
 @dataclass(frozen=True, slots=True)
-class Seen:
+class Observed:
     """The observed state on which the decision is based.
 
     If the manifest is invalid, `manifest` is a string that describes the damage. `others` is whether there is data
@@ -60,27 +60,27 @@ class Seen:
     member: Owner
     manifest: Manifest | str | None
     others: bool
-    rings: Sequence[RingSeen]
+    rings: Sequence[RingFile]
     mode: Mode
     host: str
     boot_id: str
     file_system: str | None
     unsafe_shutdowns: int | None
-    holds_records: Callable[[RingSeen], bool]
+    holds_records: Callable[[RingFile], bool]
     begun: bool = False
     """Whether the member's identity file records that its log was opened before."""
-    elsewhere: Elsewhere | None = None
+    recorded_directory: RingDirectoryState | None = None
     """The manifest's log buffer directory, if it is not the configured one and exists on the recorded file system."""
     kind: str = ""
     """The type of `file_system`."""
 
-    def all_rings(self) -> list[RingSeen]:
+    def all_rings(self) -> list[RingFile]:
         """Returns this member's log buffers in the configured and the recorded directory.
 
         Those in the configured directory need no filter, because row 1 has already refused any foreign buffer.
         """
-        more = self.elsewhere.rings if self.elsewhere is not None else []
-        return [*self.rings, *(ring for ring in more if _ours(self, ring))]
+        more = self.recorded_directory.rings if self.recorded_directory is not None else []
+        return [*self.rings, *(ring for ring in more if _is_own(self, ring))]
 
 
 @dataclass(frozen=True, slots=True)
@@ -89,37 +89,41 @@ class Verdict:
     action: Action
     refusal: Refusal | None = None
     message: str = ""
-    ring: RingSeen | None = None
+    ring: RingFile | None = None
     remedy: str = ""
 
 
-def _refuse(row: int, refusal: Refusal, message: str, remedy: str = "", ring: RingSeen | None = None) -> Verdict:
+def _refuse(row: int, refusal: Refusal, message: str, remedy: str = "", ring: RingFile | None = None) -> Verdict:
     return Verdict(row, Action.REFUSE, refusal, message, ring, remedy)
 
 
-def decide(seen: Seen) -> Verdict:
+def decide(observed: Observed) -> Verdict:
     """Returns the verdict of the first matching row of the decision table."""
-    verdict = _before_manifest(seen)
+    verdict = _before_manifest(observed)
     if verdict is not None:
         return verdict
-    assert isinstance(seen.manifest, Manifest)
-    manifest = seen.manifest
+    assert isinstance(observed.manifest, Manifest)
+    manifest = observed.manifest
     return (
-        _wrong_disk(seen, manifest)
-        or _wrong_mode(seen, manifest)
-        or _newer_ring(seen, manifest)
-        or (_at_rest(seen, manifest) if manifest.state != State.DIRTY else _in_use(seen, manifest))
+        _wrong_disk(observed, manifest)
+        or _wrong_mode(observed, manifest)
+        or _newer_ring(observed, manifest)
+        or (
+            _decide_not_in_use(observed, manifest)
+            if manifest.state != State.DIRTY
+            else _decide_in_use(observed, manifest)
+        )
     )
 
 
-def _ours(seen: Seen, ring: RingSeen) -> bool:
-    header, member = ring.header, seen.member
+def _is_own(observed: Observed, ring: RingFile) -> bool:
+    header, member = ring.header, observed.member
     return (header.cluster_id, header.member_id) == (member.cluster_id, member.member_id)
 
 
-def _before_manifest(seen: Seen) -> Verdict | None:
-    for ring in seen.rings:
-        if not _ours(seen, ring):
+def _before_manifest(observed: Observed) -> Verdict | None:
+    for ring in observed.rings:
+        if not _is_own(observed, ring):
             return _refuse(
                 1,
                 Refusal.MISMATCH,
@@ -127,25 +131,27 @@ def _before_manifest(seen: Seen) -> Verdict | None:
                 f"{ring.header.cluster_id:016x}, not to this member: point --adr-path elsewhere, or move that "
                 "file away",
             )
-    if isinstance(seen.manifest, str) and not seen.others:
+    if isinstance(observed.manifest, str) and not observed.others:
         # Even a damaged manifest shows that a log existed here, so the directory does not count as empty.
-        return _refuse(2, Refusal.CORRUPT, f"the manifest is damaged: {seen.manifest}; the files were left as they are")
-    if not isinstance(seen.manifest, Manifest) and seen.others:
-        what = "there is no manifest" if seen.manifest is None else f"the manifest is damaged ({seen.manifest})"
+        return _refuse(
+            2, Refusal.CORRUPT, f"the manifest is damaged: {observed.manifest}; the files were left as they are"
+        )
+    if not isinstance(observed.manifest, Manifest) and observed.others:
+        what = "there is no manifest" if observed.manifest is None else f"the manifest is damaged ({observed.manifest})"
         return _refuse(
             2,
             Refusal.CORRUPT,
             f"{what}, but the data directory contains segments or a backend",
             f"{REPLACE} (its files were left as they are)",
         )
-    if seen.manifest is None and seen.rings:
+    if observed.manifest is None and observed.rings:
         return _refuse(
             3,
             Refusal.MISMATCH,
-            f"the data directory is empty but this member's log buffer {seen.rings[0].path} exists: the disk was "
+            f"the data directory is empty but this member's log buffer {observed.rings[0].path} exists: the disk was "
             "lost, or the wrong volume is mounted",
         )
-    if seen.manifest is None and seen.begun:
+    if observed.manifest is None and observed.begun:
         return _refuse(
             4,
             Refusal.PROVEN_LOST,
@@ -153,13 +159,13 @@ def _before_manifest(seen: Seen) -> Verdict | None:
             "including its votes and the entries that it acknowledged",
             REPLACE,
         )
-    if seen.manifest is None:
+    if observed.manifest is None:
         return Verdict(4, Action.START)
     return None
 
 
-def _wrong_disk(seen: Seen, manifest: Manifest) -> Verdict | None:
-    member = seen.member
+def _wrong_disk(observed: Observed, manifest: Manifest) -> Verdict | None:
+    member = observed.member
     if (manifest.cluster_id, manifest.member_id) != (f"{member.cluster_id:016x}", f"{member.member_id:016x}"):
         return _refuse(
             0,
@@ -176,9 +182,9 @@ def _wrong_disk(seen: Seen, manifest: Manifest) -> Verdict | None:
     return None
 
 
-def _wrong_mode(seen: Seen, manifest: Manifest) -> Verdict | None:
+def _wrong_mode(observed: Observed, manifest: Manifest) -> Verdict | None:
     """Returns a refusal if the member changes between ring and disk mode with a `dirty` manifest (D12), else None."""
-    if manifest.state == State.CLEAN or manifest.mode == seen.mode:
+    if manifest.state == State.CLEAN or manifest.mode == observed.mode:
         return None
     if manifest.state == State.PREPARED:
         return None
@@ -195,8 +201,8 @@ def _wrong_mode(seen: Seen, manifest: Manifest) -> Verdict | None:
     return _refuse(0, Refusal.MISMATCH, message)
 
 
-def _newer_ring(seen: Seen, manifest: Manifest) -> Verdict | None:
-    newest = max((ring.header.generation for ring in seen.all_rings()), default=0)
+def _newer_ring(observed: Observed, manifest: Manifest) -> Verdict | None:
+    newest = max((ring.header.generation for ring in observed.all_rings()), default=0)
     if newest > manifest.generation:
         return _refuse(
             5,
@@ -207,7 +213,7 @@ def _newer_ring(seen: Seen, manifest: Manifest) -> Verdict | None:
     return None
 
 
-def _same(ring: RingSeen, manifest: Manifest) -> bool:
+def _same(ring: RingFile, manifest: Manifest) -> bool:
     header = ring.header
     return (header.generation, header.uuid.hex(), header.disk_uuid.hex()) == (
         manifest.generation,
@@ -216,8 +222,8 @@ def _same(ring: RingSeen, manifest: Manifest) -> bool:
     )
 
 
-def _at_rest(seen: Seen, manifest: Manifest) -> Verdict:
-    for ring in seen.all_rings():
+def _decide_not_in_use(observed: Observed, manifest: Manifest) -> Verdict:
+    for ring in observed.all_rings():
         if ring.header.generation == manifest.generation and not _same(ring, manifest):
             return _refuse(
                 6,
@@ -226,10 +232,10 @@ def _at_rest(seen: Seen, manifest: Manifest) -> Verdict:
                 "differ: one of them is a copy",
             )
     if manifest.state == State.PREPARED:
-        for ring in seen.all_rings():
+        for ring in observed.all_rings():
             if not _same(ring, manifest):
                 continue
-            if ring.header.reclaimed_lsn > manifest.drained_lsn or seen.holds_records(ring):
+            if ring.header.reclaimed_lsn > manifest.drained_lsn or observed.holds_records(ring):
                 return _refuse(
                     7,
                     Refusal.MISMATCH,
@@ -239,15 +245,15 @@ def _at_rest(seen: Seen, manifest: Manifest) -> Verdict:
     return Verdict(8, Action.SWITCH)
 
 
-def _in_use(seen: Seen, manifest: Manifest) -> Verdict:
+def _decide_in_use(observed: Observed, manifest: Manifest) -> Verdict:
     if manifest.mode == Mode.DISK:
         return Verdict(13, Action.RECOVER)
-    here = _recorded_places(seen, manifest)
+    here = _directories_on_recorded_file_system(observed, manifest)
     matching = next((ring for place in here for ring in place.rings if _same(ring, manifest)), None)
     # A host that has the matching log buffer is the recorded host, even if it was renamed.
-    at_home = seen.host == manifest.host or matching is not None
-    if manifest.level == Level.PROCESS and seen.boot_id != manifest.boot_id and at_home:
-        named = manifest.host if seen.host == manifest.host else f"{manifest.host} (now {seen.host})"
+    on_recorded_host = observed.host == manifest.host or matching is not None
+    if manifest.level == Level.PROCESS and observed.boot_id != manifest.boot_id and on_recorded_host:
+        named = manifest.host if observed.host == manifest.host else f"{manifest.host} (now {observed.host})"
         return _refuse(
             9,
             Refusal.PROVEN_LOST,
@@ -258,7 +264,7 @@ def _in_use(seen: Seen, manifest: Manifest) -> Verdict:
         )
     before = manifest.unsafe_shutdowns
     now = max((place.unsafe_shutdowns for place in here if place.unsafe_shutdowns is not None), default=None)
-    if at_home and before is not None and now is not None and now > before:
+    if on_recorded_host and before is not None and now is not None and now > before:
         return _refuse(
             10,
             Refusal.PROVEN_LOST,
@@ -268,7 +274,7 @@ def _in_use(seen: Seen, manifest: Manifest) -> Verdict:
             matching,
         )
     if matching is None:
-        return _refuse(11, Refusal.ABSENT, *_absent(seen, manifest, bool(here)))
+        return _refuse(11, Refusal.ABSENT, *_absent(observed, manifest, bool(here)))
     if matching.header.reclaimed_lsn > manifest.drained_lsn:
         return _refuse(
             12,
@@ -279,29 +285,31 @@ def _in_use(seen: Seen, manifest: Manifest) -> Verdict:
     return Verdict(13, Action.RECOVER, ring=matching)
 
 
-def _recorded_places(seen: Seen, manifest: Manifest) -> list[Elsewhere]:
+def _directories_on_recorded_file_system(observed: Observed, manifest: Manifest) -> list[RingDirectoryState]:
     """Returns those of the configured and the recorded directory that are on the manifest's file system."""
     places = []
-    if seen.file_system is not None:
-        places.append(Elsewhere(seen.file_system, seen.unsafe_shutdowns, seen.rings, seen.kind))
-    if seen.elsewhere is not None:
-        rings = [ring for ring in seen.elsewhere.rings if _ours(seen, ring)]
-        places.append(replace(seen.elsewhere, rings=rings))
+    if observed.file_system is not None:
+        places.append(
+            RingDirectoryState(observed.file_system, observed.unsafe_shutdowns, observed.rings, observed.kind)
+        )
+    if observed.recorded_directory is not None:
+        rings = [ring for ring in observed.recorded_directory.rings if _is_own(observed, ring)]
+        places.append(replace(observed.recorded_directory, rings=rings))
     return [place for place in places if same_file_system(manifest.file_system, place.file_system, place.kind)]
 
 
-def _absent(seen: Seen, manifest: Manifest, is_mounted: bool) -> tuple[str, str]:
+def _absent(observed: Observed, manifest: Manifest, is_mounted: bool) -> tuple[str, str]:
     """Returns the message and the remedy for an absent log buffer: where to find it, and what to do if it is lost."""
     ring = f"this member's log buffer (generation {manifest.generation}, {manifest.ring_file})"
     where = manifest.adr_path
-    if seen.host != manifest.host:
+    if observed.host != manifest.host:
         return (
-            f"{ring} is on host {manifest.host} in {where} and not here ({seen.host}): start it on that host, with the "
+            f"{ring} is on host {manifest.host} in {where} and not here ({observed.host}): start it on that host, with the "
             "same --adr-path mounted",
             "",
         )
     if is_mounted:
-        missing = f"is missing in {where} on this host ({seen.host}): restore the file"
+        missing = f"is missing in {where} on this host ({observed.host}): restore the file"
     else:
-        missing = f"was in {where} on this host ({seen.host}), on a file system that is no longer mounted: mount it"
+        missing = f"was in {where} on this host ({observed.host}), on a file system that is no longer mounted: mount it"
     return f"{ring} {missing} and start again", f"if it is lost, {REPLACE}"

@@ -33,7 +33,7 @@ VOLATILE_OPTIONS = frozenset({"volatile", "fsync=volatile"})
 #: Maximum number of nested layers (overlays and loop devices) that are followed.
 LAYERS_MAXIMUM = 8
 MOUNTINFO = Path("/proc/self/mountinfo")
-NO_PLACE_TO_BEGIN = "a new cluster cannot be bootstrapped there, because a member's database is memory-mapped"
+NETWORK_BOOTSTRAP_REASON = "a new cluster cannot be bootstrapped there, because a member's database is memory-mapped"
 
 _ESCAPED = re.compile(r"\\([0-7]{3})")
 _RAM_DEVICE = re.compile(r"z?ram[0-9]+")
@@ -63,7 +63,7 @@ def is_network(kind: str) -> bool:
 
 
 @dataclass(frozen=True, slots=True)
-class Worth:
+class DiskDurability:
     """A disk's durability level, with a human-readable reason in `because`."""
 
     level: Level
@@ -96,84 +96,90 @@ class Disks:
             before, _, after = line.partition(" - ")
             fields, rest = before.split(" "), after.split(" ")
             if len(fields) >= 6 and len(rest) >= 3 and fields[2] == wanted:
-                options = [*_words(fields[5]), *_words(rest[2])]
-                found = Mount(rest[0], _plain(rest[1]), wanted, tuple(options))
+                options = [*_split_options(fields[5]), *_split_options(rest[2])]
+                found = Mount(rest[0], _unescape(rest[1]), wanted, tuple(options))
         return found
 
-    def worth(self, folder: Path) -> Worth:
-        """Returns the durability level that fdatasync provides in `folder`, and the reason.
+    def durability(self, directory: Path) -> DiskDurability:
+        """Returns the durability level that fdatasync provides in `directory`, and the reason.
 
         Raises OSError if the directory does not exist.
         """
-        return self._worth(folder, self.mount_of(folder), LAYERS_MAXIMUM)
+        return self._durability(directory, self.mount_of(directory), LAYERS_MAXIMUM)
 
-    def _worth(self, path: Path, mount: Mount, layers: int) -> Worth:
+    def _durability(self, path: Path, mount: Mount, layers: int) -> DiskDurability:
         kind = mount.kind
         if kind in VOLATILE_FILE_SYSTEMS:
-            return Worth(Level.PROCESS, f"{kind} loses its contents at a reboot")
+            return DiskDurability(Level.PROCESS, f"{kind} loses its contents at a reboot")
         if layers == 0:
-            return Worth(Level.POWER, f"{kind}: the storage is nested too deeply, so its lower layers were not checked")
+            return DiskDurability(
+                Level.POWER, f"{kind}: the storage is nested too deeply, so its lower layers were not checked"
+            )
         if kind == "overlay":
             return self._overlay(mount, layers)
-        beneath = self._beneath(mount, layers)
+        beneath = self._weakest_backing_device(mount, layers)
         if beneath is not None and beneath.level == Level.PROCESS:
             return beneath
         barrier = next((word for word in mount.options if word in NO_BARRIER_OPTIONS), None)
         if barrier is not None:
-            return Worth(
+            return DiskDurability(
                 Level.KERNEL, f"{kind} is mounted with {barrier}: a sync leaves data in the device's own cache"
             )
         if beneath is not None:
             return beneath
         if kind == "unknown":
-            return Worth(
+            return DiskDurability(
                 Level.POWER, "fdatasync, assuming that the storage honors it; mountinfo does not list the mount"
             )
         if kind in REMOTE_FILE_SYSTEMS or kind.startswith("fuse."):
             because = f"fdatasync on {kind}, assuming that its server makes acknowledged writes durable"
-            return Worth(Level.POWER, f"{because}; {NO_PLACE_TO_BEGIN}" if is_network(kind) else because)
-        return Worth(Level.POWER, "fdatasync, assuming that the device makes acknowledged writes durable")
+            return DiskDurability(
+                Level.POWER, f"{because}; {NETWORK_BOOTSTRAP_REASON}" if is_network(kind) else because
+            )
+        return DiskDurability(Level.POWER, "fdatasync, assuming that the device makes acknowledged writes durable")
 
-    def _overlay(self, mount: Mount, layers: int) -> Worth:
+    def _overlay(self, mount: Mount, layers: int) -> DiskDurability:
         volatile = next((word for word in mount.options if word in VOLATILE_OPTIONS), None)
         if volatile is not None:
-            return Worth(Level.PROCESS, f"overlay is mounted with {volatile}, which disables syncs")
+            return DiskDurability(Level.PROCESS, f"overlay is mounted with {volatile}, which disables syncs")
         upper = mount.option("upperdir")
         found = self._layer(Path(upper), mount, layers) if upper else None
         if found is None:
-            return Worth(
+            return DiskDurability(
                 Level.POWER,
                 "fdatasync on overlay, assuming that its upper layer is durable; that layer is not visible to "
                 "this process",
             )
-        return Worth(found.level, f"overlay with its upper layer in {upper}: {found.because}")
+        return DiskDurability(found.level, f"overlay with its upper layer in {upper}: {found.because}")
 
-    def _beneath(self, mount: Mount, layers: int) -> Worth | None:
+    def _weakest_backing_device(self, mount: Mount, layers: int) -> DiskDurability | None:
         """Returns the weakest level among the loop devices and RAM disks beneath `mount`, or None if it has none."""
-        found: list[Worth] = []
+        found: list[DiskDurability] = []
         for device in self._devices(mount):
             if _RAM_DEVICE.fullmatch(device.name):
                 found.append(
-                    Worth(
+                    DiskDurability(
                         Level.PROCESS, f"the device {device.name} is a RAM disk, which loses its contents at a reboot"
                     )
                 )
-            backing = _text(device / "loop" / "backing_file") or _text(device.parent / "loop" / "backing_file")
+            backing = _read_text(device / "loop" / "backing_file") or _read_text(
+                device.parent / "loop" / "backing_file"
+            )
             if backing is not None:
                 found.append(self._loop(device.name, backing, mount, layers))
-        return min(found, key=lambda worth: worth.level.rank, default=None)
+        return min(found, key=lambda durability: durability.level.rank, default=None)
 
-    def _loop(self, name: str, backing: str, mount: Mount, layers: int) -> Worth:
-        worth = None if backing.endswith(_DELETED) else self._layer(Path(backing), mount, layers)
-        if worth is None:
-            return Worth(
+    def _loop(self, name: str, backing: str, mount: Mount, layers: int) -> DiskDurability:
+        durability = None if backing.endswith(_DELETED) else self._layer(Path(backing), mount, layers)
+        if durability is None:
+            return DiskDurability(
                 Level.POWER,
                 f"fdatasync to the loop device {name}, assuming that its backing file {backing} is durable; that file "
                 "is not visible to this process",
             )
-        return Worth(worth.level, f"the loop device {name} is backed by {backing}: {worth.because}")
+        return DiskDurability(durability.level, f"the loop device {name} is backed by {backing}: {durability.because}")
 
-    def _layer(self, path: Path, above: Mount, layers: int) -> Worth | None:
+    def _layer(self, path: Path, above: Mount, layers: int) -> DiskDurability | None:
         """Returns the durability level of the layer at `path`, or None if that layer is not visible.
 
         `path` comes from the mount namespace of the process that mounted the layer. In this namespace it may not exist,
@@ -185,7 +191,7 @@ class Disks:
             mount = self.mount_of(path)
         except OSError:
             return None
-        return None if mount.device == above.device else self._worth(path, mount, layers - 1)
+        return None if mount.device == above.device else self._durability(path, mount, layers - 1)
 
     def _devices(self, mount: Mount) -> list[Path]:
         """Returns the sysfs paths of the file system's block device and of all devices that it is built from."""
@@ -206,17 +212,17 @@ class Disks:
         return found
 
 
-def _plain(word: str) -> str:
+def _unescape(word: str) -> str:
     """Unescapes a mountinfo field, in which space, tab, newline and backslash appear as three octal digits."""
     return _ESCAPED.sub(lambda found: chr(int(found[1], 8)), word)
 
 
-def _words(options: str) -> list[str]:
+def _split_options(options: str) -> list[str]:
     """Splits a comma-separated option list and unescapes each option. A comma within an option is escaped too."""
-    return [_plain(word) for word in options.split(",")]
+    return [_unescape(word) for word in options.split(",")]
 
 
-def _text(path: Path) -> str | None:
+def _read_text(path: Path) -> str | None:
     try:
         return path.read_text().strip()
     except (OSError, UnicodeDecodeError):

@@ -19,7 +19,7 @@ from raftkv_node._engine import RingFull, log_encode
 from raftkv_node.adr.files import may_retry
 from raftkv_node.adr.log import Log, now
 from raftkv_node.adr.manifest import State
-from raftkv_node.adr.open_state import Opened
+from raftkv_node.adr.open_state import OpenState
 from raftkv_node.adr.records import Record, StoredEntry
 
 
@@ -34,7 +34,7 @@ class _Queued(NamedTuple):
 class DiskLog(Log):
     """A `Log` without a log buffer. A background thread writes queued batches to segments and syncs them."""
 
-    def __init__(self, opened: Opened, start_lsn: int) -> None:
+    def __init__(self, opened: OpenState, start_lsn: int) -> None:
         super().__init__(opened)
         self._lsn = start_lsn
         self._durable = start_lsn
@@ -138,17 +138,17 @@ class DiskLog(Log):
                 taken, self._queue = self._queue, []
             if not taken:
                 return
-            began = now()
+            started_at = now()
             try:
                 self._flush_taken(taken)
             except OSError:
                 with self._lock:
                     self._queue[:0] = [item for item in taken if item.start_lsn >= self._durable]
                 raise
-            self._lag_since = None if self._durable == self._lsn else began
+            self._lag_since = None if self._durable == self._lsn else started_at
             self._drained_to_disk()
-            self._note_pressure()
-            self._durations.append(now() - began)
+            self._track_pressure()
+            self._durations.append(now() - started_at)
             self._counts["drains"] += 1
 
     def _flush_taken(self, taken: list[_Queued]) -> None:

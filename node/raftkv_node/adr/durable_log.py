@@ -21,7 +21,7 @@ from typing import Any
 from raftkv_node._engine import RingFull
 from raftkv_node.adr.environment import Environment, Medium
 from raftkv_node.adr.errors import LogFailed, Unusable
-from raftkv_node.adr.files import Files, check_format, make_folder, read_document, write_document
+from raftkv_node.adr.files import Files, check_format, make_directory, read_document, write_document
 from raftkv_node.adr.level import Level
 from raftkv_node.adr.log import Log
 from raftkv_node.adr.options import MIB, Identity, LogOptions
@@ -34,7 +34,7 @@ LOG_FORMAT = 1
 #: Maximum amount that a replay reads into memory at a time. At least one item is always read.
 REPLAY_CHUNK_BYTES = 1 * MIB
 #: Interval at which an append is retried while the buffer is full.
-ROOM_CHECK_SECONDS = 0.001
+FULL_RETRY_SECONDS = 0.001
 
 _TERM = 1
 _KIND = 0
@@ -100,10 +100,10 @@ class DurableLog:
         - `Owned`: another process has the log open.
         - `Unusable`: a directory or a size cannot be used.
         """
-        folder, files = Path(path), Files()
-        document = _document(files, folder)
+        directory, files = Path(path), Files()
+        document = _document(files, directory)
         options = LogOptions(
-            data_dir=folder,
+            data_dir=directory,
             identity=Identity(
                 int(document["log_id"], 16), int(document["log_id"], 16), 1, bytes.fromhex(document["disk_uuid"])
             ),
@@ -124,7 +124,7 @@ class DurableLog:
         if not document["begun"]:
             # From now on, missing log files mean a lost log rather than a new one. This must be recorded before the
             # first item is appended.
-            write_document(files, folder / LOG_FILE, {**document, "begun": True})
+            write_document(files, directory / LOG_FILE, {**document, "begun": True})
         released = recovered.marks.get(_RELEASED)
         return DurableLog(log, released.index if released is not None else 1)
 
@@ -165,7 +165,7 @@ class DurableLog:
                     ) from error
                 if deadline is not None and time.monotonic() >= deadline:
                     raise TimeoutError(f"the log buffer was still full after {timeout_seconds} s: {error}") from error
-                time.sleep(ROOM_CHECK_SECONDS)
+                time.sleep(FULL_RETRY_SECONDS)
         with self._progress:
             self._last = self._log.last_index
             if self._log.durable_lsn >= lsn:
@@ -202,17 +202,17 @@ class DurableLog:
 
     def _wait(self, done: Callable[[], bool], what: str, timeout_seconds: float | None) -> None:
         with self._progress:
-            self._progress.wait_for(lambda: done() or self._ended, timeout_seconds)
+            self._progress.wait_for(lambda: done() or self._stopped, timeout_seconds)
             if done():
                 return
-        if self._ended:
+        if self._stopped:
             raise LogFailed(
                 f"the log failed or was closed before {what} was known to be durable ({self._log.failed or 'closed'})"
             )
         raise TimeoutError(f"{what} is not durable after {timeout_seconds} s")
 
     @property
-    def _ended(self) -> bool:
+    def _stopped(self) -> bool:
         return self._closed or self._log.failed is not None
 
     def _on_durable(self, lsn: int) -> None:
@@ -347,36 +347,36 @@ def _level(level: Level | str) -> Level:
         raise ValueError(f"unknown durability level {level!r}: use one of {', '.join(Level)}") from error
 
 
-def _document(files: Files, folder: Path) -> dict[str, Any]:
-    """Returns the identity document of the log in `folder`, and creates it if the directory is empty."""
+def _document(files: Files, directory: Path) -> dict[str, Any]:
+    """Returns the identity document of the log in `directory`, and creates it if the directory is empty."""
     try:
-        make_folder(files, folder)
-        document = read_document(folder / LOG_FILE)
+        make_directory(files, directory)
+        document = read_document(directory / LOG_FILE)
         if document is None:
-            document = _new_document(files, folder)
-        check_format(folder / LOG_FILE, document, LOG_FORMAT)
+            document = _new_document(files, directory)
+        check_format(directory / LOG_FILE, document, LOG_FORMAT)
     except ValueError as error:
-        raise Unusable(f"{folder / LOG_FILE} is damaged: {error}") from error
+        raise Unusable(f"{directory / LOG_FILE} is damaged: {error}") from error
     except OSError as error:
-        raise Unusable(f"the log cannot use {folder}: {error.strerror or error}") from error
+        raise Unusable(f"the log cannot use {directory}: {error.strerror or error}") from error
     return document
 
 
-def _new_document(files: Files, folder: Path) -> dict[str, Any]:
+def _new_document(files: Files, directory: Path) -> dict[str, Any]:
     """Creates the identity document in an empty directory, or returns the one that another process just created.
 
     The directory is locked, so that of two processes that find it empty, the second cannot overwrite the IDs of the
     first.
     """
-    held = lock(folder, "log")
+    held = lock(directory, "log")
     try:
-        document = read_document(folder / LOG_FILE)
+        document = read_document(directory / LOG_FILE)
         if document is not None:
             return document
-        others = [path.name for path in folder.iterdir() if path.name not in ("lost+found", LOG_FILE + ".tmp")]
+        others = [path.name for path in directory.iterdir() if path.name not in ("lost+found", LOG_FILE + ".tmp")]
         if others:
             raise Unusable(
-                f"{folder} holds no log and is not empty (it contains {sorted(others)[0]}): use an empty directory"
+                f"{directory} holds no log and is not empty (it contains {sorted(others)[0]}): use an empty directory"
             )
         document = {
             "format": LOG_FORMAT,
@@ -384,7 +384,7 @@ def _new_document(files: Files, folder: Path) -> dict[str, Any]:
             "disk_uuid": secrets.token_hex(16),
             "begun": False,
         }
-        write_document(files, folder / LOG_FILE, document)
+        write_document(files, directory / LOG_FILE, document)
         return document
     finally:
         os.close(held)

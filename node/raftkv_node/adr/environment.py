@@ -25,7 +25,7 @@ from pathlib import Path
 from raftkv_node._engine import probe_dax, probe_flush, probe_map_sync
 from raftkv_node.adr.disk_durability import MOUNTINFO, VOLATILE_FILE_SYSTEMS, Disks
 from raftkv_node.adr.level import Level
-from raftkv_node.adr.os_errors import at
+from raftkv_node.adr.os_errors import with_path
 from raftkv_node.adr.pmem_devices import POWER_DOMAINS, BadBlocks, Extent, Media, file_extents
 
 PROBE_BYTES = 4096
@@ -67,7 +67,7 @@ class Probe:
 
 
 @dataclass(frozen=True, slots=True)
-class Whereabouts:
+class FileSystemInfo:
     """The identity of a directory's file system, the unsafe shutdown count of its memory, and its type (`kind`)."""
 
     file_system: str
@@ -108,7 +108,7 @@ class Environment:
                 os.fsync(file.fileno())
             except OSError as error:
                 if error.errno not in (errno.ENOSPC, errno.EDQUOT):
-                    raise at(folder, error) from error
+                    raise with_path(folder, error) from error
             # On a full disk a sparse file is sufficient, because it is mapped but never accessed.
             os.ftruncate(file.fileno(), PROBE_BYTES)
             path = f"/proc/self/fd/{file.fileno()}"
@@ -136,11 +136,11 @@ class Environment:
             bad,
         )
 
-    def whereabouts(self, folder: Path) -> Whereabouts:
+    def whereabouts(self, folder: Path) -> FileSystemInfo:
         """Returns the file system's identity, type and unsafe shutdown count. Unlike `probe_ring`, it creates no
         file."""
         identity, kind = file_system_identity(folder, self.boot_id(), self.disks)
-        return Whereabouts(identity, self.media.unsafe_shutdowns(folder), kind)
+        return FileSystemInfo(identity, self.media.unsafe_shutdowns(folder), kind)
 
     def extents(self, path: Path) -> list[Extent] | None:
         """Returns the file's extents on its device, or None if the file system does not report them."""
@@ -160,8 +160,8 @@ class Environment:
     def probe_disk(self, folder: Path) -> Probe:
         """Returns the durability that fdatasync provides in `folder`, based on the storage beneath it."""
         identity, kind = file_system_identity(folder, self.boot_id(), self.disks)
-        worth = self.disks.worth(folder)
-        return Probe(worth.level, Medium.DISK, kind, identity, because=worth.because)
+        durability = self.disks.durability(folder)
+        return Probe(durability.level, Medium.DISK, kind, identity, because=durability.because)
 
 
 def file_system_identity(folder: Path, boot_id: str, disks: Disks) -> tuple[str, str]:

@@ -76,9 +76,11 @@ class Refused(LogError):
 class RingDamaged(Refused):
     """The log buffer at `path` matches the manifest, but its contents are corrupt (D2)."""
 
-    def __init__(self, path: Path, why: str) -> None:
+    def __init__(self, path: Path, reason: str) -> None:
         remedy = f"{REPLACE} (its files were left as they are)"
-        super().__init__(Refusal.CORRUPT, f"the log buffer {path} is damaged: {why}", remedy=remedy, disk_is_left=True)
+        super().__init__(
+            Refusal.CORRUPT, f"the log buffer {path} is damaged: {reason}", remedy=remedy, disk_is_left=True
+        )
         self.path = path
 
 
@@ -119,12 +121,12 @@ class Newer(Unusable):
 _UNKNOWN_RECORD = ", which this program does not know"
 
 
-def check_known(path: Path, why: object) -> None:
+def check_record_format(path: Path, reason: object) -> None:
     """Raises `Newer` if the engine stopped reading `path` at a record written by a newer release.
 
-    `why` is the reason that the engine gave for stopping.
+    `reason` is the reason that the engine gave for stopping.
     """
-    found, marked, _ = str(why).partition(_UNKNOWN_RECORD)
+    found, marked, _ = str(reason).partition(_UNKNOWN_RECORD)
     if marked:
         raise Newer(path, found)
 

@@ -19,7 +19,7 @@ LEVEL_FILE = "feature-level"
 LEVEL_FORMAT = 1
 
 
-def note_level(files: Files, data_dir: Path, level: int) -> None:
+def write_feature_level(files: Files, data_dir: Path, level: int) -> None:
     """Durably records the feature level in `data_dir`. Raises OSError if the file cannot be written."""
     assert 0 < level <= FEATURE_LEVEL, "this release must support the feature level (L2)"
     assert (data_dir / MANIFEST_FILE).exists(), "release 0.1.0 treats this file without a manifest as a lost log"
@@ -30,7 +30,7 @@ def note_level(files: Files, data_dir: Path, level: int) -> None:
     )
 
 
-def noted_level(data_dir: Path) -> int:
+def read_feature_level(data_dir: Path) -> int:
     """Returns the feature level recorded in `data_dir`, or 0 if none is recorded.
 
     Raises `Newer` if this release does not support the level, and `Refused` (corrupt) if the file is damaged.

@@ -19,7 +19,7 @@ from raftkv_node._engine import crc32c
 from raftkv_node.adr.errors import Newer
 
 FILE_MODE = 0o600
-FOLDER_MODE = 0o700
+DIRECTORY_MODE = 0o700
 ZERO_CHUNK_BYTES = 1 << 20
 
 #: Errors after which a write can be retried, because nothing was acknowledged and the data is still in memory.
@@ -30,7 +30,7 @@ class SyncFailed(OSError):
     """A sync failed, and the kernel may have dropped the dirty pages. The sync is never retried on that file (D15)."""
 
 
-class FolderSyncFailed(SyncFailed):
+class DirectorySyncFailed(SyncFailed):
     """A directory sync failed, so it is unknown which directory entries are durable.
 
     The error is fatal for the log, because there is no other directory to switch to.
@@ -92,7 +92,7 @@ class Files:
         path.unlink()
 
     def mkdir(self, path: Path) -> None:
-        path.mkdir(mode=FOLDER_MODE)
+        path.mkdir(mode=DIRECTORY_MODE)
 
     def free_bytes(self, path: Path) -> int:
         """Returns the available space that the file system holding `path` reports."""
@@ -100,12 +100,12 @@ class Files:
         return found.f_bavail * found.f_frsize
 
     def sync_folder(self, path: Path) -> None:
-        """Makes a directory's entries durable. Raises `FolderSyncFailed` if the sync fails."""
+        """Makes a directory's entries durable. Raises `DirectorySyncFailed` if the sync fails."""
         fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
         try:
             os.fsync(fd)
         except OSError as error:
-            raise FolderSyncFailed(error.errno, error.strerror, str(path)) from error
+            raise DirectorySyncFailed(error.errno, error.strerror, str(path)) from error
         finally:
             os.close(fd)
 
@@ -139,7 +139,7 @@ def create_zeroed(files: Files, path: Path, size_bytes: int) -> None:
     files.sync_folder(path.parent)
 
 
-def is_folder(path: Path) -> bool:
+def is_directory(path: Path) -> bool:
     """Returns whether `path` is an existing directory.
 
     Raises OSError if that cannot be determined. `Path.is_dir` in newer Python versions would return False instead.
@@ -150,7 +150,7 @@ def is_folder(path: Path) -> bool:
         return False
 
 
-def make_folder(files: Files, path: Path) -> None:
+def make_directory(files: Files, path: Path) -> None:
     """Durably creates a directory, unless it exists. Its parent must exist.
 
     The parent is synced in either case, because a killed process may have created the directory without syncing.
@@ -164,16 +164,16 @@ def make_folder(files: Files, path: Path) -> None:
 
 def replace_file(files: Files, path: Path, data: bytes) -> None:
     """Replaces a file atomically and durably: writes and syncs a temporary file, renames it, syncs the directory."""
-    beside = path.with_name(path.name + ".tmp")
+    temporary = path.with_name(path.name + ".tmp")
     with contextlib.suppress(FileNotFoundError):
-        files.unlink(beside)
-    fd = files.create(beside)
+        files.unlink(temporary)
+    fd = files.create(temporary)
     try:
         files.pwrite(fd, data, 0)
         files.fsync(fd)
     finally:
         files.close(fd)
-    files.rename(beside, path)
+    files.rename(temporary, path)
     files.sync_folder(path.parent)
 
 

@@ -24,10 +24,10 @@ from raftkv_node.adr.errors import LogFailed
 from raftkv_node.adr.files import SyncFailed, may_retry
 from raftkv_node.adr.level import Level
 from raftkv_node.adr.manifest import Manifest, write_manifest
-from raftkv_node.adr.open_state import Opened, Recovered
+from raftkv_node.adr.open_state import OpenState, Recovered
 from raftkv_node.adr.options import LogOptions
 from raftkv_node.adr.records import Record, StoredEntry
-from raftkv_node.adr.ring_directories import Place, wipe
+from raftkv_node.adr.ring_directories import RingDirectory, wipe
 from raftkv_node.adr.segments import DURATIONS_KEPT, Generation, Segments
 from raftkv_node.util.threads import daemon
 
@@ -69,7 +69,7 @@ class Log(ABC):
     opener: ClassVar[Callable[[LogOptions], tuple[Log, Recovered]]]
     """The function `open_log`. The package assigns it to avoid an import cycle through the two subclasses."""
 
-    def __init__(self, opened: Opened) -> None:
+    def __init__(self, opened: OpenState) -> None:
         options = opened.options
         self._options = options
         self._files = options.files
@@ -82,7 +82,7 @@ class Log(ABC):
         self._release_below = 0
         self._closing = False
         self._wake = threading.Event()
-        self._ended = threading.Event()
+        self._stopped = threading.Event()
         self._thread: threading.Thread | None = None
         self._bad_sectors = opened.bad_sectors
         self.level: Level = opened.level
@@ -101,7 +101,7 @@ class Log(ABC):
         self._full_since: float | None = None
         self._backpressure_seconds = 0.0
         #: The error that currently blocks the drain and is being retried, or None.
-        self._trouble: OSError | None = None
+        self._drain_failure: OSError | None = None
         self._last_success_seconds = time.time()
         self._counts = {
             "appended_batches": 0,
@@ -161,21 +161,21 @@ class Log(ABC):
     def _preamble(self) -> list[Record]:
         return preamble(self._index)
 
-    def _appended(self, count: int, size_bytes: int, held_bytes: int, room_bytes: int) -> None:
+    def _appended(self, count: int, size_bytes: int, used_bytes: int, capacity_bytes: int) -> None:
         """Updates the statistics and the backpressure state after an append.
 
-        `held_bytes` is the used part of the buffer's capacity `room_bytes`. A concurrent drain may already have reduced
+        `used_bytes` is the used part of the buffer's capacity `capacity_bytes`. A concurrent drain may already have reduced
         it.
         """
         counts = self._counts
         counts["appended_batches"] += 1
         counts["appended_records"] += count
         counts["appended_bytes"] += size_bytes
-        self._high_watermark_bytes = max(self._high_watermark_bytes, held_bytes)
+        self._high_watermark_bytes = max(self._high_watermark_bytes, used_bytes)
         if self._lag_since is None:
             self._lag_since = now()
-        if held_bytes >= PRESSURE_FULL * room_bytes or self._full_since is not None:
-            self._note_pressure()
+        if used_bytes >= PRESSURE_FULL * capacity_bytes or self._full_since is not None:
+            self._track_pressure()
 
     # --- reading: any thread ---
 
@@ -256,7 +256,7 @@ class Log(ABC):
 
     def _drained_to_disk(self) -> None:
         """Records a successful drain or flush."""
-        self._trouble = None
+        self._drain_failure = None
         self._last_success_seconds = time.time()
 
     def _drain_error(self, error: OSError) -> None:
@@ -265,13 +265,13 @@ class Log(ABC):
         counts["drain_errors"] += 1
         sync = isinstance(error, SyncFailed)
         counts["drain_errors_sync" if sync else "drain_errors_space" if may_retry(error) else "drain_errors_io"] += 1
-        self._trouble = error
+        self._drain_failure = error
 
     def _pause(self) -> None:
         """Sleeps before a retry, even if work is pending. Returns early if the log is closed."""
-        self._ended.wait(min(self._options.drain_interval_seconds, RETRY_SECONDS))
+        self._stopped.wait(min(self._options.drain_interval_seconds, RETRY_SECONDS))
 
-    def _note_pressure(self) -> None:
+    def _track_pressure(self) -> None:
         """Tracks the time during which proposals wait for buffer space.
 
         Both the appending thread and the drain thread call it after they change the fill ratio.
@@ -297,13 +297,13 @@ class Log(ABC):
 
     def _stop_thread(self) -> None:
         self._closing = True
-        self._ended.set()
+        self._stopped.set()
         self._wake.set()
         if self._thread is not None and self._thread is not threading.current_thread():
             self._thread.join()
         self._thread = None
 
-    def left_places(self, places: tuple[Place, ...]) -> None:
+    def left_places(self, places: tuple[RingDirectory, ...]) -> None:
         """Records the former log buffer directories that could not be cleaned up, for the next manifest write."""
         self._manifest = self._manifest.replace(old_places=places)
 
@@ -323,12 +323,12 @@ class Log(ABC):
         self._stop_thread()
         try:
             if clean:
-                self._end_clean()
+                self._close_clean()
         finally:
             self._close_files()
             self._unlock()
 
-    def _end_clean(self) -> None:
+    def _close_clean(self) -> None:
         if self.failed is not None:
             raise LogFailed(f"the log failed and is not marked clean: {self.failed}") from self.failed
         try:
@@ -395,11 +395,11 @@ class Log(ABC):
         An alarm may clear by itself, and does not put acknowledged writes at risk.
         """
         found: dict[str, str] = {}
-        lag, trouble, limit = self.lag_seconds(), self._trouble, self._options.stalled_after_seconds
+        lag, failure, limit = self.lag_seconds(), self._drain_failure, self._options.stalled_after_seconds
         where = self._options.segment_folder
-        if trouble is not None:
-            reason = trouble.strerror or str(trouble)
-            if may_retry(trouble):
+        if failure is not None:
+            reason = failure.strerror or str(failure)
+            if may_retry(failure):
                 found[ALARM_NO_SPACE] = (
                     f"no space for the log in {where}: {reason}; free disk space, and writing resumes automatically"
                 )

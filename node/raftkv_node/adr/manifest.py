@@ -82,17 +82,17 @@ def seed_of(secret: bytes) -> int:
     return crc32c(secret)
 
 
-def write_manifest(files: Files, folder: Path, manifest: Manifest) -> None:
+def write_manifest(files: Files, directory: Path, manifest: Manifest) -> None:
     """Replaces the manifest, atomically and durably."""
-    write_document(files, folder / MANIFEST_FILE, {"format": MANIFEST_FORMAT, **dataclasses.asdict(manifest)})
+    write_document(files, directory / MANIFEST_FILE, {"format": MANIFEST_FORMAT, **dataclasses.asdict(manifest)})
 
 
-def read_manifest(folder: Path) -> Manifest | None:
-    """Returns the manifest of the data directory `folder`, or None if it has none.
+def read_manifest(directory: Path) -> Manifest | None:
+    """Returns the manifest of the data directory `directory`, or None if it has none.
 
     Raises `ManifestInvalid` if the manifest is damaged, and `Newer` if a newer release wrote it.
     """
-    path = folder / MANIFEST_FILE
+    path = directory / MANIFEST_FILE
     try:
         document = read_document(path)
         if document is None:

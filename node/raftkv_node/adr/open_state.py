@@ -16,7 +16,7 @@ from raftkv_node.adr.segments import Generation, Segments
 
 
 @dataclass(slots=True)
-class Opened:
+class OpenState:
     """The state that is passed between the steps of opening a log. The `Log` is finally constructed from it."""
 
     options: LogOptions
@@ -24,19 +24,19 @@ class Opened:
     segments: Segments
     locks: list[int]
     #: Whether `locks` includes the lock on this member's log buffer directory.
-    has_ring_folder: bool = False
+    ring_directory_locked: bool = False
     level: Level = Level.PROCESS
     medium: Medium = Medium.DISK
     #: Number of known bad sectors on the log buffer's device.
     bad_sectors: int = 0
     #: Log buffer files that exist, but are abandoned because the caller accepts their loss.
-    given_up: list[Path] = field(default_factory=list)
+    abandoned_rings: list[Path] = field(default_factory=list)
     manifest: Manifest = field(init=False)
     generation: Generation = field(init=False)
 
 
 @dataclass(slots=True)
-class Findings:
+class ScanResult:
     """The results of the read-only phase of opening a log."""
 
     previous: Manifest | None

@@ -18,7 +18,7 @@ MIB: Final = 1 << 20
 RING_SIZE_MINIMUM_BYTES: Final = 4 * MIB
 RING_SIZE_MAXIMUM_BYTES: Final = 100 * MIB
 #: Subdirectory of the data directory that holds the segments, unless `drain_dir` is set.
-SEGMENT_FOLDER: Final = "wal"
+SEGMENT_DIRECTORY: Final = "wal"
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,7 +88,7 @@ class LogOptions:
 
     @property
     def segment_folder(self) -> Path:
-        return self.drain_dir if self.drain_dir is not None else self.data_dir / SEGMENT_FOLDER
+        return self.drain_dir if self.drain_dir is not None else self.data_dir / SEGMENT_DIRECTORY
 
     def check(self) -> None:
         """Raises `Unusable` if an option is out of range."""

@@ -15,7 +15,7 @@ import struct
 from dataclasses import dataclass
 from pathlib import Path
 
-from raftkv_node.adr.os_errors import at, is_repairable
+from raftkv_node.adr.os_errors import is_repairable, with_path
 
 SECTOR_BYTES = 512
 POWER_DOMAINS = frozenset({"memory_controller", "cpu_cache"})
@@ -25,10 +25,10 @@ _FS_IOC_FIEMAP = 0xC020660B
 _FIEMAP = struct.Struct("<QQIIII")
 _EXTENT = struct.Struct("<QQQ16xI12x")
 _FIEMAP_SYNC = 1
-_EXTENTS_AT_ONCE = 128
+_EXTENTS_PER_CALL = 128
 _LAST = 0x1
 #: FIEMAP flags of extents without a usable device offset: unknown, delayed, encoded, not aligned, inline, tail.
-_NO_PLACE = 0x2 | 0x4 | 0x8 | 0x100 | 0x200 | 0x400
+_NO_DEVICE_OFFSET = 0x2 | 0x4 | 0x8 | 0x100 | 0x200 | 0x400
 
 Extent = tuple[int, int]
 """A range on a device: its offset and its length, in bytes."""
@@ -63,9 +63,9 @@ class Media:
     def __init__(self, sysfs: Path = Path("/sys")) -> None:
         self._sysfs = sysfs
 
-    def _devices(self, folder: Path) -> list[Path]:
-        """Returns the sysfs paths of the block device that holds `folder`, then of the devices it is built from."""
-        device = folder.stat().st_dev
+    def _devices(self, directory: Path) -> list[Path]:
+        """Returns the sysfs paths of the block device that holds `directory`, then of the devices it is built from."""
+        device = directory.stat().st_dev
         waiting = [self._sysfs / "dev" / "block" / f"{os.major(device)}:{os.minor(device)}"]
         found: list[Path] = []
         while waiting:
@@ -78,30 +78,30 @@ class Media:
                     waiting += sorted((here / "slaves").iterdir())
         return found
 
-    def regions(self, folder: Path) -> list[Path]:
-        """Returns the sysfs paths of the persistent memory regions beneath the file system of `folder`."""
+    def regions(self, directory: Path) -> list[Path]:
+        """Returns the sysfs paths of the persistent memory regions beneath the file system of `directory`."""
         found: list[Path] = []
-        for device in self._devices(folder):
+        for device in self._devices(directory):
             found += [parent for parent in device.parents if parent.name.startswith("region") and parent not in found]
         return found
 
-    def persistence_domain(self, folder: Path) -> str | None:
-        """Returns the weakest persistence domain among the regions beneath `folder`.
+    def persistence_domain(self, directory: Path) -> str | None:
+        """Returns the weakest persistence domain among the regions beneath `directory`.
 
         Returns None if there is no region, or if any region reports no domain that survives power loss.
         """
-        domains = {_text(region / "persistence_domain") or "" for region in self.regions(folder)}
+        domains = {_read_text(region / "persistence_domain") or "" for region in self.regions(directory)}
         if not domains or not domains <= POWER_DOMAINS:
             return None
         return "memory_controller" if "memory_controller" in domains else "cpu_cache"
 
-    def unsafe_shutdowns(self, folder: Path) -> int | None:
+    def unsafe_shutdowns(self, directory: Path) -> int | None:
         """Returns the sum of the memory modules' unsafe shutdown counts, or None if no module reports a count."""
         counts: dict[Path, int] = {}
-        for region in self.regions(folder):
+        for region in self.regions(directory):
             for module in self._modules(region):
                 for kind in ("nfit", "papr", "cxl"):
-                    text = _text(module / kind / "dirty_shutdown")
+                    text = _read_text(module / kind / "dirty_shutdown")
                     with contextlib.suppress(ValueError):
                         if text is not None:
                             counts[module] = int(text, 0)
@@ -111,50 +111,50 @@ class Media:
         """Returns the memory modules that a region spans, or all modules on its bus if the region lists none."""
         named = []
         for mapping in sorted(region.glob("mapping[0-9]*")):
-            text = _text(mapping)
+            text = _read_text(mapping)
             if text:
                 named.append(region.parent / text.split(",")[0])
         return [path for path in named if path.is_dir()] or sorted(region.parent.glob("nmem*"))
 
-    def bad_blocks(self, folder: Path) -> BadBlocks:
-        """Returns the known bad blocks of the device that holds `folder`."""
-        devices = self._devices(folder)
+    def bad_blocks(self, directory: Path) -> BadBlocks:
+        """Returns the known bad blocks of the device that holds `directory`."""
+        devices = self._devices(directory)
         if not devices:
             return BadBlocks()
         first = devices[0]
         whole, start = first, 0
         if (first / "partition").exists():
-            whole, start = first.parent, int(_text(first / "start") or "0")
-        text = _text(whole / "badblocks")
+            whole, start = first.parent, int(_read_text(first / "start") or "0")
+        text = _read_text(whole / "badblocks")
         if text is not None:
             extents = _parse(text)
             if whole != first:
-                size = int(_text(first / "size") or "0")
-                extents = _cut(extents, start * SECTOR_BYTES, size * SECTOR_BYTES)
+                size = int(_read_text(first / "size") or "0")
+                extents = _clip(extents, start * SECTOR_BYTES, size * SECTOR_BYTES)
             return BadBlocks(sum(size for _, size in extents) // SECTOR_BYTES, tuple(extents))
         # With device mapper, or a driver that reports per region only, the count is known but the locations are not.
-        places = [*(device / "badblocks" for device in devices), *(r / "badblocks" for r in self.regions(folder))]
-        counts = [sum(size for _, size in _parse(_text(place) or "")) // SECTOR_BYTES for place in places]
+        places = [*(device / "badblocks" for device in devices), *(r / "badblocks" for r in self.regions(directory))]
+        counts = [sum(size for _, size in _parse(_read_text(place) or "")) // SECTOR_BYTES for place in places]
         sectors = max(counts, default=0)
         return BadBlocks(sectors, None if sectors else ())
 
-    def deep_flush(self, folder: Path) -> bool | None:
-        """Asks the platform to flush its write buffers to the persistent memory that holds `folder`.
+    def deep_flush(self, directory: Path) -> bool | None:
+        """Asks the platform to flush its write buffers to the persistent memory that holds `directory`.
 
         Returns True on success, and None if no region offers a deep flush. Returns False if the request is not
         permitted, for example because sysfs is read-only in a container.
         """
-        asked: list[bool] = []
-        for region in self.regions(folder):
+        results: list[bool] = []
+        for region in self.regions(directory):
             file = region / "deep_flush"
-            if _text(file) != "1":
+            if _read_text(file) != "1":
                 continue
             try:
                 file.write_text("1\n")
-                asked.append(True)
+                results.append(True)
             except OSError:
-                asked.append(False)
-        return all(asked) if asked else None
+                results.append(False)
+        return all(results) if results else None
 
 
 def file_extents(path: Path) -> list[Extent] | None:
@@ -164,15 +164,15 @@ def file_extents(path: Path) -> list[Extent] | None:
     try:
         start, last = 0, False
         while not last:
-            buffer = bytearray(_FIEMAP.size + _EXTENTS_AT_ONCE * _EXTENT.size)
-            _FIEMAP.pack_into(buffer, 0, start, (1 << 64) - 1 - start, _FIEMAP_SYNC, 0, _EXTENTS_AT_ONCE, 0)
+            buffer = bytearray(_FIEMAP.size + _EXTENTS_PER_CALL * _EXTENT.size)
+            _FIEMAP.pack_into(buffer, 0, start, (1 << 64) - 1 - start, _FIEMAP_SYNC, 0, _EXTENTS_PER_CALL, 0)
             fcntl.ioctl(fd, _FS_IOC_FIEMAP, buffer)
             mapped = _FIEMAP.unpack_from(buffer)[3]
             if mapped == 0:
                 return found
             for number in range(mapped):
                 logical, physical, length, flags = _EXTENT.unpack_from(buffer, _FIEMAP.size + number * _EXTENT.size)
-                if flags & _NO_PLACE:
+                if flags & _NO_DEVICE_OFFSET:
                     return None
                 found.append((physical, length))
                 start, last = logical + length, bool(flags & _LAST)
@@ -195,12 +195,12 @@ def readable(path: Path, chunk_bytes: int = 1 << 20) -> bool:
                 pass
     except OSError as error:
         if is_repairable(error):
-            raise at(path, error) from error
+            raise with_path(path, error) from error
         return False
     return True
 
 
-def _text(path: Path) -> str | None:
+def _read_text(path: Path) -> str | None:
     try:
         return path.read_text().strip()
     except (OSError, UnicodeDecodeError):
@@ -217,7 +217,7 @@ def _parse(text: str) -> list[Extent]:
     return found
 
 
-def _cut(extents: list[Extent], start: int, size: int) -> list[Extent]:
+def _clip(extents: list[Extent], start: int, size: int) -> list[Extent]:
     """Clips the extents to [start, start + size), and returns them with offsets relative to `start`."""
     cut = [(max(first, start), min(first + length, start + size)) for first, length in extents]
     return [(first - start, end - first) for first, end in cut if end > first]

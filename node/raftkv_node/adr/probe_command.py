@@ -29,51 +29,53 @@ class Finding:
     means: str
 
 
-def probe(folder: Path, say: Print = print, environment: Environment | None = None, *, as_json: bool = False) -> int:
-    """Prints each check, and the durability level that `folder` provides for a log buffer and as a disk.
+def probe(
+    directory: Path, output: Print = print, environment: Environment | None = None, *, as_json: bool = False
+) -> int:
+    """Prints each check, and the durability level that `directory` provides for a log buffer and as a disk.
 
     Returns the exit code: 0, or 70 if the directory cannot be probed.
     """
     environment = environment if environment is not None else Environment()
     try:
-        ring, disk = environment.probe_ring(folder), environment.probe_disk(folder)
+        ring, disk = environment.probe_ring(directory), environment.probe_disk(directory)
         boot = environment.boot_id()
-        found = _findings(folder, ring, environment)
+        found = _findings(directory, ring, environment)
     except OSError as error:
-        say(f"cannot probe {folder}: {error.strerror or error}")
+        output(f"cannot probe {directory}: {error.strerror or error}")
         return EXIT_UNUSABLE
-    ring_why, disk_why = ring_reason(ring), disk.because
+    ring_explanation, disk_explanation = ring_reason(ring), disk.because
     if as_json:
         document = {
-            "folder": str(folder),
+            "folder": str(directory),
             "host": environment.host(),
             "boot_id": boot,
-            "log_buffer": {"level": ring.level, "medium": ring.medium, "because": ring_why},
-            "disk": {"level": disk.level, "because": disk_why},
-            "checks": [asdict(one) for one in found],
+            "log_buffer": {"level": ring.level, "medium": ring.medium, "because": ring_explanation},
+            "disk": {"level": disk.level, "because": disk_explanation},
+            "checks": [asdict(finding) for finding in found],
         }
-        say(json.dumps(document, indent=2))
+        output(json.dumps(document, indent=2))
         return 0
-    _line(say, "directory", str(folder))
-    for one in found:
-        _line(say, one.check, f"{one.value} ({one.means})")
-    _line(say, "host, boot", f"{environment.host()}, {boot}")
-    _line(say, "as a log buffer", f"level {ring.level}, medium {ring.medium}: {ring_why}")
-    _line(say, "as a disk", f"level {disk.level}: {disk_why}")
+    _line(output, "directory", str(directory))
+    for finding in found:
+        _line(output, finding.check, f"{finding.value} ({finding.means})")
+    _line(output, "host, boot", f"{environment.host()}, {boot}")
+    _line(output, "as a log buffer", f"level {ring.level}, medium {ring.medium}: {ring_explanation}")
+    _line(output, "as a disk", f"level {disk.level}: {disk_explanation}")
     return 0
 
 
-def _line(say: Print, name: str, text: str) -> None:
-    say(f"{name + ':':<21} {text}")
+def _line(output: Print, name: str, text: str) -> None:
+    output(f"{name + ':':<21} {text}")
 
 
-def _findings(folder: Path, ring: Probe, environment: Environment) -> list[Finding]:
+def _findings(directory: Path, ring: Probe, environment: Environment) -> list[Finding]:
     media = environment.media
     volatile = ring.file_system in VOLATILE_FILE_SYSTEMS
-    regions = media.regions(folder)
-    bad = environment.bad_blocks(folder)
-    domain = media.persistence_domain(folder) if ring.persistence_domain is None else ring.persistence_domain
-    counted = media.unsafe_shutdowns(folder) if ring.unsafe_shutdowns is None else ring.unsafe_shutdowns
+    regions = media.regions(directory)
+    bad = environment.bad_blocks(directory)
+    domain = media.persistence_domain(directory) if ring.persistence_domain is None else ring.persistence_domain
+    counted = media.unsafe_shutdowns(directory) if ring.unsafe_shutdowns is None else ring.unsafe_shutdowns
     flush = "not needed" if ring.flush == "none" else probe_flush()
     flushing = {
         "not needed": "CPU caches are in the persistence domain, so a fence is sufficient",

@@ -21,7 +21,7 @@ from pathlib import Path
 from raftkv_node.adr.errors import Newer, Owned
 from raftkv_node.adr.files import Files
 from raftkv_node.adr.ring_directories import lock
-from raftkv_node.adr.ring_file import KEEP_FILE, REMOVED_FILE, find_rings, ring_folder
+from raftkv_node.adr.ring_file import KEEP_FILE, REMOVED_FILE, find_rings, ring_directory
 
 RETENTION_SECONDS = 30 * 24 * 3600
 
@@ -32,44 +32,46 @@ def keep_rings(files: Files, adr_path: Path, member: tuple[int, int]) -> None:
     The marker stays until the member itself starts, which shows that its disk is readable. `member` is the cluster ID
     and the member number. Raises OSError if the marker cannot be created.
     """
-    folder = ring_folder(adr_path, *member)
+    directory = ring_directory(adr_path, *member)
     with contextlib.suppress(FileExistsError, FileNotFoundError):  # already marked, or the member has no directory here
-        files.close(files.create(folder / KEEP_FILE))
-        files.sync_folder(folder)
+        files.close(files.create(directory / KEEP_FILE))
+        files.sync_folder(directory)
 
 
-def clear_left_rings(files: Files, adr_path: Path, member: tuple[int, int], removed: Collection[int]) -> list[Path]:
+def clean_up_removed_rings(
+    files: Files, adr_path: Path, member: tuple[int, int], removed: Collection[int]
+) -> list[Path]:
     """Deletes the log buffers of removed members, and returns the directories that were deleted.
 
     Files that cannot be read or deleted are left in place. `member` is the cluster ID and the number of the member that
     is starting. `removed` holds the IDs of the members whose removal is committed.
     """
     cluster_id, number = member
-    own = ring_folder(adr_path, cluster_id, number)
+    own = ring_directory(adr_path, cluster_id, number)
     cleared = []
     with contextlib.suppress(OSError):
         files.unlink(own / KEEP_FILE)
     with contextlib.suppress(OSError):
-        for folder in sorted(own.parent.iterdir()):
-            if folder != own and folder.name.isdecimal() and _clear(files, folder, cluster_id, removed):
-                cleared.append(folder)
+        for directory in sorted(own.parent.iterdir()):
+            if directory != own and directory.name.isdecimal() and _clear(files, directory, cluster_id, removed):
+                cleared.append(directory)
     return cleared
 
 
-def _clear(files: Files, folder: Path, cluster_id: int, removed: Collection[int]) -> bool:
+def _clear(files: Files, directory: Path, cluster_id: int, removed: Collection[int]) -> bool:
     try:
-        held = lock(folder, "log buffer")
+        lock_fd = lock(directory, "log buffer")
     except (OSError, Owned):
         return False
     try:
-        rings = find_rings(folder)
+        rings = find_rings(directory)
         known = [
-            one.path
-            for one in rings
-            if one.header.clean and one.header.cluster_id == cluster_id and one.header.member_id in removed
+            ring.path
+            for ring in rings
+            if ring.header.clean and ring.header.cluster_id == cluster_id and ring.header.member_id in removed
         ]
-        marker = folder / REMOVED_FILE
-        if not known or set(known) != set(folder.iterdir()) - {marker}:
+        marker = directory / REMOVED_FILE
+        if not known or set(known) != set(directory.iterdir()) - {marker}:
             return False
         if not marker.exists():
             files.close(files.create(marker))
@@ -77,9 +79,9 @@ def _clear(files: Files, folder: Path, cluster_id: int, removed: Collection[int]
             return False
         for path in (marker, *known):
             files.unlink(path)
-        folder.rmdir()
+        directory.rmdir()
     except (OSError, Newer):
         return False
     finally:
-        os.close(held)
+        os.close(lock_fd)
     return True

@@ -19,57 +19,65 @@ import fcntl
 import os
 from pathlib import Path
 
-from raftkv_node.adr.decision_table import Elsewhere
+from raftkv_node.adr.decision_table import RingDirectoryState
 from raftkv_node.adr.environment import Environment, same_file_system
 from raftkv_node.adr.errors import Newer, Owned, Refusal, Refused
-from raftkv_node.adr.files import Files, is_folder
+from raftkv_node.adr.files import Files, is_directory
 from raftkv_node.adr.manifest import MANIFEST_FILE, Manifest, ManifestInvalid, State, read_manifest
 from raftkv_node.adr.os_errors import is_repairable
-from raftkv_node.adr.ring_file import KEEP_FILE, REMOVED_FILE, RingSeen, find_rings, is_blank, ring_files, ring_folder
+from raftkv_node.adr.ring_file import (
+    KEEP_FILE,
+    REMOVED_FILE,
+    RingFile,
+    find_rings,
+    is_blank,
+    ring_directory,
+    ring_files,
+)
 from raftkv_node.adr.segments import wipe_segments
 
 #: Maximum number of former directories in the manifest. The oldest is dropped first, and its files are never cleaned
 #: up.
-OLD_PLACES_KEPT = 4
+MAX_FORMER_DIRECTORIES = 4
 
-Place = tuple[str, str]
+RingDirectory = tuple[str, str]
 """A directory on persistent memory, and the identity of its file system."""
 
 
-def lock(folder: Path, what: str) -> int:
+def lock(directory: Path, what: str) -> int:
     """Takes an exclusive lock on a directory (D11), and returns the file descriptor that holds it.
 
     Closing the descriptor or exiting releases the lock. Raises `Owned` if the directory is already locked.
     """
-    fd = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
+    fd = os.open(directory, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
     try:
         fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
     except BlockingIOError as error:
         os.close(fd)
-        raise Owned(f"another process uses the {what} {folder}: stop it first") from error
+        raise Owned(f"another process uses the {what} {directory}: stop it first") from error
     return fd
 
 
-def recorded_place(
-    manifest: Manifest, given: Path | None, environment: Environment, locks: list[int]
-) -> Elsewhere | None:
-    """Locks and inspects the log buffer directory recorded in the manifest, if it differs from `given`.
+def inspect_recorded_directory(
+    manifest: Manifest, configured: Path | None, environment: Environment, locks: list[int]
+) -> RingDirectoryState | None:
+    """Locks and inspects the log buffer directory recorded in the manifest, if it differs from `configured`.
 
     The lock is appended to `locks`. Returns None if the directory is the given one, is missing, or is not on the
     recorded host and file system. If the directory may hold undrained records, raises `Owned` when another process uses
     it, and OSError when it cannot be accessed.
     """
     path = Path(manifest.adr_path)
-    if not manifest.adr_path or _same(path, given) or manifest.host != environment.host():
+    if not manifest.adr_path or _same(path, configured) or manifest.host != environment.host():
         return None
-    folder = ring_folder(path, int(manifest.cluster_id, 16), manifest.number)
+    directory = ring_directory(path, int(manifest.cluster_id, 16), manifest.number)
     try:
-        if not is_folder(folder):
+        if not is_directory(directory):
             return None
         found = environment.whereabouts(path)
         if not same_file_system(manifest.file_system, found.file_system, found.kind):
             return None
-        locks.append(lock(folder, "former log buffer"))
+        locks.append(lock(directory, "former log buffer"))
     except Owned:
         if manifest.state == State.DIRTY:
             raise
@@ -78,35 +86,37 @@ def recorded_place(
         if manifest.state == State.DIRTY and is_repairable(error):
             raise
         return None
-    return Elsewhere(found.file_system, found.unsafe_shutdowns, find_rings(folder), found.kind)
+    return RingDirectoryState(found.file_system, found.unsafe_shutdowns, find_rings(directory), found.kind)
 
 
-def _is_there(place: Place, environment: Environment) -> bool:
+def _is_on_recorded_file_system(place: RingDirectory, environment: Environment) -> bool:
     """Returns whether the directory is on its recorded file system. Raises OSError if it does not exist."""
     path, file_system = place
     found = environment.whereabouts(Path(path))
     return same_file_system(file_system, found.file_system, found.kind)
 
 
-def _same(one: Path, other: Path | None) -> bool:
+def _same(path: Path, other: Path | None) -> bool:
     if other is None:
         return False
     try:
-        return one.samefile(other)
+        return path.samefile(other)
     except OSError:
-        return one == other
+        return path == other
 
 
-def places_left(manifest: Manifest | None, given: Path | None) -> tuple[Place, ...]:
-    """Returns the directories, other than `given`, that may hold log buffers up to the manifest's generation."""
+def former_directories(manifest: Manifest | None, configured: Path | None) -> tuple[RingDirectory, ...]:
+    """Returns the directories, other than `configured`, that may hold log buffers up to the manifest's generation."""
     if manifest is None:
         return ()
     places = [*manifest.old_places, (manifest.adr_path, manifest.file_system)]
-    left = [place for place in places if place[0] and not _same(Path(place[0]), given)]
-    return tuple(dict.fromkeys(left))[-OLD_PLACES_KEPT:]
+    left = [place for place in places if place[0] and not _same(Path(place[0]), configured)]
+    return tuple(dict.fromkeys(left))[-MAX_FORMER_DIRECTORIES:]
 
 
-def remove_older(files: Files, manifest: Manifest, current: Path | None, environment: Environment) -> tuple[Place, ...]:
+def remove_older(
+    files: Files, manifest: Manifest, current: Path | None, environment: Environment
+) -> tuple[RingDirectory, ...]:
     """Deletes this member's log buffers of older generations, and buffer files that were never initialized.
 
     Both the directory of `current` and the former directories are cleaned up. Other files are left in place. Returns
@@ -116,53 +126,53 @@ def remove_older(files: Files, manifest: Manifest, current: Path | None, environ
         _remove_in(files, manifest, current.parent, current)
     left = []
     for place in manifest.old_places:
-        folder = ring_folder(Path(place[0]), int(manifest.cluster_id, 16), manifest.number)
+        directory = ring_directory(Path(place[0]), int(manifest.cluster_id, 16), manifest.number)
         try:
-            if not _is_there(place, environment):
+            if not _is_on_recorded_file_system(place, environment):
                 left.append(place)
-            elif folder.is_dir():
-                _empty(files, manifest, folder)
+            elif directory.is_dir():
+                _clean_directory(files, manifest, directory)
         except (OSError, Owned, Newer):
             left.append(place)
     return tuple(left)
 
 
-def _empty(files: Files, manifest: Manifest, folder: Path) -> None:
+def _clean_directory(files: Files, manifest: Manifest, directory: Path) -> None:
     """Deletes this member's log buffers from a former directory, and then the directories that became empty."""
     held: list[int] = []
     with contextlib.suppress(Owned):  # this process already took the lock while opening the log
-        held.append(lock(folder, "former log buffer"))
+        held.append(lock(directory, "former log buffer"))
     try:
-        _remove_in(files, manifest, folder, None)
-        _remove_folder(files, folder)
+        _remove_in(files, manifest, directory, None)
+        _remove_directory(files, directory)
     finally:
         for fd in held:
             os.close(fd)
 
 
-def _remove_folder(files: Files, folder: Path) -> None:
+def _remove_directory(files: Files, directory: Path) -> None:
     """Removes a member's directory if it holds at most marker files, and then its cluster's directory if empty."""
     with contextlib.suppress(OSError):
-        left = list(folder.iterdir())
-        for marker in left if all(one.name in (KEEP_FILE, REMOVED_FILE) for one in left) else ():
+        left = list(directory.iterdir())
+        for marker in left if all(path.name in (KEEP_FILE, REMOVED_FILE) for path in left) else ():
             files.unlink(marker)
-        folder.rmdir()
-        folder.parent.rmdir()
+        directory.rmdir()
+        directory.parent.rmdir()
 
 
-def _remove_in(files: Files, manifest: Manifest, folder: Path, current: Path | None) -> None:
-    older = {ring.path for ring in find_rings(folder) if _is_older(ring, manifest)}
+def _remove_in(files: Files, manifest: Manifest, directory: Path, current: Path | None) -> None:
+    older = {ring.path for ring in find_rings(directory) if _is_older(ring, manifest)}
     removed = False
-    for path in ring_files(folder):
+    for path in ring_files(directory):
         if path != current and (path in older or is_blank(path)):
             with contextlib.suppress(FileNotFoundError):
                 files.unlink(path)
                 removed = True
     if removed:
-        files.sync_folder(folder)
+        files.sync_folder(directory)
 
 
-def _is_older(ring: RingSeen, manifest: Manifest) -> bool:
+def _is_older(ring: RingFile, manifest: Manifest) -> bool:
     header = ring.header
     owner = (f"{header.cluster_id:016x}", f"{header.member_id:016x}", header.disk_uuid.hex())
     return owner == (manifest.cluster_id, manifest.member_id, manifest.disk_uuid) and (
@@ -175,10 +185,10 @@ def leave_rings(files: Files, adr_path: Path, member: tuple[int, int]) -> None:
 
     `member` is the cluster ID and the member number.
     """
-    folder = ring_folder(adr_path, *member)
-    for path in ring_files(folder):
+    directory = ring_directory(adr_path, *member)
+    for path in ring_files(directory):
         files.unlink(path)
-    _remove_folder(files, folder)
+    _remove_directory(files, directory)
 
 
 def wipe(
@@ -200,25 +210,25 @@ def wipe(
         manifest = read_manifest(data_dir)
     except ManifestInvalid:
         manifest = None
-    folders = [] if adr_path is None else [ring_folder(adr_path, cluster_id, number)]
-    for place in places_left(manifest, adr_path):
+    directories = [] if adr_path is None else [ring_directory(adr_path, cluster_id, number)]
+    for place in former_directories(manifest, adr_path):
         with contextlib.suppress(OSError):
-            if _is_there(place, environment):
-                folders.append(ring_folder(Path(place[0]), cluster_id, number))
-    for folder in folders:
-        for ring in find_rings(folder):
+            if _is_on_recorded_file_system(place, environment):
+                directories.append(ring_directory(Path(place[0]), cluster_id, number))
+    for directory in directories:
+        for ring in find_rings(directory):
             if ring.header.cluster_id != cluster_id:
                 raise Refused(
                     Refusal.MISMATCH, f"the log buffer {ring.path} belongs to cluster {ring.header.cluster_id:016x}", 1
                 )
-    for folder in folders:
-        paths = ring_files(folder)
+    for directory in directories:
+        paths = ring_files(directory)
         for ring_path in paths:
             with contextlib.suppress(FileNotFoundError):
                 files.unlink(ring_path)
         if paths:
-            files.sync_folder(folder)
-        _remove_folder(files, folder)
+            files.sync_folder(directory)
+        _remove_directory(files, directory)
     wipe_segments(files, segment_folder)
     with contextlib.suppress(FileNotFoundError):
         files.unlink(data_dir / MANIFEST_FILE)

@@ -11,8 +11,8 @@ from pathlib import Path
 
 from raftkv_node._engine import RingImage, crc32c
 from raftkv_node.adr.errors import Newer
-from raftkv_node.adr.files import is_folder
-from raftkv_node.adr.os_errors import at
+from raftkv_node.adr.files import is_directory
+from raftkv_node.adr.os_errors import with_path
 
 HEADER_PAGE_BYTES = 4096
 DATA_OFFSET_BYTES = 2 * HEADER_PAGE_BYTES
@@ -126,7 +126,7 @@ def decode_header(data: bytes, path: object = "a log buffer") -> RingHeader | No
 
 
 @dataclass(frozen=True, slots=True)
-class RingSeen:
+class RingFile:
     """A log buffer file that was found, with its newest valid header (by sequence number) and its actual size."""
 
     path: Path
@@ -153,7 +153,7 @@ class RingSeen:
         try:
             return RingImage.load(self.path, self.header.size_bytes - DATA_OFFSET_BYTES)
         except OSError as error:
-            raise at(self.path, error) from error
+            raise with_path(self.path, error) from error
 
 
 def read_headers(path: Path) -> list[RingHeader]:
@@ -171,7 +171,7 @@ def read_headers(path: Path) -> list[RingHeader]:
     return sorted(found, key=lambda header: -header.sequence)
 
 
-def ring_folder(adr_path: Path, cluster_id: int, number: int) -> Path:
+def ring_directory(adr_path: Path, cluster_id: int, number: int) -> Path:
     """Returns the directory for a member's log buffers (D11).
 
     The path uses the Raft cluster ID, so that a re-created custom resource finds the same buffers.
@@ -179,22 +179,22 @@ def ring_folder(adr_path: Path, cluster_id: int, number: int) -> Path:
     return adr_path / f"{cluster_id:016x}" / str(number)
 
 
-def ring_files(folder: Path) -> list[Path]:
+def ring_files(directory: Path) -> list[Path]:
     """Returns the paths of all log buffer files in a member's directory, valid or not."""
-    return sorted(path for path in folder.iterdir() if path.suffix == RING_SUFFIX) if is_folder(folder) else []
+    return sorted(path for path in directory.iterdir() if path.suffix == RING_SUFFIX) if is_directory(directory) else []
 
 
-def find_rings(folder: Path) -> list[RingSeen]:
+def find_rings(directory: Path) -> list[RingFile]:
     """Returns the log buffers in a member's directory. Files without a valid header are skipped.
 
     Raises `Newer` if a header has a newer version.
     """
-    seen = []
-    for path in ring_files(folder):
+    observed = []
+    for path in ring_files(directory):
         headers = read_headers(path)
         if headers:
-            seen.append(RingSeen(path, headers[0], path.stat().st_size))
-    return seen
+            observed.append(RingFile(path, headers[0], path.stat().st_size))
+    return observed
 
 
 def is_blank(path: Path) -> bool:

@@ -20,10 +20,10 @@ from pathlib import Path
 
 from raftkv_node._engine import LogCorrupt, LogIndex, Ring, RingFull, log_extract
 from raftkv_node.adr.errors import LogFailed, Unusable
-from raftkv_node.adr.files import FolderSyncFailed, may_retry
+from raftkv_node.adr.files import DirectorySyncFailed, may_retry
 from raftkv_node.adr.log import Log, now, preamble
 from raftkv_node.adr.manifest import State
-from raftkv_node.adr.open_state import Opened
+from raftkv_node.adr.open_state import OpenState
 from raftkv_node.adr.records import RECORD_ALIGN_BYTES, Record, StoredEntry, record_bytes
 from raftkv_node.adr.ring_file import DATA_OFFSET_BYTES, HEADER_COPIES, RingHeader
 from raftkv_node.util.threads import be_nice
@@ -35,7 +35,7 @@ DRAIN_CHUNK_BYTES = 256 << 10
 DRAIN_TRIES = 3
 
 
-def check_room(index: LogIndex, size_bytes: int) -> None:
+def check_ring_size(index: LogIndex, size_bytes: int) -> None:
     """Raises `Unusable` if a log buffer of `size_bytes` is too small for the records that start a generation."""
     sizes = [record_bytes(len(payload)) for *_, payload in preamble(index)]
     data_bytes = size_bytes // RECORD_ALIGN_BYTES * RECORD_ALIGN_BYTES - DATA_OFFSET_BYTES
@@ -52,7 +52,7 @@ def check_room(index: LogIndex, size_bytes: int) -> None:
 class RingLog(Log):
     """A `Log` that appends to a log buffer, which a background thread drains to segments on disk."""
 
-    def __init__(self, opened: Opened, ring: Ring, header: RingHeader, path: Path) -> None:
+    def __init__(self, opened: OpenState, ring: Ring, header: RingHeader, path: Path) -> None:
         super().__init__(opened)
         self._ring = ring
         self._header = header
@@ -162,7 +162,7 @@ class RingLog(Log):
         except OSError as error:
             self._drain_error(error)
             self._failures += not may_retry(error)
-            if self._failures >= DRAIN_TRIES or isinstance(error, FolderSyncFailed):
+            if self._failures >= DRAIN_TRIES or isinstance(error, DirectorySyncFailed):
                 self._fail(error)
             return error
         except Exception as error:
@@ -174,8 +174,8 @@ class RingLog(Log):
     def drain(self) -> None:
         """Copies all durable records to segments and reclaims their buffer space, in the order that D6 requires."""
         with self._draining:
-            self._note_pressure()
-            began = now()
+            self._track_pressure()
+            started_at = now()
             start, end = self._drained, self._ring.durable_lsn
             if start == end:
                 return
@@ -183,9 +183,9 @@ class RingLog(Log):
             while self._drained < end:
                 self._drain_segment(end)
             if self._lag_since == waiting_since:
-                self._lag_since = None if self._ring.durable_lsn == end else began
+                self._lag_since = None if self._ring.durable_lsn == end else started_at
             self._drained_to_disk()
-            self._durations.append(now() - began)
+            self._durations.append(now() - started_at)
             self._counts["drains"] += 1
             self._counts["drained_bytes"] += end - start
 
@@ -209,11 +209,11 @@ class RingLog(Log):
             lsn += len(data)
         self._segments.sync(end)
         self._write_manifest(self._manifest.replace(drained_lsn=end))
-        self._flip_header(reclaimed_lsn=end)
+        self._write_next_header(reclaimed_lsn=end)
         self._ring.set_reclaimed(end)
         self._drained = end
         self._failures = 0  # this segment was synced, so the count of consecutive failures restarts
-        self._note_pressure()
+        self._track_pressure()
 
     def _copy_out(self, lsn: int, end: int) -> bytes:
         try:
@@ -222,7 +222,7 @@ class RingLog(Log):
             # The error comes from the log buffer rather than the disk, so a new segment file would not help.
             raise LogFailed(f"the log buffer {self._path} cannot be read at LSN {lsn}: {error.strerror}") from error
 
-    def _flip_header(self, *, reclaimed_lsn: int, clean: bool = False) -> None:
+    def _write_next_header(self, *, reclaimed_lsn: int, clean: bool = False) -> None:
         """Overwrites the older of the two header copies, using the next sequence number (D7)."""
         assert reclaimed_lsn <= self._manifest.drained_lsn, "the manifest comes before the ring's header (D6)"
         header = dataclasses.replace(
@@ -235,7 +235,7 @@ class RingLog(Log):
 
     def _mark_clean(self) -> None:
         self.drain()
-        self._flip_header(reclaimed_lsn=self._drained, clean=True)
+        self._write_next_header(reclaimed_lsn=self._drained, clean=True)
         self._write_manifest(self._manifest.replace(state=State.CLEAN, drained_lsn=self._drained))
 
     def _close_files(self) -> None:

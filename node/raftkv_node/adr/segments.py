@@ -30,10 +30,10 @@ from pathlib import Path
 
 from raftkv_node._engine import LogCorrupt, LogIndex, crc32c, log_extract, log_scan
 from raftkv_node.adr.decision_table import Owner
-from raftkv_node.adr.errors import REPLACE, LogFailed, Newer, Refusal, Refused, check_known
-from raftkv_node.adr.files import Files, is_folder, may_retry
+from raftkv_node.adr.errors import REPLACE, LogFailed, Newer, Refusal, Refused, check_record_format
+from raftkv_node.adr.files import Files, is_directory, may_retry
 from raftkv_node.adr.manifest import seed_of
-from raftkv_node.adr.os_errors import at, is_repairable
+from raftkv_node.adr.os_errors import is_repairable, with_path
 from raftkv_node.adr.records import StoredEntry
 from raftkv_node.adr.ring_file import LSN_LIMIT
 
@@ -135,16 +135,16 @@ def decode_header(data: bytes, path: object = "a segment") -> tuple[Owner, Gener
     return Owner(cluster, member, number, disk), Generation(generation, uuid, secret), start
 
 
-def has_segments(folder: Path) -> bool:
-    return is_folder(folder) and any(path.suffix == SEGMENT_SUFFIX for path in folder.iterdir())
+def has_segments(directory: Path) -> bool:
+    return is_directory(directory) and any(path.suffix == SEGMENT_SUFFIX for path in directory.iterdir())
 
 
-def _corrupt(path: Path, why: object) -> Refused:
-    """Returns the error for a damaged segment. Raises `Newer` instead if `why` refers to a newer record format."""
-    check_known(path, why)
+def _corrupt(path: Path, reason: object) -> Refused:
+    """Returns the error for a damaged segment. Raises `Newer` instead if `reason` refers to a newer record format."""
+    check_record_format(path, reason)
     return Refused(
         Refusal.CORRUPT,
-        f"segment {path} is damaged: {why}",
+        f"segment {path} is damaged: {reason}",
         remedy=f"{REPLACE} (its files were left as they are)",
     )
 
@@ -159,25 +159,25 @@ def _read(path: Path) -> bytes:
         return path.read_bytes()
     except OSError as error:
         if is_repairable(error):
-            raise at(path, error) from error
+            raise with_path(path, error) from error
         raise _corrupt(path, error) from error
 
 
 class Segments:
     """The chain of segment files, the last of which is open for writing. One thread writes, and any thread may read."""
 
-    def __init__(self, files: Files, folder: Path, member: Owner) -> None:
+    def __init__(self, files: Files, directory: Path, member: Owner) -> None:
         self._files = files
-        self._folder = folder
+        self._directory = directory
         self._member = member
         self._lock = threading.Lock()
         self._chain: list[Segment] = []
         self._fd: int | None = None
         self._unsynced = False
-        #: Whether the last segment's file must no longer be used after an error. `_beside` is the file that replaces
+        #: Whether the last segment's file must no longer be used after an error. `_replacement` is the file that replaces
         #: it.
         self._suspect = False
-        self._beside: Path | None = None
+        self._replacement: Path | None = None
         #: Amount of zeros written ahead of the records, or 0 for none. Must be set before the first write.
         self.zero_ahead_bytes = 0
         #: Offset in the open file up to which writing zeros was attempted. The attempt may have run out of space.
@@ -188,16 +188,16 @@ class Segments:
     # --- opening ---
 
     def load(
-        self, drained_lsn: int, index: LogIndex, *, log_may_begin_there: bool = False
+        self, drained_lsn: int, index: LogIndex, *, may_start_at_drained_lsn: bool = False
     ) -> list[tuple[Path, int, int]]:
         """Reads and validates all records below `drained_lsn`, which must be intact, and adds them to `index`.
 
         Returns the files that start at or after `drained_lsn` without reading them. Each is a tuple of path, first LSN
-        and generation, taken from the file name. No file is changed. `log_may_begin_there` means that `drained_lsn` is
+        and generation, taken from the file name. No file is changed. `may_start_at_drained_lsn` means that `drained_lsn` is
         the start of the newest segment (disk mode), so all earlier segments may have been released.
         """
         named = []
-        for path in sorted(self._folder.iterdir()) if is_folder(self._folder) else []:
+        for path in sorted(self._directory.iterdir()) if is_directory(self._directory) else []:
             match = _NAME.fullmatch(path.name)
             if match is not None:
                 named.append((int(match[1], 16), int(match[2], 16), path))
@@ -205,16 +205,16 @@ class Segments:
                 raise _corrupt(path, "its file name is not a valid segment name")
         named.sort()
         below = [item for item in named if item[0] < drained_lsn]
-        released = log_may_begin_there and any(start == drained_lsn for start, _, _ in named)
+        released = may_start_at_drained_lsn and any(start == drained_lsn for start, _, _ in named)
         if drained_lsn > 0 and not below and not released:
             raise Refused(
                 Refusal.CORRUPT,
-                f"the segments below LSN {drained_lsn} are missing in {self._folder}",
+                f"the segments below LSN {drained_lsn} are missing in {self._directory}",
                 remedy=REPLACE,
             )
         for position, (start, _, path) in enumerate(below):
             end = below[position + 1][0] if position + 1 < len(below) else drained_lsn
-            self._chain.append(self._read_whole(path, start, end, index))
+            self._chain.append(self._read_segment(path, start, end, index))
         return [(path, start, generation) for start, generation, path in named if start >= drained_lsn]
 
     def _header(self, path: Path, data: bytes, start_lsn: int) -> Generation:
@@ -232,7 +232,7 @@ class Segments:
             raise _corrupt(path, "its header does not match its file name")
         return generation
 
-    def _read_whole(self, path: Path, start: int, end: int, index: LogIndex) -> Segment:
+    def _read_segment(self, path: Path, start: int, end: int, index: LogIndex) -> Segment:
         data = _read(path)
         generation = self._header(path, data, start)
         records = data[SEGMENT_HEADER_BYTES : SEGMENT_HEADER_BYTES + end - start]
@@ -278,9 +278,9 @@ class Segments:
     def _extend(self, segment: Segment, index: LogIndex, preamble: bool = False) -> int:
         data = _read(segment.path)[segment.offset(segment.end_lsn) :]
         generation = segment.generation
-        end, count, why, dropped = log_scan(data, segment.end_lsn, generation.number, generation.seed)
-        if why is not None:
-            raise _corrupt(segment.path, why)
+        end, count, reason, dropped = log_scan(data, segment.end_lsn, generation.number, generation.seed)
+        if reason is not None:
+            raise _corrupt(segment.path, reason)
         if count:
             try:
                 whole = data[: end - segment.end_lsn]
@@ -303,8 +303,8 @@ class Segments:
         for path, _, _ in later:
             if path not in kept:
                 self._files.unlink(path)
-        if self._folder.is_dir():
-            for path in sorted(self._folder.glob("*" + REBUILT_SUFFIX)):
+        if self._directory.is_dir():
+            for path in sorted(self._directory.glob("*" + REBUILT_SUFFIX)):
                 self._files.unlink(path)
         for segment in self._chain:
             if segment.end_lsn > proven_lsn:
@@ -317,7 +317,7 @@ class Segments:
                 self._files.fsync(fd)
             finally:
                 self._files.close(fd)
-        self._files.sync_folder(self._folder)
+        self._files.sync_folder(self._directory)
 
     # --- writing: one thread ---
 
@@ -343,7 +343,7 @@ class Segments:
         assert not self._unsynced, "the previous segment must be synced first (D14)"
         assert not self._chain or self._chain[-1].end_lsn == lsn, "segments must be contiguous"
         self.close()
-        path = self._folder / segment_name(lsn, generation.number)
+        path = self._directory / segment_name(lsn, generation.number)
         assert all(segment.path != path for segment in self._chain), "a segment that is in use must not be replaced"
         if path.exists():
             self._files.unlink(path)  # left by a failed attempt that also failed to remove it
@@ -353,7 +353,7 @@ class Segments:
             # header therefore always mean corruption.
             self._files.pwrite(fd, encode_header(self._member, generation, lsn), 0)
             self._files.fsync(fd)
-            self._files.sync_folder(self._folder)
+            self._files.sync_folder(self._directory)
         except OSError:
             self._files.close(fd)
             with contextlib.suppress(OSError):
@@ -407,19 +407,19 @@ class Segments:
         """Makes all written records durable, and advances the last segment's end to `end_lsn`."""
         assert self._fd is not None
         assert not self._suspect, "a failed sync is never tried again on the same file (D15)"
-        began = time.monotonic()
+        started_at = time.monotonic()
         try:
             self._files.fdatasync(self._fd)
         except OSError:
             self._suspect = True
             raise
         segment = self._chain[-1]
-        if self._beside is not None:
-            self._files.rename(self._beside, segment.path)
-            self._beside = None
-            self._files.sync_folder(self._folder)
+        if self._replacement is not None:
+            self._files.rename(self._replacement, segment.path)
+            self._replacement = None
+            self._files.sync_folder(self._directory)
             self.rebuilds += 1
-        self.sync_seconds.append(time.monotonic() - began)
+        self.sync_seconds.append(time.monotonic() - started_at)
         self._unsynced = False
         steps_before = segment.offset(segment.end_lsn) // UNCACHE_STEP_BYTES
         with self._lock:
@@ -431,17 +431,17 @@ class Segments:
     def _rebuild(self, segment: Segment) -> None:
         """Copies the synced part of a suspect segment to a new file and opens it. The caller rewrites the rest."""
         self.close()
-        self._fd, self._beside = self._copy(segment)
+        self._fd, self._replacement = self._copy(segment)
         self._suspect = False
 
     def _replace(self, segment: Segment) -> None:
         """Replaces a segment's file with a synced copy. The caller syncs the directory."""
-        fd, beside = self._copy(segment)
+        fd, temporary = self._copy(segment)
         try:
             self._files.fsync(fd)
         finally:
             self._files.close(fd)
-        self._files.rename(beside, segment.path)
+        self._files.rename(temporary, segment.path)
 
     def _copy(self, segment: Segment) -> tuple[int, Path]:
         """Validates a segment's header and its records up to `end_lsn`, and copies them to a temporary file.
@@ -451,21 +451,21 @@ class Segments:
         data = segment.path.read_bytes()[: segment.offset(segment.end_lsn)]
         generation = self._header(segment.path, data, segment.start_lsn)
         length = segment.end_lsn - segment.start_lsn
-        end, _, why, _ = log_scan(data[SEGMENT_HEADER_BYTES:], segment.start_lsn, generation.number, generation.seed)
-        if len(data) != SEGMENT_HEADER_BYTES + length or end != segment.end_lsn or why is not None:
-            raise _corrupt(segment.path, why or f"its records end at LSN {end}, before {segment.end_lsn}")
-        beside = segment.path.with_suffix(REBUILT_SUFFIX)
+        end, _, reason, _ = log_scan(data[SEGMENT_HEADER_BYTES:], segment.start_lsn, generation.number, generation.seed)
+        if len(data) != SEGMENT_HEADER_BYTES + length or end != segment.end_lsn or reason is not None:
+            raise _corrupt(segment.path, reason or f"its records end at LSN {end}, before {segment.end_lsn}")
+        temporary = segment.path.with_suffix(REBUILT_SUFFIX)
         with contextlib.suppress(FileNotFoundError):
-            self._files.unlink(beside)
-        fd = self._files.create(beside)
+            self._files.unlink(temporary)
+        fd = self._files.create(temporary)
         try:
             self._files.pwrite(fd, data, 0)
         except OSError:
             self._files.close(fd)
             with contextlib.suppress(OSError):
-                self._files.unlink(beside)
+                self._files.unlink(temporary)
             raise
-        return fd, beside
+        return fd, temporary
 
     def close(self) -> None:
         if self._fd is not None:
@@ -501,8 +501,10 @@ class Segments:
 
     # --- releasing ---
 
-    def release(self, below_index: int, index: LogIndex, *, proven_lsn: int = LSN_LIMIT, most: int = 1 << 62) -> int:
-        """Deletes up to `most` of the oldest segments that hold only entries below `below_index` (D14).
+    def release(
+        self, below_index: int, index: LogIndex, *, proven_lsn: int = LSN_LIMIT, max_segments: int = 1 << 62
+    ) -> int:
+        """Deletes up to `max_segments` of the oldest segments that hold only entries below `below_index` (D14).
 
         Returns the number of deleted segments. The newest segment is never deleted. A segment is deleted only if its
         successor's file name and preamble are synced. For a segment written by this process, `end_lsn` shows that,
@@ -510,7 +512,7 @@ class Segments:
         `proven_lsn`.
         """
         released = 0
-        while released < most:
+        while released < max_segments:
             with self._lock:
                 if len(self._chain) < 2:
                     return released
@@ -523,7 +525,7 @@ class Segments:
             # it. Remove the segment from the chain last, so that it is retried first after an error.
             with contextlib.suppress(FileNotFoundError):
                 self._files.unlink(oldest.path)
-            self._files.sync_folder(self._folder)
+            self._files.sync_folder(self._directory)
             with self._lock:
                 self._chain.pop(0)
             released += 1
@@ -544,11 +546,11 @@ class Segments:
             self._chain = []
 
 
-def wipe_segments(files: Files, folder: Path) -> None:
-    """Durably deletes all segments in `folder`, including partly rebuilt ones. Succeeds if there are none."""
-    for path in sorted(folder.glob("*.seg*")):
+def wipe_segments(files: Files, directory: Path) -> None:
+    """Durably deletes all segments in `directory`, including partly rebuilt ones. Succeeds if there are none."""
+    for path in sorted(directory.glob("*.seg*")):
         if path.name.endswith((SEGMENT_SUFFIX, REBUILT_SUFFIX)):
             with contextlib.suppress(FileNotFoundError):
                 files.unlink(path)
-    if folder.is_dir():
-        files.sync_folder(folder)
+    if directory.is_dir():
+        files.sync_folder(directory)

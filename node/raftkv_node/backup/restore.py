@@ -34,7 +34,7 @@ from typing import Protocol
 
 from raftkv_node.adr import Files, Level, Log, LogError, LogOptions, records
 from raftkv_node.adr import Identity as LogIdentity
-from raftkv_node.adr.feature_level import LEVEL_FILE, note_level
+from raftkv_node.adr.feature_level import LEVEL_FILE, write_feature_level
 from raftkv_node.adr.manifest import MANIFEST_FILE
 from raftkv_node.adr.options import SEGMENT_FOLDER
 from raftkv_node.adr.ring_directories import lock
@@ -186,7 +186,7 @@ def _make(
         identity = replace(identify(digest), begun=True)
         _begin_log(data_dir, identity, place)
         files = Files()
-        note_level(files, data_dir, FEATURE_LEVEL)
+        write_feature_level(files, data_dir, FEATURE_LEVEL)
         files.rename(work / install.BACKEND, data_dir / install.BACKEND)
         files.sync_folder(data_dir)
         identities.save(data_dir, identity)

@@ -159,7 +159,7 @@ def _answer(parser: argparse.ArgumentParser, arguments: Sequence[str], run: Call
     except BrokenPipeError:
         raise  # the reader of standard output has exited
     except OSError as error:
-        text, code = os_errors.sentence(error), EXIT_UNUSABLE
+        text, code = os_errors.describe_error(error), EXIT_UNUSABLE
     except (lmdb.Error, StoreError) as error:
         text, code = f"the database cannot be written: {error}", EXIT_UNUSABLE
     print(f"{parser.prog}: {text}", file=sys.stderr)

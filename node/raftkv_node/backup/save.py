@@ -122,7 +122,7 @@ def answer(parser: argparse.ArgumentParser, arguments: Sequence[str], run: Any) 
     except BrokenPipeError:
         raise  # the reader of standard output has exited
     except OSError as error:
-        text, code = os_errors.sentence(error), EXIT_UNUSABLE
+        text, code = os_errors.describe_error(error), EXIT_UNUSABLE
     print(f"{parser.prog}: {text}", file=sys.stderr)
     return code
 

@@ -138,18 +138,18 @@ class Configuration:
             raise ConfigurationError("no voter would remain")
         leaving = self.voters - voters
         demoted = leaving - change.remove
-        gone_now = change.remove - leaving
+        removed_now = change.remove - leaving
         members = {**self.members, **change.attributes, **change.add_learners, **change.add_standbys}
         result = replace(
             self,
             voters=voters,
             voters_outgoing=self.voters if voters != self.voters else _EMPTY,
-            learners=self.learners.union(change.add_learners) - voters - gone_now - change.standbys,
-            standbys=self.standbys.union(change.add_standbys, change.standbys) - voters - gone_now,
+            learners=self.learners.union(change.add_learners) - voters - removed_now - change.standbys,
+            standbys=self.standbys.union(change.add_standbys, change.standbys) - voters - removed_now,
             learners_next=_EMPTY if change.demote_to_standby else demoted,
             standbys_next=demoted if change.demote_to_standby else _EMPTY,
-            members={member: value for member, value in members.items() if member not in gone_now},
-            removed=self.removed | gone_now,
+            members={member: value for member, value in members.items() if member not in removed_now},
+            removed=self.removed | removed_now,
             settings=self.settings if change.settings is None else change.settings,
         )
         if result == self:

@@ -80,9 +80,9 @@ class Core(ABC):
         self._durable_vote = self.vote
         # State used only by a leader.
         self._progress: dict[int, Progress] = {}
-        self._sent_to: list[int] = []
+        self._peers: list[int] = []
         self._tick = 0
-        self._leading_since = 0
+        self._leader_since_tick = 0
         self._heartbeat_elapsed = 0
         self._uncommitted_bytes = 0
         self._transferee = NO_MEMBER
@@ -110,7 +110,7 @@ class Core(ABC):
         self._snapshot_requests: list[int] = []
         self._snapshot_messages: list[Message] = []
         self._flush_needed = False
-        self._telling_commit = False
+        self._broadcast_commit = False
         self.eager = False
         """Whether a client or watcher on this member is waiting for commits. The caller may set it at any time."""
         for entry in initial.entries:
@@ -242,7 +242,7 @@ class Core(ABC):
         self._transferee = NO_MEMBER
         self._fail_reads(self._reads.drain_own(), ReadFailureReason.LEADER_CHANGED)
         self._progress = {}
-        self._sent_to = []
+        self._peers = []
         self._fetch_requests = []
         self._snapshot_requests = []
         self._uncommitted_bytes = 0
@@ -317,7 +317,7 @@ class Core(ABC):
             self._progress[member] = Progress(self._log.last_index + 1)
         for member in sorted(self._progress.keys() - ids):
             del self._progress[member]
-        self._sent_to = sorted(ids - {self.id})
+        self._peers = sorted(ids - {self.id})
         self._flush_needed = True
         if self._transferee and not self.configuration.is_voter(self._transferee):
             self._transferee = NO_MEMBER
@@ -339,7 +339,7 @@ class Core(ABC):
         """
         return self._log.term_at(self._log.committed) == self.term
 
-    def _refused(
+    def _rejection(
         self, message: Message, kind: MessageType, index: int = 0, log_term: int = 0, match: int = 0
     ) -> Message:
         """Builds a rejection of `message` that carries this member's term."""

@@ -28,7 +28,7 @@ class Elections(Membership):
         self._expire_reads()
         if self._election_elapsed >= self._election_timeout and self._promotable():
             self._election_elapsed = 0
-            self._campaign_first()
+            self._start_campaign()
 
     def _tick_leader(self) -> None:
         self._heartbeat_elapsed += 1
@@ -36,17 +36,17 @@ class Elections(Membership):
             self._transfer_elapsed += 1
             if self._transfer_elapsed >= self.config.election_ticks:
                 self._transferee = NO_MEMBER
-        if self.config.check_quorum and not self._quorum_answers():
+        if self.config.check_quorum and not self._quorum_active():
             self._become_follower(self.term, NO_MEMBER)
         elif self._heartbeat_elapsed >= self.config.heartbeat_ticks:
             self._send_heartbeats()
 
-    def _quorum_answers(self) -> bool:
+    def _quorum_active(self) -> bool:
         """Returns whether a quorum has responded within the last election timeout.
 
         Always returns True during a new leader's first election timeout.
         """
-        if self._tick - self._leading_since < self.config.election_ticks:
+        if self._tick - self._leader_since_tick < self.config.election_ticks:
             return True
         live = self._live_members()
         configuration = self.configuration
@@ -66,9 +66,9 @@ class Elections(Membership):
         Does nothing if this member is the leader or may not campaign.
         """
         if self.role is not LEADER and self._promotable():
-            self._campaign_first()
+            self._start_campaign()
 
-    def _campaign_first(self) -> None:
+    def _start_campaign(self) -> None:
         if self.config.pre_vote:
             self._campaign_pre_vote()
         else:
@@ -132,7 +132,7 @@ class Elections(Membership):
         self._uncommitted_bytes = sum(entry.size_bytes for entry in uncommitted)
         self._last_led_term = self._forwards_term = self.term
         self._forwards_seen = {}
-        self._leading_since = self._tick
+        self._leader_since_tick = self._tick
         self._heartbeat_elapsed = 0
         self._reads.sequence = 0
         self._progress = {}
@@ -152,7 +152,7 @@ class Elections(Membership):
         pre = message.type == MessageType.PRE_VOTE
         kind = MessageType.PRE_VOTE_RESPONSE if pre else MessageType.VOTE_RESPONSE
         if not (self._may_vote_for(message) and self._log_is_up_to_date(message.log_term, message.index)):
-            self._send(self._refused(message, kind))
+            self._send(self._rejection(message, kind))
         elif pre:
             self._send(Message(kind, self.id, message.sender, message.term))
         else:

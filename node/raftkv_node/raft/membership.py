@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from raftkv_node.raft.read_index import Reading
+from raftkv_node.raft.read_index import ReadIndex
 
 from .configuration import Configuration, ConfigurationChange
 from .errors import ChangeRefusedError, ConfigurationError, NotLeaderError, ProposalPausedError, ProposalReason
@@ -14,7 +14,7 @@ from .quorum import has_majority
 from .types import LEADER, NO_MEMBER, EntryType, ProposalRef
 
 
-class Membership(Reading):
+class Membership(ReadIndex):
     """The layer of `Raft` that implements configuration changes."""
 
     def propose_configuration(self, change: ConfigurationChange, decided_at_index: int) -> ProposalRef:
@@ -49,7 +49,7 @@ class Membership(Reading):
             target = self.configuration.change(change)
         except ConfigurationError as error:
             raise ChangeRefusedError(ProposalReason.INVALID_CHANGE, str(error)) from error
-        if not self._new_quorum_lives(target.voters):
+        if not self._new_quorum_active(target.voters):
             raise ChangeRefusedError(
                 ProposalReason.DEAD_QUORUM, "no quorum of the new voters has responded within the last election timeout"
             )
@@ -63,7 +63,7 @@ class Membership(Reading):
         """Returns whether the last configuration is uncommitted or still joint (M8)."""
         return self.configuration_index > self._log.committed or self.configuration.joint
 
-    def _new_quorum_lives(self, voters: Collection[int]) -> bool:
+    def _new_quorum_active(self, voters: Collection[int]) -> bool:
         """Returns whether a quorum of the new voters has responded within the last election timeout (M9).
 
         The leader counts as having responded.
@@ -95,16 +95,16 @@ class Membership(Reading):
         if self.configuration.joint:
             self._append_change(self.configuration.leave())
         elif self.id not in self.configuration.voters:
-            self._resign()
+            self._step_down()
 
-    def _resign(self) -> None:
+    def _step_down(self) -> None:
         """Transfers leadership to the most up-to-date voter and steps down, once this leader's removal is committed."""
-        heirs = [
+        successors = [
             (self._progress[member].match, -member) for member in self.configuration.voters if member in self._progress
         ]
         self._send_appends()
-        if heirs:
-            match, negated = max(heirs)
+        if successors:
+            match, negated = max(successors)
             if match >= self.configuration_index:
                 self._send(Message(MessageType.TIMEOUT_NOW, self.id, -negated, self.term))
         self._become_follower(self.term, NO_MEMBER)

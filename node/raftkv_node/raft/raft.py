@@ -107,10 +107,10 @@ class Raft(Elections):
         """
         if message.to != self.id or self._is_removed(message):
             return
-        if message.term != self.term and not self._settle_term(message):
+        if message.term != self.term and not self._handle_other_term(message):
             return
         if message.type in _FROM_LEADER:
-            self._hear_leader(message)
+            self._follow_leader(message)
         self._handlers[message.type](message)
 
     def _is_removed(self, message: Message) -> bool:
@@ -123,11 +123,11 @@ class Raft(Elections):
             return False
         return message.sender in removed and not (message.sender == self.leader_id and message.term == self.term)
 
-    def _settle_term(self, message: Message) -> bool:
+    def _handle_other_term(self, message: Message) -> bool:
         """Handles a message whose term differs from the local term. Returns whether to process the message further."""
         kind = message.type
         if message.term < self.term:
-            self._answer_older_term(message)
+            self._respond_to_older_term(message)
             return kind == MessageType.PROPOSE_REJECTED
         if kind in _VOTE_REQUESTS and not message.flags & Flag.FORCE and self._in_lease():
             return False
@@ -138,17 +138,17 @@ class Raft(Elections):
         self._become_follower(message.term, NO_MEMBER)
         return True
 
-    def _answer_older_term(self, message: Message) -> None:
+    def _respond_to_older_term(self, message: Message) -> None:
         """Notifies the sender of a message from an older term, for the message types where that helps it proceed."""
         if message.type in _FROM_LEADER:
             # A leader that never learned of the higher term would exclude this member forever.
-            self._send(self._refused(message, MessageType.APPEND_RESPONSE, index=message.index))
+            self._send(self._rejection(message, MessageType.APPEND_RESPONSE, index=message.index))
         elif message.type == MessageType.PRE_VOTE:
-            self._send(self._refused(message, MessageType.PRE_VOTE_RESPONSE))
-        elif message.type == MessageType.PROPOSE and not self._seen_forward(message):
+            self._send(self._rejection(message, MessageType.PRE_VOTE_RESPONSE))
+        elif message.type == MessageType.PROPOSE and not self._is_duplicate_forward(message):
             self._reject_proposal(message, ProposalReason.NOT_LEADER)
 
-    def _hear_leader(self, message: Message) -> None:
+    def _follow_leader(self, message: Message) -> None:
         """Records the sender of a current-term append, heartbeat or snapshot as leader, and resets the election
         timer."""
         if self.role is LEADER:
@@ -218,14 +218,14 @@ class Raft(Elections):
 
     def _handle_propose(self, message: Message) -> None:
         """Appends a forwarded proposal at most once, or sends a rejection with the reason."""
-        if self._seen_forward(message):
+        if self._is_duplicate_forward(message):
             return
         try:
             self.propose(message.data)
         except ProposalError as error:
             self._reject_proposal(message, error.reason)
 
-    def _seen_forward(self, message: Message) -> bool:
+    def _is_duplicate_forward(self, message: Message) -> bool:
         """Returns whether this forwarded proposal may be a duplicate, which must be dropped without a response.
 
         The network can duplicate messages. For the last term in which this member was leader, it tracks the highest
@@ -304,9 +304,9 @@ class Raft(Elections):
         last = self._last_hard_state
         if last.commit != log.committed or last.term != self.term or last.vote != self.vote:
             return True
-        return self._has_news()
+        return self._has_other_output()
 
-    def _has_news(self) -> bool:
+    def _has_other_output(self) -> bool:
         """Returns whether there is output other than messages, entries and hard state. Usually there is none."""
         return bool(
             self._read_states
@@ -316,7 +316,7 @@ class Raft(Elections):
             or self._snapshot is not None
             or self._snapshot_requests
             or self._snapshot_messages
-            or self._soft_state_is_news()
+            or self._soft_state_changed()
             or self._last_configuration[1] is not self._configurations[-1][1]
             or self._last_configuration[0] != self._configurations[-1][0]
         )
@@ -355,11 +355,11 @@ class Raft(Elections):
             log.take_committed(self._apply_limit(), self.config.max_apply_bytes),
         )
         ready.snapshot = snapshot
-        if self._has_news():
-            self._tell_news(ready)
+        if self._has_other_output():
+            self._take_other_output(ready)
         return ready
 
-    def _tell_news(self, ready: Ready) -> None:
+    def _take_other_output(self, ready: Ready) -> None:
         """Moves the infrequent kinds of output into `ready`."""
         ready.soft_state, ready.configuration = self._take_soft_state(), self._take_configuration()
         ready.read_states, self._read_states = self._read_states, []
@@ -375,7 +375,7 @@ class Raft(Elections):
         self._flush_reads()
         if self.role is LEADER:
             self._send_appends()
-        self._telling_commit = False
+        self._broadcast_commit = False
 
     def _apply_limit(self) -> int:
         """Returns the highest index that may be applied now."""
@@ -384,7 +384,7 @@ class Raft(Elections):
             return log.committed
         return log.durable
 
-    def _soft_state_is_news(self) -> bool:
+    def _soft_state_changed(self) -> bool:
         last = self._last_soft_state
         return (
             last.leader_id != self.leader_id
@@ -394,7 +394,7 @@ class Raft(Elections):
         )
 
     def _take_soft_state(self) -> SoftState | None:
-        if not self._soft_state_is_news():
+        if not self._soft_state_changed():
             return None
         self._last_soft_state = SoftState(self.role, self.leader_id, self.term, self._transferee)
         return self._last_soft_state

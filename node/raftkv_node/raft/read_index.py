@@ -9,7 +9,7 @@ from raftkv_node.raft.snapshots import Snapshots
 from raftkv_node.raft.types import LEADER, NO_MEMBER
 
 
-class Reading(Snapshots):
+class ReadIndex(Snapshots):
     """The layer of `Raft` that implements linearizable reads."""
 
     def read_index(self, context: bytes) -> None:
@@ -35,7 +35,7 @@ class Reading(Snapshots):
         if self.role is LEADER:
             if self._reads.unsealed and self._may_serve_reads():
                 self._reads.seal(self._next_read_round(), self._log.committed)
-                if self._sent_to:
+                if self._peers:
                     self._send_heartbeats()
                 self._confirm_reads()
         elif self._forwarded_reads.unsent:

@@ -37,10 +37,10 @@ class Replication(Core):
     def _send_appends(self) -> None:
         """Sends each member the entries that it lacks, within its in-flight limits."""
         last_index = self._log.last_index
-        for member in self._sent_to:
+        for member in self._peers:
             progress = self._progress[member]
             # A replicating member is usually up to date. Skip it cheaply in turns where only others responded.
-            if progress.next <= last_index or progress.state is not REPLICATE or self._commit_is_news(progress):
+            if progress.next <= last_index or progress.state is not REPLICATE or self._should_send_commit(progress):
                 while self._send_append(member, progress):
                     pass
 
@@ -55,7 +55,7 @@ class Replication(Core):
             return False
         full = progress.full(self.config.max_inflight_messages, self.config.max_inflight_bytes)
         wanted = progress.next <= log.last_index and not (full and progress.state is REPLICATE)
-        if not (wanted or force or progress.state is PROBE or self._commit_is_news(progress)):
+        if not (wanted or force or progress.state is PROBE or self._should_send_commit(progress)):
             return False
         if progress.next <= self._unreachable_index():
             self._need_snapshot(member, progress)
@@ -97,12 +97,12 @@ class Replication(Core):
         previous = progress.next - 1
         return progress.sent_term if progress.sent_index == previous > 0 else self._log.term_at(previous)
 
-    def _commit_is_news(self, progress: Progress) -> bool:
+    def _should_send_commit(self, progress: Progress) -> bool:
         """Returns whether the current commit index should be sent now to a member in REPLICATE that lacks it."""
         return (
             progress.sent_commit < self._log.committed
             and progress.state is REPLICATE
-            and (progress.eager or self._telling_commit or not self.config.lazy_commit)
+            and (progress.eager or self._broadcast_commit or not self.config.lazy_commit)
         )
 
     @property
@@ -111,13 +111,11 @@ class Replication(Core):
         if self.role is not LEADER or not self.config.lazy_commit:
             return False
         committed, known = self._log.committed, self._progress
-        return any(
-            known[member].sent_commit < committed and known[member].state is REPLICATE for member in self._sent_to
-        )
+        return any(known[member].sent_commit < committed and known[member].state is REPLICATE for member in self._peers)
 
     def tell_commit(self) -> None:
         """Sends the commit index with the next Ready to all members that lack it."""
-        self._telling_commit = self._flush_needed = True
+        self._broadcast_commit = self._flush_needed = True
 
     def _send_block(
         self, member: int, progress: Progress, previous_term: int, block: EntryBlock, quiet: bool = True
@@ -206,7 +204,7 @@ class Replication(Core):
     def _send_heartbeats(self) -> None:
         """Sends every member a heartbeat with the index that it may commit and the latest read round."""
         self._heartbeat_elapsed = 0
-        for member in self._sent_to:
+        for member in self._peers:
             progress = self._progress[member]
             commit = self._heartbeat_commit(progress)
             if commit > progress.match:
@@ -233,7 +231,7 @@ class Replication(Core):
     # -- leader: answers -------------------------------------------------------------------------------------
 
     def _handle_append_response(self, message: Message) -> None:
-        progress = self._heard(message)
+        progress = self._record_response(message)
         if progress is None:
             return
         if message.flags & REJECT:
@@ -263,7 +261,7 @@ class Replication(Core):
         """Returns whether a member in SNAPSHOT has installed the snapshot, or can continue from the log without it."""
         return 0 < progress.pending_snapshot <= progress.match or progress.match >= self._unreachable_index()
 
-    def _heard(self, message: Message) -> Progress | None:
+    def _record_response(self, message: Message) -> Progress | None:
         """Records that the sender has responded. Returns its progress, or None if it is not tracked."""
         progress = self._progress.get(message.sender)
         if progress is not None:
@@ -278,7 +276,7 @@ class Replication(Core):
             self._flush_needed = True
 
     def _handle_heartbeat_response(self, message: Message) -> None:
-        progress = self._heard(message)
+        progress = self._record_response(message)
         if progress is None:
             return
         progress.acked_sequence = max(progress.acked_sequence, message.sequence)
@@ -327,9 +325,9 @@ class Replication(Core):
         log = self._log
         if log.committed == log.last_index:
             return NO_LIMIT
-        return self._missing_of_both()
+        return self._missing_for_commit()
 
-    def _missing_of_both(self) -> int:
+    def _missing_for_commit(self) -> int:
         """Returns how many more acknowledgements the first uncommitted entry needs, as the maximum over both voter
         sets."""
         configuration = self.configuration
@@ -342,9 +340,9 @@ class Replication(Core):
         """
         first, progress, own = self._log.committed + 1, self._progress, self.id
         missing = majority(len(voters))
-        for one in voters:
-            found = progress.get(one)
-            if one == own or (found is not None and found.match >= first):
+        for voter in voters:
+            found = progress.get(voter)
+            if voter == own or (found is not None and found.match >= first):
                 missing -= 1
         return missing
 
@@ -357,14 +355,14 @@ class Replication(Core):
 
     def _maybe_commit(self) -> None:
         """Advances the commit index to the highest entry of this term that a quorum has stored."""
-        if self._missing_of_both() > 0:
+        if self._missing_for_commit() > 0:
             return  # Common case: this was only the first of the required acknowledgements.
         index = self._agreed_index()
         if index > self._log.committed and self._may_commit(index):
             if self._log.term_at(index) != self.term:
                 raise InvariantViolation(Invariant.COMMIT_OWN_TERM, f"index {index} in term {self.term}")
             if self._log.committed < self.configuration_index <= index:
-                self._telling_commit = True
+                self._broadcast_commit = True
             self._advance_commit(index)
             self._flush_needed = True
             self._after_commit()
@@ -412,7 +410,7 @@ class Replication(Core):
         """Rejects an append whose previous entry is missing, with a hint at where the logs may match."""
         hint, hint_term = self._log.last_at_or_below(message.index, message.log_term)
         self._send(
-            self._refused(
+            self._rejection(
                 message,
                 MessageType.APPEND_RESPONSE,
                 index=message.index,

@@ -67,7 +67,7 @@ class Snapshots(Replication):
 
     def _handle_snapshot_response(self, message: Message) -> None:
         """Passes a member's acceptance or rejection of a snapshot chunk to the caller."""
-        if self.role is LEADER and self._heard(message) is not None:
+        if self.role is LEADER and self._record_response(message) is not None:
             self._snapshot_messages.append(message)
 
     # -- follower --------------------------------------------------------------------------------------------

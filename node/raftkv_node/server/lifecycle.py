@@ -43,9 +43,9 @@ from raftkv_node.adr import (
 )
 from raftkv_node.adr import wipe as wipe_log
 from raftkv_node.adr.disk_durability import is_network
-from raftkv_node.adr.feature_level import noted_level
+from raftkv_node.adr.feature_level import read_feature_level
 from raftkv_node.adr.options import SEGMENT_FOLDER
-from raftkv_node.adr.ring_cleanup import clear_left_rings
+from raftkv_node.adr.ring_cleanup import clean_up_removed_rings
 from raftkv_node.api import gateway
 from raftkv_node.api.methods import registrations
 from raftkv_node.config import (
@@ -138,7 +138,7 @@ def _main(arguments: Sequence[str]) -> int:
     except ConfigError as error:
         return _refuse(str(error), EXIT_USAGE)
     except OSError as error:
-        return _refuse(os_errors.sentence(error), EXIT_UNUSABLE)
+        return _refuse(os_errors.describe_error(error), EXIT_UNUSABLE)
     logger = open_logger(config)
     for one in warnings:
         logger.warn("a setting has no effect", setting=",".join(one.names), reason=one.reason)
@@ -157,7 +157,7 @@ def _main(arguments: Sequence[str]) -> int:
     except BrokenPipeError:
         raise  # the reader of the output has exited
     except OSError as error:
-        return _refuse(os_errors.sentence(error), EXIT_UNUSABLE)
+        return _refuse(os_errors.describe_error(error), EXIT_UNUSABLE)
     except MemoryError:
         return _refuse("there is not enough memory to read what is on disk: give the node more", EXIT_UNUSABLE)
     except ConfigurationTooNew as error:
@@ -175,11 +175,11 @@ def _newer(error: ConfigurationTooNew) -> Newer:
     return Newer("a configuration in the log", str(error))
 
 
-def _refuse(sentence: str, code: int, config: NodeConfig | None = None) -> int:
+def _refuse(describe_error: str, code: int, config: NodeConfig | None = None) -> int:
     if code == EXIT_CORRUPT and config is not None:
         data_loss.keep_log_buffer(config)
     with contextlib.suppress(OSError):  # the exit code matters even if standard error is closed
-        print(f"raftkv node: {sentence}", file=sys.stderr)
+        print(f"raftkv node: {describe_error}", file=sys.stderr)
     return code
 
 
@@ -194,7 +194,7 @@ def _start(config: NodeConfig, logger: Logger) -> Node | None:
     if not (config.data_dir / FILE_NAME).exists():
         check_founding(config)  # before any file is created
     _make_folder(config.data_dir)
-    noted_level(config.data_dir)  # before reading anything that a newer release may have written
+    read_feature_level(config.data_dir)  # before reading anything that a newer release may have written
     unfinished_restore.give_up(config.data_dir)
     identity = load_or_format(config.data_dir, config.number, config.name, wal_dir.configured_entries(config))
     if identity.retired:
@@ -262,7 +262,7 @@ def _clear_left_rings(node: Node, logger: Logger) -> None:
         return
     removed = member.raft.committed_configuration[1].removed
     own = (member.identity.cluster_id, member.identity.number)
-    for folder in clear_left_rings(Files(), adr_path, own, removed):
+    for folder in clean_up_removed_rings(Files(), adr_path, own, removed):
         logger.info("a removed member's log buffer was cleared away", folder=str(folder))
 
 
@@ -276,17 +276,17 @@ def _note_loss(config: NodeConfig, identity: Identity, reason: str, logger: Logg
     try:
         data_loss.note(config, identity, reason)
     except OSError as error:
-        logger.error("the loss cannot be noted", reason=os_errors.sentence(error))
+        logger.error("the loss cannot be noted", reason=os_errors.describe_error(error))
 
 
 def _make_folder(folder: Path) -> None:
     try:
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     except OSError as error:
-        raise StartError(f"the data folder cannot be made: {os_errors.sentence(error)}") from None
+        raise StartError(f"the data folder cannot be made: {os_errors.describe_error(error)}") from None
     if os.statvfs(folder).f_flag & os.ST_RDONLY:
         raise OSError(errno.EROFS, os.strerror(errno.EROFS), str(folder))
-    if not os_errors.may_use(folder):
+    if not os_errors.has_access(folder):
         raise PermissionError(errno.EACCES, os.strerror(errno.EACCES), str(folder))
 
 

@@ -64,11 +64,11 @@ from raftkv_node.server.membership.members import peer_url, peer_urls, role_sett
 from raftkv_node.server.membership.roles import wished_number
 from raftkv_node.server.membership.tickets import Tickets
 from raftkv_node.server.metrics.collector import Metrics
-from raftkv_node.server.peers import generations as openings
-from raftkv_node.server.peers.admission import Introductions
-from raftkv_node.server.peers.generations import DiskOpenings
+from raftkv_node.server.peers import generations as peer_generations
+from raftkv_node.server.peers.admission import Admission
+from raftkv_node.server.peers.generations import PeerGenerations
 from raftkv_node.server.peers.links import Peers, PeerTls, Transport
-from raftkv_node.server.peers.pending_requests import Done, Questions
+from raftkv_node.server.peers.pending_requests import Done, PendingRequests
 from raftkv_node.server.peers.resolver import make_resolver
 from raftkv_node.server.runtime.descriptors import WAIT_SECONDS, WaitingFiles
 from raftkv_node.server.runtime.log import Logger
@@ -168,7 +168,7 @@ class Member:
         leader."""
         self.removed_from_cluster = False
         self._leader_lost_at: float | None = monotonic()
-        openings = DiskOpenings(
+        peer_generations = PeerGenerations(
             config.data_dir,
             workers,
             self._openings_stored,
@@ -176,15 +176,15 @@ class Member:
         )
         self._level_note = LevelNote(config.data_dir, workers, logger)
         self._open_disk()
-        self._build_consensus(founding, openings, tls)
+        self._build_consensus(founding, peer_generations, tls)
         self._build_membership()
         self._build_answers()
         self._release()
         self._configured(self.raft.configuration)
         self._look_at_level(self.raft.committed_configuration[1])
         if not identity.begun:
-            self.keep(replace(self.identity, begun=True, began_level=FEATURE_LEVEL))
-        self.introductions.look_at_gate(monotonic())
+            self.save_identity(replace(self.identity, begun=True, began_level=FEATURE_LEVEL))
+        self.admission.check_gate(monotonic())
 
     def _open_disk(self) -> None:
         """Opens the log and the store, and resolves a snapshot installation that was interrupted."""
@@ -201,7 +201,7 @@ class Member:
         self.store = self._open_store(config.data_dir / install.BACKEND)
         self.quota = Quota(self.store, self._logger)
 
-    def _build_consensus(self, founding: Configuration, openings: DiskOpenings, tls: PeerTls | None) -> None:
+    def _build_consensus(self, founding: Configuration, peer_generations: PeerGenerations, tls: PeerTls | None) -> None:
         """Creates the Raft core, the peer connections and the snapshot transfer components."""
         config, identity = self.config, self.identity
         self._founding = founding.encode()
@@ -209,15 +209,15 @@ class Member:
             raft_config(identity.member_id, config.election_ticks, config.pre_vote, random.SystemRandom().randint),
             initial_state(self.recovered, self.log, self.store, founding),
         )
-        self.introductions = Introductions(
+        self.admission = Admission(
             identity,
             founding,
-            patience_seconds=config.newest_disk_patience,
-            openings=openings,
+            gate_timeout_seconds=config.newest_disk_patience,
+            peer_generations=peer_generations,
             log=self.log,
             recovered=self.recovered,
             raft=self.raft,
-            surroundings=self,
+            host=self,
             logger=self._logger,
         )
         self.store.set_term(self.raft.term)
@@ -225,13 +225,13 @@ class Member:
         self.resolver = make_resolver(config.resolver)
         self.peers = Peers(
             self._transport,
-            self.introductions,
+            self.admission,
             resolver=self.resolver,
             tls=tls or PeerTls(config.peer_cert_file, config.peer_key_file, config.peer_trusted_ca_file),
             metrics=self.metrics,
             logger=self._logger,
         )
-        self.questions = Questions(self.peers)
+        self.pending_requests = PendingRequests(self.peers)
         self.replica = Replica(self.raft, self.log, self.peers.send, self._workers, self.metrics, self._transport.flush)
         self.sending = SnapshotSender(self.raft, self._workers, self.metrics, self._logger, self._open_source)
         self.archives = ArchiveReads(self._workers, self.log, self._open_source, identity.cluster_id)
@@ -241,14 +241,14 @@ class Member:
         """Creates the components with which the leader manages membership, restarts, leadership and feature levels."""
         tick = self.config.heartbeat_interval / 1000
         self.changes = ConfigurationChanges(self.raft, tick, self.config.request_timeout_seconds)
-        self.tickets = Tickets(self.raft, self.changes, lambda: self.introductions.generations)
+        self.tickets = Tickets(self.raft, self.changes, lambda: self.admission.generations)
         self.moves = LeaderMoves(self.raft, tick)
         self.levels = FeatureLevels(
             self.raft,
             self.changes,
             self.tickets,
             tick,
-            runs=lambda: self.introductions.runs,
+            runs=lambda: self.admission.runs,
             finalize_after_seconds=self._finalize_after_seconds,
         )
 
@@ -351,7 +351,7 @@ class Member:
     @property
     def may_vote(self) -> bool:
         """Whether this member may take part in consensus at all (M5, M6)."""
-        return self.introductions.may_vote
+        return self.admission.may_vote
 
     @property
     def _founds_alone(self) -> bool:
@@ -368,7 +368,7 @@ class Member:
         """
         if BY_NUMBER[method].level > self.feature_level:
             return False
-        return self.questions.ask(self.leader_id, method, message, deadline, done, user)
+        return self.pending_requests.ask(self.leader_id, method, message, deadline, done, user)
 
     @property
     def as_root(self) -> bytes:
@@ -379,24 +379,24 @@ class Member:
         """Returns the attributes (name and client URLs) that members have published, by member ID."""
         return {one: rpc_pb2.Member.FromString(encoded) for one, encoded in self.store.members.items()}
 
-    # -- the `Surroundings` interface (introductions.py) ---------------------------------------------------------------
+    # -- the `AdmissionHost` interface (introductions.py) ---------------------------------------------------------------
 
-    def keep(self, identity: Identity) -> None:
+    def save_identity(self, identity: Identity) -> None:
         """Durably saves an updated identity, with the same IDs, before anything depends on the change."""
         identities.save(self.config.data_dir, identity)
         self.identity = identity
 
     def _openings_stored(self) -> None:
-        self.introductions.tell_openings()
+        self.admission.broadcast_generations()
 
     @property
     def connected(self) -> Collection[int]:
         """IDs of the members to which messages can currently be sent."""
         return self.peers.connected
 
-    def tell(self, to: int, openings: bytes) -> None:
-        """Sends the log generations that this member has stored (`openings`) to the member `to`."""
-        self.peers.tell(to, openings)
+    def send_generations(self, to: int, peer_generations: bytes) -> None:
+        """Sends the log generations that this member has stored (`peer_generations`) to the member `to`."""
+        self.peers.send_generations(to, peer_generations)
 
     def receipt(self, member: int) -> tuple[int, int]:
         """Returns the latest (term, index) that `member` has acknowledged since its last handshake, or (0, 0) if
@@ -446,12 +446,12 @@ class Member:
         if self._just_removed:
             self.peers.refuse_removed(self._just_removed)
             self._just_removed = frozenset()
-        self.introductions.tick(now)
+        self.admission.tick(now)
         self._leader_refuses = False
         has_leader = self.leader_id != 0
         self._fail(self.writes.expire(now, has_leader))
         self.reads.expire(now)
-        self.questions.tick(now)
+        self.pending_requests.tick(now)
         self.lessor.tick(now)
         self.keep_alives.tick(now)
         if self.store.accounts.enabled:
@@ -636,7 +636,7 @@ class Member:
         removed = configuration.removed
         if removed != self._removed:
             self._just_removed |= removed - self._removed
-            self.introductions.forget(removed)
+            self.admission.forget(removed)
             self._removed = removed
             if self.identity.member_id in removed:
                 self.was_removed()
@@ -652,7 +652,7 @@ class Member:
             newer_data.check_configuration(committed.encode())
             self.feature_level = level
             self._level_changed(level)
-            self.peers.cut_off(self.introductions.too_old)
+            self.peers.disconnect(self.admission.too_old)
 
     def _term_begins(self, term: int) -> None:
         """Lets the leader check the feature level once the first entry of its term is applied.
@@ -665,7 +665,7 @@ class Member:
 
     def too_early(self, what: str, level: int) -> EtcdError:
         """Returns the error for a call that requires a higher feature level than the cluster has (L5)."""
-        return too_early(what, level, self.feature_level, self.configuration, self.introductions.runs)
+        return too_early(what, level, self.feature_level, self.configuration, self.admission.runs)
 
     @property
     def level_may_rise(self) -> bool:
@@ -676,7 +676,7 @@ class Member:
         """
         known = self.raft.configuration
         on_its_way = settings(known.settings).feature_level > self.feature_level
-        return not self.leader_id or on_its_way or is_new(known, self.introductions.runs)
+        return not self.leader_id or on_its_way or is_new(known, self.admission.runs)
 
     def _level_changed(self, level: int) -> None:
         """Logs and records the feature level, when the cluster reaches it or when this member starts."""
@@ -721,10 +721,10 @@ class Member:
             known = {one.member_id: one.peer_url for one in self.identity.peers if one.member_id != own}
             urls = {one: url for one, url in {**known, **urls}.items() if one not in configuration.removed}
         self._look_at_address(configuration)
-        self.introductions.configured(configuration)
+        self.admission.configured(configuration)
         self.peers.set_members(urls)
         if self.raft.is_leader:
-            self.peers.cut_off(self.introductions.too_old)
+            self.peers.disconnect(self.admission.too_old)
 
     def _look_at_address(self, configuration: Configuration) -> None:
         """Warns if this member's peer URL in the configuration is not one that it advertises.
@@ -939,7 +939,8 @@ def log_options(config: NodeConfig, identity: Identity) -> LogOptions:
         drain_size_bytes=config.adr_drain_size,
         minimum_durability=Level(config.minimum_durability),
         segment_size_bytes=min(SEGMENT_BYTES, config.log_retention_bytes // 4),
-        identity_files=configured_entries(config) | {identities.FILE_NAME, openings.FILE_NAME, AUTO_TLS_DIRECTORY},
+        identity_files=configured_entries(config)
+        | {identities.FILE_NAME, peer_generations.FILE_NAME, AUTO_TLS_DIRECTORY},
         begun=identity.begun,
         begins_cluster=bool(identity.founding) and not identity.begun,
         committed_index=lambda: committed_index(config.data_dir),

@@ -287,7 +287,7 @@ class Node:
             if member.peers.requests:
                 self._forwarded(member, started)
             if member.peers.responses:
-                member.questions.take_answers()
+                member.pending_requests.deliver_responses()
             self._work_left = member.advance(started)
             if self.key_space.reads_left:
                 self._work_left = self.key_space.serve(monotonic() + READ_BUDGET_SECONDS) or self._work_left

@@ -92,7 +92,7 @@ class Store(StateMachine):
         try:
             folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         except OSError as error:
-            raise StoreUnusable(f"the backend's folder cannot be made: {os_errors.sentence(error)}") from error
+            raise StoreUnusable(f"the backend's folder cannot be made: {os_errors.describe_error(error)}") from error
         backend = Backend(
             folder,
             quota_bytes=quota_backend_bytes,

@@ -159,7 +159,7 @@ def test_d9_drain_brings_a_killed_members_log_to_disk_and_marks_it_clean(real: M
     assert (header.clean, header.reclaimed_lsn) == (True, manifest.drained_lsn)
     code, lines = cli("drain", real.data)
     assert code == 0 and lines[0].startswith("nothing to do")
-    shutil.rmtree(real.ring_folder)
+    shutil.rmtree(real.ring_directory)
     real.ring = False
     log, recovered = real.open()
     assert (recovered.last_index, recovered.row, recovered.hard_state) == (6, 8, (3, 5, 1))
@@ -248,7 +248,7 @@ def test_a_drain_that_is_killed_anywhere_loses_nothing(folder: Path, monkeypatch
         used(member, clean=False, drained=True)
         Mortal.left = changes
         try:
-            commands.drain(member.data, say=lambda _: None, environment=member.machine)
+            commands.drain(member.data, output=lambda _: None, environment=member.machine)
             killed = False
         except Killed:
             killed = True
@@ -295,7 +295,7 @@ def test_inspect_gives_json(real: Member, cli: Cli) -> None:
 def test_inspect_tells_strangers_old_rings_and_damage(real: Member, cli: Cli) -> None:
     used(real, clean=False)
     ring = real.rings()[0]
-    (real.ring_folder / ("00" * 16 + ".ring")).write_bytes(bytes(DATA_OFFSET_BYTES))
+    (real.ring_directory / ("00" * 16 + ".ring")).write_bytes(bytes(DATA_OFFSET_BYTES))
     code, lines = cli("inspect", real.data)
     assert code == 0 and any("no ring (no valid header)" in line for line in lines)
     real.rewrite_manifest(generation=ring.header.generation + 1)

@@ -23,7 +23,7 @@ from raftkv_node.adr import (
     Refused,
     Unusable,
 )
-from raftkv_node.adr.files import FOLDER_MODE
+from raftkv_node.adr.files import DIRECTORY_MODE
 from raftkv_node.adr.manifest import MANIFEST_FILE, State, read_manifest
 from raftkv_node.adr.options import LogOptions
 from raftkv_node.adr.ring_log import RingLog
@@ -144,7 +144,7 @@ def test_row_3_an_empty_disk_beside_this_members_ring_is_a_lost_disk(member: Mem
 
 def test_row_4_a_folder_with_nothing_but_the_identity_is_empty(either: Member) -> None:
     (either.data / "identity.json").write_text("identity")
-    (either.data / "wal").mkdir(mode=FOLDER_MODE)
+    (either.data / "wal").mkdir(mode=DIRECTORY_MODE)
     log, recovered = either.open()
     assert (recovered.row, recovered.fresh, recovered.generation) == (4, True, 1)
     log.close()
@@ -175,7 +175,7 @@ def test_row_6_one_generation_with_two_uuids_is_two_histories(member: Member) ->
         used(member, clean=True)
         shutil.move(member.rings()[0].path, kept)
     used(member, clean=True)
-    shutil.move(kept, member.ring_folder / "kept.ring")
+    shutil.move(kept, member.ring_directory / "kept.ring")
     refused(member, 6, Refusal.MISMATCH, "two histories")
 
 
@@ -197,7 +197,7 @@ def test_row_8_a_clean_member_needs_no_ring(member: Member, ring: str) -> None:
         member.rings()[0].path.unlink()
     if ring == "moved":
         member.machine.name, member.machine.file_system = "host-b", "uuid:elsewhere"
-        shutil.rmtree(member.ring_folder)
+        shutil.rmtree(member.ring_directory)
     log, recovered = member.open()
     assert (recovered.row, recovered.generation, recovered.last_index) == (8, 2, 3)
     log.close()
@@ -212,7 +212,7 @@ def test_row_8_prepared_is_never_reused(member: Member) -> None:
     prepared = member.manifest()
     shutil.rmtree(member.data)
     copy.rename(member.data)
-    for path in member.ring_folder.iterdir():
+    for path in member.ring_directory.iterdir():
         path.unlink()
     log, recovered = member.open()
     assert (recovered.row, recovered.last_index) == (8, 3)
@@ -268,7 +268,7 @@ def test_d10_four_refusals_have_four_exit_codes_and_the_file_is_left_as_it_was(m
     manifest.unlink()
     hidden = member.folder / "hidden"
     member.data.rename(hidden)
-    member.data.mkdir(FOLDER_MODE)
+    member.data.mkdir(DIRECTORY_MODE)
     refused(member, 3, Refusal.MISMATCH)
     member.data.rmdir()
     hidden.rename(member.data)

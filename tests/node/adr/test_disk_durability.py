@@ -135,8 +135,8 @@ def disks(tmp_path: Path) -> FakeDisks:
     ],
 )
 def test_d12_a_disk_is_worth_what_lies_beneath_it(disks: FakeDisks, folder: str, level: Level, because: str) -> None:
-    worth = disks.worth(Path(folder))
-    assert (Level(worth.level), because in worth.because) == (level, True), worth
+    durability = disks.durability(Path(folder))
+    assert (Level(durability.level), because in durability.because) == (level, True), durability
 
 
 def test_d12_layers_without_an_end_are_given_up(disks: FakeDisks, tmp_path: Path) -> None:
@@ -146,7 +146,7 @@ def test_d12_layers_without_an_end_are_given_up(disks: FakeDisks, tmp_path: Path
         "/over-unseen": "0:44 overlay overlay rw,upperdir=/over-over/u",
     }
     (tmp_path / "mountinfo").write_text(mountinfo(one))
-    assert "so many layers" in disks.worth(Path("/over-over")).because
+    assert "so many layers" in disks.durability(Path("/over-over")).because
 
 
 @pytest.mark.parametrize(

@@ -314,14 +314,14 @@ def test_d6_space_is_reclaimed_in_order(member: Member, monkeypatch: pytest.Monk
     assert isinstance(log, RingLog)
     log.append(entries(1, 1, 3))
     files.done.clear()
-    flip = RingLog._flip_header
+    flip = RingLog._write_next_header
 
     def flipped(self: RingLog, **changes: Any) -> None:
         assert self._ring.reclaimed_lsn < self._ring.durable_lsn
         flip(self, **changes)
         files.done.append("header")
 
-    monkeypatch.setattr(RingLog, "_flip_header", flipped)
+    monkeypatch.setattr(RingLog, "_write_next_header", flipped)
     log.drain()
     assert files.done == ["segment synced", "manifest", "header"]
     assert log._ring.reclaimed_lsn == log.durable_lsn
@@ -480,7 +480,7 @@ def test_d11_files_are_the_members_own(member: Member) -> None:
     for found in member.folder.rglob("*"):
         if found.is_file():
             assert found.stat().st_mode & 0o777 == 0o600, found
-    assert member.ring_folder == member.pmem / "00000000000000c1" / "3"
+    assert member.ring_directory == member.pmem / "00000000000000c1" / "3"
 
 
 def test_d11_the_folder_of_the_ring_is_never_made(member: Member) -> None:

@@ -196,10 +196,10 @@ def test_folders_that_a_killed_process_made_are_made_durable(folder: Path, ring:
     member = Member(folder, Machine(), ring=ring).make()
     (member.data / "wal").mkdir()
     if ring:
-        member.ring_folder.mkdir(parents=True)
+        member.ring_directory.mkdir(parents=True)
     files = Operations()
     log, _ = member.open(files=files)
-    expected = {member.data} | ({member.pmem, member.ring_folder.parent} if ring else set())
+    expected = {member.data} | ({member.pmem, member.ring_directory.parent} if ring else set())
     assert expected <= {path for what, path in files.seen if what == "sync"}
     log.close()
 

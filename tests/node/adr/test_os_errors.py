@@ -109,15 +109,15 @@ def test_the_sentence_names_what_blocks_the_way(tmp_path: Path, monkeypatch: pyt
     """The file, or the folder around it that may not be searched, and whose it is."""
     closed = tmp_path / "closed"
     closed.mkdir(mode=0o500)
-    monkeypatch.setattr(os_errors, "may_use", lambda path: path != closed)
+    monkeypatch.setattr(os_errors, "has_access", lambda path: path != closed)
     error = PermissionError(errno.EACCES, "Permission denied", str(closed / "new.tmp"))
-    said = os_errors.sentence(error)
+    said = os_errors.describe_error(error)
     assert said.startswith(
         f"cannot use {closed}: Permission denied; it belongs to {os.getuid()}:{os.getgid()} with mode 0500"
     )
     assert f"runs as {os.geteuid()}:{os.getegid()}" in said
-    monkeypatch.setattr(os_errors, "may_use", lambda path: True)
-    assert "lsattr" in os_errors.sentence(error), "owner and mode are not it"
+    monkeypatch.setattr(os_errors, "has_access", lambda path: True)
+    assert "lsattr" in os_errors.describe_error(error), "owner and mode are not it"
 
 
 def test_verify_says_the_same(member: Member) -> None:
@@ -126,5 +126,5 @@ def test_verify_says_the_same(member: Member) -> None:
     log.close(clean=False)
     said: list[str] = []
     with descriptors(1):
-        assert verify(member.data, say=said.append, environment=member.machine) == 70
+        assert verify(member.data, output=said.append, environment=member.machine) == 70
     assert "Too many open files" in said[0]

@@ -174,7 +174,7 @@ def test_a_former_place_is_known_again_under_its_other_name(member: Member, reco
     log, _ = member.open()
     durably(log, entries(1, 1, 3))
     log.close(clean=False)
-    former = member.ring_folder
+    former = member.ring_directory
     member.place = "pmem-2"
     member.machine.boot, member.machine.file_system = "boot-2", found
     log, recovered = member.open()

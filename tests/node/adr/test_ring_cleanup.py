@@ -6,7 +6,7 @@ import os
 
 import pytest
 from raftkv_node.adr import Files
-from raftkv_node.adr.ring_cleanup import RETENTION_SECONDS, clear_left_rings, keep_rings
+from raftkv_node.adr.ring_cleanup import RETENTION_SECONDS, clean_up_removed_rings, keep_rings
 from raftkv_node.adr.ring_directories import leave_rings, lock, wipe
 
 from tests.support.adr.harness import CLUSTER, MEMBER, NUMBER, Member, durably, entries
@@ -23,27 +23,27 @@ def left(member: Member, clean: bool = True) -> None:
 
 def outlast_retention(member: Member) -> None:
     """The removal is noticed, and the retention period passes."""
-    assert clear_left_rings(Files(), member.pmem, NEXT, {MEMBER}) == []
-    marker = member.ring_folder / "removed"
+    assert clean_up_removed_rings(Files(), member.pmem, NEXT, {MEMBER}) == []
+    marker = member.ring_directory / "removed"
     os.utime(marker, (0, marker.stat().st_mtime - RETENTION_SECONDS))
 
 
 def test_d10_a_ring_is_kept_although_its_disk_was_found_damaged_on_another_host(member: Member) -> None:
     left(member)
-    rings = list(member.ring_folder.iterdir())
+    rings = list(member.ring_directory.iterdir())
     for ring in rings:
         os.utime(ring, (0, 0))
     for _ in range(2):
-        assert clear_left_rings(Files(), member.pmem, NEXT, {MEMBER}) == []
+        assert clean_up_removed_rings(Files(), member.pmem, NEXT, {MEMBER}) == []
     assert all(ring.exists() for ring in rings)
 
 
 def test_the_ring_of_a_removed_member_goes_when_another_one_starts(member: Member) -> None:
     left(member)
     outlast_retention(member)
-    assert clear_left_rings(Files(), member.pmem, NEXT, {MEMBER}) == [member.ring_folder]
-    assert not member.ring_folder.exists()
-    assert clear_left_rings(Files(), member.pmem, NEXT, {MEMBER}) == []
+    assert clean_up_removed_rings(Files(), member.pmem, NEXT, {MEMBER}) == [member.ring_directory]
+    assert not member.ring_directory.exists()
+    assert clean_up_removed_rings(Files(), member.pmem, NEXT, {MEMBER}) == []
     log, recovered = member.open()
     assert recovered.last_index == 3, "its disk has all of it"
     log.close()
@@ -55,37 +55,39 @@ def test_the_ring_of_a_removed_member_goes_when_another_one_starts(member: Membe
 )
 def test_any_other_ring_stays(member: Member, why: str) -> None:
     left(member, clean=why != "not clean")
-    held = lock(member.ring_folder, "log buffer") if why == "in use" else None
+    held = lock(member.ring_directory, "log buffer") if why == "in use" else None
     if why == "more in it":
-        (member.ring_folder / "0.ring").write_bytes(b"\xff" * 8192)
+        (member.ring_directory / "0.ring").write_bytes(b"\xff" * 8192)
     if why == "set aside":
-        (member.ring_folder / "0.ring.damaged").write_bytes(b"\xff" * 8192)
+        (member.ring_directory / "0.ring.damaged").write_bytes(b"\xff" * 8192)
     if why == "damaged disk":
         keep_rings(Files(), member.pmem, (CLUSTER, NUMBER))
         keep_rings(Files(), member.pmem, (CLUSTER, NUMBER))
     starting = {"another cluster": (CLUSTER + 1, NUMBER + 1), "its own": (CLUSTER, NUMBER)}.get(why, NEXT)
-    before = sorted(member.ring_folder.iterdir())
-    assert clear_left_rings(Files(), member.pmem, starting, {MEMBER + 1} if why == "not removed" else {MEMBER}) == []
-    assert sorted(member.ring_folder.iterdir()) == before
+    before = sorted(member.ring_directory.iterdir())
+    assert (
+        clean_up_removed_rings(Files(), member.pmem, starting, {MEMBER + 1} if why == "not removed" else {MEMBER}) == []
+    )
+    assert sorted(member.ring_directory.iterdir()) == before
     if held is not None:
         os.close(held)
 
 
 def test_without_any_folder_there_is_nothing_to_clear(member: Member) -> None:
-    assert clear_left_rings(Files(), member.pmem / "none", NEXT, {MEMBER}) == []
+    assert clean_up_removed_rings(Files(), member.pmem / "none", NEXT, {MEMBER}) == []
 
 
 def test_rings_are_kept_for_a_damaged_disk_until_it_can_be_read_again(member: Member) -> None:
     keep_rings(Files(), member.pmem, (CLUSTER, NUMBER))
-    assert not member.ring_folder.exists(), "there is nothing to keep"
+    assert not member.ring_directory.exists(), "there is nothing to keep"
     left(member)
     keep_rings(Files(), member.pmem, (CLUSTER, NUMBER))
     log, recovered = member.open()
     assert recovered.last_index == 3, "it is in nobody's way"
-    clear_left_rings(Files(), member.pmem, (CLUSTER, NUMBER), ())
+    clean_up_removed_rings(Files(), member.pmem, (CLUSTER, NUMBER), ())
     log.close()
     outlast_retention(member)
-    assert clear_left_rings(Files(), member.pmem, NEXT, {MEMBER}) == [member.ring_folder]
+    assert clean_up_removed_rings(Files(), member.pmem, NEXT, {MEMBER}) == [member.ring_directory]
 
 
 @pytest.mark.parametrize("way", ["wiped", "adopted"])
@@ -96,4 +98,4 @@ def test_whoever_takes_the_rings_away_takes_their_mark_with_them(member: Member,
         wipe(Files(), member.data, member.data / "wal", member.pmem, (CLUSTER, NUMBER), member.machine)
     else:
         leave_rings(Files(), member.pmem, (CLUSTER, NUMBER))
-    assert not member.ring_folder.parent.exists()
+    assert not member.ring_directory.parent.exists()

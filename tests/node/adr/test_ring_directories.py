@@ -11,11 +11,11 @@ from typing import Any
 
 import pytest
 from raftkv_node.adr import Environment, Files, Identity, Level, Log, Owned, Refusal, Refused, Unusable, startup, wipe
-from raftkv_node.adr.files import FOLDER_MODE
+from raftkv_node.adr.files import DIRECTORY_MODE
 from raftkv_node.adr.manifest import State, write_manifest
 from raftkv_node.adr.pmem_devices import BadBlocks, Media, file_extents
-from raftkv_node.adr.ring_directories import OLD_PLACES_KEPT
-from raftkv_node.adr.ring_file import DATA_OFFSET_BYTES, find_rings, ring_folder
+from raftkv_node.adr.ring_directories import MAX_FORMER_DIRECTORIES
+from raftkv_node.adr.ring_file import DATA_OFFSET_BYTES, find_rings, ring_directory
 from raftkv_node.adr.ring_log import RingLog
 
 from tests.support.adr.harness import CLUSTER, DISK, KIB, MEMBER, NUMBER, Machine, Member, durably, entries
@@ -95,7 +95,7 @@ def test_d8_an_old_ring_that_could_not_be_removed_is_remembered(member: Member) 
 
 
 def test_d8_so_many_old_places_are_remembered_and_no_more(member: Member) -> None:
-    for number in range(OLD_PLACES_KEPT + 3):
+    for number in range(MAX_FORMER_DIRECTORIES + 3):
         member.place = f"gone-{number}"
         member.pmem.mkdir()
         used(member, clean=True)
@@ -103,7 +103,7 @@ def test_d8_so_many_old_places_are_remembered_and_no_more(member: Member) -> Non
     member.place = "pmem"
     used(member, clean=True)
     names = [Path(path).name for path, _ in member.manifest().old_places]
-    assert names == [f"gone-{number}" for number in range(3, OLD_PLACES_KEPT + 3)]
+    assert names == [f"gone-{number}" for number in range(3, MAX_FORMER_DIRECTORIES + 3)]
 
 
 def test_row_11_the_same_path_on_another_host_is_another_place(member: Member) -> None:
@@ -142,9 +142,9 @@ def test_row_11_the_recorded_place_seen_from_another_host_is_another_place(membe
 def test_row_11_a_copied_ring_in_the_new_place_is_not_the_ring(member: Member) -> None:
     used(member, clean=False)
     member.machine.others = {ELSEWHERE: "uuid:pmem1"}
-    old = member.ring_folder
+    old = member.ring_directory
     member.place = ELSEWHERE
-    shutil.copytree(old, member.ring_folder)
+    shutil.copytree(old, member.ring_directory)
     shutil.rmtree(old)
     with pytest.raises(Refused) as caught:
         member.open()
@@ -169,7 +169,7 @@ def test_row_5_is_seen_in_the_recorded_place_too(member: Member, clean: bool) ->
 def test_d11_a_recorded_place_in_use_is_not_taken(member: Member) -> None:
     """Another process has the folder where this disk's ring is said to be."""
     used(member, clean=False)
-    fd = os.open(member.ring_folder, os.O_RDONLY)
+    fd = os.open(member.ring_directory, os.O_RDONLY)
     import fcntl
 
     fcntl.flock(fd, fcntl.LOCK_EX)
@@ -321,7 +321,7 @@ def test_no_room_in_the_new_place_leaves_the_ring_in_the_old_one(member: Member)
 def test_two_members_make_the_folder_of_their_cluster_at_once(member: Member) -> None:
     class Late(Files):
         def mkdir(self, path: Path) -> None:
-            path.mkdir(mode=FOLDER_MODE, exist_ok=True)
+            path.mkdir(mode=DIRECTORY_MODE, exist_ok=True)
             super().mkdir(path)
 
     log, _ = member.open(files=Late())
@@ -618,7 +618,7 @@ def test_an_interrupted_wipe_is_finished(member: Member, deletions: int) -> None
 def test_a_wipe_touches_no_other_clusters_ring(member: Member) -> None:
     used(member, clean=True)
     header = member.rings()[0].header
-    path = ring_folder(member.pmem, CLUSTER, NUMBER) / ("ff" * 16 + ".ring")
+    path = ring_directory(member.pmem, CLUSTER, NUMBER) / ("ff" * 16 + ".ring")
     path.write_bytes(replace(header, cluster_id=CLUSTER + 1).encode().ljust(DATA_OFFSET_BYTES, b"\0"))
     with pytest.raises(Refused) as caught:
         wipe(Files(), member.data, member.data / "wal", member.pmem, (CLUSTER, NUMBER), member.machine)
@@ -648,7 +648,7 @@ def test_d11_members_that_begin_at_once_never_share_a_log_buffer(
     member: Member, monkeypatch: pytest.MonkeyPatch, rival_ends: bool
 ) -> None:
     """Started by hand all members have number 0. Two of one host had one folder, and neither could be started again."""
-    rival, begin = neighbour(member, CLUSTER, NUMBER, "rival"), startup._begin
+    rival, begin = neighbour(member, CLUSTER, NUMBER, "rival"), startup._start_log
 
     def begin_second(*found: Any) -> Any:
         monkeypatch.undo()
@@ -658,7 +658,7 @@ def test_d11_members_that_begin_at_once_never_share_a_log_buffer(
             log.close(clean=False)
         return begin(*found)
 
-    monkeypatch.setattr(startup, "_begin", begin_second)
+    monkeypatch.setattr(startup, "_start_log", begin_second)
     with pytest.raises(Owned, match="give each member of a host an --adr-path of its own"):
         member.open()
     assert len(rings_in(member.pmem)) == 1

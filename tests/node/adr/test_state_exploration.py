@@ -20,7 +20,7 @@ from pathlib import Path
 import pytest
 from raftkv_node.adr import Files, Level, Log, Refused, entry
 from raftkv_node.adr import startup as opening_module
-from raftkv_node.adr.decision_table import Action, Seen, Verdict, decide
+from raftkv_node.adr.decision_table import Action, Observed, Verdict, decide
 from raftkv_node.adr.manifest import Manifest, State
 from raftkv_node.adr.ring_log import RingLog
 
@@ -294,13 +294,13 @@ def test_long_stories(room: Path, level: Level) -> None:
 def test_a_row_that_is_left_out_is_found(room: Path, monkeypatch: pytest.MonkeyPatch, row: int) -> None:
     """Planted: where this row refuses, the log opens with what it has."""
 
-    def blind(seen: Seen) -> Verdict:
-        verdict = decide(seen)
+    def blind(observed: Observed) -> Verdict:
+        verdict = decide(observed)
         if verdict.row != row:
             return verdict
-        assert isinstance(seen.manifest, Manifest)
-        same = [ring for ring in seen.rings if ring.header.uuid.hex() == seen.manifest.ring_uuid]
-        if seen.manifest.state == State.DIRTY and same:
+        assert isinstance(observed.manifest, Manifest)
+        same = [ring for ring in observed.rings if ring.header.uuid.hex() == observed.manifest.ring_uuid]
+        if observed.manifest.state == State.DIRTY and same:
             return Verdict(13, Action.RECOVER, ring=same[0])
         return Verdict(8, Action.SWITCH)
 

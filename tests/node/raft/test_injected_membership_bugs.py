@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 from raftkv_node.raft import Raft
-from raftkv_node.server.peers.hello import Hello, HelloKind, Judge
+from raftkv_node.server.peers.hello import Hello, HelloKind, HelloValidator
 
 from tests.support.raft.script import run_script
 
@@ -41,7 +41,7 @@ def test_m9_a_change_into_a_dead_quorum_is_refused() -> None:
 
 @pytest.mark.interpreted("plants a bug")
 def test_m9_planted_change_into_a_dead_quorum_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Raft, "_new_quorum_lives", lambda self, voters: True)
+    monkeypatch.setattr(Raft, "_new_quorum_active", lambda self, voters: True)
     lines = seen(INTO_A_DEAD_QUORUM)
     assert lines[0].startswith("proposed"), lines
     assert stuck(lines), lines
@@ -69,7 +69,7 @@ def test_m1_planted_identity_from_the_url_after_a_wipe_loses_a_committed_entry()
     leader = next(line for line in lines if "LEADER" in line and not line.startswith("1 is") and "last" in line)
     assert "last 2" in leader, "x was entry 2 of term 1; this leader's second entry is its own empty one"
     wiped = Hello(HelloKind.MEMBER, 0xC1, 2, 3, b"new disk" * 2, 1, 1, "http://b:2380")
-    known = Judge(0xC1, 3, frozenset(), {2: b"old disk" * 2}, {})
+    known = HelloValidator(0xC1, 3, frozenset(), {2: b"old disk" * 2}, {})
     assert "bootstrapped" in str(known.refusal(wiped))
-    planted = Judge(0xC1, 3, frozenset(), {}, {})
+    planted = HelloValidator(0xC1, 3, frozenset(), {}, {})
     assert planted.refusal(wiped) is None

@@ -23,7 +23,7 @@ from raftkv_node.server.consensus.replica import Replica
 from raftkv_node.server.datadir.identity import IdentityError, load_or_format
 from raftkv_node.server.lifecycle import EXIT_FAILED
 from raftkv_node.server.metrics.collector import Metrics
-from raftkv_node.server.peers.generations import DiskOpenings
+from raftkv_node.server.peers.generations import PeerGenerations
 from raftkv_node.server.runtime.faults import INTERNAL_FAULT, RequestFault
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.runtime.responses import Answers
@@ -180,25 +180,25 @@ class Jobs:
 
 def test_m5_openings_count_as_stored_once_on_disk_and_damage_is_refused(tmp_path: Path) -> None:
     jobs, told = Jobs(), []
-    first = DiskOpenings(tmp_path, jobs, lambda: told.append(dict(first.stored)), pytest.fail)
+    first = PeerGenerations(tmp_path, jobs, lambda: told.append(dict(first.stored)), pytest.fail)
     first.note(0xA1, 7, (1 << 64) - 1)
     first.note(0xB2, 1, 5)
     assert first.stored == {}
     jobs.work()
     expected = {0xA1: (7, (1 << 64) - 1), 0xB2: (1, 5)}
     assert told == [{0xA1: expected[0xA1]}, expected]
-    again = DiskOpenings(tmp_path, jobs, pytest.fail, pytest.fail)
+    again = PeerGenerations(tmp_path, jobs, pytest.fail, pytest.fail)
     assert again.known == again.stored == expected
     data = (tmp_path / "openings").read_bytes()
     for damaged in (b"", data[:-1], data.replace(b"7", b"8")):
         (tmp_path / "openings").write_bytes(damaged)
         with pytest.raises(IdentityError):
-            DiskOpenings(tmp_path, jobs, pytest.fail, pytest.fail)
+            PeerGenerations(tmp_path, jobs, pytest.fail, pytest.fail)
 
 
 def test_m5_an_opening_that_cannot_be_written_is_not_told_as_stored(tmp_path: Path) -> None:
     jobs, told, warned = Jobs(), [], []
-    kept = DiskOpenings(tmp_path / "folder", jobs, lambda: told.append(1), warned.append)
+    kept = PeerGenerations(tmp_path / "folder", jobs, lambda: told.append(1), warned.append)
     kept.note(0xA1, 7, 1)
     jobs.work()
     assert (kept.stored, told, len(warned)) == ({}, [], 1)

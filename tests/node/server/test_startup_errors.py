@@ -19,7 +19,7 @@ from raftkv_node.adr import (
     EXIT_UNUSABLE,
     Files,
 )
-from raftkv_node.adr.ring_cleanup import clear_left_rings
+from raftkv_node.adr.ring_cleanup import clean_up_removed_rings
 from raftkv_node.config import EXIT_USAGE
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from raftkv_node.server.datadir.identity import Identity
@@ -199,7 +199,7 @@ def test_m10_a_drained_log_buffer_is_kept_for_a_disk_that_is_damaged(node: NodeP
     refused(node, EXIT_CORRUPT)
     ring = ring_file(node)
     next_one = (known.cluster_id, known.number + 1)
-    assert clear_left_rings(Files(), ring.parents[2], next_one, {known.member_id}) == []
+    assert clean_up_removed_rings(Files(), ring.parents[2], next_one, {known.member_id}) == []
     assert ring.exists()
 
 

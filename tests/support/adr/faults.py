@@ -12,7 +12,7 @@ import threading
 from pathlib import Path
 
 from raftkv_node.adr import Files
-from raftkv_node.adr.files import FolderSyncFailed, SyncFailed
+from raftkv_node.adr.files import DirectorySyncFailed, SyncFailed
 
 SECTOR_BYTES = 512
 STALL_SECONDS = 30.0
@@ -80,7 +80,7 @@ class FaultyDisk(Files):
     def sync_folder(self, path: Path) -> None:
         if self.failing_folder_syncs:
             self.failing_folder_syncs -= 1
-            raise FolderSyncFailed(errno.EIO, "Input/output error")
+            raise DirectorySyncFailed(errno.EIO, "Input/output error")
         super().sync_folder(path)
 
     def power_cut(self, folder: Path) -> None:

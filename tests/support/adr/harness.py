@@ -10,11 +10,11 @@ from pathlib import Path
 from typing import Any
 
 from raftkv_node.adr import Environment, Identity, Level, Log, LogOptions, Medium, Probe, Record, Recovered, entry
-from raftkv_node.adr.environment import Whereabouts
+from raftkv_node.adr.environment import FileSystemInfo
 from raftkv_node.adr.manifest import Manifest, read_manifest, write_manifest
 from raftkv_node.adr.pmem_devices import BadBlocks
 from raftkv_node.adr.records import RECORD_ALIGN_BYTES
-from raftkv_node.adr.ring_file import RingSeen, find_rings, ring_folder
+from raftkv_node.adr.ring_file import RingFile, find_rings, ring_directory
 from raftkv_node.adr.ring_log import RingLog
 from raftkv_node.adr.segments import SEGMENT_HEADER_BYTES
 
@@ -61,9 +61,9 @@ class Machine(Environment):
             bad_sectors=self.bad.sectors,
         )
 
-    def whereabouts(self, folder: Path) -> Whereabouts:
+    def whereabouts(self, folder: Path) -> FileSystemInfo:
         folder.stat()
-        return Whereabouts(self.file_system_of(folder), self.shutdowns, self.kind)
+        return FileSystemInfo(self.file_system_of(folder), self.shutdowns, self.kind)
 
     def file_system_of(self, folder: Path) -> str:
         return self.others.get(folder.name, self.file_system)
@@ -126,11 +126,11 @@ class Member:
         return log, recovered
 
     @property
-    def ring_folder(self) -> Path:
-        return ring_folder(self.pmem, CLUSTER, NUMBER)
+    def ring_directory(self) -> Path:
+        return ring_directory(self.pmem, CLUSTER, NUMBER)
 
-    def rings(self) -> list[RingSeen]:
-        return find_rings(self.ring_folder)
+    def rings(self) -> list[RingFile]:
+        return find_rings(self.ring_directory)
 
     def manifest(self) -> Manifest:
         manifest = read_manifest(self.data)

@@ -17,7 +17,7 @@ from raftkv_node.adr import log as log_module
 from raftkv_node.adr import startup as opening_module
 from raftkv_node.adr.manifest import State
 from raftkv_node.adr.records import RECORD_ALIGN_BYTES
-from raftkv_node.adr.ring_file import RingSeen, ring_files
+from raftkv_node.adr.ring_file import RingFile, ring_files
 from raftkv_node.adr.ring_log import RingLog
 from raftkv_node.adr.segments import SEGMENT_HEADER_BYTES, Segments
 
@@ -49,7 +49,7 @@ def reclaim_before_manifest(patch: pytest.MonkeyPatch) -> None:
         self._ring.store_header(self._header.sequence % 2, self._header.encode())
         write(self, manifest)
 
-    patch.setattr(RingLog, "_flip_header", lambda self, **_: None)
+    patch.setattr(RingLog, "_write_next_header", lambda self, **_: None)
     patch.setattr(RingLog, "_write_manifest", header_first)
 
 
@@ -62,12 +62,12 @@ def manifest_before_segment(patch: pytest.MonkeyPatch) -> None:
 
 
 def segments_read_to_their_last_byte(patch: pytest.MonkeyPatch) -> None:
-    read = Segments._read_whole
+    read = Segments._read_segment
 
     def to_the_end(self: Any, path: Path, start: int, end: int, index: Any) -> Any:
         return read(self, path, start, max(end, last_lsn(path, start)), index)
 
-    patch.setattr(Segments, "_read_whole", to_the_end)
+    patch.setattr(Segments, "_read_segment", to_the_end)
     for files in (Files, Traced):
         patch.setattr(files, "truncate", lambda self, fd, size_bytes: None)
 
@@ -80,9 +80,9 @@ def segment_without_hard_state(patch: pytest.MonkeyPatch) -> None:
 
 
 def scan_from_the_first_record(patch: pytest.MonkeyPatch) -> None:
-    load = RingSeen.load
+    load = RingFile.load
 
-    def wrong(self: RingSeen) -> Any:
+    def wrong(self: RingFile) -> Any:
         image, first = load(self), self.header.start_lsn
 
         class FromTheFirst:
@@ -96,7 +96,7 @@ def scan_from_the_first_record(patch: pytest.MonkeyPatch) -> None:
 
         return FromTheFirst()
 
-    patch.setattr(RingSeen, "load", wrong)
+    patch.setattr(RingFile, "load", wrong)
 
 
 def no_generation_bump(patch: pytest.MonkeyPatch) -> None:

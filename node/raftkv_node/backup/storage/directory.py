@@ -13,7 +13,7 @@ from time import time
 from typing import BinaryIO
 
 from raftkv_node.adr.files import Files
-from raftkv_node.adr.os_errors import sentence
+from raftkv_node.adr.os_errors import describe_error
 from raftkv_node.backup.storage.storage import NotStored, Storage, StorageError, Stored
 
 _UNFINISHED = ".unfinished-"
@@ -122,4 +122,4 @@ def _explained(path: Path) -> Iterator[None]:
     except FileNotFoundError as error:
         raise NotStored(f"{path} is not there") from error
     except OSError as error:
-        raise StorageError(f"{path} cannot be used: {sentence(error)}") from error
+        raise StorageError(f"{path} cannot be used: {describe_error(error)}") from error

@@ -7,8 +7,8 @@ from pathlib import Path
 from queue import Full
 
 from raftkv_node.adr import Files
-from raftkv_node.adr.feature_level import note_level, noted_level
-from raftkv_node.adr.os_errors import sentence
+from raftkv_node.adr.feature_level import read_feature_level, write_feature_level
+from raftkv_node.adr.os_errors import describe_error
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.runtime.workers import Workers
 
@@ -21,11 +21,11 @@ class LevelNote:
     """
 
     def __init__(self, data_dir: Path, workers: Workers, logger: Logger) -> None:
-        """Reads the recorded level. Propagates the exceptions of `noted_level`."""
+        """Reads the recorded level. Propagates the exceptions of `read_feature_level`."""
         self._data_dir = data_dir
         self._workers = workers
         self._logger = logger
-        self.level = noted_level(data_dir)
+        self.level = read_feature_level(data_dir)
         """The level that is durably recorded."""
         self._wanted = self.level
         self._under_way = self._told = False
@@ -50,9 +50,9 @@ class LevelNote:
         """Writes the level to disk. Runs on a worker thread."""
         failure = ""
         try:
-            note_level(Files(), self._data_dir, level)
+            write_feature_level(Files(), self._data_dir, level)
         except OSError as error:
-            failure = sentence(error)
+            failure = describe_error(error)
         self._workers.done.append(partial(self._written, level, failure))
 
     def _written(self, level: int, failure: str) -> None:

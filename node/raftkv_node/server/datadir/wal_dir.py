@@ -11,7 +11,7 @@ import os
 from dataclasses import replace
 from pathlib import Path
 
-from raftkv_node.adr.files import Files, make_folder
+from raftkv_node.adr.files import Files, make_directory
 from raftkv_node.adr.options import SEGMENT_FOLDER
 from raftkv_node.adr.segments import has_segments
 from raftkv_node.config import NodeConfig, Settings
@@ -38,7 +38,7 @@ def create(config: NodeConfig) -> None:
     if wanted is None:
         return
     for directory in reversed([path for path in (wanted, *wanted.parents) if not path.is_dir()]):
-        make_folder(Files(), directory)
+        make_directory(Files(), directory)
     if _same(link, wanted) or _same(link, wanted.parent):
         return
     if link.is_symlink():

@@ -25,7 +25,7 @@ from raftkv_node.releases import FEATURE_LEVEL, Runs
 from raftkv_node.server.datadir import identity as identities
 from raftkv_node.server.datadir.identity import Identity
 from raftkv_node.server.membership.members import bindings, settings
-from raftkv_node.server.peers.generations import DiskOpenings, Told
+from raftkv_node.server.peers.generations import GenerationReport, PeerGenerations
 from raftkv_node.server.peers.hello import (
     BOOTSTRAPPED,
     OLDER_DISK,
@@ -33,30 +33,30 @@ from raftkv_node.server.peers.hello import (
     RUNS_TWICE,
     Hello,
     HelloKind,
-    Judge,
+    HelloValidator,
     with_fragment,
 )
 from raftkv_node.server.peers.links import members_frame
-from raftkv_node.server.peers.vote_gate import Electorate, Gate, Reason
+from raftkv_node.server.peers.vote_gate import Gate, Reason, VoterSets
 from raftkv_node.server.runtime.log import Logger
-from raftkv_node.server.runtime.log import member as shown
+from raftkv_node.server.runtime.log import member as format_member
 from raftkv_node.server.runtime.versions import RAFTKV_VERSION
 
 
-class Surroundings(Protocol):
-    """The parts of a member that `Introductions` uses once the member is fully constructed."""
+class AdmissionHost(Protocol):
+    """The parts of a member that `Admission` uses once the member is fully constructed."""
 
     identity: Identity
     """The member's identity as it is stored on disk."""
 
-    def keep(self, identity: Identity) -> None:
+    def save_identity(self, identity: Identity) -> None:
         """Durably saves `identity`, before anything depends on the change. Raises OSError."""
 
     @property
     def connected(self) -> Collection[int]:
         """IDs of the members to which messages can currently be sent."""
 
-    def tell(self, to: int, openings: bytes) -> None:
+    def send_generations(self, to: int, openings: bytes) -> None:
         """Sends the log generations that this member has stored (`openings`) to the member `to`."""
 
     def receipt(self, member: int) -> tuple[int, int]:
@@ -69,70 +69,76 @@ class Surroundings(Protocol):
         """Handles a peer's report that this member was removed from the cluster."""
 
 
-class Introductions:
+class Admission:
     """Validates the peers' hellos, and decides whether this member may vote. Runs on the event loop thread."""
 
     def __init__(
         self,
         identity: Identity,
-        founding: Configuration,
+        initial_configuration: Configuration,
         *,
-        patience_seconds: float,
-        openings: DiskOpenings,
+        gate_timeout_seconds: float,
+        openings: PeerGenerations,
         log: Log,
         recovered: Recovered,
         raft: Raft,
-        surroundings: Surroundings,
+        host: AdmissionHost,
         logger: Logger,
     ) -> None:
         self._log = log
         self._raft = raft
-        self._surroundings = surroundings
+        self._host = host
         self._logger = logger
-        self._founders = frozenset(founding.members) - {identity.member_id} if not identity.operated else frozenset()
-        self._founds = bool(self._founders) and (recovered.fresh or not self._founders <= identity.bindings.keys())
-        self._founders_shown = not self._founders
-        self._openings = openings
-        self._told = Told()
-        self._heard: dict[int, Hello] = {}
+        self._initial_peers = (
+            frozenset(initial_configuration.members) - {identity.member_id} if not identity.operated else frozenset()
+        )
+        self._is_bootstrapping = bool(self._initial_peers) and (
+            recovered.fresh or not self._initial_peers <= identity.bindings.keys()
+        )
+        self._initial_peers_seen = not self._initial_peers
+        self._generations = openings
+        self._latest_report = GenerationReport()
+        self._hellos: dict[int, Hello] = {}
         """The last accepted hello of each member, by member ID."""
         new = not raft.durable_index or identity.began_level >= FEATURE_LEVEL
         self._runs = Runs(RAFTKV_VERSION, FEATURE_LEVEL, new)
         self._bindings: Mapping[int, bytes] = MappingProxyType({})
-        self._gate = Gate(identity.member_id, recovered.ring_proof, patience_seconds)
+        self._gate = Gate(identity.member_id, recovered.ring_proof, gate_timeout_seconds)
         self._opened_at = raft.term, raft.durable_index
 
     @property
     def _identity(self) -> Identity:
-        return self._surroundings.identity
+        return self._host.identity
 
     @property
     def may_vote(self) -> bool:
         """Whether this member may take part in consensus at all (M5, M6)."""
-        return self._gate.is_open and self._founders_known
+        return self._gate.is_open and self._initial_peers_known
 
     @property
-    def _founders_known(self) -> bool:
+    def _initial_peers_known(self) -> bool:
         """Whether all other initial members of a standalone cluster have presented their disks (M6).
 
         An initial member takes part only after that.
         """
-        if not self._founders_shown:  # cached, because this is read in every turn and bindings are permanent
-            self._founders_shown = self._founders <= self._identity.bindings.keys()
-        return self._founders_shown
+        if not self._initial_peers_seen:  # cached, because this is read in every turn and bindings are permanent
+            self._initial_peers_seen = self._initial_peers <= self._identity.bindings.keys()
+        return self._initial_peers_seen
 
     @property
     def generations(self) -> dict[int, int]:
         """The latest known log generation of each member, including this one."""
-        heard = {one: generation for one, (generation, _) in self._openings.known.items()}
+        heard = {member_id: generation for member_id, (generation, _) in self._generations.known.items()}
         return {**heard, self._identity.member_id: self._log.generation}
 
     @property
     def runs(self) -> dict[int, Runs]:
         """The release and feature level of this member and of each connected member's current process (L1)."""
-        connected = self._surroundings.connected
-        told = {one: hello.runs for one, hello in self._heard.items() if one in connected}
-        return {**told, self._identity.member_id: self._runs}
+        connected = self._host.connected
+        handle_generations = {
+            member_id: hello.runs for member_id, hello in self._hellos.items() if member_id in connected
+        }
+        return {**handle_generations, self._identity.member_id: self._runs}
 
     @property
     def _needed_level(self) -> int:
@@ -150,7 +156,7 @@ class Introductions:
     def too_old(self) -> list[int]:
         """Members that were accepted earlier but do not support the feature level that is now required."""
         level = self._needed_level
-        return [one for one, hello in self._heard.items() if hello.runs.level < level]
+        return [member_id for member_id, hello in self._hellos.items() if hello.runs.level < level]
 
     def configured(self, configuration: Configuration) -> None:
         """Updates the disk bindings from a new configuration, in addition to those saved in the identity file."""
@@ -158,17 +164,17 @@ class Introductions:
 
     def forget(self, removed: Collection[int]) -> None:
         """Discards the state of members that were permanently removed."""
-        self._openings.forget(removed)
-        for one in removed:
-            self._heard.pop(one, None)
+        self._generations.forget(removed)
+        for member_id in removed:
+            self._hellos.pop(member_id, None)
 
     def tick(self, now: float) -> None:
         """Retries pending writes and, while the gate is closed, queries the peers. Called once per heartbeat
         interval."""
-        self._openings.write()
+        self._generations.write()
         if not self._gate.is_open:
-            self.look_at_gate(now)
-            self.tell_openings(asks=True)
+            self.check_gate(now)
+            self.broadcast_generations(wants_reply=True)
 
     # -- hellos -------------------------------------------------------------------------------------------------------
 
@@ -190,24 +196,24 @@ class Introductions:
         """Returns the reason for rejecting a peer's hello, or None. An accepted hello is recorded."""
         if hello.to_id == 0:
             hello = replace(hello, to_id=self._identity.member_id)
-        judge = Judge(
+        validator = HelloValidator(
             self._identity.cluster_id,
             self._identity.member_id,
             self._raft.committed_configuration[1].removed,
             self._bindings,
-            self._openings.known,
-            {one: (last.generation, *self._surroundings.receipt(one)) for one, last in self._heard.items()},
+            self._generations.known,
+            {member_id: (last.generation, *self._host.receipt(member_id)) for member_id, last in self._hellos.items()},
             self._needed_level,
         )
-        reason = judge.refusal(hello)
+        reason = validator.refusal(hello)
         if reason is None and not self._identity.operated and hello.from_id not in self._bindings:
             reason = self._bind(hello)
         if reason is None:
-            last = self._heard.get(hello.from_id)
+            last = self._hellos.get(hello.from_id)
             if last is None or last.generation != hello.generation:
-                self._surroundings.forget_receipt(hello.from_id)
-            self._heard[hello.from_id] = hello
-            self._openings.note(hello.from_id, hello.generation, hello.nonce)
+                self._host.forget_receipt(hello.from_id)
+            self._hellos[hello.from_id] = hello
+            self._generations.record(hello.from_id, hello.generation, hello.nonce)
         return reason
 
     def _bind(self, hello: Hello) -> str | None:
@@ -217,19 +223,21 @@ class Introductions:
         binding. A member that has lost its disk derives the same ID from its URL, but has lost its votes. With a new
         disk it must be added again.
         """
-        waiting = not self._founders_known
+        waiting = not self._initial_peers_known
         known = {**self._identity.bindings, hello.from_id: hello.disk_uuid}
         try:
-            self._surroundings.keep(replace(self._identity, bindings=MappingProxyType(known)))
+            self._host.save_identity(replace(self._identity, bindings=MappingProxyType(known)))
         except OSError as error:
             # An error such as a full disk must not stop this member. The peer will retry.
-            self._logger.warn("failed to record a peer's disk UUID", id=shown(hello.from_id), reason=error.strerror)
+            self._logger.warn(
+                "failed to record a peer's disk UUID", id=format_member(hello.from_id), reason=error.strerror
+            )
             return (
                 f"member {self._identity.member_id:x} cannot record the peer's disk UUID ({error.strerror}): try again"
             )
         self._bindings = MappingProxyType({**self._bindings, hello.from_id: hello.disk_uuid})
-        if waiting and self._founders_known:
-            self._logger.info("all initial members have connected", members=len(self._founders) + 1)
+        if waiting and self._initial_peers_known:
+            self._logger.info("all initial members have connected", members=len(self._initial_peers) + 1)
         return None
 
     def rejected(self, by: int, reason: str) -> None:
@@ -240,16 +248,16 @@ class Introductions:
         member learns of its removal here, because the log entry does not reach it (M4).
         """
         if OLDER_DISK in reason or RUNS_TWICE in reason:
-            self._surroundings.keep(replace(self._identity, disowned=True))
+            self._host.save_identity(replace(self._identity, disowned=True))
             raise Refused(Refusal.MISMATCH, f"{identities.DISOWNED} (member {by:x} reports: {reason})")
-        if BOOTSTRAPPED in reason and self._founds:
+        if BOOTSTRAPPED in reason and self._is_bootstrapping:
             raise Refused(
                 Refusal.MISMATCH,
                 f"{reason} (reported by member {by:x}): this disk is new, but the cluster is already running; remove "
                 "the member, add it again, and start it with --initial-cluster-state existing",
             )
         if REMOVED in reason:
-            self._surroundings.was_removed()
+            self._host.was_removed()
 
     def members_frame(self) -> bytes | None:
         """Returns the cluster ID and configuration for a node that asks for its own ID, or None if there is none
@@ -259,55 +267,64 @@ class Introductions:
 
     # -- log generations (disk_openings.py, gate.py) -------------------------------------------------------------------
 
-    def openings(self, asks: bool = False) -> bytes:
+    def openings(self, wants_reply: bool = False) -> bytes:
         """Encodes the voters and the peers' log generations that this member has stored, for an OPENINGS frame."""
         index, committed = self._raft.committed_configuration
-        return Told(asks, index, committed.voters, committed.voters_outgoing, self._openings.stored).encode()
+        return GenerationReport(
+            wants_reply, index, committed.voters, committed.voters_outgoing, self._generations.stored
+        ).encode()
 
-    def tell_openings(self, asks: bool = False) -> None:
-        """Sends the stored log generations to all connected members. If `asks` is set, requests theirs in return."""
-        frame = self.openings(asks)
-        for one in self._surroundings.connected:
-            self._surroundings.tell(one, frame)
+    def broadcast_generations(self, wants_reply: bool = False) -> None:
+        """Sends the stored log generations to all connected members. If `wants_reply` is set, requests theirs in return."""
+        frame = self.openings(wants_reply)
+        for member_id in self._host.connected:
+            self._host.send_generations(member_id, frame)
 
-    def told(self, by: int, data: bytes) -> None:
+    def handle_generations(self, by: int, data: bytes) -> None:
         """Processes the log generations that the member `by` has stored.
 
         Raises :class:`Refused` if they show that this member's disk is not the newest.
         """
-        told = Told.decode(data)
+        handle_generations = GenerationReport.decode(data)
         own = self._identity.member_id
         current = self._log.generation, self._nonce
-        said = told.openings.get(own)
-        if said is not None and said[0] >= current[0] and said != current:
-            words = OLDER_DISK if said[0] > current[0] else RUNS_TWICE
-            self.rejected(by, f"member {own:x} {words} {said[0]}")
-        if said == current:
+        reported = handle_generations.openings.get(own)
+        if reported is not None and reported[0] >= current[0] and reported != current:
+            words = OLDER_DISK if reported[0] > current[0] else RUNS_TWICE
+            self.rejected(by, f"member {own:x} {words} {reported[0]}")
+        if reported == current:
             self._gate.stored_by.add(by)
-        if told.configuration_index >= self._told.configuration_index and told.voters:
-            self._told = told
+        if (
+            handle_generations.configuration_index >= self._latest_report.configuration_index
+            and handle_generations.voters
+        ):
+            self._latest_report = handle_generations
         removed = self._raft.committed_configuration[1].removed
-        for one, (generation, nonce) in told.openings.items():
-            if one != own and one not in removed and generation > self._openings.known.get(one, (0, 0))[0]:
-                self._openings.note(one, generation, nonce)
-        if told.asks:
-            self._surroundings.tell(by, self.openings())
-        self.look_at_gate(monotonic())
+        for member_id, (generation, nonce) in handle_generations.openings.items():
+            if (
+                member_id != own
+                and member_id not in removed
+                and generation > self._generations.known.get(member_id, (0, 0))[0]
+            ):
+                self._generations.record(member_id, generation, nonce)
+        if handle_generations.wants_reply:
+            self._host.send_generations(by, self.openings())
+        self.check_gate(monotonic())
 
     @property
     def _nonce(self) -> int:
         return int.from_bytes(self._log.nonce[:8], "little")
 
-    def look_at_gate(self, now: float) -> None:
+    def check_gate(self, now: float) -> None:
         """Opens the gate once enough other members have stored this member's current log generation (M5, M6)."""
-        if self._gate.is_open or not self._founders_known:
+        if self._gate.is_open or not self._initial_peers_known:
             return
-        if self._founds and not self._founders <= self._gate.stored_by:
+        if self._is_bootstrapping and not self._initial_peers <= self._gate.stored_by:
             return
-        known: Configuration | Told = self._raft.configuration
-        if self._told.configuration_index > self._raft.configuration_index or not known.voters:
-            known = self._told
-        if not self._gate.look(Electorate(known.voters, known.voters_outgoing), now):
+        known: Configuration | GenerationReport = self._raft.configuration
+        if self._latest_report.configuration_index > self._raft.configuration_index or not known.voters:
+            known = self._latest_report
+        if not self._gate.check(VoterSets(known.voters, known.voters_outgoing), now):
             return
-        say = self._logger.warn if self._gate.reason == Reason.PATIENCE else self._logger.info
-        say("member is participating in consensus", reason=self._gate.reason)
+        emit = self._logger.warn if self._gate.reason == Reason.TIMEOUT else self._logger.info
+        emit("member is participating in consensus", reason=self._gate.reason)

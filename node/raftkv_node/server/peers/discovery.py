@@ -23,7 +23,7 @@ from raftkv_node.server.peers.resolver import make_resolver
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.runtime.versions import RAFTKV_VERSION
 
-ASK_AGAIN_SECONDS = 1.0
+QUERY_INTERVAL_SECONDS = 1.0
 FIRST_LINK_ID = 1 << 31
 """The first link ID for discovery connections. Links to members use lower IDs."""
 
@@ -49,14 +49,14 @@ class Discovery:
         self._tls = tls or PeerTls(config.peer_cert_file, config.peer_key_file, config.peer_trusted_ca_file)
         self._links: dict[int, str] = {}
         self._next_link = FIRST_LINK_ID
-        self._ask_at = 0.0
-        self._said = ""
+        self._next_query_at = 0.0
+        self._last_warning = ""
 
     def tick(self, now: float) -> None:
-        """Sends a query to each member that has none in progress, at most once per `ASK_AGAIN_SECONDS`."""
-        if now < self._ask_at:
+        """Sends a query to each member that has none in progress, at most once per `QUERY_INTERVAL_SECONDS`."""
+        if now < self._next_query_at:
             return
-        self._ask_at = now + ASK_AGAIN_SECONDS
+        self._next_query_at = now + QUERY_INTERVAL_SECONDS
         own_url = with_fragment(self._config.peer_url, Runs(RAFTKV_VERSION, FEATURE_LEVEL))
         hello = Hello(HelloKind.ASKING, 0, 0, 0, NO_DISK, 0, 0, own_url).encode()
         for url in self._urls:
@@ -92,7 +92,7 @@ class Discovery:
             try:
                 found = self._find(frames[0])
             except (HelloError, RaftError) as error:
-                self._say(f"invalid response from {self._links[link]}: {error}")
+                self._warn_once(f"invalid response from {self._links[link]}: {error}")
                 found = None
             self._drop(link)
             if found is not None:
@@ -102,10 +102,10 @@ class Discovery:
     def _find(self, frame: bytes) -> Identity | None:
         cluster_id, encoded = parse_members_frame(frame)
         configuration = Configuration.decode(encoded)
-        urls = {one: attributes(known).peer_url for one, known in configuration.members.items()}
-        own = [one for one, url in urls.items() if url in self._own]
+        urls = {member_id: attributes(known).peer_url for member_id, known in configuration.members.items()}
+        own = [member_id for member_id, url in urls.items() if url in self._own]
         if not own:
-            self._say(
+            self._warn_once(
                 f"no member of cluster {cluster_id:x} has the URL {', '.join(sorted(self._own))}: add it with etcdctl "
                 "member add first"
             )
@@ -118,10 +118,10 @@ class Discovery:
             peer_url=urls[own[0]],
             client_urls=self._config.client_urls,
             zone=self._config.zone,
-            peers=tuple(Peer(one, url) for one, url in sorted(urls.items()) if one != own[0]),
+            peers=tuple(Peer(member_id, url) for member_id, url in sorted(urls.items()) if member_id != own[0]),
         )
 
-    def _say(self, text: str) -> None:
-        if text != self._said:
-            self._said = text
+    def _warn_once(self, text: str) -> None:
+        if text != self._last_warning:
+            self._last_warning = text
             self._logger.warn("waiting for an identity", reason=text)

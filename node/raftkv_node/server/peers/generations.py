@@ -8,7 +8,7 @@ forgotten votes and entries. Its peers detect this from the generation, and reje
 permanently, because each restart raises the generation and it would eventually be accepted.
 
 A worker writes an accepted opening to disk, so that the event loop never waits for the disk. The opening then counts as
-*stored*, and all stored openings are sent to every connected member (:class:`Told`). Each member thus learns which
+*stored*, and all stored openings are sent to every connected member (:class:`GenerationReport`). Each member thus learns which
 peers have stored its own opening, which `gate.py` waits for. It also learns the openings of third members, including
 those from before it joined.
 """
@@ -31,98 +31,103 @@ from raftkv_node.server.peers.hello import HelloError
 
 FILE_NAME = "openings"
 FILE_FORMAT = 1
-MAX_TOLD = 4096
+MAX_LIST_IDS = 4096
 """Maximum number of IDs in one list of a message. A cluster of 50 members never needs more."""
 _HEAD = struct.Struct("<BQ")
 _COUNT = struct.Struct("<H")
 _OPENING = struct.Struct("<QQQ")
 
-Opening = tuple[int, int]
+GenerationId = tuple[int, int]
 """The (generation, nonce) pair that identifies one opening of a member's log."""
 
 
 @dataclass(frozen=True, slots=True)
-class Told:
+class GenerationReport:
     """The body of an OPENINGS frame: the voters that the sender knows, and the log generations that it has stored."""
 
-    asks: bool = False
+    wants_reply: bool = False
     """Whether the receiver must respond with its own OPENINGS frame."""
     configuration_index: int = 0
     voters: frozenset[int] = frozenset()
     voters_outgoing: frozenset[int] = frozenset()
-    openings: Mapping[int, Opening] = field(default_factory=dict)
+    generations: Mapping[int, GenerationId] = field(default_factory=dict)
 
     def encode(self) -> bytes:
-        parts = [_HEAD.pack(self.asks, self.configuration_index)]
+        parts = [_HEAD.pack(self.wants_reply, self.configuration_index)]
         for ids in (self.voters, self.voters_outgoing):
             parts += (_COUNT.pack(len(ids)), struct.pack(f"<{len(ids)}Q", *sorted(ids)))
-        parts.append(_COUNT.pack(len(self.openings)))
-        parts += [_OPENING.pack(one, *self.openings[one]) for one in sorted(self.openings)]
+        parts.append(_COUNT.pack(len(self.generations)))
+        parts += [_OPENING.pack(member_id, *self.generations[member_id]) for member_id in sorted(self.generations)]
         return b"".join(parts)
 
     @classmethod
-    def decode(cls, data: bytes) -> Told:
+    def decode(cls, data: bytes) -> GenerationReport:
         """Parses the output of ``encode``. Raises :class:`HelloError` for any other input."""
         try:
-            asks, index = _HEAD.unpack_from(data)
+            wants_reply, index = _HEAD.unpack_from(data)
             offset = _HEAD.size
             sets = []
             for _ in range(2):
-                number = _counted(data, offset)
+                number = _read_count(data, offset)
                 sets.append(frozenset(struct.unpack_from(f"<{number}Q", data, offset + _COUNT.size)))
                 offset += _COUNT.size + 8 * number
-            number = _counted(data, offset)
+            number = _read_count(data, offset)
             offset += _COUNT.size
             end = offset + number * _OPENING.size
-            if asks > 1 or end != len(data):
+            if wants_reply > 1 or end != len(data):
                 raise HelloError("the log generations frame has an invalid length")
-            found = {one: (generation, nonce) for one, generation, nonce in _OPENING.iter_unpack(data[offset:end])}
+            found = {
+                member_id: (generation, nonce)
+                for member_id, generation, nonce in _OPENING.iter_unpack(data[offset:end])
+            }
         except struct.error as error:
             raise HelloError(f"the log generations frame is truncated: {error}") from None
-        return cls(bool(asks), index, sets[0], sets[1], found)
+        return cls(bool(wants_reply), index, sets[0], sets[1], found)
 
 
-def _counted(data: bytes, offset: int) -> int:
+def _read_count(data: bytes, offset: int) -> int:
     (number,) = _COUNT.unpack_from(data, offset)
-    if number > MAX_TOLD:
+    if number > MAX_LIST_IDS:
         raise HelloError(f"the log generations frame has too many IDs in one list ({number})")
     return int(number)
 
 
 class Jobs(Protocol):
-    """The part of the worker pool that `DiskOpenings` needs."""
+    """The part of the worker pool that `PeerGenerations` needs."""
 
     done: deque[Callable[[], None]]
 
     def submit(self, job: Callable[[], None]) -> None: ...
 
 
-class DiskOpenings:
+class PeerGenerations:
     """The latest log generation and nonce of each peer. `known` is the state in memory, and `stored` is on disk."""
 
-    def __init__(self, folder: Path, workers: Jobs, stored: Callable[[], None], warn: Callable[[str], None]) -> None:
+    def __init__(self, data_dir: Path, workers: Jobs, stored: Callable[[], None], warn: Callable[[str], None]) -> None:
         """Reads the file. ``stored`` is called on the event loop thread after each successful write.
 
         Raises :class:`IdentityError` if the file is damaged, and :class:`Newer` if a newer release wrote it.
         """
-        self._path = folder / FILE_NAME
+        self._path = data_dir / FILE_NAME
         self._files = Files()
         self._workers = workers
-        self._when_stored = stored
+        self._on_stored = stored
         self._warn = warn
         self._writing = threading.Lock()
-        self._under_way = False
-        self.known: dict[int, Opening] = {}
+        self._write_pending = False
+        self.known: dict[int, GenerationId] = {}
         try:
             document = read_document(self._path)
             if document is not None:
                 check_format(self._path, document, FILE_FORMAT)
-                self.known = {int(one, 16): (int(at[0]), int(at[1], 16)) for one, at in document["members"].items()}
+                self.known = {
+                    int(member_id, 16): (int(at[0]), int(at[1], 16)) for member_id, at in document["members"].items()
+                }
         except (ValueError, KeyError, TypeError, IndexError, AttributeError) as error:
             raise IdentityError(f"the file {self._path} is damaged: {error!r}") from None
-        self.stored: Mapping[int, Opening] = dict(self.known)
+        self.stored: Mapping[int, GenerationId] = dict(self.known)
 
-    def note(self, member_id: int, generation: int, nonce: int) -> bool:
+    def record(self, member_id: int, generation: int, nonce: int) -> bool:
         """Records an accepted log generation in memory, and schedules a write to disk. Returns True if it is new."""
         if self.known.get(member_id) == (generation, nonce):
             return False
@@ -132,39 +137,39 @@ class DiskOpenings:
 
     def forget(self, removed: Collection[int]) -> None:
         """Discards the records of removed members. They are rejected as removed, whatever their generation."""
-        for one in removed:
-            self.known.pop(one, None)
+        for member_id in removed:
+            self.known.pop(member_id, None)
 
     def write(self) -> None:
         """Submits a worker job that writes the known generations, if they differ from the stored ones.
 
         Only one write runs at a time. The caller must call this again later, to retry after a failure.
         """
-        if self._under_way or self.known == self.stored:
+        if self._write_pending or self.known == self.stored:
             return
         try:
             self._workers.submit(partial(self._write, dict(self.known)))
-            self._under_way = True
+            self._write_pending = True
         except Full:
             self._warn("the worker queue is full")
 
-    def _write(self, openings: Mapping[int, Opening]) -> None:
+    def _write(self, generations: Mapping[int, GenerationId]) -> None:
         """Writes the file. Runs on a worker thread."""
-        members = {f"{one:016x}": [at[0], f"{at[1]:016x}"] for one, at in sorted(openings.items())}
+        members = {f"{member_id:016x}": [at[0], f"{at[1]:016x}"] for member_id, at in sorted(generations.items())}
         failure = ""
         with self._writing:
             try:
                 write_document(self._files, self._path, {"format": FILE_FORMAT, "members": members})
             except OSError as error:
                 failure = str(error)
-        self._workers.done.append(partial(self._written, openings, failure))
+        self._workers.done.append(partial(self._written, generations, failure))
 
-    def _written(self, openings: Mapping[int, Opening], failure: str) -> None:
+    def _written(self, generations: Mapping[int, GenerationId], failure: str) -> None:
         """Handles the result of a write on the event loop thread. A failed write is retried at the next tick."""
-        self._under_way = False
+        self._write_pending = False
         if failure:
             self._warn(failure)
             return
-        self.stored = openings
-        self._when_stored()
+        self.stored = generations
+        self._on_stored()
         self.write()

@@ -132,7 +132,7 @@ class Hello:
 
 
 @dataclass(frozen=True, slots=True)
-class Judge:
+class HelloValidator:
     """The local state against which a node validates a peer's hello."""
 
     cluster_id: int
@@ -141,7 +141,7 @@ class Judge:
     """IDs of the members whose removal this node knows to be committed."""
     bindings: Mapping[int, bytes]
     """The known disk UUIDs, by member ID."""
-    openings: Mapping[int, tuple[int, int]]
+    generations: Mapping[int, tuple[int, int]]
     """The latest known (generation, nonce), by member ID."""
     receipts: Mapping[int, tuple[int, int, int]] = field(default_factory=dict)
     """For each member, the generation of its last hello and the latest (term, index) that it has acknowledged since."""
@@ -161,12 +161,12 @@ class Judge:
         bound = self.bindings.get(hello.from_id)
         if bound is not None and bound != hello.disk_uuid:
             return f"member {hello.from_id:x} {BOOTSTRAPPED}, and is bound to another disk"
-        generation, nonce = self.openings.get(hello.from_id, (0, 0))
+        generation, nonce = self.generations.get(hello.from_id, (0, 0))
         if hello.generation < generation:
             return f"member {hello.from_id:x} {OLDER_DISK} (generation {hello.generation} after {generation})"
         if hello.generation == generation and nonce not in (0, hello.nonce):
             return f"member {hello.from_id:x} {RUNS_TWICE} {generation}"
-        return self._broken_promise(hello) or self._too_old(hello)
+        return self._lost_acknowledged_entries(hello) or self._too_old(hello)
 
     def _too_old(self, hello: Hello) -> str | None:
         """Returns a reason for rejection if the sender's release lacks the cluster's feature level (L4), or None.
@@ -182,7 +182,7 @@ class Judge:
             f"{self.level}: upgrade that member to {able_releases(self.level)}"
         )
 
-    def _broken_promise(self, hello: Hello) -> str | None:
+    def _lost_acknowledged_entries(self, hello: Hello) -> str | None:
         """Returns a reason for rejection if the sender's disk lacks what it acknowledged in an earlier generation.
 
         Within a term, nothing removes entries that were acknowledged to that term's leader. This check detects a copy

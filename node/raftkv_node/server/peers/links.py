@@ -47,7 +47,7 @@ REFUSED_PAUSE_SECONDS: Final = 1.0
 """Delay before reconnecting to a member whose hello was rejected, for example because of its release."""
 REFUSALS_REPEATED_SECONDS: Final = 60.0
 """Interval at which the same rejection is logged again. A rejected peer retries many times per second."""
-MAX_REFUSALS_KEPT: Final = 1000
+MAX_LOGGED_REFUSALS: Final = 1000
 
 
 class FrameKind(IntEnum):
@@ -121,7 +121,7 @@ class PeerTls:
     cert_file: Path | None
     key_file: Path | None
     ca_file: Path | None
-    kept: PortCertificates | None = None
+    certificates: PortCertificates | None = None
     """The loaded certificates, which are renewed while connections use them."""
     mode: str = "url"
     """The value of ``--peer-tls``."""
@@ -131,13 +131,13 @@ class PeerTls:
         return tls_for(url, self.mode, self._client(url.host) if url.tls or self.mode != "url" else None)
 
     def _client(self, host: str) -> _engine.TlsConfig:
-        if self.kept is not None and self.kept.tls is not None:
-            return self.kept.tls.named(host)
-        cert, key, authority = (str(path) if path else None for path in (self.cert_file, self.key_file, self.ca_file))
-        return _engine.TlsConfig(cert_file=cert, key_file=key, ca_file=authority, server_name=host)
+        if self.certificates is not None and self.certificates.tls is not None:
+            return self.certificates.tls.named(host)
+        cert, key, ca = (str(path) if path else None for path in (self.cert_file, self.key_file, self.ca_file))
+        return _engine.TlsConfig(cert_file=cert, key_file=key, ca_file=ca, server_name=host)
 
 
-class Introduction(Protocol):
+class Handshake(Protocol):
     """The handshake logic that `Peers` runs at the start of each connection."""
 
     def hello(self, to_id: int) -> Hello:
@@ -149,10 +149,10 @@ class Introduction(Protocol):
     def rejected(self, by: int, reason: str) -> None:
         """Handles the rejection of this node's hello by the member `by`."""
 
-    def openings(self) -> bytes:
-        """Returns the members' log generations that this node has stored, as an encoded :class:`Told`."""
+    def generations(self) -> bytes:
+        """Returns the members' log generations that this node has stored, as an encoded :class:`GenerationReport`."""
 
-    def told(self, by: int, data: bytes) -> None:
+    def handle_generations(self, by: int, data: bytes) -> None:
         """Processes the log generations that the member `by` has stored. Raises :class:`HelloError` if malformed."""
 
     def members_frame(self) -> bytes | None:
@@ -165,7 +165,7 @@ class Peers:
     def __init__(
         self,
         transport: Transport,
-        introduction: Introduction,
+        handshake: Handshake,
         *,
         resolver: Resolver,
         tls: PeerTls,
@@ -173,7 +173,7 @@ class Peers:
         logger: Logger,
     ) -> None:
         self._transport = transport
-        self._introduction = introduction
+        self._handshake = handshake
         self._resolver = resolver
         self._tls = tls
         self._metrics = metrics
@@ -185,7 +185,7 @@ class Peers:
         self._inbound_of: dict[int, int] = {}
         self._generation_of: dict[int, int] = {}
         """The peer's log generation for each inbound and outbound connection."""
-        self._way: dict[int, int] = {}
+        self._route: dict[int, int] = {}
         self._urls: dict[int, str] = {}
         self._unreachable: dict[int, str] = {}
         self._next_ping = self._last_tick = 0.0
@@ -203,7 +203,7 @@ class Peers:
     @property
     def connected(self) -> frozenset[int]:
         """IDs of the members to which frames can currently be sent."""
-        return frozenset(self._way)
+        return frozenset(self._route)
 
     @property
     def known(self) -> frozenset[int]:
@@ -222,7 +222,7 @@ class Peers:
         """
         if urls == self._urls:
             return
-        for member_id in [one for one, url in self._urls.items() if urls.get(one) != url]:
+        for member_id in [peer_id for peer_id, url in self._urls.items() if urls.get(peer_id) != url]:
             link_id = self._link_of.get(member_id)
             if member_id not in urls or link_id is None or not self._links[link_id].up:
                 self._drop_link(member_id)
@@ -258,7 +258,7 @@ class Peers:
         if target is None:
             return
         tls = self._tls.to(address)
-        hello = self._introduction.hello(member_id).encode()
+        hello = self._handshake.hello(member_id).encode()
         link_id = self._next_link_id
         self._next_link_id += 1
         self._transport.peer_connect(link_id, target, address.port, hello, tls)
@@ -278,7 +278,7 @@ class Peers:
             del self._links[link_id]
             self._generation_of.pop(link_id, None)
             self._transport.peer_disconnect(link_id)
-            self._choose_way(member_id)
+            self._choose_route(member_id)
 
     def refuse_removed(self, removed: Iterable[int]) -> None:
         """Closes the remaining inbound connections of members whose removal is now committed (M4)."""
@@ -286,7 +286,7 @@ class Peers:
             for connection in self._inbound_from(member_id):
                 self._transport.peer_disconnect(connection)
 
-    def cut_off(self, members: Iterable[int]) -> None:
+    def disconnect(self, members: Iterable[int]) -> None:
         """Closes all existing connections with these members. New connections go through the handshake again."""
         for member_id in members:
             for connection in self._inbound_from(member_id):
@@ -296,13 +296,13 @@ class Peers:
 
     def _inbound_from(self, member_id: int) -> list[int]:
         """Returns all inbound connections from a member. An earlier one may still be open."""
-        return [connection for connection, speaker in self._inbound.items() if speaker == member_id]
+        return [connection for connection, sender in self._inbound.items() if sender == member_id]
 
-    def _heard_anew(self, connection: int, hello: Hello) -> None:
+    def _record_hello(self, connection: int, hello: Hello) -> None:
         """Records an accepted hello, and closes the member's connections from earlier log generations (M5).
 
         If a disk was copied and both copies run, the older process may have voted in a term in which the newer one
-        votes differently. The older process soon learns that it is outdated (`Introductions.told`). The messages that
+        votes differently. The older process soon learns that it is outdated (`Admission.handle_generations`). The messages that
         it sent before then must not count alongside those of the newer process.
         """
         member_id = hello.from_id
@@ -315,14 +315,14 @@ class Peers:
         if link_id is not None and self._generation_of.get(link_id, hello.generation) < hello.generation:
             self._drop_link(member_id)
 
-    def _choose_way(self, member_id: int) -> None:
+    def _choose_route(self, member_id: int) -> None:
         """Selects the connection for sending to a member: the outbound link if it is up, or else the inbound one."""
         link_id = self._link_of.get(member_id)
         if link_id is not None and self._links[link_id].up:
-            self._way[member_id] = link_id
+            self._route[member_id] = link_id
         elif member_id in self._inbound_of:
-            self._way[member_id] = self._inbound_of[member_id]
-        elif self._way.pop(member_id, None) is not None:
+            self._route[member_id] = self._inbound_of[member_id]
+        elif self._route.pop(member_id, None) is not None:
             self.dropped.add(member_id)
             disconnections = self._metrics.peer_disconnections
             disconnections[member_id] = disconnections.get(member_id, 0) + 1
@@ -333,7 +333,7 @@ class Peers:
         """Handles one EV_PEER_* event from the engine."""
         kind, connection = event[0], event[1]
         if kind == _engine.EV_PEER_INBOUND:
-            self._introduced(connection, event[2], event[3])
+            self._handle_inbound_hello(connection, event[2], event[3])
         elif kind == _engine.EV_PEER_INBOUND_CLOSED:
             self._closed(connection)
         elif connection in self._links:
@@ -343,7 +343,7 @@ class Peers:
             elif kind == _engine.EV_PEER_DOWN:
                 link.up = False
                 self._generation_of.pop(connection, None)
-                self._choose_way(link.member_id)
+                self._choose_route(link.member_id)
                 self._log.info("peer link is down", peer=member(link.member_id), url=link.url)
                 if link.url != self._urls.get(link.member_id):
                     self._drop_link(link.member_id)
@@ -352,9 +352,9 @@ class Peers:
                 if reason != link.last_refusal:
                     link.last_refusal = reason
                     self._log.warn("peer rejected this member", peer=member(link.member_id), reason=reason)
-                    self._introduction.rejected(link.member_id, reason)
+                    self._handshake.rejected(link.member_id, reason)
 
-    def _introduced(self, connection: int, data: bytes, address: str) -> None:
+    def _handle_inbound_hello(self, connection: int, data: bytes, address: str) -> None:
         try:
             hello = Hello.decode(data)
         except HelloError as error:
@@ -362,32 +362,32 @@ class Peers:
             return
         # Any release may ask. One that is too old is rejected when it connects as a member.
         if hello.kind == HelloKind.ASKING:
-            frame = self._introduction.members_frame()
+            frame = self._handshake.members_frame()
             if frame is None:
                 self._refuse(connection, "this member has no configuration yet", address)
                 return
-            self._transport.peer_accept(connection, self._introduction.hello(0).encode())
+            self._transport.peer_accept(connection, self._handshake.hello(0).encode())
             self._transport.peer_send([(connection, bytes((FrameKind.MEMBERS,)) + frame)])
             return
-        refusal = self._introduction.refusal(hello)
+        refusal = self._handshake.refusal(hello)
         if refusal is not None:
             self._refuse(connection, refusal, address)
             return
-        self._transport.peer_accept(connection, self._introduction.hello(hello.from_id).encode())
+        self._transport.peer_accept(connection, self._handshake.hello(hello.from_id).encode())
         self._inbound[connection] = hello.from_id
         self._inbound_of[hello.from_id] = connection
-        self._heard_anew(connection, hello)
-        self._choose_way(hello.from_id)
-        self.tell(hello.from_id, self._introduction.openings())
+        self._record_hello(connection, hello)
+        self._choose_route(hello.from_id)
+        self.send_generations(hello.from_id, self._handshake.generations())
 
     def _refuse(self, connection: int, reason: str, address: str) -> None:
         self._transport.peer_reject(connection, reason.encode())
-        if self._is_news(reason):
+        if self._should_log(reason):
             self._log.warn("rejected peer connection", address=address, reason=reason)
 
-    def _is_news(self, reason: str) -> bool:
+    def _should_log(self, reason: str) -> bool:
         """Returns True, and remembers `reason`, if this rejection has not been logged recently."""
-        if reason in self._refusals or len(self._refusals) >= MAX_REFUSALS_KEPT:
+        if reason in self._refusals or len(self._refusals) >= MAX_LOGGED_REFUSALS:
             return False
         self._refusals.add(reason)
         return True
@@ -397,18 +397,18 @@ class Peers:
         member_id = self._inbound.pop(connection, None)
         if member_id is not None and self._inbound_of.get(member_id) == connection:
             del self._inbound_of[member_id]
-            self._choose_way(member_id)
+            self._choose_route(member_id)
 
     def _up(self, link_id: int, link: Link, data: bytes) -> None:
         try:
             hello = Hello.decode(data)
-            refusal = self._introduction.refusal(hello)
+            refusal = self._handshake.refusal(hello)
             if refusal is None and hello.from_id != link.member_id:
                 refusal = f"member {hello.from_id:x} responded instead of member {link.member_id:x}"
         except HelloError as error:
             refusal = str(error)
         if refusal is not None:
-            if self._is_news(f"{link.url} {refusal}"):
+            if self._should_log(f"{link.url} {refusal}"):
                 self._log.warn(
                     "closed peer link after a failed handshake",
                     peer=member(link.member_id),
@@ -420,10 +420,10 @@ class Peers:
             return
         link.up = True
         link.last_refusal = ""
-        self._heard_anew(link_id, hello)
-        self._choose_way(link.member_id)
+        self._record_hello(link_id, hello)
+        self._choose_route(link.member_id)
         self._log.info("peer link is up", peer=member(link.member_id), url=link.url)
-        self.tell(link.member_id, self._introduction.openings())
+        self.send_generations(link.member_id, self._handshake.generations())
 
     def tick(self, now: float) -> None:
         """Resolves names again and reconnects where links are down, and periodically measures round-trip times."""
@@ -438,7 +438,9 @@ class Peers:
         if now >= self._next_ping:
             self._next_ping = now + PING_INTERVAL_SECONDS
             frame = bytes((FrameKind.PING,)) + struct.pack("<d", now)
-            self._transport.peer_send([(self._link_of[one], frame) for one in self._way if one in self._link_of])
+            self._transport.peer_send(
+                [(self._link_of[peer_id], frame) for peer_id in self._route if peer_id in self._link_of]
+            )
 
     # -- frames -------------------------------------------------------------------------------------------------------
 
@@ -458,10 +460,10 @@ class Peers:
                     if kind in (_RAFT_KIND, _ACKS_KIND):
                         _take_messages(frame, sender, messages)
                     else:
-                        self._take_other(connection, sender, frame, now)
+                        self._handle_frame(connection, sender, frame, now)
             except (MessageError, HelloError, struct.error, IndexError) as error:
                 self._log.warn("peer sent an invalid frame", peer=member(sender), error=str(error))
-                self._hang_up(connection, sender)
+                self._close_connection(connection, sender)
         return messages
 
     def _sender(self, connection: int) -> int | None:
@@ -470,13 +472,13 @@ class Peers:
             return link.member_id if link.up else None
         return self._inbound.get(connection)
 
-    def _hang_up(self, connection: int, sender: int) -> None:
+    def _close_connection(self, connection: int, sender: int) -> None:
         if connection in self._links:
             self._drop_link(sender)
         else:
             self._transport.peer_disconnect(connection)
 
-    def _take_other(self, connection: int, sender: int, frame: bytes, now: float) -> None:
+    def _handle_frame(self, connection: int, sender: int, frame: bytes, now: float) -> None:
         kind = frame[0]
         if kind == FrameKind.REQUEST:
             request_id, method = _REQUEST.unpack_from(frame, 1)
@@ -497,17 +499,17 @@ class Peers:
                 trips[sender] = Histogram(ROUND_TRIP_BUCKETS)
             trips[sender].add(now - struct.unpack("<d", frame[1:])[0])
         elif kind == FrameKind.OPENINGS:
-            self._introduction.told(sender, frame[1:])
+            self._handshake.handle_generations(sender, frame[1:])
         else:
             raise MessageError(f"unknown frame kind {kind}")
 
     def send(self, messages: Sequence[Message]) -> None:
         """Sends Raft messages. A message that cannot be sent is dropped, and its recipient is added to `dropped`."""
         frames: dict[int, list[bytes]] = {}
-        way = self._way
+        routes = self._route
         for message in messages:
             to = message.to
-            if to not in way:
+            if to not in routes:
                 self.dropped.add(to)
                 continue
             parts = frames.get(to)
@@ -516,7 +518,7 @@ class Peers:
             if message.type != APPEND_RESPONSE or message.flags & REJECT:
                 parts[0] = _RAFT
             frame_message(message, parts)
-        queued = [(way[to], b"".join(parts)) for to, parts in frames.items()]
+        queued = [(routes[to], b"".join(parts)) for to, parts in frames.items()]
         sizes = self._transport.peer_send(queued)
         assert len(sizes) == len(queued)
         for at, size in enumerate(sizes):
@@ -530,18 +532,18 @@ class Peers:
         failures = self._metrics.peer_sent_failures
         failures[sender] = failures.get(sender, 0) + 1
 
-    def tell(self, to: int, openings: bytes) -> None:
+    def send_generations(self, to: int, generations: bytes) -> None:
         """Sends the stored log generations to a member. If the frame is lost, a member that waits for it asks again."""
-        connection = self._way.get(to)
+        connection = self._route.get(to)
         if connection is not None:
-            self._transport.peer_send([(connection, bytes((FrameKind.OPENINGS,)) + openings)])
+            self._transport.peer_send([(connection, bytes((FrameKind.OPENINGS,)) + generations)])
 
     def forward(self, to: int, request_id: int, method: int, message: bytes, user: str = "") -> bool:
         """Forwards a client's request to a member. Returns True if it was queued.
 
         A USERS frame is safe to send, because users can log in only once all members support auth.
         """
-        connection = self._way.get(to)
+        connection = self._route.get(to)
         if connection is None:
             return False
         frame = _REQUEST.pack(request_id, method) + message

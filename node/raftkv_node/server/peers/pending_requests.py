@@ -13,17 +13,17 @@ Done = Callable[[bytes | EtcdError], None]
 
 
 @dataclass(slots=True)
-class _Question:
+class _Request:
     done: Done
     deadline: float
 
 
-class Questions:
+class PendingRequests:
     """The pending requests to other members, by request number. A response that arrives too late is ignored."""
 
     def __init__(self, peers: Peers) -> None:
         self._peers = peers
-        self._asked: dict[int, _Question] = {}
+        self._pending: dict[int, _Request] = {}
         self._next_number = 1
 
     def ask(self, member: int, method: int, message: bytes, deadline: float, done: Done, user: str = "") -> bool:
@@ -32,22 +32,22 @@ class Questions:
         if not member or not self._peers.forward(member, number, method, message, user):
             return False
         self._next_number += 1
-        self._asked[number] = _Question(done, deadline)
+        self._pending[number] = _Request(done, deadline)
         return True
 
-    def take_answers(self) -> None:
+    def deliver_responses(self) -> None:
         """Delivers the received responses to their callbacks."""
-        answers, self._peers.responses = self._peers.responses, []
-        for answer in answers:
-            question = self._asked.pop(answer.request_id, None)
-            if question is None:
+        responses, self._peers.responses = self._peers.responses, []
+        for response in responses:
+            request = self._pending.pop(response.request_id, None)
+            if request is None:
                 continue
-            if answer.status == 0:
-                question.done(answer.message)
+            if response.status == 0:
+                request.done(response.message)
             else:
-                question.done(EtcdError(answer.status, answer.message.decode(errors="replace")))
+                request.done(EtcdError(response.status, response.message.decode(errors="replace")))
 
     def tick(self, now: float) -> None:
         """Fails the requests whose deadline has passed."""
-        for number in [one for one, question in self._asked.items() if question.deadline <= now]:
-            self._asked.pop(number).done(TIMEOUT)
+        for number in [candidate for candidate, request in self._pending.items() if request.deadline <= now]:
+            self._pending.pop(number).done(TIMEOUT)

@@ -13,7 +13,7 @@ member takes part once one of these conditions holds:
    That set and a quorum of the others must overlap. So if a newer generation ever existed, one of the responding voters
    knows it and rejects the member.
 4. **Other voters stay unavailable**, and the member is configured to proceed. No quorum of the others was reachable for
-   ``patience_seconds``, and a quorum that includes this member has stored the generation. A member needs this rule to
+   ``gate_timeout_seconds``, and a quorum that includes this member has stored the generation. A member needs this rule to
    recover from a crash while the cluster has as many members down as it can tolerate. Proceeding is safe unless this
    disk was also restored, which is one more disk failure than the cluster is designed for. With a value of 0, the
    member waits indefinitely instead.
@@ -32,7 +32,7 @@ from typing import NamedTuple
 from raftkv_node.raft.quorum import majority
 
 
-class Electorate(NamedTuple):
+class VoterSets(NamedTuple):
     """The voters whose confirmation counts. During a joint configuration, both sets are non-empty."""
 
     voters: frozenset[int] = frozenset()
@@ -45,7 +45,7 @@ class Reason(StrEnum):
     RING = "the log buffer proves that the disk is not an older copy"
     ALONE = "there is no other voter"
     STORED = "a quorum of the other voters has stored this member's log generation"
-    PATIENCE = "timed out waiting for unreachable voters, and no reachable voter knows a newer disk of this member"
+    TIMEOUT = "timed out waiting for unreachable voters, and no reachable voter knows a newer disk of this member"
 
 
 def others_needed(own: int, voters: Collection[int]) -> int:
@@ -54,7 +54,7 @@ def others_needed(own: int, voters: Collection[int]) -> int:
     return min(majority(len(voters)), others)
 
 
-def others_borne(own: int, voters: Collection[int]) -> int:
+def others_needed_after_timeout(own: int, voters: Collection[int]) -> int:
     """Returns how many other voters suffice after the timeout: enough to form a quorum together with this member."""
     return majority(len(voters)) - (own in voters)
 
@@ -62,9 +62,9 @@ def others_borne(own: int, voters: Collection[int]) -> int:
 class Gate:
     """Decides whether this process may take part in consensus, based on evidence that its disk is the newest."""
 
-    def __init__(self, own: int, ring_proof: bool, patience_seconds: float) -> None:
+    def __init__(self, own: int, ring_proof: bool, gate_timeout_seconds: float) -> None:
         self._own = own
-        self._patience = patience_seconds
+        self._timeout_seconds = gate_timeout_seconds
         self._closed_since: float | None = None
         self.stored_by: set[int] = set()
         """Members that have reported that they stored this member's current log generation."""
@@ -74,29 +74,29 @@ class Gate:
     def is_open(self) -> bool:
         return self.reason is not None
 
-    def look(self, electorate: Electorate, now: float) -> bool:
+    def check(self, voter_sets: VoterSets, now: float) -> bool:
         """Opens the gate if one of its conditions holds. Returns True only if this call opened it.
 
         An electorate without voters means that the configuration is not known yet.
         """
-        if self.is_open or not electorate.voters:
+        if self.is_open or not voter_sets.voters:
             return False
-        sets = [one for one in electorate if one]
+        sets = [voters for voters in voter_sets if voters]
         if self._closed_since is None:
             self._closed_since = now
-        if all(one == {self._own} for one in sets):
+        if all(voters == {self._own} for voters in sets):
             self.reason = Reason.ALONE
-        elif all(self._stored(one) >= others_needed(self._own, one) for one in sets):
+        elif all(self._stored(voters) >= others_needed(self._own, voters) for voters in sets):
             self.reason = Reason.STORED
         elif (
-            0 < self._patience <= now - self._closed_since
+            0 < self._timeout_seconds <= now - self._closed_since
             # In a joint configuration, this member must be a voter in one of the sets. For a set without it, the check
             # below requires the same quorum of others as rule 3.
-            and any(self._own in one for one in sets)
-            and all(self._stored(one) >= others_borne(self._own, one) for one in sets)
+            and any(self._own in voters for voters in sets)
+            and all(self._stored(voters) >= others_needed_after_timeout(self._own, voters) for voters in sets)
         ):
-            self.reason = Reason.PATIENCE
+            self.reason = Reason.TIMEOUT
         return self.is_open
 
     def _stored(self, voters: Collection[int]) -> int:
-        return sum(1 for one in voters if one in self.stored_by and one != self._own)
+        return sum(1 for voters in voters if voters in self.stored_by and voters != self._own)

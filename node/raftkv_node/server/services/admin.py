@@ -437,7 +437,7 @@ def configuration_response(member: Member, now: float) -> admin_pb2.GetConfigura
         answer.restart.CopyFrom(answer.settings.restart)
         answer.settings.ClearField("restart")
     answer.next_feature_level, answer.level_waits_for, answer.level_rises_in_seconds = member.levels.outlook(now)
-    states, runs = raft.status().members, member.introductions.runs
+    states, runs = raft.status().members, member.admission.runs
     ticks = raft.config.election_ticks
     where = zones(committed)
     for one in sorted(committed.ids):

@@ -158,7 +158,7 @@ class CorruptionChecks:
         message = rpc_pb2.HashKVRequest(revision=round_.revision).SerializeToString()
         for other in round_.members - {self._own}:
             done = partial(self._told, round_, other)
-            if not member.questions.ask(other, Method.HASH_KV, message, deadline, done):
+            if not member.pending_requests.ask(other, Method.HASH_KV, message, deadline, done):
                 round_.awaited.discard(other)
         self._hash(round_.revision, partial(self._told, round_, self._own), REST if self.serves else 0.0)
 

@@ -112,8 +112,8 @@ def opening_failed(folder: Path, error: Exception) -> StoreError:
         return StoreError(f"the backend in {folder} cannot be opened: {error}")
     # LMDB's error names only the directory, so find the file that is inaccessible.
     files = (folder, folder / "data.mdb", folder / "lock.mdb")
-    path = next((path for path in files if path.exists() and not os_errors.may_use(path)), folder)
-    return StoreUnusable(os_errors.sentence(OSError(number, os.strerror(number), str(path))))
+    path = next((path for path in files if path.exists() and not os_errors.has_access(path)), folder)
+    return StoreUnusable(os_errors.describe_error(OSError(number, os.strerror(number), str(path))))
 
 
 def reading_failed(folder: Path, error: lmdb.Error) -> StoreError:

@@ -9,7 +9,7 @@ from pathlib import Path
 import grpc
 import pytest
 from raftkv_node import __version__
-from raftkv_node.adr.feature_level import noted_level
+from raftkv_node.adr.feature_level import read_feature_level
 from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2, rpc_pb2_grpc
 from raftkv_node.releases import FEATURE_LEVEL, FIRST_RELEASE
 
@@ -109,7 +109,7 @@ def test_l1_l2_l4_the_level_rises_after_the_last_upgrade_and_keeps_the_old_relea
     assert leader.log_text().count("feature level") == 1
 
     for one in members.members:
-        wait_until("the note of it (L6)", lambda one=one: noted_level(one.data_dir) == FEATURE_LEVEL)
+        wait_until("the note of it (L6)", lambda one=one: read_feature_level(one.data_dir) == FEATURE_LEVEL)
 
     third.restart(old=True)
     wait_until("a refusal", lambda: "peer refuses this member" in third.log_text())

@@ -12,7 +12,7 @@ from itertools import chain, combinations
 
 import pytest
 from raftkv_node.raft.quorum import majority
-from raftkv_node.server.peers.vote_gate import Electorate, Gate, Reason, others_borne, others_needed
+from raftkv_node.server.peers.vote_gate import Gate, Reason, VoterSets, others_needed, others_needed_after_timeout
 
 PATIENCE_SECONDS = 10.0
 OWN = 1
@@ -34,9 +34,9 @@ def subsets(of: frozenset[int]) -> Iterator[frozenset[int]]:
 def opens(number: int, stored_by: frozenset[int], after: float = 0.0, *, patience: float = PATIENCE_SECONDS) -> bool:
     """Whether the gate of a restarted member is open so long after the others have answered."""
     one = gate(patience)
-    one.look(Electorate(voters(number)), 0.0)
+    one.check(VoterSets(voters(number)), 0.0)
     one.stored_by |= stored_by
-    one.look(Electorate(voters(number)), after)
+    one.check(VoterSets(voters(number)), after)
     return one.is_open
 
 
@@ -45,7 +45,7 @@ def opens(number: int, stored_by: frozenset[int], after: float = 0.0, *, patienc
 
 def test_m5_the_only_voter_waits_for_nobody() -> None:
     one = gate()
-    assert one.look(Electorate(voters(1)), 0.0)
+    assert one.check(VoterSets(voters(1)), 0.0)
     assert one.reason == Reason.ALONE
 
 
@@ -57,7 +57,7 @@ def test_m5_a_ring_in_use_is_proof_enough() -> None:
     ("number", "needed", "borne"), [(2, 1, 1), (3, 2, 1), (4, 3, 2), (5, 3, 2), (7, 4, 3), (9, 5, 4)]
 )
 def test_m5_a_quorum_of_the_others_has_stored_the_opening(number: int, needed: int, borne: int) -> None:
-    assert (others_needed(OWN, voters(number)), others_borne(OWN, voters(number))) == (needed, borne)
+    assert (others_needed(OWN, voters(number)), others_needed_after_timeout(OWN, voters(number))) == (needed, borne)
     for stored in subsets(voters(number) - {OWN}):
         assert opens(number, stored) == (len(stored) >= needed)
         assert opens(number, stored, PATIENCE_SECONDS) == (len(stored) >= borne)
@@ -71,49 +71,49 @@ def test_m5_the_members_own_word_counts_for_nothing() -> None:
 def test_m5_a_learner_needs_a_quorum_of_the_voters_and_is_never_impatient() -> None:
     """It may have voted before: its log may not yet say that it was made a voter, or that it is none any more."""
     learner = Gate(9, False, PATIENCE_SECONDS)
-    learner.look(Electorate(voters(3)), 0.0)
+    learner.check(VoterSets(voters(3)), 0.0)
     learner.stored_by |= {1}
-    assert not learner.look(Electorate(voters(3)), 1e9)
+    assert not learner.check(VoterSets(voters(3)), 1e9)
     learner.stored_by |= {2}
-    assert learner.look(Electorate(voters(3)), 1e9)
+    assert learner.check(VoterSets(voters(3)), 1e9)
 
 
 def test_m5_both_halves_of_a_joint_configuration_count() -> None:
     one = gate()
-    joint = Electorate(frozenset({1, 2, 3}), frozenset({1, 4, 5}))
+    joint = VoterSets(frozenset({1, 2, 3}), frozenset({1, 4, 5}))
     one.stored_by |= {2, 3, 4}
-    assert not one.look(joint, 0.0)
+    assert not one.check(joint, 0.0)
     one.stored_by |= {5}
-    assert one.look(joint, 0.0)
+    assert one.check(joint, 0.0)
 
 
 def test_m5_who_votes_in_one_half_of_a_joint_configuration_may_run_out_of_patience() -> None:
     """A member that comes to vote was never let in, as it was not among the outgoing voters: with two of five lost, the
     change could not end."""
-    both = Electorate(frozenset({1, 5, 8, 9, 10}), frozenset({5, 8, 11}))
+    both = VoterSets(frozenset({1, 5, 8, 9, 10}), frozenset({5, 8, 11}))
     new = gate()
     new.stored_by |= {5, 9}  # of 8 and 11 one more is needed: the outgoing half wants a quorum of its own
-    assert not new.look(both, 0) and not new.look(both, PATIENCE_SECONDS)
+    assert not new.check(both, 0) and not new.check(both, PATIENCE_SECONDS)
     new.stored_by |= {11}
-    assert new.look(both, PATIENCE_SECONDS)
-    assert new.reason == Reason.PATIENCE
+    assert new.check(both, PATIENCE_SECONDS)
+    assert new.reason == Reason.TIMEOUT
     stranger = gate()
     stranger.stored_by |= {5, 9}
-    assert not stranger.look(Electorate(frozenset({5, 8, 9, 10, 12}), frozenset({5, 8, 9})), 0)
-    assert not stranger.look(Electorate(frozenset({5, 8, 9, 10, 12}), frozenset({5, 8, 9})), 2 * PATIENCE_SECONDS)
+    assert not stranger.check(VoterSets(frozenset({5, 8, 9, 10, 12}), frozenset({5, 8, 9})), 0)
+    assert not stranger.check(VoterSets(frozenset({5, 8, 9, 10, 12}), frozenset({5, 8, 9})), 2 * PATIENCE_SECONDS)
 
 
 def test_m5_a_node_that_knows_no_voters_waits() -> None:
     one = gate()
-    assert not one.look(Electorate(), 0.0)
-    assert not one.look(Electorate(), 1e9)
+    assert not one.check(VoterSets(), 0.0)
+    assert not one.check(VoterSets(), 1e9)
 
 
 def test_m5_a_gate_once_open_stays_open() -> None:
     one = gate()
     one.stored_by |= {2, 3}
-    assert one.look(Electorate(voters(3)), 0.0)
-    assert not one.look(Electorate(voters(9)), 1.0), "it is only said once"
+    assert one.check(VoterSets(voters(3)), 0.0)
+    assert not one.check(VoterSets(voters(9)), 1.0), "it is only said once"
     assert one.is_open
 
 

@@ -16,12 +16,12 @@ from raftkv_node.server.peers.hello import (
     Hello,
     HelloError,
     HelloKind,
-    Judge,
+    HelloValidator,
     with_fragment,
 )
 
 HELLO = Hello(HelloKind.MEMBER, 0xC1, 2, 1, b"d" * 16, 7, 99, "http://b:2380")
-JUDGE = Judge(0xC1, 1, frozenset({5}), {2: b"d" * 16}, {2: (7, 99)})
+JUDGE = HelloValidator(0xC1, 1, frozenset({5}), {2: b"d" * 16}, {2: (7, 99)})
 
 
 @given(

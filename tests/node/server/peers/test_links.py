@@ -15,7 +15,7 @@ from raftkv_node.server.datadir.identity import Identity
 from raftkv_node.server.membership.members import founders
 from raftkv_node.server.metrics.collector import Metrics
 from raftkv_node.server.peers.discovery import Discovery
-from raftkv_node.server.peers.generations import Told
+from raftkv_node.server.peers.generations import GenerationReport
 from raftkv_node.server.peers.hello import Hello, HelloKind
 from raftkv_node.server.peers.links import FrameKind, Peers, PeerTls, members_frame
 from raftkv_node.server.peers.resolver import Resolver
@@ -86,7 +86,7 @@ class Host:
         return b"stored here"
 
     def told(self, by: int, data: bytes) -> None:
-        Told.decode(data)
+        GenerationReport.decode(data)
         self.told_by = by
 
     def members_frame(self) -> bytes | None:
@@ -335,8 +335,8 @@ def test_m5_both_ends_of_a_connection_tell_what_they_have_stored(fixture: Fixtur
     fixture.peers.handle((_engine.EV_PEER_INBOUND, INBOUND, hello(THIRD).encode(), "address"))
     assert fixture.transport.told == [link, INBOUND]
     kind = bytes((FrameKind.OPENINGS,))
-    told = Told(True, 7, frozenset({1, 2}), frozenset({2, 3}), {2: (4, 5), 9: (1, 1 << 63)})
-    assert Told.decode(told.encode()) == told
+    told = GenerationReport(True, 7, frozenset({1, 2}), frozenset({2, 3}), {2: (4, 5), 9: (1, 1 << 63)})
+    assert GenerationReport.decode(told.encode()) == told
     fixture.peers.receive([(INBOUND, [kind + told.encode()])], 0.0)
     assert fixture.host.told_by == THIRD
     assert fixture.transport.closed == []

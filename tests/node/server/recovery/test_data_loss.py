@@ -77,13 +77,13 @@ def test_m15_the_tools_know_of_a_noted_loss(node: NodeProcess) -> None:
     refused(node, EXIT_PROVEN_LOST)
     manifest(node, boot_id=same)
     said: list[str] = []
-    assert verify(node.data_dir, say=said.append) == EXIT_PROVEN_LOST
+    assert verify(node.data_dir, output=said.append) == EXIT_PROVEN_LOST
     assert any(line.startswith("whole up to LSN") for line in said)
     assert "proven lost" in said[-1]
-    assert verify(node.data_dir, say=said.append, as_json=True) == EXIT_PROVEN_LOST
+    assert verify(node.data_dir, output=said.append, as_json=True) == EXIT_PROVEN_LOST
     assert "proven lost" in json.loads(said[-1])["refused"]
     before = (node.data_dir / "manifest.json").read_bytes()
-    assert drain(node.data_dir, say=said.append) == EXIT_PROVEN_LOST
+    assert drain(node.data_dir, output=said.append) == EXIT_PROVEN_LOST
     assert (node.data_dir / "manifest.json").read_bytes() == before
 
 

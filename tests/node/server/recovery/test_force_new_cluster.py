@@ -28,7 +28,7 @@ from raftkv_node.server.consensus.replica import initial_state, raft_config
 from raftkv_node.server.datadir.identity import Identity, load_or_format, save
 from raftkv_node.server.member import log_options
 from raftkv_node.server.membership.members import encode_attributes, founders, peer_url
-from raftkv_node.server.peers.hello import Hello, HelloKind, Judge
+from raftkv_node.server.peers.hello import Hello, HelloKind, HelloValidator
 from raftkv_node.server.recovery import force_new_cluster as forcing
 from raftkv_node.server.recovery.force_new_cluster import ForceError, alone_configuration, finish, force
 from raftkv_node.store import Batch, commands
@@ -253,10 +253,12 @@ def check_new_life(old: Identity, new: Identity, core: Raft) -> None:
     assert core.commit_index == core.last_index == 6, "all that was here is kept, and one entry more is committed"
     for one in former.ids - {old.member_id}:
         comes_back = Hello(HelloKind.MEMBER, old.cluster_id, one, new.member_id, bytes(16), 9, 1, "")
-        judge = Judge(new.cluster_id, new.member_id, now.removed, {}, {})
+        judge = HelloValidator(new.cluster_id, new.member_id, now.removed, {}, {})
         assert judge.refusal(comes_back) is not None, "an old member is heard by the new cluster"
         says = Hello(HelloKind.MEMBER, new.cluster_id, new.member_id, one, new.disk_uuid, 9, 1, "")
-        assert Judge(old.cluster_id, one, frozenset(), {}, {}).refusal(says) is not None, "it is heard by the old one"
+        assert HelloValidator(old.cluster_id, one, frozenset(), {}, {}).refusal(says) is not None, (
+            "it is heard by the old one"
+        )
 
 
 def accepting(config: NodeConfig, identity: Identity) -> NodeConfig:

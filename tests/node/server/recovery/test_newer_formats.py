@@ -251,7 +251,7 @@ def test_the_tools_say_the_same(node: NodeProcess, what: str) -> None:
     refused(node, EXIT_NEWER)
     for tool in (inspect, verify):
         said: list[str] = []
-        assert tool(node.data_dir, say=said.append) == EXIT_NEWER
+        assert tool(node.data_dir, output=said.append) == EXIT_NEWER
         assert len(said) == 1 and str(path) in said[0] and said[0] in node.log_text()
 
 

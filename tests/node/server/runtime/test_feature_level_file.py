@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from raftkv_node.adr import Refused, read_document
 from raftkv_node.adr import feature_level as levels
-from raftkv_node.adr.feature_level import LEVEL_FILE, noted_level
+from raftkv_node.adr.feature_level import LEVEL_FILE, read_feature_level
 from raftkv_node.releases import FEATURE_LEVEL
 from raftkv_node.server.datadir.feature_level import LevelNote
 from raftkv_node.server.runtime.log import Logger
@@ -33,11 +33,11 @@ def test_l6_it_is_noted_by_a_worker_and_found_by_the_next_start(folder: Path) ->
     made.raised(0)
     assert not workers.jobs, "0.1.0 has no such file, and needs none"
     made.raised(FEATURE_LEVEL)
-    assert made.level == 0 and noted_level(folder) == 0
+    assert made.level == 0 and read_feature_level(folder) == 0
     made.write()
     assert len(workers.jobs) == 1, "one write at a time"
     workers.work()
-    assert made.level == FEATURE_LEVEL == noted_level(folder) == note(folder)[0].level
+    assert made.level == FEATURE_LEVEL == read_feature_level(folder) == note(folder)[0].level
     made.write()
     assert not workers.jobs
     document = read_document(folder / LEVEL_FILE)
@@ -67,10 +67,10 @@ def test_l6_a_failure_is_told_once_and_tried_again(folder: Path, monkeypatch: py
 def test_l6_a_damaged_note_refuses(folder: Path) -> None:
     (folder / LEVEL_FILE).write_text("{}")
     with pytest.raises(Refused, match="feature-level is damaged"):
-        noted_level(folder)
+        read_feature_level(folder)
 
 
 def test_l6_it_is_never_the_only_file_beside_the_identity(tmp_path: Path) -> None:
     """0.1.0 would take the folder for a log that was lost."""
     with pytest.raises(AssertionError):
-        levels.note_level(levels.Files(), tmp_path, FEATURE_LEVEL)
+        levels.write_feature_level(levels.Files(), tmp_path, FEATURE_LEVEL)
