@@ -19,7 +19,8 @@ from raftkv_operator.backups.spec import ArchiveSpec, ScheduleSpec, duration
 from raftkv_operator.observe.containers import container_spec, container_status, current_termination, exit_message
 from raftkv_operator.observe.credentials import ANNOTATION_CREDENTIALS
 from raftkv_operator.observe.interfaces import DEPLOYMENTS
-from raftkv_operator.observe.state import controller_uid, format_time, held_up, one_line, parse_time
+from raftkv_operator.observe.object_views import controller_uid, held_up, one_line
+from raftkv_operator.observe.timestamps import format_time, parse_time
 from raftkv_operator.resources import images
 from raftkv_operator.resources.common import covers
 from raftkv_operator.status.condition import Condition

@@ -16,7 +16,8 @@ from raftkv_operator.backups.objects import CONTAINER, FINALIZER, LABEL_BACKUP, 
 from raftkv_operator.backups.record import Record
 from raftkv_operator.observe.containers import container_spec, container_status, exit_message
 from raftkv_operator.observe.interfaces import PODS
-from raftkv_operator.observe.state import controller_uid, held_up, parse_time
+from raftkv_operator.observe.object_views import controller_uid, held_up
+from raftkv_operator.observe.timestamps import parse_time
 from raftkv_operator.resources import helper_pods
 from raftkv_operator.status.condition import Condition
 

@@ -26,7 +26,8 @@ from raftkv_operator.backups.decision import AWAITED_SECONDS, REST_SECONDS, SOON
 from raftkv_operator.backups.objects import ANNOTATION_CHECK, FINALIZER, Task, pod_name
 from raftkv_operator.backups.spec import BackupSpec
 from raftkv_operator.observe.interfaces import PODS
-from raftkv_operator.observe.state import format_time, held_up, parse_time
+from raftkv_operator.observe.object_views import held_up
+from raftkv_operator.observe.timestamps import format_time, parse_time
 
 MAX_FAILURES: Final = 6
 """Attempts to save before a backup fails, as for a Job."""

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from raftkv_operator.api.types import Object
 from raftkv_operator.observe.interfaces import Resource
-from raftkv_operator.observe.state import format_time
+from raftkv_operator.observe.timestamps import format_time
 from raftkv_operator.status.condition import Condition
 
 SOON_SECONDS: Final = 1.0

@@ -18,7 +18,7 @@ from raftkv_operator.api.restore import Restore
 from raftkv_operator.api.types import ClusterIdentity, ClusterSpec, Names, Object
 from raftkv_operator.backups.spec import ArchiveSpec
 from raftkv_operator.observe.interfaces import BACKUPS, SCHEDULES, Resource
-from raftkv_operator.observe.state import format_time
+from raftkv_operator.observe.timestamps import format_time
 from raftkv_operator.resources import helper_pods, images
 from raftkv_operator.resources.client_settings import Access, access
 

@@ -10,7 +10,8 @@ import aiohttp
 from prometheus_client.parser import text_string_to_metric_families
 
 from raftkv_operator.backups.archiving import Progress
-from raftkv_operator.observe.state import one_line, parse_time
+from raftkv_operator.observe.object_views import one_line
+from raftkv_operator.observe.timestamps import parse_time
 
 TIMEOUT_SECONDS: Final = 3.0
 MAX_RESPONSE_BYTES: Final = 64 << 10

@@ -52,7 +52,8 @@ from raftkv_operator.observe.interfaces import (
     KubeError,
     Resource,
 )
-from raftkv_operator.observe.state import one_line, parse_time
+from raftkv_operator.observe.object_views import one_line
+from raftkv_operator.observe.timestamps import parse_time
 from raftkv_operator.resources import images
 from raftkv_operator.resources.common import selector_text
 from raftkv_operator.status.builder import changes
@@ -198,7 +199,7 @@ class BackupReconciler:
         # An earlier schedule with this name may have backed up another cluster.
         made = [retention.Made(one) for one in labelled if one["spec"]["cluster"] == raw["spec"]["cluster"]]
         trouble = self._troubles.get(key, (0, ""))[1]
-        seen = schedule.Seen(raw, self._clock(), made, await self._cluster(raw), trouble=trouble)
+        seen = schedule.ObservedSchedule(raw, self._clock(), made, await self._cluster(raw), trouble=trouble)
         try:
             spec = ScheduleSpec.parse(raw["spec"])
         except (KeyError, TypeError, ValueError):

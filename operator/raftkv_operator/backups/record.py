@@ -20,7 +20,7 @@ from typing import Any, Final, Self
 from raftkv_operator.api import constants, last_backup
 from raftkv_operator.api.types import Object
 from raftkv_operator.backups.objects import ANNOTATION_DUE, ANNOTATION_REQUESTED
-from raftkv_operator.observe.state import parse_time
+from raftkv_operator.observe.timestamps import parse_time
 
 ANNOTATION_FILE: Final = f"{constants.GROUP}/file"
 """Base name of the file. It is written before the first pod saves to that name."""

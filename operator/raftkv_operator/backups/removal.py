@@ -16,7 +16,8 @@ from raftkv_operator.backups.attempt import FILE_MISSING, Seen, remove_pod, repo
 from raftkv_operator.backups.decision import AWAITED_SECONDS, SOON_SECONDS, Create, Verdict, condition
 from raftkv_operator.backups.spec import BackupSpec
 from raftkv_operator.observe.interfaces import PODS
-from raftkv_operator.observe.state import format_time, held_up, parse_time
+from raftkv_operator.observe.object_views import held_up
+from raftkv_operator.observe.timestamps import format_time, parse_time
 
 TIME_LIMIT: Final = timedelta(minutes=5)
 RETRY_PAUSE: Final = timedelta(minutes=1)

@@ -14,7 +14,7 @@ from raftkv_operator.backups.objects import ANNOTATION_DUE, FINALIZER, Cluster
 from raftkv_operator.backups.record import Record, restored_without_record
 from raftkv_operator.backups.spec import ScheduleSpec
 from raftkv_operator.observe.interfaces import BACKUPS
-from raftkv_operator.observe.state import parse_time
+from raftkv_operator.observe.timestamps import parse_time
 
 KEPT_FAILURES: Final = 3
 """Number of failed backups that are kept for diagnosis."""

@@ -22,7 +22,7 @@ from raftkv_operator.backups.objects import ANNOTATION_CHECK, Cluster
 from raftkv_operator.backups.retention import Made
 from raftkv_operator.backups.spec import ScheduleSpec, duration
 from raftkv_operator.observe.interfaces import BACKUPS
-from raftkv_operator.observe.state import format_time, parse_time
+from raftkv_operator.observe.timestamps import format_time, parse_time
 from raftkv_operator.status.condition import Condition
 
 LOOK_SECONDS: Final = 600.0
@@ -38,7 +38,7 @@ MAX_PENDING: Final = timedelta(minutes=5)
 
 
 @dataclass(frozen=True, slots=True)
-class Seen:
+class ObservedSchedule:
     """The observed state of one schedule."""
 
     raw: Object
@@ -78,7 +78,7 @@ class Seen:
         return max((one for one in known if one is not None), default=None)
 
 
-def decide(seen: Seen) -> Verdict:
+def decide(seen: ObservedSchedule) -> Verdict:
     """Returns a schedule's status and next action."""
     if "deletionTimestamp" in seen.raw["metadata"]:
         return Verdict({})
@@ -113,7 +113,7 @@ def decide(seen: Seen) -> Verdict:
     return Verdict(status, None, min(looks))
 
 
-def late_since(seen: Seen) -> datetime | None:
+def late_since(seen: ObservedSchedule) -> datetime | None:
     """Returns the time at which the first backup after the last completed one is or was due.
 
     Returns None if no backup is expected.
@@ -129,7 +129,7 @@ def late_since(seen: Seen) -> datetime | None:
     return times.after((good[0].due if good else None) or seen.created)
 
 
-def _due(seen: Seen, spec: ScheduleSpec, times: CronSchedule) -> datetime | None:
+def _due(seen: ObservedSchedule, spec: ScheduleSpec, times: CronSchedule) -> datetime | None:
     """Returns the scheduled time for which a backup should be created now, or None if there is none."""
     last = seen.last_run
     if last is None and spec.immediate:
@@ -141,7 +141,7 @@ def _due(seen: Seen, spec: ScheduleSpec, times: CronSchedule) -> datetime | None
     return None if too_late else found
 
 
-def _state(seen: Seen, spec: ScheduleSpec, due: datetime | None) -> tuple[str, str]:
+def _state(seen: ObservedSchedule, spec: ScheduleSpec, due: datetime | None) -> tuple[str, str]:
     """Returns the schedule's state and a message. The state is ``Scheduled`` if a due backup may start."""
     if seen.cluster is None:
         return "ClusterMissing", f"there is no RaftKVCluster {spec.cluster} in this namespace"
@@ -155,7 +155,7 @@ def _state(seen: Seen, spec: ScheduleSpec, due: datetime | None) -> tuple[str, s
 
 
 def _archive_conditions(
-    seen: Seen, spec: ScheduleSpec, state: str, message: str
+    seen: ObservedSchedule, spec: ScheduleSpec, state: str, message: str
 ) -> tuple[list[Condition], Object | None]:
     """Returns the conditions of the archive, and ``status.restoreDrill``."""
     if spec.archive is None:
@@ -173,7 +173,7 @@ def _archive_conditions(
     return [progress, archiving.restore_verified(every, seen.cluster, seen.archive, drill, before, seen.now)], drill
 
 
-def _ready(seen: Seen, state: str, message: str, of_archive: Sequence[Condition]) -> Condition:
+def _ready(seen: ObservedSchedule, state: str, message: str, of_archive: Sequence[Condition]) -> Condition:
     if state not in _ACTIVE:
         return Condition("Ready", "False", state, message)
     if seen.trouble:
@@ -188,7 +188,7 @@ def _ready(seen: Seen, state: str, message: str, of_archive: Sequence[Condition]
     return Condition("Ready", "True", state, message)
 
 
-def _backup_failure(seen: Seen) -> str:
+def _backup_failure(seen: ObservedSchedule) -> str:
     """Returns the reason why the latest backup failed or is stuck. Empty if a later one completed."""
     ended = [one for one in seen.backups if one.phase in ENDED]
     latest = max(ended, key=lambda one: one.due or seen.created, default=None)
@@ -205,7 +205,7 @@ def _backup_failure(seen: Seen) -> str:
     return str(previous["message"]) if still_failing else ""
 
 
-def _request_check(seen: Seen, spec: ScheduleSpec) -> Edit | None:
+def _request_check(seen: ObservedSchedule, spec: ScheduleSpec) -> Edit | None:
     """Asks each backup once per drill interval, one at a time, to check that its file still exists."""
     if spec.archive is None or not spec.archive.drill_every or spec.suspend:
         return None
@@ -219,7 +219,7 @@ def _request_check(seen: Seen, spec: ScheduleSpec) -> Edit | None:
     return None
 
 
-def _status(seen: Seen, conditions: Sequence[Condition], following: datetime | None = None) -> Object:
+def _status(seen: ObservedSchedule, conditions: Sequence[Condition], following: datetime | None = None) -> Object:
     """Returns the schedule's status. ``conditions`` starts with ``Ready``."""
     generation = int(seen.raw["metadata"].get("generation", 1))
     good, last = seen.good, seen.last_run

@@ -10,7 +10,7 @@ from raftkv_operator.api import constants
 from raftkv_operator.api.types import Names, Object
 from raftkv_operator.kubectl.edits import Edit, EditRejectedError, address
 from raftkv_operator.kubectl.table import Cell, Colour, Column, Screen, table
-from raftkv_operator.observe.state import format_time, parse_time
+from raftkv_operator.observe.timestamps import format_time, parse_time
 
 SOON: Final = timedelta(days=7)
 _TAKES: Final = {
@@ -20,7 +20,7 @@ _TAKES: Final = {
 }
 
 
-def picture(cluster: Object) -> Object:
+def build_document(cluster: Object) -> Object:
     """Returns the TLS information in the cluster's status, as the document for JSON output."""
     status = cluster.get("status") or {}
     conditions: list[Object] = status.get("conditions") or []
@@ -35,7 +35,7 @@ def picture(cluster: Object) -> Object:
 
 
 def show(found: Object, screen: Screen, now: datetime) -> str:
-    """Renders the document from `picture` as human-readable text."""
+    """Renders the document from `build_document` as human-readable text."""
     tls: dict[str, Any] | None = found["tls"]
     if tls is None:
         text = found["message"] or "It has no TLS. To switch it on, without a pause:"

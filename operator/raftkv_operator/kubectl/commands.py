@@ -27,7 +27,7 @@ from raftkv_operator.kubectl import (
     status_text,
 )
 from raftkv_operator.kubectl.api_client import Access, connect
-from raftkv_operator.kubectl.status_document import picture, pod_of
+from raftkv_operator.kubectl.status_document import build_document, pod_of
 from raftkv_operator.kubectl.table import Screen
 from raftkv_operator.observe.interfaces import BACKUPS, CLAIMS, CLUSTERS, NODES, PODS, SCHEDULES, KubeError
 
@@ -108,7 +108,7 @@ async def _summaries(
         by_cluster.setdefault((meta["namespace"], meta["labels"].get(constants.LABEL_CLUSTER, "")), []).append(pod)
     return [
         staleness.marked(one, operators, None if pods is None else by_cluster.get((one["namespace"], one["name"]), []))
-        for one in map(picture, clusters)
+        for one in map(build_document, clusters)
     ]
 
 
@@ -136,7 +136,7 @@ async def look(
     said = {pod["metadata"]["name"].removesuffix("-0"): a for pod, a in zip(running, answers, strict=True) if a}
     if silent:
         unknown.append(f"lag and log buffer of {len(silent)} of {len(pods)} members, by their own answer: {silent[0]}")
-    return staleness.marked(picture(cluster, pods, claims, events, said, unknown), operators, listed)
+    return staleness.marked(build_document(cluster, pods, claims, events, said, unknown), operators, listed)
 
 
 async def _top(access: Access, options: argparse.Namespace) -> None:
@@ -158,7 +158,7 @@ async def _top(access: Access, options: argparse.Namespace) -> None:
         else:
             clear = "\x1b[H\x1b[J" if endless else ""
             print(
-                f"{clear}{status_text.headline(picture(cluster), screen())}\n\n{rates.show(members, screen())}",
+                f"{clear}{status_text.headline(build_document(cluster), screen())}\n\n{rates.show(members, screen())}",
                 flush=True,
             )
         before, left = after, None if left is None else left - 1
@@ -240,7 +240,7 @@ async def _certificates(access: Access, options: argparse.Namespace) -> None:
     if options.renew or options.rotate_ca:
         await _edit(access, options)
         return
-    found = certificates.picture(await _cluster(access, options))
+    found = certificates.build_document(await _cluster(access, options))
     as_json = options.output == "json"
     print(json.dumps(found, indent=2) if as_json else certificates.show(found, screen(), datetime.now(UTC)))
 

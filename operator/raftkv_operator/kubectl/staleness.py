@@ -16,7 +16,7 @@ from raftkv_operator.api.types import Object
 from raftkv_operator.arguments import LEASE_VARIABLE
 from raftkv_operator.clients.lease import DURATION_SECONDS, RETRY_SECONDS
 from raftkv_operator.observe.interfaces import DEPLOYMENTS, LEASES, Kube
-from raftkv_operator.observe.state import parse_time
+from raftkv_operator.observe.timestamps import parse_time
 
 OPERATORS: Final = "app.kubernetes.io/name=raftkv-operator"
 """Label selector of the operator's Deployment and pods."""

@@ -35,7 +35,7 @@ _TAKEN: Final = (
 )
 
 
-def picture(
+def build_document(
     cluster: Object,
     pods: Sequence[Object] = (),
     claims: Sequence[Object] = (),

@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from raftkv_operator.api.types import Object
 from raftkv_operator.kubectl.table import Cell, Colour, Column, Screen, plain, table
-from raftkv_operator.observe.state import parse_time
+from raftkv_operator.observe.timestamps import parse_time
 
 EVENTS_SHOWN: Final = 5
 _QUORUM: Final[dict[str, Colour]] = {"Safe": "good", "Critical": "doubt", "Lost": "bad"}

@@ -16,10 +16,10 @@ import pytest
 from raftkv_operator.api import constants
 from raftkv_operator.api.types import Names, Object
 from raftkv_operator.kubectl import edits, member_metrics, redaction, status_text
-from raftkv_operator.kubectl.status_document import picture, pod_of
+from raftkv_operator.kubectl.status_document import build_document, pod_of
 from raftkv_operator.kubectl.table import Screen
 from raftkv_operator.observe.interfaces import CLAIMS, PODS
-from raftkv_operator.observe.state import parse_time
+from raftkv_operator.observe.timestamps import parse_time
 
 from tests.operator.decide.membership.test_injected_bugs import kept_out
 from tests.support.operator.world import World, sample, settled
@@ -43,12 +43,12 @@ def recorded() -> dict[str, Any]:
 
 def pictured(record: dict[str, Any]) -> Object:
     answers = {name: member_metrics.read(said) for name, said in record["figures"].items()}
-    return picture(record["cluster"], record["pods"], record["claims"], record["events"], answers)
+    return build_document(record["cluster"], record["pods"], record["claims"], record["events"], answers)
 
 
 def seen(world: World) -> Object:
     events = [{"metadata": {}, **event} for event in world.events]
-    return picture(world.cluster, world.of(PODS), world.of(CLAIMS), events)
+    return build_document(world.cluster, world.of(PODS), world.of(CLAIMS), events)
 
 
 def shown(found: Object, width: int = 100, colours: bool = False) -> str:
@@ -139,12 +139,12 @@ def test_fifteen_members_stand_in_the_order_of_their_numbers() -> None:
 def test_a_cluster_that_nobody_looks_after_says_so() -> None:
     record = recorded()
     new = {"metadata": record["cluster"]["metadata"], "spec": {"replicas": 3}}
-    found = shown(picture(new))
+    found = shown(build_document(new))
     assert "0/3 ready" in found and "does it run?" in found and "No members" in found
 
 
 def test_several_clusters_have_a_line_each() -> None:
-    clusters = [picture(recorded()["cluster"]), picture(settled(3).cluster)]
+    clusters = [build_document(recorded()["cluster"]), build_document(settled(3).cluster)]
     lines = status_text.overview(clusters, Screen(90)).splitlines()
     assert lines[0].split() == ["NAMESPACE", "NAME", "READY", "QUORUM", "PHASE", "LEADER", "VERSION", "MESSAGE"]
     assert lines[1].split()[:5] == ["default", "demo", "2/3", "Critical", "Recovering"] and lines[1].endswith("…")

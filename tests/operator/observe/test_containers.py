@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 from raftkv_operator.api import constants
-from raftkv_operator.kubectl.status_document import picture
+from raftkv_operator.kubectl.status_document import build_document
 from raftkv_operator.observe.containers import current_termination, exit_message
 from raftkv_operator.observe.interfaces import PODS
 
@@ -32,7 +32,7 @@ def test_a_member_behind_a_sidecar_is_judged_by_its_own_container():
     assert world.condition("MembersUpdated")["status"] == "True"
 
     pod["status"]["containerStatuses"][0]["restartCount"] = 7
-    assert [one["pod"]["restarts"] for one in picture(world.cluster, world.of(PODS))["members"]] == [0, 0, 0]
+    assert [one["pod"]["restarts"] for one in build_document(world.cluster, world.of(PODS))["members"]] == [0, 0, 0]
 
     world.refusals[world.claim_uid(pod)] = (constants.EXIT_CORRUPT, "raftkv: the manifest is damaged")
     world.tick()

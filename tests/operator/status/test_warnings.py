@@ -8,7 +8,7 @@ from raftkv_node.server.consensus.alarms import FENCES
 from raftkv_operator.api import constants
 from raftkv_operator.clients.members import _alarms
 from raftkv_operator.kubectl import status_text
-from raftkv_operator.kubectl.status_document import picture
+from raftkv_operator.kubectl.status_document import build_document
 from raftkv_operator.kubectl.table import Screen
 from raftkv_operator.status.planned import GRACE
 
@@ -194,7 +194,7 @@ def test_the_status_message_has_the_recovery_command_while_the_quorum_is_lost():
     _run(world, 70)
     command = world.status["recovery"]["command"]
     assert world.status["message"].endswith(command)
-    assert status_text.show(picture(world.cluster), Screen(), world.now).count("kubectl patch") == 1
+    assert status_text.show(build_document(world.cluster), Screen(), world.now).count("kubectl patch") == 1
 
     recovery = {"clusterID": world.status["clusterID"], "member": "demo-1"}
     world.apply({**world.cluster["spec"], "recovery": recovery})

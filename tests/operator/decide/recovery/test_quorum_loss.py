@@ -11,7 +11,7 @@ from raftkv_operator.api.types import hex_id
 from raftkv_operator.decide import Stall
 from raftkv_operator.decide.recovery import quorum_loss as recovery
 from raftkv_operator.kubectl import status_text as text
-from raftkv_operator.kubectl.status_document import picture
+from raftkv_operator.kubectl.status_document import build_document
 from raftkv_operator.kubectl.table import Screen
 from raftkv_operator.loop import ClusterLoop
 from raftkv_operator.observe.interfaces import CLAIMS, PODS, STATEFUL_SETS
@@ -104,7 +104,9 @@ def test_the_status_says_what_is_left_and_the_way_on() -> None:
     assert [one["disk"] == "there" for one in found["members"]] == [False, False, True]
     assert found["members"][2]["lastIndex"] == world.clusters[int(old, 16)].index
     assert any(found["command"] in event["message"] for event in world.events)
-    shown = text.show(picture(world.cluster, world.of(PODS), world.of(CLAIMS)), Screen(80), world.now).splitlines()
+    shown = text.show(
+        build_document(world.cluster, world.of(PODS), world.of(CLAIMS)), Screen(80), world.now
+    ).splitlines()
     assert f"  {found['command']}" in shown, "in one line, to be copied"
     group = json.loads(found["command"].partition(" -p ")[2].strip("'"))["spec"]["recovery"]
     word(world, **{**group, "switchedOff": off(world)})
