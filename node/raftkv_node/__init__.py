@@ -6,7 +6,7 @@ from importlib.util import find_spec
 __version__ = version("raftkv")
 
 
-def compiled(module: str = "raftkv_node.server.node") -> bool:
+def compiled(module: str = "raftkv_node.server.node.node") -> bool:
     """Returns True if `module` is compiled with mypyc in this installation.
 
     The default module represents all event loop modules (see "Compiled modules" in `docs/internals/map.md`).

@@ -11,7 +11,7 @@ from raftkv_node import cli
 from raftkv_node.adr import Environment, Probe
 from raftkv_node.adr.environment import FileSystemInfo
 from raftkv_node.adr.manifest import Manifest, read_manifest
-from raftkv_node.server import member
+from raftkv_node.server.member import member
 
 DATA = Path(__file__).parent / "data"
 

@@ -14,7 +14,7 @@ from raftkv_node import adr
 from raftkv_node.adr.segments import Segments
 from raftkv_node.raft import Message, Raft, Ready, Snapshot
 from raftkv_node.server.consensus.replica import Replica
-from raftkv_node.server.member import Member
+from raftkv_node.server.member.member import Member
 from raftkv_node.server.snapshots import receiver as receiving_module
 from raftkv_node.server.snapshots import sender as sending_module
 from raftkv_node.store.backend import install

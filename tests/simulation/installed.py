@@ -14,14 +14,14 @@ from raftkv_node import adr, compiled
 from raftkv_node.adr import log as log_module
 from raftkv_node.adr import startup as opening_module
 from raftkv_node.raft import Config, Raft, Ready
-from raftkv_node.server import member as member_module
 from raftkv_node.server.consensus import applier as applier_module
 from raftkv_node.server.consensus import history_purge as sweeping_module
 from raftkv_node.server.consensus import replica as replica_module
-from raftkv_node.server.consensus import time_marks as time_marks_module
+from raftkv_node.server.consensus import timestamps as time_marks_module
 from raftkv_node.server.consensus.prefetch import Ahead
 from raftkv_node.server.consensus.writes import WriteLimits
 from raftkv_node.server.datadir import identity as identities
+from raftkv_node.server.member import member as member_module
 from raftkv_node.server.peers import generations as openings_module
 from raftkv_node.server.services import kv as kv_module
 from raftkv_node.server.snapshots import receiver as receiving_module

@@ -1,4 +1,4 @@
-"""A simulated member that is the production one: `raftkv_node.server.member.Member` with all that it drives.
+"""A simulated member that is the production one: `raftkv_node.server.member.member.Member` with all that it drives.
 
 Raft, log, recovery, store, applier, the queues of writes and reads, the key space's requests and answers: all of it is
 the code that a node runs, and it is the node's own driver that ties it together. What is replaced lies around it, and
@@ -26,9 +26,9 @@ from raftkv_node.raft import Configuration, Message, Raft, Ready
 from raftkv_node.server.consensus.replica import EntriesGone, Replica
 from raftkv_node.server.datadir import identity as identities
 from raftkv_node.server.datadir.identity import Identity
-from raftkv_node.server.member import Member
+from raftkv_node.server.member.member import Member
 from raftkv_node.server.metrics.collector import Metrics
-from raftkv_node.server.node import READ_BUDGET_SECONDS
+from raftkv_node.server.node.node import READ_BUDGET_SECONDS
 from raftkv_node.server.peers.hello import Hello
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.runtime.responses import Answers

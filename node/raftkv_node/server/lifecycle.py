@@ -69,9 +69,9 @@ from raftkv_node.server.datadir.identity import (
     load_or_format,
     save,
 )
-from raftkv_node.server.member import Failure
+from raftkv_node.server.member.member import Failure
 from raftkv_node.server.membership.members import founders
-from raftkv_node.server.node import Node
+from raftkv_node.server.node.node import Node
 from raftkv_node.server.peers.links import DEFERRABLE_FRAMES
 from raftkv_node.server.recovery.force_new_cluster import force, is_due
 from raftkv_node.server.recovery.recreate import found_anew

@@ -45,7 +45,7 @@ from raftkv_node.server.consensus.applier import apply_offline
 from raftkv_node.server.consensus.replica import initial_state
 from raftkv_node.server.datadir import identity as identities
 from raftkv_node.server.datadir.identity import Identity
-from raftkv_node.server.member import log_options, settle_snapshot
+from raftkv_node.server.member.member import log_options, settle_snapshot
 from raftkv_node.server.peers import generations as openings
 from raftkv_node.server.recovery.force_new_cluster import alone_configuration, configurations
 from raftkv_node.store.backend import install

@@ -17,9 +17,9 @@ from raftkv_node.raft import Configuration, ConfigurationChange
 from raftkv_node.releases import FEATURE_LEVEL, FIRST_RELEASE, Runs
 from raftkv_node.server.consensus.alarms import alarm_name
 from raftkv_node.server.consensus.quota import ALARM_NO_SPACE
-from raftkv_node.server.consensus.time_marks import unix_milliseconds
+from raftkv_node.server.consensus.timestamps import unix_milliseconds
 from raftkv_node.server.datadir.identity import Identity, IdentityError
-from raftkv_node.server.member import Member
+from raftkv_node.server.member.member import Member
 from raftkv_node.server.membership.configuration_changes import is_caught_up
 from raftkv_node.server.membership.members import (
     attributes,

@@ -18,7 +18,7 @@ from raftkv_node.api.methods import AUTH
 from raftkv_node.config import NodeConfig
 from raftkv_node.pb import auth_pb2, rpc_pb2
 from raftkv_node.server.auth.passwords import MAX_PASSWORD_BYTES, PASSWORD_TOO_LONG, hash_password, is_password
-from raftkv_node.server.member import Member
+from raftkv_node.server.member.member import Member
 from raftkv_node.server.runtime.calls import ClientCall
 from raftkv_node.server.runtime.faults import faults_told
 from raftkv_node.server.runtime.responses import Answers

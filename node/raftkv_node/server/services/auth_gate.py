@@ -16,7 +16,7 @@ from google.protobuf.message import DecodeError
 from raftkv_node import _engine
 from raftkv_node.api.access import ACCESS, FOR_KEYS, Access, permit_call
 from raftkv_node.api.methods import ADMIN_METHODS, Method
-from raftkv_node.server.member import Member
+from raftkv_node.server.member.member import Member
 from raftkv_node.server.services.admin import TokenFile
 from raftkv_node.store.auth.checks import user_for_keys, user_of
 from raftkv_node.store.auth.sessions import encode_proof, hash_token, revision_of

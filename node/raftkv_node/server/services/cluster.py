@@ -28,7 +28,7 @@ from raftkv_node.config import NodeConfig, parse_url
 from raftkv_node.pb import admin_pb2, rpc_pb2
 from raftkv_node.raft import ConfigurationChange
 from raftkv_node.server.datadir.identity import member_id
-from raftkv_node.server.member import Member
+from raftkv_node.server.member.member import Member
 from raftkv_node.server.membership.configuration_changes import is_caught_up
 from raftkv_node.server.membership.members import attributes, encode_attributes, member_list
 from raftkv_node.server.runtime.calls import Call, answer

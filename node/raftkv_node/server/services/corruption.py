@@ -23,7 +23,7 @@ from raftkv_node.api.methods import Method
 from raftkv_node.config import NodeConfig
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.consensus.writes import NOBODY
-from raftkv_node.server.member import Member
+from raftkv_node.server.member.member import Member
 from raftkv_node.server.runtime.calls import Call, answer
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.runtime.log import member as shown

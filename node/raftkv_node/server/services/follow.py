@@ -9,7 +9,7 @@ from functools import partial
 from typing import Final
 
 from raftkv_node.pb import admin_pb2
-from raftkv_node.server.member import Member
+from raftkv_node.server.member.member import Member
 from raftkv_node.server.runtime.calls import Call, ClientCall
 from raftkv_node.store import commands
 from raftkv_node.store.errors import TOO_MANY_REQUESTS, EtcdError

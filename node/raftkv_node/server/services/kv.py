@@ -24,7 +24,7 @@ from raftkv_node.api.methods import Method
 from raftkv_node.config import NodeConfig
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.consensus.writes import bytes_of
-from raftkv_node.server.member import Member
+from raftkv_node.server.member.member import Member
 from raftkv_node.server.metrics.collector import Metrics
 from raftkv_node.server.runtime.responses import Answers
 from raftkv_node.server.runtime.workers import Workers

@@ -17,7 +17,7 @@ from raftkv_node.api.errors import NO_LEADER, NOT_LEADER
 from raftkv_node.api.methods import LEASE
 from raftkv_node.config import NodeConfig
 from raftkv_node.pb import rpc_pb2
-from raftkv_node.server.member import Member
+from raftkv_node.server.member.member import Member
 from raftkv_node.server.runtime.calls import Call
 from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.server.services.unary import UnaryService

@@ -25,7 +25,7 @@ from raftkv_node.config import NodeConfig
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.releases import FIRST_RELEASE, series
 from raftkv_node.server.consensus.alarms import alarm_name
-from raftkv_node.server.member import Member
+from raftkv_node.server.member.member import Member
 from raftkv_node.server.membership.members import settings
 from raftkv_node.server.runtime import versions
 from raftkv_node.server.runtime.calls import Call, ClientCall

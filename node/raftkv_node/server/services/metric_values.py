@@ -8,7 +8,7 @@ from raftkv_node.adr import ALARM_STALLED
 from raftkv_node.pb import admin_pb2
 from raftkv_node.releases import FEATURE_LEVEL
 from raftkv_node.server.consensus.alarms import alarm_name
-from raftkv_node.server.member import Member
+from raftkv_node.server.member.member import Member
 from raftkv_node.server.membership.members import role_settings
 from raftkv_node.server.membership.preference import MoveCause
 from raftkv_node.server.membership.roles import Cause, wished_number

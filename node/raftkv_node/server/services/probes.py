@@ -20,7 +20,7 @@ from raftkv_node.api.http import (
     render_version,
 )
 from raftkv_node.server.consensus import quota
-from raftkv_node.server.member import Member
+from raftkv_node.server.member.member import Member
 from raftkv_node.server.runtime import versions
 from raftkv_node.server.services.host import Host
 from raftkv_node.store.errors import IS_LOADING, EtcdError

@@ -24,7 +24,7 @@ import lmdb
 
 from raftkv_node.api.methods import Method
 from raftkv_node.pb import rpc_pb2
-from raftkv_node.server.member import Member
+from raftkv_node.server.member.member import Member
 from raftkv_node.server.runtime.faults import faults_told
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.runtime.workers import Workers

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from raftkv_node.api.methods import Method
 from raftkv_node.pb import rpc_pb2
-from raftkv_node.server import member as member_module
+from raftkv_node.server.member import member as member_module
 from raftkv_node.store.apply import delete_range
 
 from tests.node.server.consensus.test_log_pressure import Lone

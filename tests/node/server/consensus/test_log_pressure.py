@@ -19,11 +19,11 @@ from raftkv_node.adr import ALARM_FULL, ALARM_STALLED, PRESSURE_FULL, PRESSURE_S
 from raftkv_node.api.methods import Method
 from raftkv_node.config import parse_arguments
 from raftkv_node.pb import admin_pb2, rpc_pb2
-from raftkv_node.server import member as member_module
 from raftkv_node.server.datadir import identity as identities
 from raftkv_node.server.datadir.identity import load_or_format
 from raftkv_node.server.lifecycle import identity_of
-from raftkv_node.server.member import Member
+from raftkv_node.server.member import member as member_module
+from raftkv_node.server.member.member import Member
 from raftkv_node.server.metrics.collector import Metrics
 from raftkv_node.server.peers.hello import Hello, HelloKind
 from raftkv_node.server.runtime.log import Logger

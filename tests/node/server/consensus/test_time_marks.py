@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 from raftkv_node.raft import NotLeaderError
-from raftkv_node.server.consensus import time_marks
-from raftkv_node.server.consensus.time_marks import TimeMarks
+from raftkv_node.server.consensus import timestamps
+from raftkv_node.server.consensus.timestamps import TimeMarks
 from raftkv_node.store import commands
 
 
@@ -33,7 +33,7 @@ class _Raft:
 @pytest.fixture
 def clock(monkeypatch: pytest.MonkeyPatch) -> SimpleNamespace:
     found = SimpleNamespace(milliseconds=5000)
-    monkeypatch.setattr(time_marks, "unix_milliseconds", lambda: found.milliseconds)
+    monkeypatch.setattr(timestamps, "unix_milliseconds", lambda: found.milliseconds)
     return found
 
 

@@ -43,8 +43,8 @@ from raftkv_node.pb import admin_pb2
 from raftkv_node.raft import Configuration, EntryType
 from raftkv_node.releases import FEATURE_LEVEL
 from raftkv_node.server.datadir.identity import load_or_format
-from raftkv_node.server.member import Member, log_options
-from raftkv_node.server.node import Node
+from raftkv_node.server.member.member import Member, log_options
+from raftkv_node.server.node.node import Node
 from raftkv_node.store import StoreNewer, commands
 
 from tests.node.server.recovery.test_force_new_cluster import get, put

@@ -10,7 +10,7 @@ from raftkv_node import _engine
 from raftkv_node.api.methods import Method
 from raftkv_node.raft import Invariant, InvariantViolation
 from raftkv_node.server.metrics.collector import Metrics
-from raftkv_node.server.node import Node
+from raftkv_node.server.node.node import Node
 from raftkv_node.store.errors import INTERNAL, EtcdError, StoreError
 
 pytestmark = pytest.mark.interpreted("a stand-in for the member")

@@ -48,7 +48,7 @@ from raftkv_node.server.consensus.prefetch import Ahead
 from raftkv_node.server.consensus.quota import Quota
 from raftkv_node.server.consensus.reads import Reads
 from raftkv_node.server.consensus.replica import Replica, initial_state, raft_config
-from raftkv_node.server.consensus.time_marks import TimeMarks
+from raftkv_node.server.consensus.timestamps import TimeMarks
 from raftkv_node.server.consensus.writes import NOBODY, WriteLimits, Writes
 from raftkv_node.server.datadir import identity as identities
 from raftkv_node.server.datadir import newer_data

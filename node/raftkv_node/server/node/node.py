@@ -27,7 +27,7 @@ from raftkv_node.raft import Configuration
 from raftkv_node.server.consensus.replica import EntriesGone
 from raftkv_node.server.datadir import identity as identities
 from raftkv_node.server.datadir.identity import Identity
-from raftkv_node.server.member import WAS_REMOVED, Failure, Member
+from raftkv_node.server.member.member import WAS_REMOVED, Failure, Member
 from raftkv_node.server.metrics.collector import Collector, Metrics
 from raftkv_node.server.peers.discovery import Discovery
 from raftkv_node.server.peers.forwarded import PeerCall
