@@ -35,7 +35,7 @@ from raftkv_operator.act.follower import FollowerKeeper
 from raftkv_operator.act.network_policy import PolicyKeeper
 from raftkv_operator.act.reporter import Teller
 from raftkv_operator.act.users import AccountKeeper
-from raftkv_operator.api.cluster_defaults import IMAGE, given
+from raftkv_operator.api.cluster_defaults import IMAGE, initial_defaults
 from raftkv_operator.api.pods import ServiceSettings
 from raftkv_operator.api.types import ClusterSpec, Names, Object
 from raftkv_operator.clients.admin_tokens import Tokens
@@ -349,14 +349,14 @@ class ClusterLoop:
         saved = await last_backup(self.kube, spec, objects.cluster)
         seen = replace(seen, last_backup=saved, certificates=self._certified.look(spec, objects.cluster, seen.now))
         spec, too_small = kept_size(staged(spec, seen), seen)
-        spec, complaint = usable(spec, seen)
+        spec, validation_error = usable(spec, seen)
         seen = replace(
             seen,
             template=template(spec),
             refused_version=refused,
             refused_size=too_small,
-            refused_options=complaint,
-            defaults=given(objects.cluster["spec"], self.node_image),
+            refused_options=validation_error,
+            defaults=initial_defaults(objects.cluster["spec"], self.node_image),
         )
         if fresh:
             await self._look_at_follower(spec, seen, objects.cluster)

@@ -37,16 +37,16 @@ class CertificateWriter:
 
         Raises ``KubeError`` 409 if the Secret or its source changed concurrently. The caller must then observe again.
         """
-        wish = DesiredTls(self.tls, self._names)
+        desired = DesiredTls(self.tls, self._names)
         stored = await self._read(change.secret, change.seen)
         if change.role == "authority":
             content = self._authority(stored)
         else:
-            name = wish.given(change.role) or wish.secret("authority")
+            name = desired.external(change.role) or desired.secret("authority")
             source = await self._read(name, change.source)
             if source is None:
                 raise KubeError(409, "Conflict", f"Secret {name} is gone")
-            content = self._leaf(wish, change, stored, source)
+            content = self._leaf(desired, change, stored, source)
         notes = dict(change.notes)
         if stored is None:
             await self.kube.create(SECRETS, self._names.namespace, self._new(change.secret, content, notes))
@@ -71,14 +71,14 @@ class CertificateWriter:
         return data((certificate,), key, cross_signed=way[:MOST_CROSSED])
 
     def _leaf(
-        self, wish: DesiredTls, change: Change, stored: CertificateSecret | None, source: CertificateSecret
+        self, desired: DesiredTls, change: Change, stored: CertificateSecret | None, source: CertificateSecret
     ) -> dict[str, str]:
-        if not change.shown and stored is not None:
+        if not change.installs_certificate and stored is not None:
             return data(stored.chain, stored.key, change.authorities)
-        if wish.given(change.role):
+        if desired.external(change.role):
             return data(source.chain, source.key, change.authorities)
-        hosts = wish.hosts if change.role == "members" else ()
-        name = wish.common_name(change.role)
+        hosts = desired.hosts if change.role == "members" else ()
+        name = desired.common_name(change.role)
         certificate, key = pem.issue(source.chain[0], source.key, name, hosts, self.now)
         return data((certificate, *source.cross_signed), key, change.authorities)
 
@@ -102,8 +102,8 @@ class CertificateWriter:
 
     async def ask(self, role: Role) -> None:
         """Creates or updates the cert-manager Certificate for ``role``, so that cert-manager issues it."""
-        wish, namespace = DesiredTls(self.tls, self._names), self._names.namespace
-        name, spec = wish.secret(role), request(wish, role)
+        desired, namespace = DesiredTls(self.tls, self._names), self._names.namespace
+        name, spec = desired.secret(role), request(desired, role)
         if await self.kube.get(CERTIFICATES, namespace, name) is not None:
             await self.kube.merge(CERTIFICATES, namespace, name, {"spec": spec})
             return

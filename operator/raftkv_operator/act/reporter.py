@@ -10,7 +10,7 @@ from datetime import datetime
 from typing import Any
 
 from raftkv_operator import metrics
-from raftkv_operator.act.backoff import refused
+from raftkv_operator.act.backoff import record_rejection
 from raftkv_operator.api.types import ClusterSpec, Object
 from raftkv_operator.observe.cache import Key
 from raftkv_operator.observe.interfaces import CLUSTERS, EVENTS, Kube, KubeError
@@ -56,13 +56,13 @@ class Teller:
         except KubeError as error:
             if error.code == 404:
                 return None
-            if not refused(error):
+            if not record_rejection(error):
                 raise
             # A rejected status write need not block the action. The observed state is still valid.
             log.warning("%s/%s: the status is refused: %s", *self._key, error)
-            self._unkept.refused(status, patch, old)
+            self._unkept.record_rejection(status, patch, old)
             return seen
-        self._unkept.learn(status, patch, answer.get("status") or {})
+        self._unkept.record_write(status, patch, answer.get("status") or {})
         for event in transitions(status, old):
             await self.record(event, seen)
         meta = answer["metadata"]

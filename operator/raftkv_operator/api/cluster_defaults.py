@@ -32,7 +32,7 @@ _QUOTA_BYTES: Final = 2 << 30
 _GIBIBYTE: Final = 1 << 30
 
 
-def given(spec: Mapping[str, Any], image: str) -> Defaults:
+def initial_defaults(spec: Mapping[str, Any], image: str) -> Defaults:
     """Returns the defaults for a cluster that is created now. ``image`` is the operator's configured repository."""
     quota = whole_bytes(spec.get("options", {}).get("quotaBackendBytes", _QUOTA_BYTES))
     return {

@@ -40,7 +40,7 @@ class LastBackup:
     created_at: str = ""
     goal: str = ""
     """The restore source for which the backup was taken, as encoded by the function ``goal``."""
-    among: int = 1
+    total: int = 1
     """Number of final backups that exist for this cluster ID."""
     completed_at: str = ""
     before: Self | None = None
@@ -66,7 +66,7 @@ class LastBackup:
         if not found:
             return None
         *before, newest = sorted(found, key=lambda one: one.number)
-        return replace(newest, among=len(found), before=before[-1] if before else None)
+        return replace(newest, total=len(found), before=before[-1] if before else None)
 
     @classmethod
     def _read(cls, raw: Object) -> Self:

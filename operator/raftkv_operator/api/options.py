@@ -112,7 +112,7 @@ class NodeOptions:
     """The member flags that the user has set. ``flags`` is keyed by flag name without the leading dashes."""
 
     flags: Mapping[str, str] = field(default_factory=dict)
-    complaint: str = ""
+    validation_error: str = ""
     """Why a member would not start with these flags, as one sentence. Empty if the flags are valid."""
     ignored: tuple[str, ...] = field(default=(), compare=False)
     """Flags in ``extraArgs`` that have no effect and are not passed to the members, without the dashes."""
@@ -127,7 +127,7 @@ class NodeOptions:
             given = (retention if group else options).get(name)
             if given is not None:
                 flags[flag] = written(given)
-        complaint = _too_large(flags, spec, version)
+        validation_error = _too_large(flags, spec, version)
         ignored = []
         for argument in options.get("extraArgs", ()):
             written_name, _, value = argument.removeprefix("--").partition("=")
@@ -137,11 +137,13 @@ class NodeOptions:
                 continue
             if "=" not in argument and name in SWITCHES:
                 value = "true"
-            complaint = complaint or _complaint(name, value, version)
+            validation_error = validation_error or _complaint(name, value, version)
             flags[name] = value
         if (flags.get("tls-min-version"), flags.get("tls-max-version")) == ("TLS1.3", "TLS1.2"):
-            complaint = complaint or "options.extraArgs: --tls-min-version is higher than --tls-max-version"
-        return cls(flags, complaint, tuple(ignored))
+            validation_error = (
+                validation_error or "options.extraArgs: --tls-min-version is higher than --tls-max-version"
+            )
+        return cls(flags, validation_error, tuple(ignored))
 
     def variables(self) -> dict[str, str]:
         """Returns the flags as ``RAFTKV_*`` environment variables.

@@ -9,7 +9,7 @@ restart. Each pod therefore carries three values:
   and is compared by this hash.
 - ``settings``: the values of all user settings that require a restart. An operator compares only the settings that it
   knows, so it tolerates pods that a later release created.
-- ``whole``: a hash of the whole pod, which shows whether the StatefulSet is up to date.
+- ``pod_hash``: a hash of the whole pod, which shows whether the StatefulSet is up to date.
 """
 
 from __future__ import annotations
@@ -80,7 +80,7 @@ class Template:
 
     first: str = ""
     settings: Mapping[str, Any] = field(default_factory=dict)
-    whole: str = ""
+    pod_hash: str = ""
     defaulted_settings: frozenset[str] = field(default=frozenset(), compare=False)
     """Settings whose values come from the per-cluster defaults. They do not outdate a pod of release 0.1.0."""
 
@@ -102,7 +102,7 @@ class Template:
         return {
             constants.ANNOTATION_TEMPLATE: self.first,
             constants.ANNOTATION_SETTINGS: json.dumps(self.settings, sort_keys=True),
-            constants.ANNOTATION_POD: self.whole,
+            constants.ANNOTATION_POD: self.pod_hash,
         }
 
     @classmethod

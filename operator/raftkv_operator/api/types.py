@@ -306,7 +306,7 @@ class ClusterIdentity:
     awaiting_first_start: bool = False
     """Whether the cluster was adopted and its members have not been seen running since. While this is set, the absence
     of a leader is no evidence of a lost quorum."""
-    rewinding: bool = False
+    restoring_in_place: bool = False
     """Whether a restore in place (``spec.recovery.backTo``) is in progress. In phase Opened, this is the old cluster
     and its members are being stopped. In phase Latched, this is the new cluster, which starts from ``backTo``."""
     last_backup: str = ""
@@ -350,7 +350,7 @@ class ClusterIdentity:
             **({"givenUp": hex_id(self.abandoned)} if self.abandoned else {}),
             **({"declined": self.declined} if self.declined else {}),
             **({"untried": True} if self.awaiting_first_start else {}),
-            **({"rewinding": True} if self.rewinding else {}),
+            **({"rewinding": True} if self.restoring_in_place else {}),
             **({"lastBackup": self.last_backup} if self.last_backup else {}),
             **({"lastRevision": self.last_revision} if self.last_revision else {}),
             **({"revisionSteps": self.revision_steps} if self.revision_steps else {}),
@@ -383,7 +383,7 @@ class ClusterIdentity:
             abandoned=int(raw.get("givenUp", "0"), 16),
             declined=raw.get("declined", ""),
             awaiting_first_start=bool(raw.get("untried", False)),
-            rewinding=bool(raw.get("rewinding", False)),
+            restoring_in_place=bool(raw.get("rewinding", False)),
             last_backup=raw.get("lastBackup", ""),
             last_revision=int(raw.get("lastRevision", 0)),
             revision_steps=int(raw.get("revisionSteps", 0)),

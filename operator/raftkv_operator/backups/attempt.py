@@ -11,7 +11,14 @@ from typing import Any, Final
 from raftkv_operator.api import constants
 from raftkv_operator.api.cluster_defaults import IMAGE
 from raftkv_operator.api.types import ClusterSpec, Object
-from raftkv_operator.backups.decision import AWAITED_SECONDS, SOON_SECONDS, Delete, Edit, Verdict, timed
+from raftkv_operator.backups.decision import (
+    AFTER_ACTION_SECONDS,
+    POLL_SECONDS,
+    Decision,
+    Delete,
+    Edit,
+    with_transition_time,
+)
 from raftkv_operator.backups.objects import CONTAINER, FINALIZER, LABEL_BACKUP, LABEL_TASK, OPEN_CONTAINER, Cluster
 from raftkv_operator.backups.record import Record
 from raftkv_operator.observe.containers import container_spec, container_status, exit_message
@@ -21,7 +28,7 @@ from raftkv_operator.observe.timestamps import parse_time
 from raftkv_operator.resources import helper_pods
 from raftkv_operator.status.condition import Condition
 
-ENDED: Final = ("Completed", "Failed")
+TERMINAL_PHASES: Final = ("Completed", "Failed")
 """Terminal phases, after which no further attempt is made."""
 FILE_MISSING: Final = "FileMissing"
 """Reason of the ``Failed`` condition when the storage answered and the file is not there."""
@@ -29,14 +36,14 @@ _PULL_FAILURES: Final = ("ErrImagePull", "ImagePullBackOff", "ErrImageNeverPull"
 
 
 @dataclass(frozen=True, slots=True)
-class Seen:
+class ObservedBackup:
     """The observed state of one backup."""
 
     raw: Object
     now: datetime
     pod: Object | None = None
     cluster: Cluster | None = None
-    trouble: str = ""
+    last_error: str = ""
     """Why the last step of this operator failed; empty if it succeeded."""
     waiting: Sequence[Cluster] = ()
     """Clusters in the namespace that wait to restore this backup."""
@@ -73,7 +80,7 @@ class Seen:
         return str((pod["metadata"].get("labels") or {}).get(LABEL_TASK, "save"))
 
     @property
-    def held(self) -> bool:
+    def has_finalizer(self) -> bool:
         """Whether the object has the finalizer."""
         return FINALIZER in (self.raw["metadata"].get("finalizers") or ())
 
@@ -96,32 +103,34 @@ class Seen:
         return self.now - (parse_time(moment) or self.now)
 
 
-def report(seen: Seen, phase: str, message: str, reason: str = "", **more: Any) -> Object:
+def report(seen: ObservedBackup, phase: str, message: str, reason: str = "", **more: Any) -> Object:
     """Returns a backup's status, with the conditions ``Complete`` and ``Failed`` as a Job has them."""
     generation = int(seen.raw["metadata"].get("generation", 1))
     conditions = [
-        timed(Condition(kind, str(phase == ended), reason or phase, message), seen.status, generation, seen.now)
+        with_transition_time(
+            Condition(kind, str(phase == ended), reason or phase, message), seen.status, generation, seen.now
+        )
         for kind, ended in (("Complete", "Completed"), ("Failed", "Failed"))
     ]
     kept = {} if phase == "Deleting" else {"conditions": conditions}
     return {"observedGeneration": generation, "phase": phase, "message": message, **kept, **more}
 
 
-def set_finalizer(seen: Seen, *, wanted: bool) -> Verdict:
+def set_finalizer(seen: ObservedBackup, *, wanted: bool) -> Decision:
     """Adds or removes the finalizer that deletes the file with the object."""
-    if seen.held == wanted:
-        return Verdict({})
+    if seen.has_finalizer == wanted:
+        return Decision({})
     others = [one for one in seen.raw["metadata"].get("finalizers") or () if one != FINALIZER]
     patch = {"metadata": {"finalizers": [*others, *([FINALIZER] if wanted else [])]}}
-    return Verdict({}, Edit(seen.name, patch), SOON_SECONDS)
+    return Decision({}, Edit(seen.name, patch), AFTER_ACTION_SECONDS)
 
 
-def annotate(seen: Seen, annotations: Mapping[str, str]) -> Verdict:
+def annotate(seen: ObservedBackup, annotations: Mapping[str, str]) -> Decision:
     """Adds annotations to the backup."""
-    return Verdict({}, Edit(seen.name, {"metadata": {"annotations": dict(annotations)}}), SOON_SECONDS)
+    return Decision({}, Edit(seen.name, {"metadata": {"annotations": dict(annotations)}}), AFTER_ACTION_SECONDS)
 
 
-def removable(seen: Seen) -> bool:
+def removable(seen: ObservedBackup) -> bool:
     """Returns whether the pod is this backup's own, or an ownerless copy of it such as Velero restores."""
     if seen.pod is None:
         return False
@@ -130,14 +139,14 @@ def removable(seen: Seen) -> bool:
     return bool(seen.task) or (labelled and not controller_uid(seen.pod))
 
 
-def remove_pod(seen: Seen, pause_seconds: float = SOON_SECONDS) -> Verdict:
-    """Deletes the backup's pod. ``pause_seconds`` is the delay until the next pass if there is no pod to delete."""
+def remove_pod(seen: ObservedBackup, requeue_seconds: float = AFTER_ACTION_SECONDS) -> Decision:
+    """Deletes the backup's pod. ``requeue_seconds`` is the delay until the next pass if there is no pod to delete."""
     pod = seen.pod
     if pod is None or not removable(seen):
-        return Verdict({}, None, pause_seconds)
+        return Decision({}, None, requeue_seconds)
     if "deletionTimestamp" in pod["metadata"]:
-        return Verdict({}, None, AWAITED_SECONDS)
-    return Verdict({}, Delete(PODS, pod["metadata"]["name"], pod["metadata"]["uid"]), SOON_SECONDS)
+        return Decision({}, None, POLL_SECONDS)
+    return Decision({}, Delete(PODS, pod["metadata"]["name"], pod["metadata"]["uid"]), AFTER_ACTION_SECONDS)
 
 
 def succeeded(pod: Object) -> bool:

@@ -13,11 +13,11 @@ from raftkv_operator.observe.interfaces import Resource
 from raftkv_operator.observe.timestamps import format_time
 from raftkv_operator.status.condition import Condition
 
-SOON_SECONDS: Final = 1.0
+AFTER_ACTION_SECONDS: Final = 1.0
 """Delay until the next pass after an action, because the next step depends on its result."""
-AWAITED_SECONDS: Final = 10.0
+POLL_SECONDS: Final = 10.0
 """Delay until the next pass while waiting for a change, which a watch should report earlier."""
-REST_SECONDS: Final = math.inf
+NEVER_SECONDS: Final = math.inf
 """Delay that schedules no further pass. Only a watch event triggers the next one."""
 
 
@@ -61,12 +61,12 @@ class Edit:
 
 
 @dataclass(frozen=True, slots=True)
-class Verdict:
+class Decision:
     """The result of a decision: the status to write, at most one action, and the delay until the next pass."""
 
     status: Object
-    act: Create | Replace | Delete | Edit | None = None
-    pause_seconds: float = REST_SECONDS
+    action: Create | Replace | Delete | Edit | None = None
+    requeue_seconds: float = NEVER_SECONDS
     file_left: str = ""
     """A warning to publish before the action, when a deleted backup may leave its file behind."""
 
@@ -76,7 +76,7 @@ def condition(status: Mapping[str, Any], kind: str) -> Mapping[str, Any]:
     return next((one for one in status.get("conditions") or () if one["type"] == kind), {})
 
 
-def timed(new: Condition, old: Mapping[str, Any], generation: int, now: datetime) -> Object:
+def with_transition_time(new: Condition, old: Mapping[str, Any], generation: int, now: datetime) -> Object:
     """Returns a condition as a status entry, with the time of its last transition."""
     before = condition(old, new.type)
     same = before.get("status") == new.status

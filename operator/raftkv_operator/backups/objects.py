@@ -20,7 +20,7 @@ from raftkv_operator.backups.spec import ArchiveSpec
 from raftkv_operator.observe.interfaces import BACKUPS, SCHEDULES, Resource
 from raftkv_operator.observe.timestamps import format_time
 from raftkv_operator.resources import helper_pods, images
-from raftkv_operator.resources.client_settings import Access, access
+from raftkv_operator.resources.client_settings import ClientSettings, client_settings
 
 LABEL_BACKUP: Final = f"{constants.GROUP}/backup"
 LABEL_SCHEDULE: Final = f"{constants.GROUP}/schedule"
@@ -124,7 +124,7 @@ def save_pod(
     ``unless_exists``. With ``any_member`` it also contacts members that are not ready.
     """
     user = cluster.runs_as
-    reach = access(cluster.spec, cluster.names, cluster.members, admin=True, any_member=any_member)
+    reach = client_settings(cluster.spec, cluster.names, cluster.members, admin=True, any_member=any_member)
     words = [
         "snapshot",
         "save",
@@ -150,14 +150,14 @@ def save_pod(
 def verify_pod(backup: Object, to: BackupLocation, file: str, runs_as: Object, resources: Object) -> Object:
     """Returns a pod that verifies the existing ``file`` within ``to``."""
     words = ["snapshot", "verify", to.place(file), f"--result-file={helper_pods.RESULT_FILE}"]
-    return helper_pods.customize(_pod(backup, "verify", words, to, runs_as, Access(()), resources), runs_as)
+    return helper_pods.customize(_pod(backup, "verify", words, to, runs_as, ClientSettings(()), resources), runs_as)
 
 
 def search_pod(backup: Object, to: BackupLocation, glob: str, runs_as: Object) -> Object:
     """Returns a pod that lists the cluster's files that match ``glob``."""
     directory = to.place(backup["spec"]["cluster"])
     words = ["snapshot", "list", directory, f"--match={glob}", f"--result-file={helper_pods.RESULT_FILE}"]
-    pod = _pod(backup, "search", words, to, runs_as, Access(()), {})
+    pod = _pod(backup, "search", words, to, runs_as, ClientSettings(()), {})
     if request := (backup["metadata"].get("annotations") or {}).get(ANNOTATION_CHECK):
         pod["metadata"]["annotations"] = {ANNOTATION_CHECK: request}
     return helper_pods.customize(pod, runs_as)
@@ -166,7 +166,7 @@ def search_pod(backup: Object, to: BackupLocation, glob: str, runs_as: Object) -
 def delete_pod(backup: Object, to: BackupLocation, file: str, runs_as: Object) -> Object:
     """Returns a pod that deletes ``file`` within ``to``."""
     words = ["snapshot", "delete", to.place(file)]
-    return helper_pods.customize(_pod(backup, "delete", words, to, runs_as, Access(()), {}), runs_as)
+    return helper_pods.customize(_pod(backup, "delete", words, to, runs_as, ClientSettings(()), {}), runs_as)
 
 
 def scheduled_backup(schedule: Object, spec: Object, due: datetime, now: datetime) -> Object:
@@ -228,7 +228,7 @@ def archive(schedule: Object, to: BackupLocation, spec: ArchiveSpec, cluster: Cl
     The archiver connects to the cluster's Service, so that scaling the cluster does not restart it.
     """
     meta = schedule["metadata"]
-    selector = {**helper_pods.found_by("raftkv-archive", cluster.names.cluster), LABEL_SCHEDULE: meta["name"]}
+    selector = {**helper_pods.discovery_labels("raftkv-archive", cluster.names.cluster), LABEL_SCHEDULE: meta["name"]}
     labels = {**selector, constants.LABEL_MANAGED_BY: constants.MANAGED_BY}
     template = {"metadata": {"labels": labels}, "spec": archive_pod_spec(to, spec, cluster)}
     return {
@@ -253,7 +253,7 @@ def archive(schedule: Object, to: BackupLocation, spec: ArchiveSpec, cluster: Cl
 def archive_pod_spec(to: BackupLocation, spec: ArchiveSpec, cluster: Cluster) -> Object:
     """Returns the spec of the archive's pod, without ``spec.helperPods``."""
     user = cluster.runs_as
-    reach = access(cluster.spec, cluster.names, cluster.members, admin=True, by_service=True)
+    reach = client_settings(cluster.spec, cluster.names, cluster.members, admin=True, by_service=True)
     words = [
         "archive",
         archive_place(to, cluster),
@@ -278,7 +278,13 @@ def archive_pod_spec(to: BackupLocation, spec: ArchiveSpec, cluster: Cluster) ->
 
 
 def _pod(
-    backup: Object, task: Task, words: list[str], to: BackupLocation, runs_as: Object, reach: Access, resources: Object
+    backup: Object,
+    task: Task,
+    words: list[str],
+    to: BackupLocation,
+    runs_as: Object,
+    reach: ClientSettings,
+    resources: Object,
 ) -> Object:
     meta, user = backup["metadata"], user_for(task, runs_as)
     mounts = [*to.mounts(read_only=task in ("verify", "search")), *reach.mounts]

@@ -24,8 +24,8 @@ from raftkv_operator.api.cluster_defaults import IMAGE
 from raftkv_operator.api.types import Object
 from raftkv_operator.backups import archiving, backup, removal, retention, schedule
 from raftkv_operator.backups.archiving import Archive, Progress
-from raftkv_operator.backups.attempt import ENDED, Seen
-from raftkv_operator.backups.decision import Create, Delete, Edit, Replace, Verdict
+from raftkv_operator.backups.attempt import TERMINAL_PHASES, ObservedBackup
+from raftkv_operator.backups.decision import Create, Decision, Delete, Edit, Replace
 from raftkv_operator.backups.objects import (
     FILE_CHECKS_VERSION,
     LABEL_BACKUP,
@@ -85,7 +85,7 @@ class BackupReconciler:
         """Held between counting the pods that verify and creating another."""
         self._due: dict[Key, float] = {}
         """Time of each object's next pass, on the monotonic clock."""
-        self._troubles: dict[Key, tuple[int, str]] = {}
+        self._failures: dict[Key, tuple[int, str]] = {}
         """Number of consecutive failed passes for each object, and the last error."""
         self._news = asyncio.Event()
         self._good: dict[tuple[str, str], dict[str, datetime]] = {}
@@ -109,7 +109,7 @@ class BackupReconciler:
         if deleted:
             self._forget(key)
         # Finished backups are skipped, because there may be thousands.
-        elif resource is not BACKUPS or not backup.at_rest(raw):
+        elif resource is not BACKUPS or not backup.is_reconciled(raw):
             self._mark(key)
 
     async def run(self) -> None:
@@ -153,12 +153,12 @@ class BackupReconciler:
             # A bug that affects one object must be logged, and must not stop the reconciliation of the others.
             log.exception("%s %s/%s: pass failed", *key)
             return self._failed(key, repr(error))
-        self._troubles.pop(key, None)
+        self._failures.pop(key, None)
         return pause
 
     def _failed(self, key: Key, words: str) -> float:
-        count = self._troubles.get(key, (0, ""))[0] + 1
-        self._troubles[key] = (count, words)
+        count = self._failures.get(key, (0, ""))[0] + 1
+        self._failures[key] = (count, words)
         log.log(logging.WARNING if count == 1 else logging.INFO, "%s %s/%s: %s", *key, words)
         return float(min(FIRST_RETRY_SECONDS * 2**count, LAST_RETRY_SECONDS))
 
@@ -169,9 +169,11 @@ class BackupReconciler:
         raw = await self._kube.get(BACKUPS, namespace, name)
         if raw is None:
             return math.inf
-        trouble = self._troubles.get(key, (0, ""))[1]
-        seen = Seen(raw, self._clock(), pod, await self._cluster(raw), trouble, default_repository=self._repository)
-        if seen.status.get("phase") in (*ENDED, "Deleting"):
+        last_error = self._failures.get(key, (0, ""))[1]
+        seen = ObservedBackup(
+            raw, self._clock(), pod, await self._cluster(raw), last_error, default_repository=self._repository
+        )
+        if seen.status.get("phase") in (*TERMINAL_PHASES, "Deleting"):
             return await self._advance(seen)
         seen = replace(seen, waiting=[one for one in await self._clusters(namespace) if one.waits_for(raw)])
         if pod is not None or not seen.record.taken:
@@ -180,7 +182,7 @@ class BackupReconciler:
             verifying = await self._kube.select(PODS, namespace, f"{LABEL_TASK}=verify")
             return await self._advance(replace(seen, verifying=len(verifying)))
 
-    async def _advance(self, seen: Seen) -> float:
+    async def _advance(self, seen: ObservedBackup) -> float:
         try:
             return await self._do(BACKUPS, seen.raw, backup.decide(seen))
         except KubeError as error:
@@ -197,9 +199,9 @@ class BackupReconciler:
         if raw is None:
             return math.inf
         # An earlier schedule with this name may have backed up another cluster.
-        made = [retention.Made(one) for one in labelled if one["spec"]["cluster"] == raw["spec"]["cluster"]]
-        trouble = self._troubles.get(key, (0, ""))[1]
-        seen = schedule.ObservedSchedule(raw, self._clock(), made, await self._cluster(raw), trouble=trouble)
+        made = [retention.ScheduledBackup(one) for one in labelled if one["spec"]["cluster"] == raw["spec"]["cluster"]]
+        last_error = self._failures.get(key, (0, ""))[1]
+        seen = schedule.ObservedSchedule(raw, self._clock(), made, await self._cluster(raw), last_error=last_error)
         try:
             spec = ScheduleSpec.parse(raw["spec"])
         except (KeyError, TypeError, ValueError):
@@ -245,7 +247,7 @@ class BackupReconciler:
         with contextlib.suppress(KubeError):
             await self._kube.create(EVENTS, meta["namespace"], file_left_event(raw, message, self._clock()))
 
-    async def _do(self, resource: Resource, raw: Object, verdict: Verdict) -> float:
+    async def _do(self, resource: Resource, raw: Object, verdict: Decision) -> float:
         """Writes the status and then acts, so that a pod's outcome is stored before the pod is deleted."""
         meta = raw["metadata"]
         namespace, same = meta["namespace"], {"uid": meta["uid"], "resourceVersion": meta["resourceVersion"]}
@@ -257,7 +259,7 @@ class BackupReconciler:
             same["resourceVersion"] = answer["metadata"]["resourceVersion"]
         if verdict.file_left:
             await self._report_file_left(raw, verdict.file_left)
-        match verdict.act:
+        match verdict.action:
             case Create(kind, body):
                 await self._kube.create(kind, namespace, body)
             case Replace(kind, body):
@@ -267,7 +269,7 @@ class BackupReconciler:
             case Edit(name, edit):
                 version = {**(same if name == meta["name"] and resource is BACKUPS else {}), **edit["metadata"]}
                 await self._kube.merge(BACKUPS, namespace, name, {**edit, "metadata": version})
-        return verdict.pause_seconds
+        return verdict.requeue_seconds
 
     # --- in-memory state, updated without API requests ---
 
@@ -277,7 +279,7 @@ class BackupReconciler:
 
     def _forget(self, key: Key) -> None:
         self._due.pop(key, None)
-        self._troubles.pop(key, None)
+        self._failures.pop(key, None)
         if key[0] == SCHEDULES.plural:
             metrics.remove_schedule(key[1], key[2])
 

@@ -21,7 +21,7 @@ KEPT_FAILURES: Final = 3
 
 
 @dataclass(frozen=True, slots=True)
-class Made:
+class ScheduledBackup:
     """One backup of a schedule."""
 
     raw: Object
@@ -56,12 +56,12 @@ class Made:
         return parse_time(self.status.get("completedAt")) or now
 
 
-def completed(backups: Sequence[Made], now: datetime) -> list[Made]:
+def completed(backups: Sequence[ScheduledBackup], now: datetime) -> list[ScheduledBackup]:
     """Returns the completed backups, newest first."""
     return sorted((one for one in backups if one.phase == "Completed"), key=lambda o: o.completed(now), reverse=True)
 
 
-def expired(backups: Sequence[Made], spec: ScheduleSpec, now: datetime) -> list[Made]:
+def expired(backups: Sequence[ScheduledBackup], spec: ScheduleSpec, now: datetime) -> list[ScheduledBackup]:
     """Returns the backups that the retention policy no longer keeps, oldest first. Pinned backups do not count."""
     counted = [one for one in backups if not one.raw["spec"].get("pinned")]
     good = completed(counted, now)
@@ -79,12 +79,12 @@ def expired(backups: Sequence[Made], spec: ScheduleSpec, now: datetime) -> list[
     return [*reversed(old), *failed[KEPT_FAILURES:]]
 
 
-def _may_have_good_file(failed: Made) -> bool:
+def _may_have_good_file(failed: ScheduledBackup) -> bool:
     """Returns whether a re-applied backup failed for a reason other than a missing file, such as a storage outage."""
     return failed.taken and condition(failed.status, "Failed").get("reason") != FILE_MISSING
 
 
-def expire(candidates: Sequence[Made], clusters: Sequence[Cluster]) -> Edit | Delete | None:
+def expire(candidates: Sequence[ScheduledBackup], clusters: Sequence[Cluster]) -> Edit | Delete | None:
     """Returns the next step in deleting, with its file, the first candidate that no cluster waits to restore."""
     chosen = next((one for one in candidates if not any(cluster.waits_for(one.raw) for cluster in clusters)), None)
     if chosen is None:

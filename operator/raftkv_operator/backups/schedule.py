@@ -14,12 +14,20 @@ from typing import Any, Final
 from raftkv_operator.api.types import Object
 from raftkv_operator.backups import archiving, objects, retention
 from raftkv_operator.backups.archiving import ARCHIVING, RESTORE_VERIFIED, Archive
-from raftkv_operator.backups.attempt import ENDED
+from raftkv_operator.backups.attempt import TERMINAL_PHASES
 from raftkv_operator.backups.backup import check_pending
 from raftkv_operator.backups.cron import CronSchedule
-from raftkv_operator.backups.decision import AWAITED_SECONDS, SOON_SECONDS, Create, Edit, Verdict, condition, timed
+from raftkv_operator.backups.decision import (
+    AFTER_ACTION_SECONDS,
+    POLL_SECONDS,
+    Create,
+    Decision,
+    Edit,
+    condition,
+    with_transition_time,
+)
 from raftkv_operator.backups.objects import ANNOTATION_CHECK, Cluster
-from raftkv_operator.backups.retention import Made
+from raftkv_operator.backups.retention import ScheduledBackup
 from raftkv_operator.backups.spec import ScheduleSpec, duration
 from raftkv_operator.observe.interfaces import BACKUPS
 from raftkv_operator.observe.timestamps import format_time, parse_time
@@ -29,7 +37,7 @@ LOOK_SECONDS: Final = 600.0
 """Maximum time between two passes, because backups age without any event."""
 _ARCHIVE_LOOK_SECONDS: Final = 30.0
 """Maximum time between two passes while an archive's progress is polled or a backup is running."""
-_LOOKS_SECONDS: Final = {"ClusterMissing": 60.0, "ClusterHibernates": 60.0, "BackupRunning": AWAITED_SECONDS}
+_LOOKS_SECONDS: Final = {"ClusterMissing": 60.0, "ClusterHibernates": 60.0, "BackupRunning": POLL_SECONDS}
 """Time between two passes in the states that need polling. Clusters and Deployments are not watched."""
 _ACTIVE: Final = ("Scheduled", "BackupRunning")
 _BACKUP_FAILED: Final = "BackupFailed"
@@ -43,10 +51,10 @@ class ObservedSchedule:
 
     raw: Object
     now: datetime
-    backups: Sequence[Made] = ()
+    backups: Sequence[ScheduledBackup] = ()
     cluster: Cluster | None = None
     archive: Archive = field(default_factory=Archive)
-    trouble: str = ""
+    last_error: str = ""
     """Why the last step of this operator failed; empty if it succeeded."""
     clusters: Sequence[Cluster] = ()
     """All clusters in the namespace. They are read only if a backup has expired."""
@@ -62,14 +70,14 @@ class ObservedSchedule:
         return parse_time(self.raw["metadata"]["creationTimestamp"]) or self.now
 
     @property
-    def good(self) -> list[Made]:
+    def good(self) -> list[ScheduledBackup]:
         """The completed backups, newest first."""
         return retention.completed(self.backups, self.now)
 
     @property
-    def running(self) -> list[Made]:
+    def running(self) -> list[ScheduledBackup]:
         """The backups that are being taken."""
-        return [one for one in self.backups if one.phase not in (*ENDED, "Deleting") and not one.taken]
+        return [one for one in self.backups if one.phase not in (*TERMINAL_PHASES, "Deleting") and not one.taken]
 
     @property
     def last_run(self) -> datetime | None:
@@ -78,15 +86,15 @@ class ObservedSchedule:
         return max((one for one in known if one is not None), default=None)
 
 
-def decide(seen: ObservedSchedule) -> Verdict:
+def decide(seen: ObservedSchedule) -> Decision:
     """Returns a schedule's status and next action."""
     if "deletionTimestamp" in seen.raw["metadata"]:
-        return Verdict({})
+        return Decision({})
     try:
         spec = ScheduleSpec.parse(seen.raw["spec"])
         times = CronSchedule(spec.schedule, spec.time_zone) if spec.schedule else None
     except (KeyError, TypeError, ValueError) as error:
-        return Verdict(_status(seen, [Condition("Ready", "False", "InvalidSchedule", str(error))]))
+        return Decision(_status(seen, [Condition("Ready", "False", "InvalidSchedule", str(error))]))
     due = _due(seen, spec, times) if times else None
     state, message = _state(seen, spec, due)
     following = times.after(seen.now) if times and not spec.suspend else None
@@ -95,22 +103,22 @@ def decide(seen: ObservedSchedule) -> Verdict:
     status = {**_status(seen, [ready, *of_archive], following), "restoreDrill": drill}
     starts = objects.scheduled_backup(seen.raw, spec.backup, due, seen.now) if due and state == "Scheduled" else None
     # Expiry frees quota for the due backup, and a rejected Deployment must not prevent that backup.
-    act = (
+    action = (
         retention.expire(retention.expired(seen.backups, spec, seen.now), seen.clusters)
         or (Create(BACKUPS, starts) if starts else None)
         or archiving.reconcile(seen.raw, spec, seen.cluster, seen.archive)
         or _request_check(seen, spec)
     )
-    if act is not None:
-        return Verdict(status, act, SOON_SECONDS)
+    if action is not None:
+        return Decision(status, action, AFTER_ACTION_SECONDS)
     looks = [_LOOKS_SECONDS.get(state, LOOK_SECONDS)]
     if following is not None:
         looks.append(max((following - seen.now).total_seconds(), 0.0))
     if seen.running:
         looks.append(_ARCHIVE_LOOK_SECONDS)
     if of_archive and state in _ACTIVE:
-        looks.append(_ARCHIVE_LOOK_SECONDS if all(one.status == "True" for one in of_archive) else AWAITED_SECONDS)
-    return Verdict(status, None, min(looks))
+        looks.append(_ARCHIVE_LOOK_SECONDS if all(one.status == "True" for one in of_archive) else POLL_SECONDS)
+    return Decision(status, None, min(looks))
 
 
 def late_since(seen: ObservedSchedule) -> datetime | None:
@@ -176,8 +184,8 @@ def _archive_conditions(
 def _ready(seen: ObservedSchedule, state: str, message: str, of_archive: Sequence[Condition]) -> Condition:
     if state not in _ACTIVE:
         return Condition("Ready", "False", state, message)
-    if seen.trouble:
-        return Condition("Ready", "False", "ReconcileError", seen.trouble)
+    if seen.last_error:
+        return Condition("Ready", "False", "ReconcileError", seen.last_error)
     if seen.raw["spec"].get("schedule") and (failure := _backup_failure(seen)):
         return Condition("Ready", "False", _BACKUP_FAILED, failure)
     for one in of_archive:
@@ -190,7 +198,7 @@ def _ready(seen: ObservedSchedule, state: str, message: str, of_archive: Sequenc
 
 def _backup_failure(seen: ObservedSchedule) -> str:
     """Returns the reason why the latest backup failed or is stuck. Empty if a later one completed."""
-    ended = [one for one in seen.backups if one.phase in ENDED]
+    ended = [one for one in seen.backups if one.phase in TERMINAL_PHASES]
     latest = max(ended, key=lambda one: one.due or seen.created, default=None)
     if latest is not None and latest.phase == "Failed":
         return f"backup {latest.name} failed: {latest.status.get('message', '')}"
@@ -233,5 +241,5 @@ def _status(seen: ObservedSchedule, conditions: Sequence[Condition], following: 
         "lastSuccessfulTime": newest.get("completedAt") or seen.status.get("lastSuccessfulTime"),
         "lastBackup": good[0].name if good else None,
         "lastRevision": newest.get("revision"),
-        "conditions": [timed(one, seen.status, generation, seen.now) for one in conditions],
+        "conditions": [with_transition_time(one, seen.status, generation, seen.now) for one in conditions],
     }

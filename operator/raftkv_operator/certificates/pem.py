@@ -103,7 +103,9 @@ def serves(name: str, certificate: Certificate) -> bool:
     return name in found or f"*.{name.partition('.')[2]}" in found
 
 
-def complaint(chain: Sequence[Certificate], key: bytes, authorities: Sequence[Certificate], now: datetime) -> str:
+def validation_error(
+    chain: Sequence[Certificate], key: bytes, authorities: Sequence[Certificate], now: datetime
+) -> str:
     """Returns the reason why an externally issued certificate cannot be used. Empty if it can."""
     if not chain:
         return "tls.crt holds no certificate"

@@ -28,8 +28,8 @@ _CA_CHANGED: Final = "the authority has changed"
 class ObservedSecrets:
     """The observed certificate Secrets and cert-manager Certificates, by role. A missing object has no entry."""
 
-    ours: Mapping[Role, CertificateSecret] = field(default_factory=dict)
-    given: Mapping[Role, CertificateSecret] = field(default_factory=dict)
+    managed: Mapping[Role, CertificateSecret] = field(default_factory=dict)
+    external: Mapping[Role, CertificateSecret] = field(default_factory=dict)
     """Secrets that cert-manager or a user maintains."""
     requests: Mapping[Role, Object] = field(default_factory=dict)
     """The Certificate objects that were created for cert-manager."""
@@ -46,7 +46,7 @@ class Change:
     """The Secret's resourceVersion. Empty if the Secret does not exist."""
     source: str = ""
     """The resourceVersion of the source: the CA's Secret, or the Secret that is copied."""
-    shown: bool = True
+    installs_certificate: bool = True
     """Whether the write installs a new certificate. If False, only the list of trusted CAs changes."""
     authorities: tuple[pem.Certificate, ...] = ()
     notes: tuple[tuple[str, str], ...] = ()
@@ -98,8 +98,16 @@ class DesiredTls:
         """
         names = self.names
         service, pods = names.client_service, f"*.{names.peer_service}.{names.namespace}.svc"
-        ours = (service, f"{service}.{names.namespace}", names.service_host, f"{names.service_host}.cluster.local")
-        found = (*ours, pods, f"{pods}.cluster.local", "localhost", "127.0.0.1", "::1", *map(pem.plain, self.tls.names))
+        managed = (service, f"{service}.{names.namespace}", names.service_host, f"{names.service_host}.cluster.local")
+        found = (
+            *managed,
+            pods,
+            f"{pods}.cluster.local",
+            "localhost",
+            "127.0.0.1",
+            "::1",
+            *map(pem.plain, self.tls.names),
+        )
         return tuple(dict.fromkeys(found))
 
     def secret(self, role: Role) -> str:
@@ -111,7 +119,7 @@ class DesiredTls:
             "clients": names.client_tls_secret,
         }[role]
 
-    def given(self, role: Role) -> str:
+    def external(self, role: Role) -> str:
         """Returns the name of the Secret that cert-manager or a user writes. Empty if the cluster uses its own CA."""
         if self.tls.issuer is not None:
             return f"{self.secret(role)}-issued"
@@ -122,49 +130,49 @@ class DesiredTls:
         return f"{self.names.cluster}-{'members' if role == 'members' else 'client'}"
 
 
-def look(wish: DesiredTls, held: ObservedSecrets, now: datetime) -> Certificates:
+def look(desired: DesiredTls, held: ObservedSecrets, now: datetime) -> Certificates:
     """Returns the state of the cluster's certificates, with the changes that are due now."""
-    foreign = [one.name for one in held.ours.values() if one.foreign]
+    foreign = [one.name for one in held.managed.values() if one.foreign]
     if foreign:
         return Certificates(problem=f"Secret {foreign[0]} belongs to somebody else: rename or delete it")
     changes: list[Change] = []
     problems: list[str] = []
-    own = not wish.given("members")
-    authority = held.ours.get("authority") if own else None
+    own = not desired.external("members")
+    authority = held.managed.get("authority") if own else None
     if own:
-        changes += _authority(wish, authority, now)
-    unfit = {role: "" if own else _unfit(wish, role, held.given.get(role), held, now) for role in LEAVES}
+        changes += _authority(desired, authority, now)
+    unfit = {role: "" if own else _unfit(desired, role, held.external.get(role), held, now) for role in LEAVES}
     # The pair that would be in use after copying. It is copied only if the two sides accept each other.
-    usable = {role: held.given[role] for role in LEAVES if not own and not unfit[role]}
-    mismatch = _distrust(wish, {**held.ours, **usable}) if usable else ""
+    usable = {role: held.external[role] for role in LEAVES if not own and not unfit[role]}
+    mismatch = _distrust(desired, {**held.managed, **usable}) if usable else ""
     for role in LEAVES:
         if own and (authority is None or any(one.role == "authority" for one in changes)):
             break
-        source = authority if own else held.given.get(role)
+        source = authority if own else held.external.get(role)
         why = unfit[role] or mismatch
         if source is None or why:
             problems.append(why)
             continue
         failure = _failure(held, role)
         if failure:
-            problems.append(f"cert-manager has not renewed Certificate {wish.secret(role)}: {failure}")
-        changes += _leaf(wish, role, held, source, own, now)
-    listed = (CertificateExpiry(one.name, one.expires) for one in held.ours.values() if one.expires is not None)
-    in_use = _distrust(wish, held.ours)
-    supplied = held.given.get("members") if wish.tls.secret and not unfit["members"] else None
+            problems.append(f"cert-manager has not renewed Certificate {desired.secret(role)}: {failure}")
+        changes += _leaf(desired, role, held, source, own, now)
+    listed = (CertificateExpiry(one.name, one.expires) for one in held.managed.values() if one.expires is not None)
+    in_use = _distrust(desired, held.managed)
+    supplied = held.external.get("members") if desired.tls.secret and not unfit["members"] else None
     return Certificates(
-        ready=all(role in held.ours for role in LEAVES) and not in_use,
+        ready=all(role in held.managed for role in LEAVES) and not in_use,
         changes=tuple(changes),
-        requests=tuple(_requests(wish, held)),
+        requests=tuple(_requests(desired, held)),
         problem="; ".join(dict.fromkeys(problems)) or in_use,
         listed=tuple(sorted(listed, key=lambda one: (one.until, one.secret))),
         missing_names=tuple(
-            name for name in wish.tls.names if supplied and not pem.serves(pem.plain(name), supplied.chain[0])
+            name for name in desired.tls.names if supplied and not pem.serves(pem.plain(name), supplied.chain[0])
         ),
     )
 
 
-def _distrust(wish: DesiredTls, secrets: Mapping[Role, CertificateSecret]) -> str:
+def _distrust(desired: DesiredTls, secrets: Mapping[Role, CertificateSecret]) -> str:
     """Returns the reason why members and clients with these Secrets would reject each other.
 
     The reason is empty if they would not, or if one of the Secrets is missing.
@@ -173,22 +181,22 @@ def _distrust(wish: DesiredTls, secrets: Mapping[Role, CertificateSecret]) -> st
     if members is None or clients is None:
         return ""
     # Members verify a client's certificate only with clientCertAuth.
-    checks = [(clients, members), *([(members, clients)] if wish.tls.client_cert_auth else [])]
+    checks = [(clients, members), *([(members, clients)] if desired.tls.client_cert_auth else [])]
     for verifier, peer in checks:
         if peer.chain and not pem.trusted(peer.chain, verifier.authorities):
             remedy = "Sign both certificates with one CA, or put both CAs into each ca.crt"
-            if wish.tls.issuer is not None:
+            if desired.tls.issuer is not None:
                 remedy = "Use an issuer that signs both with one CA: a SelfSigned issuer does not"
             return f"ca.crt in Secret {verifier.name} does not trust the certificate in Secret {peer.name}. {remedy}"
     return ""
 
 
-def _authority(wish: DesiredTls, stored: CertificateSecret | None, now: datetime) -> Iterator[Change]:
-    secret, seen = wish.secret("authority"), stored.resource_version if stored is not None else ""
-    notes = ((constants.ANNOTATION_LAST_REQUEST, wish.rotate),) if wish.rotate else ()
+def _authority(desired: DesiredTls, stored: CertificateSecret | None, now: datetime) -> Iterator[Change]:
+    secret, seen = desired.secret("authority"), stored.resource_version if stored is not None else ""
+    notes = ((constants.ANNOTATION_LAST_REQUEST, desired.rotate),) if desired.rotate else ()
     if stored is None or stored.expires is None or not pem.fits(stored.chain[0], stored.key):
         yield Change("authority", secret, "the cluster needs an authority", seen, notes=notes)
-    elif wish.rotate and stored.notes.get(constants.ANNOTATION_LAST_REQUEST) != wish.rotate:
+    elif desired.rotate and stored.notes.get(constants.ANNOTATION_LAST_REQUEST) != desired.rotate:
         yield Change(
             "authority", secret, f"{constants.ANNOTATION_ROTATE} asks for another authority", seen, notes=notes
         )
@@ -197,16 +205,16 @@ def _authority(wish: DesiredTls, stored: CertificateSecret | None, now: datetime
 
 
 def _leaf(
-    wish: DesiredTls, role: Role, held: ObservedSecrets, source: CertificateSecret, own: bool, now: datetime
+    desired: DesiredTls, role: Role, held: ObservedSecrets, source: CertificateSecret, own: bool, now: datetime
 ) -> Iterator[Change]:
     """Yields the change that is due for the members' or the clients' Secret, if any.
 
     A CA is rotated in three steps. The new CA is trusted first, then a certificate that it signed is presented, and
     finally the old CA is no longer trusted.
     """
-    stored, other = held.ours.get(role), held.ours.get("clients" if role == "members" else "members")
+    stored, other = held.managed.get(role), held.managed.get("clients" if role == "members" else "members")
     current = source.chain[:1] if own else source.authorities
-    secret, noted = wish.secret(role), ((constants.ANNOTATION_LAST_REQUEST, wish.renew),) if wish.renew else ()
+    secret, noted = desired.secret(role), ((constants.ANNOTATION_LAST_REQUEST, desired.renew),) if desired.renew else ()
     if stored is None or not stored.chain:
         seen = stored.resource_version if stored is not None else ""
         why, first = f"{role} need a certificate", dict(noted)
@@ -217,7 +225,7 @@ def _leaf(
             first[constants.ANNOTATION_TRUSTED_UNTIL] = end.isoformat(timespec="seconds")
         yield Change(role, secret, why, seen, source.resource_version, True, (*current, *old), tuple(first.items()))
         return
-    why = _outdated(wish, role, stored, source, now) if own else _renewed(stored, source)
+    why = _outdated(desired, role, stored, source, now) if own else _renewed(stored, source)
     arrives = any(one not in stored.authorities for one in current)
     old = _former(stored, current, now)
     since, until = (
@@ -237,21 +245,28 @@ def _leaf(
     # A deleted CA cannot cross-sign its successor. Clients that have only the old CA would reject a new certificate,
     # so the members present the old one for as long as that CA is trusted.
     uncrossed = role == "members" and why == _CA_CHANGED and bool(old) and not pem.trusted(source.cross_signed, old)
-    shown = bool(why) and known and settled and not (uncrossed and until is not None and now < until)
-    if shown and old and until is not None:
+    installs_certificate = bool(why) and known and settled and not (uncrossed and until is not None and now < until)
+    if installs_certificate and old and until is not None:
         until = max(until, now + PROPAGATION_DELAY)  # pods present the old certificate until their kubelets update it
     wished = (*current, *old)
-    if not shown and set(wished) == set(stored.authorities):
+    if not installs_certificate and set(wished) == set(stored.authorities):
         return
-    notes = dict(noted if shown else ())
+    notes = dict(noted if installs_certificate else ())
     if arrives:
         notes[constants.ANNOTATION_TRUSTED_SINCE] = now.isoformat(timespec="seconds")
     if until is not None:
         notes[constants.ANNOTATION_TRUSTED_UNTIL] = until.isoformat(timespec="seconds") if old else ""
-    if not shown:
+    if not installs_certificate:
         why = "a new authority is trusted, to be used later" if arrives else "an old authority is not trusted any more"
     yield Change(
-        role, secret, why, stored.resource_version, source.resource_version, shown, wished, tuple(sorted(notes.items()))
+        role,
+        secret,
+        why,
+        stored.resource_version,
+        source.resource_version,
+        installs_certificate,
+        wished,
+        tuple(sorted(notes.items())),
     )
 
 
@@ -263,7 +278,7 @@ def _former(
 
 
 def _outdated(
-    wish: DesiredTls, role: Role, stored: CertificateSecret, authority: CertificateSecret, now: datetime
+    desired: DesiredTls, role: Role, stored: CertificateSecret, authority: CertificateSecret, now: datetime
 ) -> str:
     """Returns the reason why a certificate from the cluster's own CA must be reissued. Empty if it need not be.
 
@@ -275,9 +290,9 @@ def _outdated(
     changed = not pem.signed_by(leaf, authority.chain[:1])
     if leaf.not_valid_after_utc - now < (OLD_CA_TRUSTED_FOR if changed else RENEW_BEFORE):
         return f"the certificate expires on {leaf.not_valid_after_utc:%Y-%m-%d}"
-    if role == "members" and pem.names(leaf) != frozenset(wish.hosts):
+    if role == "members" and pem.names(leaf) != frozenset(desired.hosts):
         return "the names have changed"
-    if wish.renew and stored.notes.get(constants.ANNOTATION_LAST_REQUEST) != wish.renew:
+    if desired.renew and stored.notes.get(constants.ANNOTATION_LAST_REQUEST) != desired.renew:
         return f"{constants.ANNOTATION_RENEW} asks for it"
     return _CA_CHANGED if changed else ""
 
@@ -287,24 +302,26 @@ def _renewed(stored: CertificateSecret, source: CertificateSecret) -> str:
     return "" if same else f"Secret {source.name} has changed"
 
 
-def _unfit(wish: DesiredTls, role: Role, source: CertificateSecret | None, held: ObservedSecrets, now: datetime) -> str:
+def _unfit(
+    desired: DesiredTls, role: Role, source: CertificateSecret | None, held: ObservedSecrets, now: datetime
+) -> str:
     """Returns the reason why a Secret from cert-manager or a user cannot be used. Empty if it can."""
-    name = wish.given(role)
+    name = desired.external(role)
     if source is None:
-        if wish.tls.issuer is None:
+        if desired.tls.issuer is None:
             return f"there is no Secret {name}"
         words = _failure(held, role) or _said(held, role, "Ready").get("message")
         more = f"{words} (more in kubectl describe certificaterequests)" if words else "it says nothing yet"
-        return f"cert-manager has not issued Certificate {wish.secret(role)}: {more}"
-    found = pem.complaint(source.chain, source.key, source.authorities, now)
+        return f"cert-manager has not issued Certificate {desired.secret(role)}: {more}"
+    found = pem.validation_error(source.chain, source.key, source.authorities, now)
     if found:
         return f"Secret {name}: {found}"
     if not pem.for_clients(source.chain[0]):
         return f"Secret {name}: the certificate is not for clients (extended key usage)"
-    needed = (wish.names.service_host, wish.names.host(1)) if role == "members" else ()
+    needed = (desired.names.service_host, desired.names.host(1)) if role == "members" else ()
     missing = [host for host in needed if not pem.serves(host, source.chain[0])]
     if missing:
-        return f"Secret {name}: the certificate must name {wish.hosts[2]} and {wish.hosts[4]}"
+        return f"Secret {name}: the certificate must name {desired.hosts[2]} and {desired.hosts[4]}"
     return ""
 
 
@@ -323,23 +340,23 @@ def _failure(held: ObservedSecrets, role: Role) -> str:
     return str(found.get("message") or found.get("reason") or "") if found.get("status") == "False" else ""
 
 
-def _requests(wish: DesiredTls, held: ObservedSecrets) -> Iterator[Role]:
-    if wish.tls.issuer is not None:
+def _requests(desired: DesiredTls, held: ObservedSecrets) -> Iterator[Role]:
+    if desired.tls.issuer is not None:
         for role in LEAVES:
             asked: Mapping[str, Any] = held.requests.get(role, {}).get("spec") or {}
-            if any(asked.get(key) != value for key, value in request(wish, role).items()):
+            if any(asked.get(key) != value for key, value in request(desired, role).items()):
                 yield role
 
 
-def request(wish: DesiredTls, role: Role) -> Object:
+def request(desired: DesiredTls, role: Role) -> Object:
     """Returns the ``spec`` of the cert-manager Certificate for a role."""
-    issuer = wish.tls.issuer
+    issuer = desired.tls.issuer
     assert issuer is not None
-    hosts = wish.hosts if role == "members" else ()
+    hosts = desired.hosts if role == "members" else ()
     addresses = [one for one in hosts if pem.is_address(one)]
     found: Object = {
-        "secretName": wish.given(role),
-        "commonName": wish.common_name(role),
+        "secretName": desired.external(role),
+        "commonName": desired.common_name(role),
         "issuerRef": {"name": issuer.name, "kind": issuer.kind, "group": issuer.group},
         "usages": ["digital signature", "key encipherment", *(["server auth"] if hosts else []), "client auth"],
         "privateKey": {"rotationPolicy": "Always"},

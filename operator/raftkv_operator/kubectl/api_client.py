@@ -22,7 +22,7 @@ ANSWER_SECONDS: Final = 4.0
 LOG_SECONDS: Final = 120.0
 
 
-class Access(kube.KubeClient):
+class ApiClient(kube.KubeClient):
     """The operator's API client, extended with calls that only the plugin needs, such as logs and member metrics."""
 
     agent = MANAGER
@@ -48,7 +48,7 @@ class Access(kube.KubeClient):
         """Returns the API server's version."""
         return str((await self._request("GET", CLUSTERS, "/version")).get("gitVersion", ""))
 
-    async def figures(self, namespace: str, pod: str) -> str:
+    async def metrics(self, namespace: str, pod: str) -> str:
         """Returns a member's metrics through the API server's pod proxy, because users can rarely reach pods
         directly."""
         path = f"{_pod(namespace, f'{pod}:{constants.METRICS_PORT}')}/proxy/metrics"
@@ -105,7 +105,7 @@ def _pod(namespace: str, name: str) -> str:
     return f"{_namespace('/api/v1', namespace)}/pods/{quote(name, safe=':')}"
 
 
-async def connect(kubeconfig: str | None, context: str | None) -> tuple[Access, str]:
+async def connect(kubeconfig: str | None, context: str | None) -> tuple[ApiClient, str]:
     """Returns an API client and the namespace of the kubeconfig context.
 
     Unlike in the operator, a kubeconfig takes precedence over the in-cluster configuration when running in a pod.
@@ -113,9 +113,9 @@ async def connect(kubeconfig: str | None, context: str | None) -> tuple[Access, 
     named = kubeconfig or os.environ.get("KUBECONFIG") or None
     if named is None and (home := Path(api_connection.HOME_CONFIG).expanduser()).is_file():
         named = str(home)
-    access = await Access.connect(named, context)
+    client = await ApiClient.connect(named, context)
     if named is None:
-        return access, "default"
+        return client, "default"
     contexts, current = api_connection.config.list_kube_config_contexts(named)
     chosen = next((one for one in contexts if one["name"] == context), current)
-    return access, str(chosen["context"].get("namespace") or "default")
+    return client, str(chosen["context"].get("namespace") or "default")

@@ -15,7 +15,7 @@ import yaml
 
 from raftkv_operator.api.types import Object
 from raftkv_operator.kubectl import status_text
-from raftkv_operator.kubectl.api_client import Access
+from raftkv_operator.kubectl.api_client import ApiClient
 from raftkv_operator.kubectl.redaction import clean
 from raftkv_operator.kubectl.staleness import OPERATORS
 from raftkv_operator.kubectl.table import Screen
@@ -55,20 +55,20 @@ class Bundle:
 
 
 async def write(
-    access: Access, cluster: Object, picture: Object, selector: str, path: Path | None, moment: datetime
+    client: ApiClient, cluster: Object, document: Object, selector: str, path: Path | None, moment: datetime
 ) -> tuple[Path, list[str]]:
     """Writes a bundle with all readable data. Returns its path and a list of the omitted items, with the reasons."""
     name = cluster["metadata"]["name"]
     path = path or Path(f"raftkv-report-{name}-{moment:%Y%m%d-%H%M%S}.tar.gz")
-    missing: list[str] = list(picture["unknown"])
+    missing: list[str] = list(document["unknown"])
     try:
         bundle = Bundle(path, moment)
         try:
-            bundle.add("status.txt", status_text.show(picture, Screen(), moment) + "\n")
-            bundle.add("status.json", json.dumps(picture, indent=2))
+            bundle.add("status.txt", status_text.show(document, Screen(), moment) + "\n")
+            bundle.add("status.json", json.dumps(document, indent=2))
             bundle.add("cluster.yaml", yaml.safe_dump(clean(cluster)))
-            await _objects(bundle, access, cluster, selector, missing)
-            bundle.add("versions.json", json.dumps(await _versions(access, picture, missing), indent=2))
+            await _objects(bundle, client, cluster, selector, missing)
+            bundle.add("versions.json", json.dumps(await _versions(client, document, missing), indent=2))
             missing = list(dict.fromkeys(missing))
             bundle.add("missing.txt", "".join(f"{one}\n" for one in missing))
         except BaseException:
@@ -81,13 +81,13 @@ async def write(
     return path, missing
 
 
-async def _objects(bundle: Bundle, access: Access, cluster: Object, selector: str, missing: list[str]) -> None:
+async def _objects(bundle: Bundle, client: ApiClient, cluster: Object, selector: str, missing: list[str]) -> None:
     """Adds the cluster's objects, their Events and the pods' logs to the bundle."""
     namespace = cluster["metadata"]["namespace"]
     about = [cluster]
     for resource in (STATEFUL_SETS, PODS, CLAIMS):
         try:
-            found = await access.select(resource, namespace, selector)
+            found = await client.select(resource, namespace, selector)
         except KubeError as error:
             missing.append(f"{resource.plural}: {error}")
             continue
@@ -95,34 +95,34 @@ async def _objects(bundle: Bundle, access: Access, cluster: Object, selector: st
         bundle.add(f"{resource.plural}.yaml", yaml.safe_dump_all([clean(one) for one in found]))
         if resource is PODS:
             for pod in found:
-                await _logs(bundle, access, pod, missing)
+                await _logs(bundle, client, pod, missing)
     events: list[Object] = []
     try:
         for one in about:
-            events += await access.events(namespace, one["metadata"]["uid"])
+            events += await client.events(namespace, one["metadata"]["uid"])
     except KubeError as error:
         missing.append(f"Events: {error}")
     bundle.add("events.yaml", yaml.safe_dump_all([clean(one) for one in events]))
 
 
-async def _logs(bundle: Bundle, access: Access, pod: Object, missing: list[str]) -> None:
+async def _logs(bundle: Bundle, client: ApiClient, pod: Object, missing: list[str]) -> None:
     """Adds a member's current log to the bundle, and also the previous log if its container has restarted."""
     name, namespace = pod["metadata"]["name"], pod["metadata"]["namespace"]
     again = container_status(pod, MEMBER_CONTAINER).get("restartCount")
     for previous in (False, True) if again else (False,):
         query = {"tailLines": str(LOG_LINES), "limitBytes": str(LOG_BYTES), "timestamps": "true"}
-        lines = access.log(namespace, name, {**query, "previous": "true"} if previous else query)
+        lines = client.log(namespace, name, {**query, "previous": "true"} if previous else query)
         try:
             bundle.add(f"logs/{name}{'.previous' if previous else ''}.log", b"".join([line async for line in lines]))
         except KubeError as error:
             missing.append(f"the {'previous ' if previous else ''}log of {name}: {error}")
 
 
-async def _versions(access: Access, picture: Object, missing: list[str]) -> Object:
-    found: Object = {"command": version("raftkv"), "members": picture.get("version", "")}
+async def _versions(client: ApiClient, document: Object, missing: list[str]) -> Object:
+    found: Object = {"command": version("raftkv"), "members": document.get("version", "")}
     try:
-        found["kubernetes"] = await access.server_version()
-        pods = await access.select(PODS, "", OPERATORS)
+        found["kubernetes"] = await client.server_version()
+        pods = await client.select(PODS, "", OPERATORS)
         found["operator"] = sorted({one["image"] for pod in pods for one in pod["spec"]["containers"]})
     except KubeError as error:
         missing.append(f"the versions of Kubernetes and the operator: {error}")

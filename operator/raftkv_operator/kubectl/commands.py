@@ -26,7 +26,7 @@ from raftkv_operator.kubectl import (
     staleness,
     status_text,
 )
-from raftkv_operator.kubectl.api_client import Access, connect
+from raftkv_operator.kubectl.api_client import ApiClient, connect
 from raftkv_operator.kubectl.status_document import build_document, pod_of
 from raftkv_operator.kubectl.table import Screen
 from raftkv_operator.observe.interfaces import BACKUPS, CLAIMS, CLUSTERS, NODES, PODS, SCHEDULES, KubeError
@@ -53,46 +53,46 @@ _BACKUP_LOOK_SECONDS: Final = 1.0
 
 async def run(options: argparse.Namespace) -> None:
     """Connects to the Kubernetes API and runs the command selected by `options`."""
-    access, namespace = await connect(options.kubeconfig, options.context)
+    client, namespace = await connect(options.kubeconfig, options.context)
     options.namespace = options.namespace or namespace
-    async with access:
-        await _COMMANDS.get(options.command, _edit)(access, options)
+    async with client:
+        await _COMMANDS.get(options.command, _edit)(client, options)
 
 
-async def _status(access: Access, options: argparse.Namespace) -> None:
+async def _status(client: ApiClient, options: argparse.Namespace) -> None:
     asked = asyncio.Semaphore(ASKED_AT_ONCE)
     if options.name:
-        found = [await _cluster(access, options)]
+        found = [await _cluster(client, options)]
     else:
-        found = await access.select(CLUSTERS, "" if options.all_namespaces else options.namespace, "")
+        found = await client.select(CLUSTERS, "" if options.all_namespaces else options.namespace, "")
     full = options.output == "json" or len(found) == 1
     unknown: list[str] = []
-    operators = await _operators(access, unknown) if found else []
+    operators = await _operators(client, unknown) if found else []
     if full:
-        pictures = [await look(access, one, asked, operators, unknown) for one in found]
+        documents = [await look(client, one, asked, operators, unknown) for one in found]
     else:
-        pictures = await _summaries(access, options, found, operators, unknown)
+        documents = await _summaries(client, options, found, operators, unknown)
     if options.output == "json":
-        print(json.dumps(pictures[0] if options.name else {"clusters": pictures}, indent=2))
-    elif not pictures:
+        print(json.dumps(documents[0] if options.name else {"clusters": documents}, indent=2))
+    elif not documents:
         where = "in any namespace" if options.all_namespaces else f"in namespace {options.namespace}"
         print(f"There is no RaftKVCluster {where}")
     else:
         print(
-            status_text.show(pictures[0], screen(), datetime.now(UTC))
+            status_text.show(documents[0], screen(), datetime.now(UTC))
             if full
-            else status_text.overview(pictures, screen())
+            else status_text.overview(documents, screen())
         )
         for problem in () if full else unknown:
             print(f"Not known: {problem}", file=sys.stderr)
 
 
-async def _operators(access: Access, unknown: list[str]) -> list[staleness.Operator]:
-    return await _or_say(staleness.operators(access), "whether the operator is running", unknown) or []
+async def _operators(client: ApiClient, unknown: list[str]) -> list[staleness.Operator]:
+    return await _or_say(staleness.operators(client), "whether the operator is running", unknown) or []
 
 
 async def _summaries(
-    access: Access,
+    client: ApiClient,
     options: argparse.Namespace,
     clusters: list[Object],
     operators: list[staleness.Operator],
@@ -100,7 +100,7 @@ async def _summaries(
 ) -> list[Object]:
     """Returns the status documents of several clusters, checked for staleness against one list of all their pods."""
     ours = f"{constants.LABEL_MANAGED_BY}={constants.MANAGED_BY}"
-    listed = access.select(PODS, "" if options.all_namespaces else options.namespace, ours)
+    listed = client.select(PODS, "" if options.all_namespaces else options.namespace, ours)
     pods = await _or_say(listed, PODS.plural, unknown)
     by_cluster: dict[tuple[str, str], list[Object]] = {}
     for pod in pods or ():
@@ -113,7 +113,7 @@ async def _summaries(
 
 
 async def look(
-    access: Access, cluster: Object, asked: asyncio.Semaphore, operators: list[staleness.Operator], unread: list[str]
+    client: ApiClient, cluster: Object, asked: asyncio.Semaphore, operators: list[staleness.Operator], unread: list[str]
 ) -> Object:
     """Returns a cluster's full status document, built from its objects, its Events and its members' metrics.
 
@@ -122,14 +122,14 @@ async def look(
     meta, unknown = cluster["metadata"], list(unread)
     namespace, selector = meta["namespace"], selects(cluster)
 
-    async def figures_of(pod: Object) -> member_metrics.Figures:
+    async def figures_of(pod: Object) -> member_metrics.MemberMetrics:
         async with asked:
-            return member_metrics.read(await access.figures(namespace, pod["metadata"]["name"]))
+            return member_metrics.read(await client.metrics(namespace, pod["metadata"]["name"]))
 
-    listed = await _or_say(access.select(PODS, namespace, selector), PODS.plural, unknown)
+    listed = await _or_say(client.select(PODS, namespace, selector), PODS.plural, unknown)
     pods = listed or []
-    claims = await _or_say(access.select(CLAIMS, namespace, selector), CLAIMS.plural, unknown) or []
-    events = await _or_say(access.events(namespace, meta["uid"]), "Events", unknown) or []
+    claims = await _or_say(client.select(CLAIMS, namespace, selector), CLAIMS.plural, unknown) or []
+    events = await _or_say(client.events(namespace, meta["uid"]), "Events", unknown) or []
     running = [pod for pod in pods if (pod.get("status") or {}).get("phase") == "Running"]
     silent: list[str] = []
     answers = await asyncio.gather(*(_or_say(figures_of(pod), pod["metadata"]["name"], silent) for pod in running))
@@ -139,15 +139,15 @@ async def look(
     return staleness.marked(build_document(cluster, pods, claims, events, said, unknown), operators, listed)
 
 
-async def _top(access: Access, options: argparse.Namespace) -> None:
+async def _top(client: ApiClient, options: argparse.Namespace) -> None:
     """Runs ``kubectl raftkv top``. The first sample is not printed, because it is only the baseline for the rates."""
     endless = options.count is None and options.output == "text" and sys.stdout.isatty()
     left = None if endless else options.count or 1
-    before = await _counts(access, await _cluster(access, options))
+    before = await _counts(client, await _cluster(client, options))
     while left is None or left > 0:
         await asyncio.sleep(options.interval)
-        cluster = await _cluster(access, options)
-        after = await _counts(access, cluster)
+        cluster = await _cluster(client, options)
+        after = await _counts(client, cluster)
         told = {one["name"]: one for one in (cluster.get("status") or {}).get("members") or ()}
         members = [
             {"name": name, "role": told.get(name, {}).get("role", ""), **rates.between(before.get(name, now), now)}
@@ -164,14 +164,14 @@ async def _top(access: Access, options: argparse.Namespace) -> None:
         before, left = after, None if left is None else left - 1
 
 
-async def _counts(access: Access, cluster: Object) -> dict[str, rates.Counts]:
+async def _counts(client: ApiClient, cluster: Object) -> dict[str, rates.Counts]:
     """Returns the current counters of each member that responds, ordered by member number."""
     namespace = cluster["metadata"]["namespace"]
-    pods = await access.select(PODS, namespace, selects(cluster))
+    pods = await client.select(PODS, namespace, selects(cluster))
     names = sorted((pod["metadata"]["name"] for pod in pods), key=lambda name: (len(name), name))
 
     async def ask(pod: str) -> rates.Counts:
-        answer = await access.figures(namespace, pod)
+        answer = await client.metrics(namespace, pod)
         return rates.read(answer, time.monotonic())
 
     silent: list[str] = []
@@ -199,8 +199,8 @@ def selects(cluster: Object) -> str:
     )
 
 
-async def _edit(access: Access, options: argparse.Namespace) -> None:
-    cluster = await _cluster(access, options)
+async def _edit(client: ApiClient, options: argparse.Namespace) -> None:
+    cluster = await _cluster(client, options)
     match options.command:
         case "hibernate":
             edit = edits.hibernate(cluster)
@@ -209,7 +209,7 @@ async def _edit(access: Access, options: argparse.Namespace) -> None:
         case "restart":
             edit = edits.restart(cluster, datetime.now(UTC))
         case "move-leader":
-            edit = edits.move_leader(cluster, options.places, await _zones(access, cluster))
+            edit = edits.move_leader(cluster, options.places, await _zones(client, cluster))
         case "leave-hosts":
             edit = edits.leave_hosts(cluster, options.hosts, options.back)
         case "certificates":
@@ -218,12 +218,12 @@ async def _edit(access: Access, options: argparse.Namespace) -> None:
             edit = edits.replace_members(cluster, options.members, options.keep)
         case _:
             edit = edits.replace(cluster, options.after)
-    await access.edit(cluster, edit.patch, dry_run=options.dry_run)
+    await client.edit(cluster, edit.patch, dry_run=options.dry_run)
     if options.output == "json":
-        told = {"patch": edit.patch, "outlook": edit.outlook, "remark": edits.remark(cluster)}
+        told = {"patch": edit.patch, "effect": edit.effect, "remark": edits.remark(cluster)}
         _print_json(options, {"dryRun": options.dry_run, **told, "command": edit.command(cluster)})
         return
-    lines = [*edit.outlook.splitlines(), edits.remark(cluster)]
+    lines = [*edit.effect.splitlines(), edits.remark(cluster)]
     if options.dry_run:
         lines += ["Nothing is changed yet. The same by hand:", edit.command(cluster)]
     else:
@@ -236,21 +236,21 @@ def _print_json(options: argparse.Namespace, found: Object) -> None:
     print(json.dumps({"name": options.name, "namespace": options.namespace, **found}, indent=2))
 
 
-async def _certificates(access: Access, options: argparse.Namespace) -> None:
+async def _certificates(client: ApiClient, options: argparse.Namespace) -> None:
     if options.renew or options.rotate_ca:
-        await _edit(access, options)
+        await _edit(client, options)
         return
-    found = certificates.build_document(await _cluster(access, options))
+    found = certificates.build_document(await _cluster(client, options))
     as_json = options.output == "json"
     print(json.dumps(found, indent=2) if as_json else certificates.show(found, screen(), datetime.now(UTC)))
 
 
-async def _zones(access: Access, cluster: Object) -> dict[str, str]:
+async def _zones(client: ApiClient, cluster: Object) -> dict[str, str]:
     """Returns each member's zone from its Kubernetes node's labels. The result is empty if nodes cannot be read."""
     members = (cluster.get("status") or {}).get("members") or ()
     hosts = {one["name"]: one["host"] for one in members if one.get("host")}
     try:
-        nodes = {host: await access.get(NODES, "", host) for host in sorted({*hosts.values()})}
+        nodes = {host: await client.get(NODES, "", host) for host in sorted({*hosts.values()})}
     except KubeError:
         return {}
     zones = {
@@ -260,15 +260,15 @@ async def _zones(access: Access, cluster: Object) -> dict[str, str]:
     return {name: zone for name, zone in zones.items() if zone}
 
 
-async def _logs(access: Access, options: argparse.Namespace) -> None:
-    cluster = await _cluster(access, options)
+async def _logs(client: ApiClient, options: argparse.Namespace) -> None:
+    cluster = await _cluster(client, options)
     names = Names(options.namespace, options.name)
     try:
         pods = [pod_of(names, member) for member in options.members]
     except ValueError as error:
         raise NotFoundError(str(error)) from error
     if not pods:
-        found = await access.select(PODS, options.namespace, selects(cluster))
+        found = await client.select(PODS, options.namespace, selects(cluster))
         pods = sorted((pod["metadata"]["name"] for pod in found), key=lambda name: (len(name), name))
     if not pods:
         raise NotFoundError(f"{options.name} has no pods now")
@@ -276,13 +276,15 @@ async def _logs(access: Access, options: argparse.Namespace) -> None:
     query |= {name: "true" for name in ("previous", "timestamps") if getattr(options, name)}
     several = len(pods) > 1
     if options.follow:
-        await asyncio.gather(*(_print_log(access, options, pod, query, several) for pod in pods))
+        await asyncio.gather(*(_print_log(client, options, pod, query, several) for pod in pods))
     else:
         for pod in pods:
-            await _print_log(access, options, pod, query, several)
+            await _print_log(client, options, pod, query, several)
 
 
-async def _print_log(access: Access, options: argparse.Namespace, pod: str, query: dict[str, str], named: bool) -> None:
+async def _print_log(
+    client: ApiClient, options: argparse.Namespace, pod: str, query: dict[str, str], named: bool
+) -> None:
     """Prints one pod's log.
 
     `named` is set when several logs are printed. Each line is then prefixed with the member's name, and an unreadable
@@ -291,7 +293,7 @@ async def _print_log(access: Access, options: argparse.Namespace, pod: str, quer
     member = pod.removesuffix("-0")
     before = f"{member}: " if named else ""
     try:
-        async for line in access.log(options.namespace, pod, query, follow=options.follow):
+        async for line in client.log(options.namespace, pod, query, follow=options.follow):
             said = line.decode(errors="replace").rstrip()
             shown = json.dumps({"member": member, "line": said}) if options.output == "json" else f"{before}{said}"
             sys.stdout.write(f"{shown}\n")
@@ -303,11 +305,11 @@ async def _print_log(access: Access, options: argparse.Namespace, pod: str, quer
         print(f"{before}{error}", file=sys.stderr)
 
 
-async def _report(access: Access, options: argparse.Namespace) -> None:
-    cluster = await _cluster(access, options)
+async def _report(client: ApiClient, options: argparse.Namespace) -> None:
+    cluster = await _cluster(client, options)
     unknown: list[str] = []
-    looked = await look(access, cluster, asyncio.Semaphore(ASKED_AT_ONCE), await _operators(access, unknown), unknown)
-    path, missing = await bug_report.write(access, cluster, looked, selects(cluster), options.file, datetime.now(UTC))
+    looked = await look(client, cluster, asyncio.Semaphore(ASKED_AT_ONCE), await _operators(client, unknown), unknown)
+    path, missing = await bug_report.write(client, cluster, looked, selects(cluster), options.file, datetime.now(UTC))
     if options.output == "json":
         _print_json(options, {"file": str(path), "missing": missing})
         return
@@ -316,8 +318,8 @@ async def _report(access: Access, options: argparse.Namespace) -> None:
         print(f"Not in it: {one}", file=sys.stderr)
 
 
-async def _cluster(access: Access, options: argparse.Namespace) -> Object:
-    found = await access.get(CLUSTERS, options.namespace, options.name)
+async def _cluster(client: ApiClient, options: argparse.Namespace) -> Object:
+    found = await client.get(CLUSTERS, options.namespace, options.name)
     if found is None:
         raise NotFoundError(f"there is no RaftKVCluster {options.name} in namespace {options.namespace}")
     return found
@@ -331,17 +333,17 @@ def screen() -> Screen:
     return Screen(shutil.get_terminal_size().columns, colours=not plain)
 
 
-async def _backup(access: Access, options: argparse.Namespace) -> None:
-    cluster = await _cluster(access, options)
+async def _backup(client: ApiClient, options: argparse.Namespace) -> None:
+    cluster = await _cluster(client, options)
     if options.to:
         to = backups.place(options.to, options.secret)
     else:
-        to = backups.of_schedules(options.name, await access.select(SCHEDULES, options.namespace, ""))
+        to = backups.of_schedules(options.name, await client.select(SCHEDULES, options.namespace, ""))
     body = backups.backup(cluster["metadata"]["name"], to, datetime.now(UTC), allow_incomplete=options.allow_incomplete)
-    found = await access.create(BACKUPS, options.namespace, body)
+    found = await client.create(BACKUPS, options.namespace, body)
     name = found["metadata"]["name"]
     if options.wait:
-        found = await _ended(access, options, name)
+        found = await _ended(client, options, name)
     status = found.get("status") or {}
     if options.output == "json":
         _print_json(options, {"backup": name, "to": to, "status": status})
@@ -351,11 +353,11 @@ async def _backup(access: Access, options: argparse.Namespace) -> None:
         raise BackupFailedError(backups.sentence(found))
 
 
-async def _ended(access: Access, options: argparse.Namespace, name: str) -> Object:
+async def _ended(client: ApiClient, options: argparse.Namespace, name: str) -> Object:
     """Polls a backup until it completes or fails, and returns it. Progress is printed if the output is text."""
     said = ""
     while True:
-        found = await access.get(BACKUPS, options.namespace, name)
+        found = await client.get(BACKUPS, options.namespace, name)
         if found is None:
             raise BackupFailedError(f"{name} was deleted")
         words, phase = backups.sentence(found), (found.get("status") or {}).get("phase")
@@ -367,7 +369,7 @@ async def _ended(access: Access, options: argparse.Namespace, name: str) -> Obje
         await asyncio.sleep(_BACKUP_LOOK_SECONDS)
 
 
-_COMMANDS: Final[dict[str, Callable[[Access, argparse.Namespace], Awaitable[None]]]] = {
+_COMMANDS: Final[dict[str, Callable[[ApiClient, argparse.Namespace], Awaitable[None]]]] = {
     "backup": _backup,
     "certificates": _certificates,
     "status": _status,

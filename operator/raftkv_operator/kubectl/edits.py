@@ -31,7 +31,7 @@ class Edit:
     """A merge patch for the custom resource, and a description of how the operator will react."""
 
     patch: Object
-    outlook: str
+    effect: str
     """The description for the user. Each shell command in it is on its own line."""
 
     def command(self, cluster: Object) -> str:
@@ -120,13 +120,13 @@ def _hand_over(cluster: Object, member: Object) -> Edit:
         raise EditRejectedError(f"{name} has no vote, and only a voter can lead")
     if member["id"] in (spec.get("replaceMembers") or ()):
         raise EditRejectedError(f"{name} is to be replaced: spec.replaceMembers names it")
-    outlook = (
+    effect = (
         f"{status['leader']} hands the lead to {name} when that is well and caught up. This is done once: the wish "
         "ends with any change of the leader."
     )
     if preferred := (spec.get("consensus") or {}).get("leaderPreference"):
-        outlook += f" spec.consensus.leaderPreference ({', '.join(preferred)}) still holds, and may move it on."
-    return Edit({"spec": {"consensus": {"moveLeader": {"memberID": member["id"], "term": status["term"]}}}}, outlook)
+        effect += f" spec.consensus.leaderPreference ({', '.join(preferred)}) still holds, and may move it on."
+    return Edit({"spec": {"consensus": {"moveLeader": {"memberID": member["id"], "term": status["term"]}}}}, effect)
 
 
 def _member(cluster: Object, word: str) -> Object:
@@ -175,7 +175,7 @@ def leave_hosts(cluster: Object, hosts: Sequence[str], back: Sequence[str] = ())
         free = f"{' and '.join(sorted({*before} - {*wished}))} again" if wished else "any host again"
         return Edit(patch, f"Members may be on {free}. Nobody moves for it.")
     there = [one["name"] for one in _status(cluster).get("members") or () if one.get("host") in wished]
-    outlook = (
+    effect = (
         f"{', '.join(there)}: each moves with its disk, one after the other, when there is a host for it. Where the "
         "disk lies on the host, another member takes its place first."
         if there
@@ -183,7 +183,7 @@ def leave_hosts(cluster: Object, hosts: Sequence[str], back: Sequence[str] = ())
     )
     ways = "".join(f" --return={one}" for one in sorted({*hosts}))
     way_back = f"To let members go there again:\nkubectl raftkv leave-hosts {address(cluster)}{ways}"
-    return Edit(patch, f"{outlook} {way_back}")
+    return Edit(patch, f"{effect} {way_back}")
 
 
 def replace_members(cluster: Object, members: Sequence[str], kept: Sequence[str] = ()) -> Edit:

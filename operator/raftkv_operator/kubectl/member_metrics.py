@@ -22,7 +22,7 @@ _TERM: Final = "raftkv_term"
 
 
 @dataclass(frozen=True, slots=True)
-class Figures:
+class MemberMetrics:
     """The values extracted from one member's metrics."""
 
     log: Object = field(default_factory=dict)
@@ -35,7 +35,7 @@ class Figures:
     """All active alarms of the cluster, each with the ID of the affected member."""
 
 
-def read(text: str) -> Figures:
+def read(text: str) -> MemberMetrics:
     """Parses a member's metrics. Raises ``ValueError`` or ``LookupError`` if the text is not valid metrics."""
     names = (*_VALUES, _LAG, _ALARM, _LEADS, _TERM)
     lines = "".join(f"{line}\n" for line in text.splitlines() if line.startswith(names))
@@ -55,4 +55,4 @@ def read(text: str) -> Figures:
             leads = int(sample.value)
         elif sample.name == _TERM:
             term = int(sample.value)
-    return Figures(log, leads * max(1, term), behind, frozenset(alarms))
+    return MemberMetrics(log, leads * max(1, term), behind, frozenset(alarms))

@@ -48,27 +48,27 @@ async def operators(kube: Kube) -> list[Operator]:
     return found
 
 
-def marked(picture: Object, installed: Sequence[Operator], pods: Sequence[Object] | None) -> Object:
+def marked(document: Object, installed: Sequence[Operator], pods: Sequence[Object] | None) -> Object:
     """Returns the status document with a ``stale`` field that lists the reasons why the status is out of date.
 
     ``pods`` is None if the pods could not be read. If the status is stale, the quorum is reported as Unknown, and a
     member counts as ready only if its pod is ready.
     """
-    responsible = [one for one in installed if not one.namespaces or picture["namespace"] in one.namespaces]
+    responsible = [one for one in installed if not one.namespaces or document["namespace"] in one.namespaces]
     reasons = [one.problem for one in responsible] if all(one.problem for one in responsible) else []
     ready = {pod["metadata"]["name"].removesuffix("-0") for pod in pods or () if _is_ready(pod)}
-    claimed = [one["name"] for one in picture["members"] if one["ready"]]
+    claimed = [one["name"] for one in document["members"] if one["ready"]]
     down = [name for name in claimed if name not in ready] if pods is not None else []
     if down:
         reasons.append(f"it reports members as ready whose pods are not: {', '.join(down)}")
-    if not reasons or "phase" not in picture:
-        return {**picture, "stale": []}
+    if not reasons or "phase" not in document:
+        return {**document, "stale": []}
     return {
-        **picture,
+        **document,
         "stale": reasons,
         "quorum": "Unknown",
         "readyReplicas": len(claimed) - len(down),
-        "members": [{**one, "ready": False} if one["name"] in down else one for one in picture["members"]],
+        "members": [{**one, "ready": False} if one["name"] in down else one for one in document["members"]],
     }
 
 

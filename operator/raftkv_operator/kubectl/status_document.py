@@ -11,7 +11,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final
 
 from raftkv_operator.api.types import Names, Object
-from raftkv_operator.kubectl.member_metrics import Figures
+from raftkv_operator.kubectl.member_metrics import MemberMetrics
 from raftkv_operator.observe.containers import MEMBER_CONTAINER, container_status
 
 EVENTS_KEPT: Final = 20
@@ -40,12 +40,12 @@ def build_document(
     pods: Sequence[Object] = (),
     claims: Sequence[Object] = (),
     events: Sequence[Object] = (),
-    answers: Mapping[str, Figures] | None = None,
+    answers: Mapping[str, MemberMetrics] | None = None,
     unknown: Sequence[str] = (),
 ) -> Object:
     """Returns the observed state of a cluster as one status document.
 
-    ``answers`` maps member names to results of :func:`figures.read`. ``unknown`` lists the sources that could not be
+    ``answers`` maps member names to results of :func:`metrics.read`. ``unknown`` lists the sources that could not be
     read, with the reasons.
     """
     meta, status = cluster["metadata"], cluster.get("status") or {}
@@ -71,13 +71,13 @@ def _members(
     status: Mapping[str, Any],
     pods: Iterable[Object],
     claims: Iterable[Object],
-    answers: Mapping[str, Figures],
+    answers: Mapping[str, MemberMetrics],
 ) -> list[Object]:
     running = {pod["metadata"]["name"].removesuffix("-0"): _pod(pod) for pod in pods}
     disks = {claim["metadata"]["name"].removeprefix("data-"): _claim(claim) for claim in claims}
     told = {one["name"]: one for one in status.get("members") or ()}
     # A deposed leader may still consider itself the leader for a while, so the highest term takes precedence.
-    behind = max(answers.values(), key=lambda one: one.leads_in, default=Figures()).behind
+    behind = max(answers.values(), key=lambda one: one.leads_in, default=MemberMetrics()).behind
     found = []
     # A pod counts as a member even if the status does not list it yet. A retained volume claim alone does not.
     for name in sorted(told.keys() | running.keys(), key=lambda one: _number(cluster, one)):
@@ -100,7 +100,7 @@ def _id(member: Mapping[str, Any]) -> int:
     return int(member.get("id") or "0", 16)
 
 
-def _alarms(members: Sequence[Object], answers: Iterable[Figures]) -> list[Object]:
+def _alarms(members: Sequence[Object], answers: Iterable[MemberMetrics]) -> list[Object]:
     """Returns each alarm once, with the name of the affected member, if any. Every member reports all alarms."""
     names = {_id(member): member["name"] for member in members if member.get("id")}
     found = frozenset[tuple[str, int]]().union(*(one.alarms for one in answers))

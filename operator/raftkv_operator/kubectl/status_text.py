@@ -26,36 +26,36 @@ _WISHED: Final = {
 status message. ``Degraded`` is omitted because it repeats the member table."""
 
 
-def show(picture: Object, screen: Screen, now: datetime) -> str:
+def show(document: Object, screen: Screen, now: datetime) -> str:
     """Returns the full status report of one cluster."""
-    lines = [*_head(picture, screen, now), "", *_members(picture, screen)]
+    lines = [*_head(document, screen, now), "", *_members(document, screen)]
     for title, part in (
-        ("Not as wished", [*_troubles(picture, now), *_conditions(picture, now)]),
-        ("Events", _events(picture, now)),
-        ("Not known", picture["unknown"]),
+        ("Not as wished", [*_troubles(document, now), *_conditions(document, now)]),
+        ("Events", _events(document, now)),
+        ("Not known", document["unknown"]),
     ):
         if part:
             lines += ["", screen.paint(title, "title")]
             lines += [line for text in part for line in screen.wrap(text, indent=2)]
-    return "\n".join([*lines, *_way_back(picture, screen)])
+    return "\n".join([*lines, *_way_back(document, screen)])
 
 
-def headline(picture: Object, screen: Screen) -> str:
+def headline(document: Object, screen: Screen) -> str:
     """Returns the one-line summary of a cluster."""
-    return next(_head(picture, screen, datetime.now(UTC)))
+    return next(_head(document, screen, datetime.now(UTC)))
 
 
-def overview(pictures: Sequence[Object], screen: Screen) -> str:
+def overview(documents: Sequence[Object], screen: Screen) -> str:
     """Returns a table with one row per cluster."""
     columns = [
-        Column("NAMESPACE", 8, [Cell(one["namespace"]) for one in pictures]),
-        Column("NAME", 9, [Cell(one["name"]) for one in pictures]),
-        Column("READY", 7, [Cell(_ready(one)) for one in pictures]),
-        Column("QUORUM", 6, [_quorum(one) for one in pictures]),
-        Column("PHASE", 5, [_phase(one) for one in pictures]),
-        Column("LEADER", 3, [Cell(one.get("leader", "")) for one in pictures]),
-        Column("VERSION", 1, [Cell(one.get("version", "")) for one in pictures]),
-        Column("MESSAGE", 0, [Cell(plain(_staleness(one) or one.get("message", ""))) for one in pictures], least=20),
+        Column("NAMESPACE", 8, [Cell(one["namespace"]) for one in documents]),
+        Column("NAME", 9, [Cell(one["name"]) for one in documents]),
+        Column("READY", 7, [Cell(_ready(one)) for one in documents]),
+        Column("QUORUM", 6, [_quorum(one) for one in documents]),
+        Column("PHASE", 5, [_phase(one) for one in documents]),
+        Column("LEADER", 3, [Cell(one.get("leader", "")) for one in documents]),
+        Column("VERSION", 1, [Cell(one.get("version", "")) for one in documents]),
+        Column("MESSAGE", 0, [Cell(plain(_staleness(one) or one.get("message", ""))) for one in documents], least=20),
     ]
     return "\n".join(table(columns, screen))
 
@@ -81,79 +81,79 @@ def size(number: int) -> str:
     return str(number)
 
 
-def _ready(picture: Object) -> str:
-    return f"{picture.get('readyReplicas', 0)}/{picture.get('wishedReplicas', '?')}"
+def _ready(document: Object) -> str:
+    return f"{document.get('readyReplicas', 0)}/{document.get('wishedReplicas', '?')}"
 
 
-def _quorum(picture: Object) -> Cell:
-    word = picture.get("quorum", "")
+def _quorum(document: Object) -> Cell:
+    word = document.get("quorum", "")
     return Cell(word, _QUORUM.get(word, ""))
 
 
-def _phase(picture: Object) -> Cell:
-    return Cell("Stale", "bad") if picture.get("stale") else Cell(picture.get("phase", ""))
+def _phase(document: Object) -> Cell:
+    return Cell("Stale", "bad") if document.get("stale") else Cell(document.get("phase", ""))
 
 
-def _staleness(picture: Object) -> str:
-    return f"The status is stale: {'; '.join(picture['stale'])}" if picture.get("stale") else ""
+def _staleness(document: Object) -> str:
+    return f"The status is stale: {'; '.join(document['stale'])}" if document.get("stale") else ""
 
 
-def _message(picture: Object) -> str:
+def _message(document: Object) -> str:
     """Returns the status message without the recovery advice.
 
     The advice has its own section so that its command is not wrapped.
     """
-    message: str = picture.get("message") or "The operator has said nothing of it yet: does it run?"
-    if picture.get("recovery"):
-        message = message.partition(f". {picture['recovery']['message']}")[0]
-    return f"Last reported ({picture['phase']}): {message}" if picture.get("stale") else message
+    message: str = document.get("message") or "The operator has said nothing of it yet: does it run?"
+    if document.get("recovery"):
+        message = message.partition(f". {document['recovery']['message']}")[0]
+    return f"Last reported ({document['phase']}): {message}" if document.get("stale") else message
 
 
-def _head(picture: Object, screen: Screen, now: datetime) -> Iterator[str]:
-    name = screen.paint(picture["name"], "title")
-    quorum = _quorum(picture)
+def _head(document: Object, screen: Screen, now: datetime) -> Iterator[str]:
+    name = screen.paint(document["name"], "title")
+    quorum = _quorum(document)
     said = f", quorum {screen.paint(quorum.text, quorum.colour)}" if quorum.text else ""
-    yield f"{name} in {picture['namespace']}: {_phase(picture).text or 'no status'}, {_ready(picture)} ready{said}"
-    if picture.get("stale"):
-        yield from (screen.paint(line, "bad") for line in screen.wrap(_staleness(picture)))
-    yield from screen.wrap(_message(picture))
-    yield from (line for text in (*_operation(picture, now), *_remarks(picture)) for line in screen.wrap(text))
+    yield f"{name} in {document['namespace']}: {_phase(document).text or 'no status'}, {_ready(document)} ready{said}"
+    if document.get("stale"):
+        yield from (screen.paint(line, "bad") for line in screen.wrap(_staleness(document)))
+    yield from screen.wrap(_message(document))
+    yield from (line for text in (*_operation(document, now), *_remarks(document)) for line in screen.wrap(text))
 
 
-def _operation(picture: Object, now: datetime) -> Iterator[str]:
+def _operation(document: Object, now: datetime) -> Iterator[str]:
     """Yields a line about the current operation, if any. Its description is omitted if the status message has it."""
-    operation = picture.get("currentOperation")
+    operation = document.get("currentOperation")
     if operation:
         about = f" {operation['member']}" if operation.get("member") else ""
         words = operation.get("description", "")
-        more = "" if words.lower() in picture.get("message", "").lower() else f": {words}"
+        more = "" if words.lower() in document.get("message", "").lower() else f": {words}"
         yield f"Under way for {age(operation.get('startedAt', ''), now) or '?'}: {operation['type']}{about}{more}"
 
 
-def _remarks(picture: Object) -> Iterator[str]:
-    if picture["deleted"]:
+def _remarks(document: Object) -> Iterator[str]:
+    if document["deleted"]:
         yield "It is being deleted"
-    if picture["paused"]:
+    if document["paused"]:
         yield "The operator looks on and does nothing: spec.paused is true"
-    if not picture["noted"] and picture.get("message"):
+    if not document["noted"] and document.get("message"):
         yield "The operator has not taken note of the last edit yet"
-    if picture.get("durability"):
-        yield f"An acknowledged write survives: {picture['durability']}"
-    if picture.get("version"):
-        oldest = picture.get("oldestVersion")
-        older = oldest and oldest != picture["version"]
-        yield f"Version {picture['version']}" + (f"; the oldest that can be started is {oldest}" if older else "")
+    if document.get("durability"):
+        yield f"An acknowledged write survives: {document['durability']}"
+    if document.get("version"):
+        oldest = document.get("oldestVersion")
+        older = oldest and oldest != document["version"]
+        yield f"Version {document['version']}" + (f"; the oldest that can be started is {oldest}" if older else "")
 
 
-def _members(picture: Object, screen: Screen) -> list[str]:
-    members = picture["members"]
+def _members(document: Object, screen: Screen) -> list[str]:
+    members = document["members"]
     if not members:
         return ["No members"]
-    leader = picture.get("leader")
+    leader = document.get("leader")
     columns = [
         Column("MEMBER", 9, [Cell(one["name"]) for one in members]),
         Column("ROLE", 7, [Cell(one.get("role", ""), "title" if one["name"] == leader else "") for one in members]),
-        Column("READY", 8, [_ready_cell(one, picture) for one in members]),
+        Column("READY", 8, [_ready_cell(one, document) for one in members]),
         Column("HOST", 6, [Cell(one.get("host", "")) for one in members], least=16),
         Column("LAG", 5, [Cell(_lag(one, leader)) for one in members]),
         Column("LOG BUFFER", 4, [_log_buffer(one) for one in members]),
@@ -165,10 +165,10 @@ def _members(picture: Object, screen: Screen) -> list[str]:
     return table(columns, screen)
 
 
-def _ready_cell(member: Mapping[str, Any], picture: Object) -> Cell:
+def _ready_cell(member: Mapping[str, Any], document: Object) -> Cell:
     if member["ready"]:
         return Cell("yes", "good")
-    return Cell("asleep") if picture["wishedReplicas"] == 0 and "pod" not in member else Cell("no", "bad")
+    return Cell("asleep") if document["wishedReplicas"] == 0 and "pod" not in member else Cell("no", "bad")
 
 
 def _differing(members: Sequence[Mapping[str, Any]], name: str) -> list[Cell]:
@@ -196,15 +196,15 @@ def _log_buffer(member: Mapping[str, Any]) -> Cell:
     return Cell(f"{share}% of {size(whole)}", "bad" if share >= 90 else "doubt" if share >= 50 else "")
 
 
-def _troubles(picture: Object, now: datetime) -> Iterator[str]:
+def _troubles(document: Object, now: datetime) -> Iterator[str]:
     """Yields the alarms and the problems of individual members. Reasons in the status message are not repeated."""
-    for one in picture["alarms"]:
+    for one in document["alarms"]:
         yield f"{one['member'] or 'the cluster'}: alarm {one['alarm']}"
-    for member in picture["members"]:
+    for member in document["members"]:
         name, why = member["name"], member.get("message") or member.get("reason") or ""
         since = age(member.get("notReadySince", ""), now)
         if not member["ready"] and since:
-            words = "" if why and why in picture.get("message", "") else why
+            words = "" if why and why in document.get("message", "") else why
             yield f"{name}: not ready for {since}" + (f": {words}" if words else "")
         if member.get("missingSince"):
             yield f"{name}: there has been a ground to replace it for {age(member['missingSince'], now)}"
@@ -217,11 +217,11 @@ def _troubles(picture: Object, now: datetime) -> Iterator[str]:
             yield f"{name}: its pod is ending"
 
 
-def _conditions(picture: Object, now: datetime) -> Iterator[str]:
+def _conditions(document: Object, now: datetime) -> Iterator[str]:
     """Yields a line for each unhealthy condition. Its message is omitted if the status message already contains it."""
-    said = picture.get("message", "")
-    hibernated = picture.get("wishedReplicas") == 0
-    for one in picture.get("conditions", ()):
+    said = document.get("message", "")
+    hibernated = document.get("wishedReplicas") == 0
+    for one in document.get("conditions", ()):
         wished = _WISHED.get(one["type"])
         if wished is None or one["status"] == wished or (hibernated and one["status"] == "Unknown"):
             continue
@@ -231,15 +231,15 @@ def _conditions(picture: Object, now: datetime) -> Iterator[str]:
         yield f"{one['type']} is {one['status']} for {since} ({one.get('reason', '')}){more}"
 
 
-def _way_back(picture: Object, screen: Screen) -> Iterator[str]:
+def _way_back(document: Object, screen: Screen) -> Iterator[str]:
     """Yields the recovery advice while the quorum is lost. The command is not wrapped, so that it can be copied."""
-    found = picture.get("recovery")
+    found = document.get("recovery")
     if found:
         yield from ("", screen.paint("The way back", "title"), *screen.wrap(found["message"], indent=2))
         if found.get("command"):
             yield f"  {found['command']}"
 
 
-def _events(picture: Object, now: datetime) -> list[str]:
-    shown = picture["events"][-EVENTS_SHOWN:]
+def _events(document: Object, now: datetime) -> list[str]:
+    shown = document["events"][-EVENTS_SHOWN:]
     return [f"{age(one['time'], now) or '?'} ago, {one['reason']}: {one['message']}" for one in shown]

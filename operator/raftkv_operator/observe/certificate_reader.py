@@ -31,22 +31,22 @@ class Certified:
 
         Secrets named in ``inherited`` are treated as owned by this cluster even though it has not adopted them yet.
         """
-        wish, uid = self._wish(spec, cluster), cluster["metadata"]["uid"]
+        desired, uid = self._wish(spec, cluster), cluster["metadata"]["uid"]
         if spec.tls is None and not any(map(_speaks_tls, pods)):
             self._held = ObservedSecrets()
             return
         requests: dict[Role, Object] = {}
-        for role in LEAVES if wish.tls.issuer is not None else ():
-            found = await self.kube.get(CERTIFICATES, self.names.namespace, wish.secret(role))
+        for role in LEAVES if desired.tls.issuer is not None else ():
+            found = await self.kube.get(CERTIFICATES, self.names.namespace, desired.secret(role))
             if found is not None:
                 requests[role] = found
         everything: tuple[Role, ...] = ("authority", *LEAVES)
-        ours = {role: await self._secret(wish.secret(role), uid) for role in everything}
-        given = {role: await self._secret(wish.given(role), "") for role in LEAVES if wish.given(role)}
+        managed = {role: await self._secret(desired.secret(role), uid) for role in everything}
+        external = {role: await self._secret(desired.external(role), "") for role in LEAVES if desired.external(role)}
         own = {
-            role: replace(one, foreign=False) if one.name in inherited else one for role, one in _there(ours).items()
+            role: replace(one, foreign=False) if one.name in inherited else one for role, one in _there(managed).items()
         }
-        self._held = ObservedSecrets(own, _there(given), requests)
+        self._held = ObservedSecrets(own, _there(external), requests)
 
     async def _secret(self, name: str, uid: str) -> CertificateSecret | None:
         raw = await self.kube.get(SECRETS, self.names.namespace, name)
@@ -64,7 +64,7 @@ class Certified:
     @property
     def credentials(self) -> Credentials | None:
         """The operator's client certificate and the CAs that verify members. None without a usable client Secret."""
-        found = self._held.ours.get("clients")
+        found = self._held.managed.get("clients")
         if found is None or found.foreign or not found.chain:
             return None
         return Credentials(pem.write(found.authorities), pem.write(found.chain), found.key, self.names.service_host)

@@ -16,7 +16,7 @@ _ORDER: Final = {"Standby": 0, "Voter": 1, "Learner": 2, "Leader": 3}
 
 
 @dataclass(frozen=True, slots=True)
-class Access:
+class ClientSettings:
     """The arguments, variables, volumes and mounts that a pod needs to connect to a cluster.
 
     Every ``raftkv`` command that has ``--endpoints`` accepts these ``arguments``.
@@ -28,7 +28,7 @@ class Access:
     mounts: tuple[Object, ...] = ()
 
 
-def access(
+def client_settings(
     spec: ClusterSpec,
     names: Names,
     members: Sequence[Mapping[str, Any]],
@@ -36,7 +36,7 @@ def access(
     admin: bool = False,
     by_service: bool = False,
     any_member: bool = False,
-) -> Access:
+) -> ClientSettings:
     """Returns the settings with which a pod connects to a cluster. ``members`` is ``status.members``.
 
     By default, the endpoints are the ready members and the Service. ``by_service`` selects only the Service.
@@ -60,7 +60,7 @@ def access(
         files = {"cacert": "ca.crt", "cert": "tls.crt", "key": "tls.key"}
         arguments += [f"--{name}={constants.CLIENT_TLS_DIR}/{file}" for name, file in files.items()]
         secrets["tls"] = (names.client_tls_secret, constants.CLIENT_TLS_DIR)
-    return Access(
+    return ClientSettings(
         tuple(arguments),
         volumes=tuple(
             {"name": name, "secret": {"secretName": secret, "defaultMode": 0o440}}

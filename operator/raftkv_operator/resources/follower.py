@@ -24,7 +24,7 @@ _SOURCE_DIR: Final = "/etc/raftkv/source"
 
 def selector(cluster: str) -> dict[str, str]:
     """Returns the labels of the ``raftkv follow`` pod. They omit the cluster label, because the pod is not a member."""
-    return {**helper_pods.found_by(NAME, cluster), constants.LABEL_MANAGED_BY: constants.MANAGED_BY}
+    return {**helper_pods.discovery_labels(NAME, cluster), constants.LABEL_MANAGED_BY: constants.MANAGED_BY}
 
 
 def follower(

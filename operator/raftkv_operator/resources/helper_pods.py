@@ -133,6 +133,6 @@ def metrics_port(number: int) -> Object:
     return {"name": "metrics", "containerPort": number, "protocol": "TCP"}
 
 
-def found_by(name: str, cluster: str) -> dict[str, str]:
+def discovery_labels(name: str, cluster: str) -> dict[str, str]:
     """Returns the labels by which Prometheus discovers a helper pod."""
     return {constants.LABEL_NAME: name, constants.LABEL_INSTANCE: cluster}

@@ -109,10 +109,10 @@ def stateful_set(
 def template(spec: ClusterSpec) -> Template:
     """Returns the hashes and settings of the member pod that this spec currently requires."""
     text = json.dumps(_pod_template(spec, _PATTERN, 0, ""), sort_keys=True, separators=(",", ":"))
-    whole = hashlib.sha256(text.encode()).hexdigest()[:16]
+    pod_hash = hashlib.sha256(text.encode()).hexdigest()[:16]
     own_image = replace(spec, image_repository=ClusterSpec.image_repository)
     first = first_release.template_hash(own_image if "image.repository" in spec.defaulted_settings else spec)
-    return Template(first, settings(spec), whole, spec.defaulted_settings)
+    return Template(first, settings(spec), pod_hash, spec.defaulted_settings)
 
 
 def arguments(spec: ClusterSpec, names: Names, number: int) -> list[str]:

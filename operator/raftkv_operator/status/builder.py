@@ -23,11 +23,11 @@ from raftkv_operator.status.alarms import active_alarm
 from raftkv_operator.status.condition import Condition
 from raftkv_operator.status.credentials import secret_list
 from raftkv_operator.status.events import BOOTSTRAP_IGNORED, RECONCILE_ERROR
-from raftkv_operator.status.member_problems import REFUSALS, Trouble, trouble
+from raftkv_operator.status.member_problems import STARTUP_FAILURES, MemberProblem, member_problem
 from raftkv_operator.status.notices import notices, with_notices
 from raftkv_operator.status.phase import phase
 from raftkv_operator.status.planned import REASON_PLANNED, is_planned
-from raftkv_operator.status.quorum_loss import advice, survey
+from raftkv_operator.status.quorum_loss import advice, recovery_report
 from raftkv_operator.status.spread import voters_spread
 from raftkv_operator.status.summary import DecisionSummary
 
@@ -35,7 +35,7 @@ DURABILITY_ORDER: Final = ("process", "kernel", "power")
 """Durability levels from the weakest to the strongest (D12)."""
 
 
-def build_status(spec: ClusterSpec | None, seen: Observed, outlook: DecisionSummary, old: Mapping[str, Any]) -> Object:
+def build_status(spec: ClusterSpec | None, seen: Observed, summary: DecisionSummary, old: Mapping[str, Any]) -> Object:
     """Returns the whole status except ``identity``, which is state and not a report.
 
     Transition times are carried over from the ``old`` status. ``spec`` is None if it could not be parsed.
@@ -47,17 +47,17 @@ def build_status(spec: ClusterSpec | None, seen: Observed, outlook: DecisionSumm
     ready_count = sum(1 for m in members if m["ready"])
     updated = upgrade.updated(spec, seen, old)
     alarm = active_alarm(seen)
-    if alarm is not None and outlook.rest:
-        outlook = replace(outlook, kind=alarm.reason, text=alarm.message, stalled=alarm.needs_action, rest=False)
-    recovery = survey(spec, seen, members, old) if not hibernated else None
-    text = _sentence(spec, seen, outlook, quorum, members, upgrade.progress(updated.reason, updated.message))
+    if alarm is not None and summary.rest:
+        summary = replace(summary, kind=alarm.reason, text=alarm.message, stalled=alarm.needs_action, rest=False)
+    recovery = recovery_report(spec, seen, members, old) if not hibernated else None
+    text = _sentence(spec, seen, summary, quorum, members, upgrade.progress(updated.reason, updated.message))
     if alarm is not None and alarm.message not in text:
         text = f"{alarm.message}. {text}"
     secrets = secret_list(spec, seen, old)
     noticed = notices(spec, seen, secrets)
-    current_phase = phase(spec, seen, outlook, old)
+    current_phase = phase(spec, seen, summary, old)
     conditions = [
-        *_conditions(spec, seen, outlook, quorum, text, _degraded(seen, members, current_phase)),
+        *_conditions(spec, seen, summary, quorum, text, _degraded(seen, members, current_phase)),
         voters_spread(seen, old),
         updated,
         upgrade.final(spec, seen, old),
@@ -96,7 +96,7 @@ def build_status(spec: ClusterSpec | None, seen: Observed, outlook: DecisionSumm
     status["follow"] = replication.report(spec, seen, old)
     status["tls"] = tls.report(spec, seen)
     status["recovery"] = recovery
-    status["currentOperation"] = _operation(seen, outlook, old)
+    status["currentOperation"] = _operation(seen, summary, old)
     return status
 
 
@@ -170,10 +170,10 @@ def member_list(seen: Observed, old: Mapping[str, Any], hibernated: bool) -> lis
         if node is not None and node.durability:
             state["durability"] = node.durability
             state["medium"] = node.medium
-        why = trouble(seen, entry.number)
+        why = member_problem(seen, entry.number)
         if pod is None and not why.reason and not hibernated:
             # Between two pods no reason is reported. Keep the previous one, because it will block the next pod too.
-            why = Trouble(before.get(name, {}).get("reason", ""), before.get(name, {}).get("message", ""))
+            why = MemberProblem(before.get(name, {}).get("reason", ""), before.get(name, {}).get("message", ""))
         if (why.reason or entry.replacement_reason) and not ready:
             state["reason"] = why.reason or entry.replacement_reason
         if why.message and not ready:
@@ -200,17 +200,17 @@ def _role(conf: Configuration, member_id: int) -> str:
 def _sentence(
     spec: ClusterSpec | None,
     seen: Observed,
-    outlook: DecisionSummary,
+    summary: DecisionSummary,
     quorum: str,
     members: list[Object],
     progress: str,
 ) -> str:
-    errors = "; ".join(_upper(error) for error in outlook.errors)
-    if outlook.stalled:
-        return f"{_upper(outlook.text)}; {errors}" if errors else _upper(outlook.text)
-    if errors or not outlook.rest:
-        said = errors or _because(outlook, members)
-        return f"{progress}; {said}" if progress and outlook.kind != "Paused" else _upper(said)
+    errors = "; ".join(_upper(error) for error in summary.errors)
+    if summary.stalled:
+        return f"{_upper(summary.text)}; {errors}" if errors else _upper(summary.text)
+    if errors or not summary.rest:
+        said = errors or _because(summary, members)
+        return f"{progress}; {said}" if progress and summary.kind != "Paused" else _upper(said)
     if seen.deleting_since is not None:
         return "Deleted: nothing is left but what storage.retentionPolicy.whenDeleted keeps"
     if spec is not None and spec.hibernates:
@@ -223,19 +223,19 @@ def _sentence(
     return "; ".join(part for part in parts if part)
 
 
-def _because(outlook: DecisionSummary, members: list[Object]) -> str:
+def _because(summary: DecisionSummary, members: list[Object]) -> str:
     """Returns the description of the current wait, followed by the message of a blocked member.
 
     The message is that of the member being awaited. Otherwise it is that of the first blocked member, which is often
     the underlying cause.
     """
     known = [m for m in members if m.get("message")]
-    if not known or any(m["message"] in outlook.text for m in known):
-        return outlook.text
-    mine = next((m for m in known if m["name"] == outlook.member), None)
+    if not known or any(m["message"] in summary.text for m in known):
+        return summary.text
+    mine = next((m for m in known if m["name"] == summary.member), None)
     if mine is not None:
-        return f"{outlook.text}: {mine['message']}"
-    return f"{outlook.text}; {known[0]['name']}: {known[0]['message']}"
+        return f"{summary.text}: {mine['message']}"
+    return f"{summary.text}; {known[0]['name']}: {known[0]['message']}"
 
 
 def _remarks(spec: ClusterSpec | None, seen: Observed) -> Iterable[str]:
@@ -287,37 +287,37 @@ def _is_unknown(seen: Observed, number: int, claim: ClaimView) -> bool:
     return not (in_use or claim.stamped or claim.deleting or claim.unused_by(seen.uid))
 
 
-def _operation(seen: Observed, outlook: DecisionSummary, old: Mapping[str, Any]) -> Object | None:
-    if outlook.rest or outlook.stalled or not outlook.kind:
+def _operation(seen: Observed, summary: DecisionSummary, old: Mapping[str, Any]) -> Object | None:
+    if summary.rest or summary.stalled or not summary.kind:
         return None
     before = old.get("currentOperation") or {}
-    same = (before.get("type"), before.get("member", "")) == (outlook.kind, outlook.member)
+    same = (before.get("type"), before.get("member", "")) == (summary.kind, summary.member)
     started = before.get("startedAt") if same else None
     return {
-        "type": outlook.kind,
-        **({"member": outlook.member} if outlook.member else {}),
-        "description": outlook.text,
+        "type": summary.kind,
+        **({"member": summary.member} if summary.member else {}),
+        "description": summary.text,
         "startedAt": started or format_time(seen.now),
     }
 
 
 def _conditions(
-    spec: ClusterSpec | None, seen: Observed, outlook: DecisionSummary, quorum: str, text: str, degraded: Condition
+    spec: ClusterSpec | None, seen: Observed, summary: DecisionSummary, quorum: str, text: str, degraded: Condition
 ) -> Iterable[Condition]:
     hibernated = spec is not None and spec.hibernates
     yield (
         Condition("Ready", "True", "AsWished", text)
-        if outlook.rest and not outlook.errors and seen.deleting_since is None
-        else Condition("Ready", "False", RECONCILE_ERROR if outlook.errors else outlook.kind or "Unknown", text)
+        if summary.rest and not summary.errors and seen.deleting_since is None
+        else Condition("Ready", "False", RECONCILE_ERROR if summary.errors else summary.kind or "Unknown", text)
     )
     yield (
-        Condition("Reconciling", "True", outlook.kind or RECONCILE_ERROR, text)
-        if outlook.reconciling or outlook.errors
-        else Condition("Reconciling", "False", "Stalled" if outlook.stalled else "AsWished", "")
+        Condition("Reconciling", "True", summary.kind or RECONCILE_ERROR, text)
+        if summary.reconciling or summary.errors
+        else Condition("Reconciling", "False", "Stalled" if summary.stalled else "AsWished", "")
     )
     yield (
-        Condition("Stalled", "True", outlook.kind, _upper(outlook.text))
-        if outlook.stalled
+        Condition("Stalled", "True", summary.kind, _upper(summary.text))
+        if summary.stalled
         else Condition("Stalled", "False", "", "")
     )
     if hibernated:
@@ -374,12 +374,12 @@ def _quorum_text(conf: Configuration | None) -> str:
 def _log_buffer(spec: ClusterSpec | None, seen: Observed) -> Condition:
     for number, workload in sorted(seen.sets.items()):
         reason, _, text = workload.halted.partition(": ")
-        if workload.halted and any(reason == known for known, _ in REFUSALS.values()):
+        if workload.halted and any(reason == known for known, _ in STARTUP_FAILURES.values()):
             return Condition("LogBufferReady", "False", reason, f"{seen.name}-{number}: {text}")
     for number, pod in sorted(seen.pods.items()):
         code = seen.last_exit(pod)
-        if code in REFUSALS:
-            reason, text = REFUSALS[code]
+        if code in STARTUP_FAILURES:
+            reason, text = STARTUP_FAILURES[code]
             return Condition("LogBufferReady", "False", reason, f"{seen.name}-{number}: {pod.exit_message or text}")
     known = {n: v for n, v in sorted(seen.nodes.items()) if v.durability}
     if spec is None or not known:

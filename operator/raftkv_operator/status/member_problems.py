@@ -11,7 +11,7 @@ from raftkv_operator.api import constants
 from raftkv_operator.observe.containers import OOM_KILLED
 from raftkv_operator.observe.state import Observed
 
-REFUSALS: Final[dict[int, tuple[str, str]]] = {
+STARTUP_FAILURES: Final[dict[int, tuple[str, str]]] = {
     constants.EXIT_ABSENT: ("LogBufferAbsent", "its log buffer or disk is missing"),
     constants.EXIT_PROVEN_LOST: ("LogBufferLost", "acknowledged entries of its log buffer are lost"),
     constants.EXIT_CORRUPT: ("LogBufferCorrupt", "its log buffer or disk is corrupt"),
@@ -20,13 +20,13 @@ REFUSALS: Final[dict[int, tuple[str, str]]] = {
 }
 """Exit codes with which a member refuses to start, each with the condition's reason and a default message."""
 
-ENDS: Final[dict[int, tuple[str, str]]] = {
-    **REFUSALS,
+EXIT_REASONS: Final[dict[int, tuple[str, str]]] = {
+    **STARTUP_FAILURES,
     constants.EXIT_NEWER: (constants.REASON_NEWER, "a newer release has written its files"),
 }
 """All exit codes that have their own reason."""
 
-TOLD_AFTER: Final = timedelta(seconds=10)
+REPORT_AFTER: Final = timedelta(seconds=10)
 """Time for which a member must be unready before its pod is reported as blocked.
 
 A starting pod is often blocked briefly, until its volume exists or the scheduler retries.
@@ -36,33 +36,33 @@ _WORD: Final = re.compile(r"[A-Z][A-Za-z]{2,40}(?=: |$)")
 
 
 @dataclass(frozen=True, slots=True)
-class Trouble:
+class MemberProblem:
     """The reason why a member is not ready. Both fields are empty if the cause is unknown."""
 
     reason: str = ""
     message: str = ""
 
 
-def trouble(seen: Observed, number: int) -> Trouble:
+def member_problem(seen: Observed, number: int) -> MemberProblem:
     """Returns the reason why the member with this number is not ready."""
     workload, pod = seen.sets.get(number), seen.pods.get(number)
     if workload is not None and workload.halted:
         reason, _, text = workload.halted.partition(": ")
-        return Trouble(reason, text)
+        return MemberProblem(reason, text)
     held_up = seen.held_up(number)
-    if held_up and seen.unready_for(number) >= TOLD_AFTER:
+    if held_up and seen.unready_for(number) >= REPORT_AFTER:
         word = _WORD.match(held_up)
         waits = "Unschedulable" if pod is not None and not pod.host else "NotStarted"
         where = f" on host {pod.host}" if pod is not None and "hostPath type check" in held_up else ""
-        return Trouble(word[0] if word else waits, held_up + where)
+        return MemberProblem(word[0] if word else waits, held_up + where)
     if pod is not None and pod.oom_killed:
-        return Trouble(OOM_KILLED, pod.exit_message)
+        return MemberProblem(OOM_KILLED, pod.exit_message)
     if pod is not None and pod.exit_code and seen.last_exit(pod) is None:
         words = f"version {pod.version} cannot be started here any more, the oldest possible is {seen.oldest_version}"
-        return Trouble(
+        return MemberProblem(
             constants.REASON_TOO_OLD, f"{words} (it said: {pod.exit_message})" if pod.exit_message else words
         )
     if pod is not None and pod.exit_code:
-        reason, text = ENDS.get(pod.exit_code, (f"Exit{pod.exit_code}", f"its node ended with {pod.exit_code}"))
-        return Trouble(reason, pod.exit_message or text)
-    return Trouble()
+        reason, text = EXIT_REASONS.get(pod.exit_code, (f"Exit{pod.exit_code}", f"its node ended with {pod.exit_code}"))
+        return MemberProblem(reason, pod.exit_message or text)
+    return MemberProblem()

@@ -18,23 +18,23 @@ _UNFINISHED: Final = ("Bootstrapping", "Scaling", "Updating", "Waking", "Recover
 """Phases that last until the cluster matches its spec, even if only starting members are still awaited."""
 
 
-def phase(spec: ClusterSpec | None, seen: Observed, outlook: DecisionSummary, old: Mapping[str, Any]) -> str:
+def phase(spec: ClusterSpec | None, seen: Observed, summary: DecisionSummary, old: Mapping[str, Any]) -> str:
     """Returns the value of ``status.phase``. ``old`` is the previous status."""
     hibernated = spec is not None and spec.hibernates
     if seen.deleting_since is not None:
         return "Deleting"
-    if outlook.kind == "Paused":
+    if summary.kind == "Paused":
         return "Paused"
-    if outlook.stalled:
+    if summary.stalled:
         return "Stalled"
     if hibernated:
-        return "Hibernated" if outlook.rest else "Hibernating"
+        return "Hibernated" if summary.rest else "Hibernating"
     if seen.cluster_identity is None or seen.cluster_identity.phase != "Opened":
         return "Bootstrapping"
     move = replication.phase(spec, seen)
-    if move and (outlook.rest or outlook.kind == "Following"):
+    if move and (summary.rest or summary.kind == "Following"):
         return move
-    if outlook.rest:
+    if summary.rest:
         return "Running"
     if seen.cluster_identity.hibernated:
         return "Waking"

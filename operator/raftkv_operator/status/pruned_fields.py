@@ -21,14 +21,14 @@ class PrunedFields:
         self._told: dict[str, tuple[Any, Any]] = {}
         """Maps each field name to the value that the server stored and the value that was written."""
 
-    def learn(self, told: Mapping[str, Any], fields: Iterable[str], kept: Mapping[str, Any]) -> None:
+    def record_write(self, told: Mapping[str, Any], fields: Iterable[str], kept: Mapping[str, Any]) -> None:
         """Records which of the written ``fields`` differ between the request (``told``) and the response (``kept``)."""
         for name in fields:
             self._told.pop(name, None)
             if kept.get(name) != told[name]:
                 self._told[name] = (kept.get(name), told[name])
 
-    def refused(self, told: Mapping[str, Any], fields: Iterable[str], before: Mapping[str, Any]) -> None:
+    def record_rejection(self, told: Mapping[str, Any], fields: Iterable[str], before: Mapping[str, Any]) -> None:
         """Records that the server rejected a write, so that ``fields`` still have their previous stored values."""
         for name in fields:
             kept = self._told[name][0] if name in self._told else before.get(name)

@@ -1,6 +1,6 @@
 """Builds ``status.recovery``: what remains of a cluster that has lost its quorum, and how to recover it.
 
-The report appears only after the cluster has had no leader for ``TOLD_AFTER``, so that an election or a restart of all
+The report appears only after the cluster has had no leader for ``REPORT_AFTER``, so that an election or a restart of all
 members raises no alarm. A stopped member keeps its last reported values. The values do not change between passes,
 because no log grows without a leader.
 """
@@ -16,7 +16,7 @@ from typing import Any, Final
 from raftkv_operator.api.types import ClusterIdentity, ClusterSpec, MemberIdentity, Object, hex_id
 from raftkv_operator.observe.state import Observed
 
-TOLD_AFTER: Final = timedelta(minutes=1)
+REPORT_AFTER: Final = timedelta(minutes=1)
 _HAS: Final = re.compile(r"its disk has entry (\d{1,19}) of term (\d{1,19})")
 """Matches the last log index and term in the exit message of a member that refuses to start."""
 _DECLINED: Final = (
@@ -25,7 +25,7 @@ _DECLINED: Final = (
 _FIGURES: Final = ("lastTerm", "lastIndex", "revision")
 
 
-def survey(
+def recovery_report(
     spec: ClusterSpec | None, seen: Observed, members: Sequence[Object], old: Mapping[str, Any]
 ) -> Object | None:
     """Returns ``status.recovery``, or None while the cluster has a leader or may soon elect one.
@@ -40,7 +40,7 @@ def survey(
         or seen.deleting_since is not None
     ):
         return None
-    if since is None or seen.now - since < TOLD_AFTER or cluster_identity.rewinding:
+    if since is None or seen.now - since < REPORT_AFTER or cluster_identity.restoring_in_place:
         return None
     before = {one["name"]: one for one in (old.get("recovery") or {}).get("members", ())}
     said = {one["name"]: one.get("message", "") for one in members}

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from raftkv_node.config import FLAGS, MAX_REQUEST_BYTES, SETTINGS, ConfigError, Treatment, parse_arguments
 from raftkv_operator.api import options
-from raftkv_operator.api.cluster_defaults import complete, given
+from raftkv_operator.api.cluster_defaults import complete, initial_defaults
 from raftkv_operator.api.options import NodeOptions
 from raftkv_operator.api.types import ClusterSpec, Names, Object
 from raftkv_operator.observe.interfaces import CLAIMS, PODS
@@ -20,8 +20,8 @@ from raftkv_operator.resources.common import Owner
 from tests.support.operator.world import World, settled
 
 
-def parsed(given: Object, version: str = options.RELEASE, **groups: Any) -> NodeOptions:
-    return NodeOptions.parse({"replicas": 3, "options": given, **groups}, version)
+def parsed(initial_defaults: Object, version: str = options.RELEASE, **groups: Any) -> NodeOptions:
+    return NodeOptions.parse({"replicas": 3, "options": initial_defaults, **groups}, version)
 
 
 GOOD = {
@@ -66,10 +66,10 @@ def test_a_node_takes_what_the_operator_lets_through_and_nothing_else() -> None:
     assert GOOD.keys() == options.EXTRA.keys()
     for name, values in GOOD.items():
         for value in values:
-            assert parsed({"extraArgs": [f"--{name}={value}"]}).complaint == ""
+            assert parsed({"extraArgs": [f"--{name}={value}"]}).validation_error == ""
             parse_arguments([f"--{name}={value}"], {})
         for value in WRONG.get(name, ["", "perhaps", "-1", "1 h"]):
-            assert parsed({"extraArgs": [f"--{name}={value}"]}).complaint
+            assert parsed({"extraArgs": [f"--{name}={value}"]}).validation_error
             with pytest.raises(ConfigError):
                 parse_arguments([f"--{name}={value}"], {})
 
@@ -102,7 +102,7 @@ def test_flags_without_effect_are_recorded_and_not_passed_to_members() -> None:
     assert {flag.name.removeprefix("experimental-") for flag in accepted} == options.WITHOUT_EFFECT
     for name in (name for flag in accepted for name in flag.names):
         found = parsed({"extraArgs": [f"--{name}=1"]})
-        assert (found.flags, found.complaint, found.ignored) == ({}, "", (name,))
+        assert (found.flags, found.validation_error, found.ignored) == ({}, "", (name,))
 
 
 @pytest.mark.parametrize("version", ["0.1.0", "0.2.0", options.RELEASE, "99.0.0"])
@@ -113,7 +113,7 @@ def test_settings_for_directories_identity_and_certificates_are_refused_for_ever
     names += [f"{side}-cert-allowed-{kind}" for side in ("client", "peer") for kind in ("cn", "hostname")]
     names += ["client-crl-file", "peer-crl-file", "client-cert-file", "peer-client-cert-file", "peer-client-key-file"]
     for name in names:
-        assert "which the operator manages" in parsed({"extraArgs": [f"--{name}=x"]}, version).complaint, name
+        assert "which the operator manages" in parsed({"extraArgs": [f"--{name}=x"]}, version).validation_error, name
 
 
 @pytest.mark.parametrize(
@@ -133,31 +133,31 @@ def test_settings_for_directories_identity_and_certificates_are_refused_for_ever
         (["--peer-tls=both"], "0.4.0", "--peer-tls is set by tls"),
     ],
 )
-def test_what_is_said_of_extra_arguments(given: list[str], version: str, words: str) -> None:
-    complaint = parsed({"extraArgs": given}, version).complaint
-    assert words in complaint
-    assert bool(words) == bool(complaint)
+def test_what_is_said_of_extra_arguments(initial_defaults: list[str], version: str, words: str) -> None:
+    validation_error = parsed({"extraArgs": initial_defaults}, version).validation_error
+    assert words in validation_error
+    assert bool(words) == bool(validation_error)
 
 
 def test_a_request_fits_into_the_log_buffer() -> None:
-    assert "three eighths of the log buffer (64Mi)" in parsed({"maxRequestBytes": "25Mi"}, "0.2.0").complaint
+    assert "three eighths of the log buffer (64Mi)" in parsed({"maxRequestBytes": "25Mi"}, "0.2.0").validation_error
     assert options.MAX_REQUEST_BYTES == MAX_REQUEST_BYTES
-    assert parsed({"maxRequestBytes": "48Mi"}).complaint == ""
-    assert "maximum of 48Mi" in parsed({"maxRequestBytes": "49Mi"}).complaint
+    assert parsed({"maxRequestBytes": "48Mi"}).validation_error == ""
+    assert "maximum of 48Mi" in parsed({"maxRequestBytes": "49Mi"}).validation_error
     ring = {"medium": "PersistentMemory", "source": {"hostPath": {"path": "/mnt"}}, "size": "8Mi"}
-    assert "(8Mi)" in parsed({"maxRequestBytes": "4Mi"}, logBuffer=ring).complaint
-    assert parsed({"maxRequestBytes": "3Mi"}, logBuffer=ring).complaint == ""
+    assert "(8Mi)" in parsed({"maxRequestBytes": "4Mi"}, logBuffer=ring).validation_error
+    assert parsed({"maxRequestBytes": "3Mi"}, logBuffer=ring).validation_error == ""
 
 
 def test_fields_reach_the_node() -> None:
-    given = {
+    initial_defaults = {
         "maxRequestBytes": "2Mi",
         "maxTxnOperations": 500,
         "logRetention": {"entries": 1000, "size": "1G"},
         "logLevel": "debug",
         "extraArgs": ["--pre-vote=false"],
     }
-    spec = ClusterSpec.parse({"replicas": 3, "options": given})
+    spec = ClusterSpec.parse({"replicas": 3, "options": initial_defaults})
     body = member_objects.stateful_set(spec, Owner(Names("default", "demo"), "uid", 1), 1)
     (container,) = body["spec"]["template"]["spec"]["containers"]
     config = parse_arguments([], {one["name"]: one["value"] for one in container["env"] if "value" in one})
@@ -204,7 +204,7 @@ def test_a_flag_that_no_node_knows_restarts_nobody_and_is_said() -> None:
 def test_what_a_new_cluster_has_where_its_user_says_nothing(
     spec: Object, size: str, compaction: tuple[str, str]
 ) -> None:
-    whole = ClusterSpec.parse(complete({"replicas": 3, **spec}, given(spec, "mirror/raftkv")))
+    whole = ClusterSpec.parse(complete({"replicas": 3, **spec}, initial_defaults(spec, "mirror/raftkv")))
     assert (whole.storage_size, whole.compaction_mode, whole.compaction_retention) == (size, *compaction)
     assert whole.image == "mirror/raftkv:0.3.0"
     assert complete(spec, {}) == spec

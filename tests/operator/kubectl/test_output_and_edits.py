@@ -208,9 +208,9 @@ def test_hibernating_and_waking_do_what_they_say() -> None:
     with pytest.raises(edits.EditRejectedError, match="hibernates already"):
         edits.hibernate(world.cluster)
     edit = edits.wake(world.cluster)
-    assert edit.patch == {"spec": {"replicas": 3}} and "The 3 members" in edit.outlook
-    assert "then 2 more join" in edits.wake(world.cluster, 5).outlook
-    assert "then 2 of them leave" in edits.wake(world.cluster, 1).outlook
+    assert edit.patch == {"spec": {"replicas": 3}} and "The 3 members" in edit.effect
+    assert "then 2 more join" in edits.wake(world.cluster, 5).effect
+    assert "then 2 of them leave" in edits.wake(world.cluster, 1).effect
     world.scale(3)
     world.settle()
     world.check_settled()
@@ -221,7 +221,7 @@ def test_hibernating_and_waking_do_what_they_say() -> None:
 def test_the_word_for_a_restart_is_the_one_that_the_operator_waits_for() -> None:
     world = blocked().fork()
     edit = edits.restart(world.cluster, world.now)
-    assert edit.outlook.startswith("demo-2 restarts")
+    assert edit.effect.startswith("demo-2 restarts")
     world.cluster["metadata"].setdefault("annotations", {}).update(edit.patch["metadata"]["annotations"])
     with pytest.raises(edits.EditRejectedError, match="given already"):
         edits.restart(world.cluster, world.now)
@@ -247,7 +247,7 @@ def test_members_are_replaced_sooner_where_one_is_missing() -> None:
     cluster["status"]["members"][1]["missingSince"] = "2026-01-01T00:00:00Z"
     edit = edits.replace(cluster, None)
     assert edit.patch == {"spec": {"nodeLossPolicy": {"replaceAfter": "1m"}}}
-    assert "demo-2 after 1m instead of 10m" in edit.outlook and "--after=10m" in edit.outlook
+    assert "demo-2 after 1m instead of 10m" in edit.effect and "--after=10m" in edit.effect
     assert edits.replace(cluster, "1h30m").patch["spec"]["nodeLossPolicy"] == {"replaceAfter": "1h30m"}
     for wrong in ("10s", "soon", "10m"):
         with pytest.raises(edits.EditRejectedError):
@@ -258,9 +258,9 @@ def test_the_leader_is_wished_in_a_place() -> None:
     cluster, zones = settled(3).cluster, {"demo-1": "a", "demo-2": "b", "demo-3": "b"}
     edit = edits.move_leader(cluster, ["b", "Writers"], zones)
     assert edit.patch == {"spec": {"consensus": {"leaderPreference": ["b", "Writers"]}}}
-    assert "demo-2 or demo-3" in edit.outlook
-    assert "until one does" in edits.move_leader(cluster, ["c"], zones).outlook
-    assert "a voter in c" in edits.move_leader(cluster, ["c"], {}).outlook, "without the right to read hosts"
+    assert "demo-2 or demo-3" in edit.effect
+    assert "until one does" in edits.move_leader(cluster, ["c"], zones).effect
+    assert "a voter in c" in edits.move_leader(cluster, ["c"], {}).effect, "without the right to read hosts"
 
 
 def test_hosts_are_left_by_an_edit_that_says_who_moves() -> None:
@@ -268,10 +268,10 @@ def test_hosts_are_left_by_an_edit_that_says_who_moves() -> None:
     host = cluster["status"]["members"][1]["host"]
     edit = edits.leave_hosts(cluster, [host, host])
     assert edit.patch == {"spec": {"scheduling": {"leaveHosts": [host]}}}
-    assert edit.outlook.startswith("demo-2: each moves") and edit.outlook.endswith(
+    assert edit.effect.startswith("demo-2: each moves") and edit.effect.endswith(
         f"\nkubectl raftkv leave-hosts demo -n default --return={host}"
     )
-    assert "No member is on n99" in edits.leave_hosts(cluster, ["n99"]).outlook
+    assert "No member is on n99" in edits.leave_hosts(cluster, ["n99"]).effect
     with pytest.raises(edits.EditRejectedError, match="says that already"):
         edits.leave_hosts(cluster, [])
     cluster["spec"]["scheduling"] = {"leaveHosts": ["n98", host]}
@@ -284,10 +284,10 @@ def test_a_host_that_is_to_be_left_stays_so_when_another_one_is_named() -> None:
     cluster["spec"]["scheduling"] = {"leaveHosts": ["n97", "n98"]}
     edit = edits.leave_hosts(cluster, ["n99"])
     assert edit.patch == {"spec": {"scheduling": {"leaveHosts": ["n97", "n98", "n99"]}}}
-    assert edit.outlook.endswith(" --return=n99")
+    assert edit.effect.endswith(" --return=n99")
     edit = edits.leave_hosts(cluster, [], ["n98"])
     assert edit.patch == {"spec": {"scheduling": {"leaveHosts": ["n97"]}}}
-    assert "Members may be on n98 again" in edit.outlook
+    assert "Members may be on n98 again" in edit.effect
     for hosts, back in ((["n97"], []), ([], ["n99"])):
         with pytest.raises(edits.EditRejectedError, match="it names n97, n98"):
             edits.leave_hosts(cluster, hosts, back)

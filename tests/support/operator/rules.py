@@ -263,7 +263,7 @@ class Rules:
         notes: dict[str, Any] = self._world.cluster["metadata"].get("annotations") or {}
         wished = template(self._world.spec)
         name = pod["metadata"]["name"].removesuffix("-0")
-        asked = notes.get(constants.ANNOTATION_RESTART) == f"{name}-{wished.whole}"
+        asked = notes.get(constants.ANNOTATION_RESTART) == f"{name}-{wished.pod_hash}"
         older = wished.outdates(Template.read(pod["metadata"]["annotations"]))
         return asked and older and any(event["reason"] == "ClusterPauses" for event in self._world.events)
 

@@ -71,7 +71,7 @@ def founding(picture: Picture, member: MemberView) -> Preparation | None:
 
 
 def _remedy(cluster_identity: ClusterIdentity) -> str:
-    if cluster_identity.rewinding:
+    if cluster_identity.restoring_in_place:
         back = (
             f"; the backup {cluster_identity.last_backup} has all that there was"
             if cluster_identity.last_backup

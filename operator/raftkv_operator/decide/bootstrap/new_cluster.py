@@ -164,7 +164,7 @@ def bootstrap(picture: Picture) -> Action | Wait | Stall | None:
     if cluster_identity.abandoned:
         field = (
             f"recovery.backTo of cluster {hex_id(cluster_identity.abandoned)}"
-            if cluster_identity.rewinding
+            if cluster_identity.restoring_in_place
             else "bootstrap.restore"
         )
         return Stall(
@@ -187,4 +187,4 @@ def open_cluster(picture: Picture) -> Action | None:
     if len(conf.voters) < wished or conf.live_voters < len(conf.voters):
         return None
     words = f"opening the cluster with {len(conf.voters)} voters"
-    return WriteLatch("OpenCluster", replace(cluster_identity, phase="Opened", rewinding=False), words)
+    return WriteLatch("OpenCluster", replace(cluster_identity, phase="Opened", restoring_in_place=False), words)

@@ -23,7 +23,7 @@ may be changed to name another member of the abandoned cluster.
 A recovery from a backup bootstraps like any other restore (`founding`), but opens to clients as soon as its first
 member is the leader.
 
-A healthy cluster is abandoned with a separate field, ``spec.recovery.backTo``. In that case `rewinding` replaces step
+A healthy cluster is abandoned with a separate field, ``spec.recovery.backTo``. In that case `restoring_in_place` replaces step
 1.
 
 A disk that was copied under another cluster name also counts as a member of a lost cluster, because the member refuses
@@ -62,7 +62,7 @@ def wanted(picture: Picture) -> bool:
     if wish.cluster_id != cluster_identity.cluster_id:
         return _unfounded(picture) and wish.member not in ("", picture.names.member(cluster_identity.first_member))
     if restore_in_place.wished(picture) is not None:
-        return cluster_identity.rewinding
+        return cluster_identity.restoring_in_place
     return cluster_identity.phase == "Opened" or bool(
         cluster_identity.abandoned
     )  # A cluster that never opened has acknowledged no writes.
@@ -285,7 +285,7 @@ def _begin(picture: Picture) -> Iterator[Answer]:
         origin="",
         abandoned=wish.cluster_id,
         declined="",
-        rewinding=wish.back_to is not None,
+        restoring_in_place=wish.back_to is not None,
         last_backup=cluster_identity.last_backup if saved else "",
         last_revision=cluster_identity.last_revision if saved else 0,
         revision_steps=next_steps(cluster_identity),

@@ -6,7 +6,7 @@ The restore discards all later writes, so they are saved first:
    Nothing else happens until both have succeeded.
 2. An alarm stops writes. The revision of a member that reports the alarm no longer changes, so a backup at that
    revision is complete. If clients have written since the backup, another backup is taken, which is then complete.
-3. ``ClusterIdentity.rewinding`` and the revision are recorded in the cluster identity. The remaining steps are those of a
+3. ``ClusterIdentity.restoring_in_place`` and the revision are recorded in the cluster identity. The remaining steps are those of a
    recovery from quorum loss (`recovery`). Every member is stopped and observed to be gone, and a new cluster is
    bootstrapped from the restore target.
 
@@ -66,7 +66,7 @@ def source(picture: Picture) -> Restore | None:
     ``spec.bootstrap.restore``, which applies to the first cluster of this name.
     """
     wish, cluster_identity = picture.spec.recovery, picture.cluster_identity
-    if not cluster_identity.rewinding:
+    if not cluster_identity.restoring_in_place:
         return picture.spec.restore
     return wish.back_to if wish is not None and wish.cluster_id == cluster_identity.abandoned else None
 
@@ -123,12 +123,12 @@ def _save(picture: Picture, leader: MemberView, back_to: Restore) -> Answer:
         said = f": {last.message}" if last.message else ""
         return Wait("Rewind", f"making the last backup {last.name} before this cluster goes back, {writes}{said}")
     behind = last.revision < node.revision
-    if not node.writes_stopped and not (behind and last.among >= MAX_BACKUPS):
+    if not node.writes_stopped and not (behind and last.total >= MAX_BACKUPS):
         return StopWrites(leader.address)
     if behind:
         return _next(picture, leader, last, to, last.goal, opened=True)
     cluster_identity = replace(
-        picture.cluster_identity, rewinding=True, last_backup=last.name, last_revision=node.revision
+        picture.cluster_identity, restoring_in_place=True, last_backup=last.name, last_revision=node.revision
     )
     words = f"going back: all up to revision {node.revision} is in the last backup {last.name}"
     return WriteLatch("Rewind", cluster_identity, words)
@@ -158,9 +158,9 @@ def _next(
     opened: bool = False,
 ) -> Answer:
     number = last.number + 1 if last is not None else 1
-    if last is not None and last.among >= MAX_BACKUPS:
+    if last is not None and last.total >= MAX_BACKUPS:
         words = (
-            f"nothing was given up: there are {last.among} last backups already, such as the RaftKVBackup {last.name}: "
+            f"nothing was given up: there are {last.total} last backups already, such as the RaftKVBackup {last.name}: "
             "delete those that you don't need"
         )
         return _let_write(leader) or Stall("LastBackupFailed", words)
@@ -171,7 +171,7 @@ def _next(
 def _stay(picture: Picture) -> Action | None:
     """Cancels an in-place restore and allows writes again, because the request was removed or names another cluster."""
     cluster_identity = picture.cluster_identity
-    if cluster_identity.rewinding and cluster_identity.phase == "Opened":
+    if cluster_identity.restoring_in_place and cluster_identity.phase == "Opened":
         return _keep(cluster_identity, "going on with this cluster: nobody wants it to go back any more")
     return _let_write(picture.leader)
 
@@ -199,4 +199,6 @@ def doubt(picture: Picture, wish: Recovery) -> Action | None:
 
 
 def _keep(cluster_identity: ClusterIdentity, words: str) -> Action:
-    return WriteLatch("StayAsIs", replace(cluster_identity, rewinding=False, last_backup="", last_revision=0), words)
+    return WriteLatch(
+        "StayAsIs", replace(cluster_identity, restoring_in_place=False, last_backup="", last_revision=0), words
+    )

@@ -144,7 +144,7 @@ def _by_request(picture: Picture, old: list[MemberView]) -> Action | Stall | Non
     if blocked is None or blocked.pod is None or all(_well(m) or _can_wait(picture, m) for m in picture.sound):
         return None
     blocking = [m for m in old if m.pod is not None and m.pod.keeps_apart and m.node is not None]
-    words = {f"{m.name}-{picture.seen.template.whole}": m for m in blocking}
+    words = {f"{m.name}-{picture.seen.template.pod_hash}": m for m in blocking}
     asked = words.get(picture.seen.restart_asked)
     if asked is not None and asked.pod is not None and not asked.pod.deleting:
         why = f"{blocked.name} finds no host beside it, and {constants.ANNOTATION_RESTART} asks for it"

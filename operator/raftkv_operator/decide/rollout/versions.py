@@ -29,12 +29,12 @@ def startable(spec: ClusterSpec, seen: Observed) -> tuple[ClusterSpec, str]:
 
 def usable(spec: ClusterSpec, seen: Observed) -> tuple[ClusterSpec, str]:
     """Returns the spec with valid options, and the reason if the requested options were rejected (otherwise empty)."""
-    complaint = spec.options.complaint
-    if not complaint:
+    validation_error = spec.options.validation_error
+    if not validation_error:
         return spec, ""
     newest = max(seen.sets.values(), key=lambda one: one.number, default=None)
     flags = newest.template.settings.get("options") if newest is not None else None
-    return replace(spec, options=NodeOptions(flags or {})), complaint
+    return replace(spec, options=NodeOptions(flags or {})), validation_error
 
 
 def _present(seen: Observed) -> str:

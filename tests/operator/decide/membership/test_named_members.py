@@ -140,7 +140,7 @@ def test_the_edit_keeps_who_was_named_before_and_drops_who_is_gone() -> None:
     cluster["spec"]["replaceMembers"] = ["0123456789abcdef", first]
     made = edits.replace_members(cluster, [f"{NAME}-2-0"])
     assert made.patch == {"spec": {"replaceMembers": sorted([first, second])}}
-    assert made.outlook.endswith(f"\nkubectl raftkv replace {NAME} -n default --keep={NAME}-2")
+    assert made.effect.endswith(f"\nkubectl raftkv replace {NAME} -n default --keep={NAME}-2")
     for members, kept, why in (
         (["1"], [], "already"),
         ([], ["2"], "already"),
@@ -198,7 +198,7 @@ def test_who_cannot_take_the_lead_is_refused_with_the_reason() -> None:
         with pytest.raises(edits.EditRejectedError, match=why):
             edits.move_leader(cluster, places, {})
     cluster["spec"]["consensus"] = {"leaderPreference": ["zone-a"]}
-    assert "may move it on" in edits.move_leader(cluster, [by_role["Voter"]], {}).outlook
+    assert "may move it on" in edits.move_leader(cluster, [by_role["Voter"]], {}).effect
     cluster["spec"]["replaceMembers"] = [one["id"] for one in cluster["status"]["members"]]
     with pytest.raises(edits.EditRejectedError, match="is to be replaced"):
         edits.move_leader(cluster, [by_role["Voter"]], {})

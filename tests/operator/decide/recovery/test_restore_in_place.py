@@ -225,7 +225,7 @@ def test_planted_a_cluster_that_goes_back_unsaved_is_found(monkeypatch: pytest.M
 
 
 def _rewind(picture: Any) -> Any:
-    cluster_identity = replace(picture.cluster_identity, rewinding=True, last_revision=1 << 60)
+    cluster_identity = replace(picture.cluster_identity, restoring_in_place=True, last_revision=1 << 60)
     return WriteLatch("Rewind", cluster_identity, "going back")
 
 
