@@ -1,6 +1,6 @@
 """A fourth member is added to three that hold many keys: how long until it has caught up, and what others feel of it.
 
-    python benchmarks/add_member.py [--keys 100000] [--value-bytes 256]
+    python -m benchmarks.add_member [--keys 100000] [--value-bytes 256]
 
 The log is kept short (`--log-retention-entries`), so that only a snapshot helps the newcomer. One client puts all the
 time, one after the other; its latencies while the snapshot is under way are held against those before. The result is

@@ -6,7 +6,7 @@ acknowledged write survives is named for each column, since only equals may be c
 
     make bench                            all rows that take half an hour together on a quiet machine of two cores
     make bench ROWS=puts-1000,one-client  some of them; ROWS=all for all; ROUNDS=5 for more rounds
-    python benchmarks/compare_with_etcd.py --list      their names
+    python -m benchmarks.compare_with_etcd --list      their names
 
 The results go to build/bench/, with every sample, the machine and the commit.
 """

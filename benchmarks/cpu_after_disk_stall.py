@@ -1,11 +1,11 @@
 """Who uses the processors when a stall of all disks ends, and who waits for one.
 
-    python benchmarks/cpu_after_disk_stall.py [--rounds 3]
+    python -m benchmarks.cpu_after_disk_stall [--rounds 3]
 
-The load of the row `stall-p99` (`bars.py`): everything is on a disk that stalls but the rings, which are on tmpfs. The
-kernel counts for each thread how long it ran and how long it was ready to run and did not (proc(5), `schedstat`). Both
-are read twenty times a second and told as processors: 1.00 is one of them all the time; in wait there can be more than
-the machine has. Below: the slowest put that was answered in each tenth of a second.
+The load of the row `stall-p99` (`targets.py`): everything is on a disk that stalls but the rings, which are on tmpfs.
+The kernel counts for each thread how long it ran and how long it was ready to run and did not (proc(5), `schedstat`).
+Both are read twenty times a second and told as processors: 1.00 is one of them all the time; in wait there can be more
+than the machine has. Below: the slowest put that was answered in each tenth of a second.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """Pictures of the Grafana dashboards: what their own queries find on clusters that live.
 
     make dashboard-pictures                                lives (some ten minutes), asks, and draws into docs/images
-    python benchmarks/dashboard_images.py --draw FILE    draws again what was found before
+    python -m benchmarks.dashboard_images --draw FILE    draws again what was found before
 
 Three clusters of a playground are under load. Of one the leader is killed, then no disk flushes for a while, then it is
 scaled to five members.

@@ -4,8 +4,8 @@ Both servers are Python processes whose handler does nothing but return the same
 body of a put with a 256-byte value). What differs is only how a call reaches Python and leaves it. The load comes from
 h2load, so neither side's client library has a part in it.
 
-    python benchmarks/engine_throughput.py                 the table of docs/internals/performance.md
-    python benchmarks/engine_throughput.py --minimum 20    fails when the ratio at 1,000 in flight is below that
+    python -m benchmarks.engine_throughput                 the table of docs/internals/performance.md
+    python -m benchmarks.engine_throughput --minimum 20    fails when the ratio at 1,000 in flight is below that
 
 Needs h2load (Debian: nghttp2-client). Rounds alternate between the servers, so that what else the machine does hits
 both; figures are medians, and the ratio is of medians. Absolute figures are for orientation: h2load takes a core.
@@ -84,7 +84,7 @@ class Server:
 
 @contextlib.contextmanager
 def running(kind: str) -> Iterator[Server]:
-    command = [sys.executable, __file__, "--serve", kind]
+    command = [sys.executable, "-m", "benchmarks.engine_throughput", "--serve", kind]
     with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as process:
         try:
             assert process.stdout is not None
@@ -166,9 +166,7 @@ def main() -> int:
     if options.serve:
         {"engine": serve_engine, "grpcio": serve_grpcio}[options.serve]()
     if shutil.which("h2load") is None:
-        print(
-            "engine_bench: needs h2load: install Debian's nghttp2-client (or nghttp2 from its source)", file=sys.stderr
-        )
+        print("h2load was not found. Install Debian's nghttp2-client (or nghttp2 from its source)", file=sys.stderr)
         return 2
     figures = compare(options.rounds)
     print("The engine alone: an empty unary call, h2load with one thread, Python's handler returns 20 bytes\n")

@@ -1,6 +1,6 @@
 """What segments in disk mode win by zeros that are written ahead of the records, on this machine's disk.
 
-    python benchmarks/flush_cost.py [--folder DIR]
+    python -m benchmarks.flush_cost [--folder DIR]
 
 Five processes at a time (as many as a cluster of the benches has members) write batches to a segment each, by the log's
 own code, and make each durable. The times are of both together, over all processes.

@@ -1,6 +1,6 @@
 """How long others wait while one client deletes very many keys: etcd and RaftKV in one run, one after the other.
 
-    python benchmarks/large_delete.py [--keys 100000] [--size 1] [--rounds 3] [--etcd /usr/bin] [--folder /dev/shm]
+    python -m benchmarks.large_delete [--keys 100000] [--size 1] [--rounds 3] [--etcd /usr/bin] [--folder /dev/shm]
 
 Three clients, each with a connection of its own, repeat one request: a put, a linearizable read, a serializable read.
 Told is the longest answer of each from the moment of the deletion until a second after its answer, the shortest and the

@@ -1,4 +1,4 @@
-"""Microseconds per batch append: ring and disk mode. Run: .venv/bin/python benchmarks/log_append.py [--folder DIR]
+"""Microseconds per batch append: ring and disk mode. Run: .venv/bin/python -m benchmarks.log_append [--folder DIR]
 
 A batch is what one turn appends: records of 300 bytes and a hard state. Ring mode: until `append` returns (one fence);
 disk mode: until the covering fdatasync is done. Draining goes on beside it, to the folder given.

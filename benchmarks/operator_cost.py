@@ -1,13 +1,13 @@
 """What the operator costs with 1, 50 and 200 clusters, at rest, for an edit, beside broken ones; and a first start.
 
 The playground's API server and controllers and the operator's own process are real. Nodes and members are stand-ins
-(``stand_in.py``): pods are reported ready without a process, and the administration API is answered without a member
+(``fake_fleet.py``): pods are reported ready without a process, and the administration API is answered without a member
 behind it. Requests are counted by the API server, by who sends them: kopf's own are among them. Full reads, every ten
 minutes, are rarer than a measurement is long, and computed. After that, real nodes: from ``kubectl apply`` to Available
-for five members (``first_cluster.py``).
+for five members (``time_to_available.py``).
 
     make bench-operator                                  CLUSTERS=200, REST=125 (seconds), MEMBERS=3, STARTS=5
-    python benchmarks/operator_cost.py --clusters 20 --rest 30 --starts 0
+    python -m benchmarks.operator_cost --clusters 20 --rest 30 --starts 0
 
 The results go to build/bench/operator.json, too.
 """

@@ -2,7 +2,7 @@
 percentiles, also over what a flush of the disk costs, and a time line through a stall of all disks.
 
     make bench-plots                          measures (about eight minutes) and draws into docs/images
-    python benchmarks/plots.py --draw FILE    draws again what was measured before
+    python -m benchmarks.plots --draw FILE    draws again what was measured before
 
 Every kind of cluster is started afresh in each round, in turn; a point is the median over rounds, its bar the spread.
 Slow and stalled disks are seen once.

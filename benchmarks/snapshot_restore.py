@@ -1,6 +1,6 @@
 """A member's data folder from a snapshot: etcdutl and RaftKV in one run, in turns, from the same file.
 
-    python benchmarks/snapshot_restore.py [--keys 1000000] [--size 256] [--rounds 3] [--folder /var/tmp]
+    python -m benchmarks.snapshot_restore [--keys 1000000] [--size 256] [--rounds 3] [--folder /var/tmp]
 
 Told are medians: seconds, processor seconds, and the most memory that a process had of its own (what it has mapped of
 files is the system's to take back). etcdutl's folder is a copy of the file; RaftKV's a database made of its records.

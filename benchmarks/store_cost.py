@@ -1,4 +1,4 @@
-"""Microseconds of Python that the store spends, measured alone: `python benchmarks/store_cost.py [keys ...]`.
+"""Microseconds of Python that the store spends, measured alone: `python -m benchmarks.store_cost [keys ...]`.
 
 Prints one line per measurement: processor time of the thread that applies, so that what else runs on the machine counts
 little.  Nothing is asserted.

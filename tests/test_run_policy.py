@@ -31,9 +31,9 @@ def run(directory, source, name="tests/test_sample.py", **variables):
     path.parent.mkdir(parents=True, exist_ok=True)
     path.write_text(f"import pytest\n{source}")
     (directory / "pytest.ini").write_text("[pytest]\nmarkers = long\n")
-    environment = {"PATH": os.environ["PATH"], "PYTHONPATH": str(ROOT / "tests" / "tools"), **variables}
+    environment = {"PATH": os.environ["PATH"], "PYTHONPATH": str(ROOT), **variables}
     environment["PYTEST_DISABLE_PLUGIN_AUTOLOAD"] = "1"
-    command = [sys.executable, "-m", "pytest", "-q", "-p", "run_policy", "-p", "rerunfailures"]
+    command = [sys.executable, "-m", "pytest", "-q", "-p", "tests.support.run_policy", "-p", "rerunfailures"]
     done = subprocess.run(command, cwd=directory, env=environment, capture_output=True, text=True, check=False)
     return done.stdout.splitlines()[-1].partition(" in ")[0]
 

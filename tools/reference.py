@@ -1,6 +1,6 @@
 """The tables of docs/reference that follow from code and manifests; tests/test_documentation.py compares them.
 
-python tools/reference.py          writes them into the pages, between `<!-- table NAME -->` and `<!-- end -->`
+python -m tools.reference          writes them into the pages, between `<!-- table NAME -->` and `<!-- end -->`
 """
 
 from __future__ import annotations

@@ -413,9 +413,8 @@ def test_what_check_perf_says_is_read(said: str, figures: tuple[float, ...], tmp
 
 
 _INTERRUPTED = """
-import sys, time
-sys.path[:0] = sys.argv[1:3]
-from clusters import RaftKVCluster, end_as_interrupted
+import time
+from benchmarks.clusters import RaftKVCluster, end_as_interrupted
 end_as_interrupted()
 with RaftKVCluster(1) as cluster:
     print(cluster.members[0].process.pid, flush=True)
@@ -424,8 +423,7 @@ with RaftKVCluster(1) as cluster:
 
 
 def test_a_bench_that_is_told_to_end_stops_its_members() -> None:
-    here = Path(__file__).parent
-    command = [sys.executable, "-c", _INTERRUPTED, str(here), str(here.parent / "tools")]
+    command = [sys.executable, "-c", _INTERRUPTED]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.DEVNULL, text=True) as bench:
         assert bench.stdout is not None
         member = int(bench.stdout.readline())

@@ -1,8 +1,8 @@
 """What writes cost a whole member, in instructions of the processor: interpreter, engine, store, log, all threads.
 
-`test_turns.py` counts what Python executes in five members, this what all of it comes to in one: a loss in the engine,
-in a codec or in a library is seen here alone. A member runs under callgrind, which counts only while it is told to;
-clients and start are not in it. On the same build the counts repeat within a few per cent, on any machine, since
+`test_turn_cost.py` counts what Python executes in five members, this what all of it comes to in one: a loss in the
+engine, in a codec or in a library is seen here alone. A member runs under callgrind, which counts only while it is told
+to; clients and start are not in it. On the same build the counts repeat within a few per cent, on any machine, since
 callgrind's processor is always the same. Where a limit is passed on purpose, write the new number here.
 """
 

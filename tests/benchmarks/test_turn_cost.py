@@ -2,7 +2,7 @@
 
 A test that takes time cannot fail on a loss of a fifth without failing for nothing now and then; this one can. It sees
 what Python executes, not what the engine or a C function does beneath one instruction. Where a limit is passed on
-purpose, measure with `python benchmarks/turn_cost.py` what it costs, and write the new number here.
+purpose, measure with `python -m benchmarks.turn_cost` what it costs, and write the new number here.
 """
 
 from __future__ import annotations

@@ -17,7 +17,7 @@ from dataclasses import dataclass
 from functools import cache
 from pathlib import Path
 
-CRATE = Path(__file__).parents[1] / "tools" / "slowfs"
+CRATE = Path(__file__).parents[1] / "support" / "slowfs"
 LATELY_SECONDS = 15.0
 """A member may end because of its disk until so long after the trouble: it tries again several times first."""
 MOUNT_SECONDS = 20.0

@@ -1,4 +1,4 @@
-"""How each fault is done to a live cluster, and how it is healed. Those that clients bring are in `chaos_guests`.
+"""How each fault is done to a live cluster, and how it is healed. Those that clients bring are in `client_faults.py`.
 
 A fault runs in a thread of its own: it strikes, stands for its time, and heals. Faults of processes (kill, stop, a lost
 ring) take their members for themselves, so that none starts what another one has just killed; those of links, disks and

@@ -192,7 +192,7 @@ class Links:
     def __init__(self, port: int, seed: int) -> None:
         self._lock = threading.Lock()
         self._process = subprocess.Popen(
-            [sys.executable, __file__, str(port), str(seed)],
+            [sys.executable, "-m", "tests.chaos.links", str(port), str(seed)],
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             text=True,

@@ -32,7 +32,7 @@ MAX_MEMBERS = 60
 HEAL_SECONDS = 90.0
 """Bound of whatever must work once nothing is broken any more."""
 CALL_SECONDS = 10.0
-CLOCK_SOURCE = Path(__file__).parents[1] / "tools" / "wallclock.c"
+CLOCK_SOURCE = Path(__file__).parents[1] / "support" / "wallclock.c"
 DESCRIPTORS = 256
 """So many a member may have open, soft and hard limit alike."""
 _OVERRIDES = "-dac_override,-dac_read_search"

@@ -2,7 +2,7 @@
 
 Then a write must be acknowledged within a bound, every member must answer linearizable reads, all members must have the
 same contents at one revision, each counter must stand between what was acknowledged and what was sent, and every watch
-must have told everything up to there. What the clients saw is judged as a whole by `history_checker`.
+must have told everything up to there. What the clients saw is judged as a whole by `histories/checker.py`.
 """
 
 from __future__ import annotations

@@ -29,11 +29,9 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 if __name__ == "__main__":
-    os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # it tells of each connection that a member refuses
-    for folder in ("../engine", "../server", "../histories", "../store", "../tools"):
-        sys.path.insert(0, str((Path(__file__).parent / folder).resolve()))
+    os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # gRPC logs each refused connection
 
-from tests.chaos import disks as chaos_disks
+from tests.chaos import disks
 from tests.chaos.certificates import Certificates
 from tests.chaos.faults import Injector
 from tests.chaos.injected_bugs import PLANTS
@@ -125,7 +123,7 @@ def _memory() -> str | None:
 def run(settings: Settings) -> Totals:
     """Epoch after epoch; stops at the first finding, which the totals tell."""
     if settings.disks:
-        chaos_disks.build()
+        disks.build()
     most = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
     resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))  # idle connections have two ends
     totals = Totals(settings.seed)
@@ -194,7 +192,7 @@ def main() -> int:
     parser.add_argument("--plant", choices=sorted(PLANTS), help="with a planted bug, which must be found")
     arguments = parser.parse_args()
     seed = arguments.seed if arguments.seed is not None else random.SystemRandom().randrange(1 << 32)
-    reason = chaos_disks.usable()
+    reason = disks.usable()
     if reason:
         print(f"no faults of disks: {reason}")
     settings = Settings(

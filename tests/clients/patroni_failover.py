@@ -1,8 +1,8 @@
 """Patroni keeps two PostgreSQLs on a RaftKV of three members: ``make clients ONLY=patroni``.
 
-    patroni_inside.py FOLDER open|secure
+    python -m tests.clients.patroni_failover FOLDER open|secure
 
-``suites_run.py`` starts it in a network of its own. The primary is killed, and the replica takes over; the old primary
+``run.py`` starts it in a network of its own. The primary is killed, and the replica takes over; the old primary
 comes back as a replica. Then each member of RaftKV is killed, the leader too, and the primary stays. ``secure`` is with
 TLS, and with a user who may touch Patroni's own keys only.
 """

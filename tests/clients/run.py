@@ -1,10 +1,10 @@
 """Other people's clients run their own tests, unchanged, against a real etcd and against RaftKV: ``make clients``.
 
-    suites_run.py [--only NAME,...]
+    python -m tests.clients.run [--only NAME,...]
 
 Each suite has a network of its own, in which the ports that it wants are free. ``patroni`` is no suite: PostgreSQL
-fails over on RaftKV. Exit code 1: a test passes on etcd only, and ``suites_known.py`` has no reason for it; or Patroni
-did not do as it should. 77: this machine cannot run what was asked for, and the last line says why.
+fails over on RaftKV. Exit code 1: a test passes on etcd only, and ``known_failures.py`` has no reason for it; or
+Patroni did not do as it should. 77: this machine cannot run what was asked for, and the last line says why.
 """
 
 from __future__ import annotations
@@ -76,16 +76,16 @@ def _reported(report: ElementTree.Element) -> dict[str, str]:
     return tests
 
 
-def inside(program: str, *arguments: str) -> int:
-    """Runs a program of this folder in a network of its own; its exit code."""
-    command = [*OWN_NETWORK, sys.executable, str(Path(__file__).with_name(program)), *arguments]
+def inside(module: str, *arguments: str) -> int:
+    """Runs a module of this package in its own network namespace, and returns the exit code."""
+    command = [*OWN_NETWORK, sys.executable, "-m", f"tests.clients.{module}", *arguments]
     return subprocess.run(command, timeout=SECONDS, check=False).returncode
 
 
 def tried(suite: Suite, server: str) -> Results:
     """One suite on one server; a suite that ends without a result shows the end of its output."""
     with tempfile.TemporaryDirectory(prefix="raftkv-clients-") as folder:
-        inside("suites_inside.py", suite.name, server, folder)
+        inside("run_suite", suite.name, server, folder)
         results = Results.read(Path(folder) / "results")
         if not results.tests:
             output = Path(folder) / "output"
@@ -117,7 +117,7 @@ def failed_over(how: str) -> list[str]:
     print(f"Patroni with two PostgreSQLs, {how}:", flush=True)
     with tempfile.TemporaryDirectory(prefix="raftkv-patroni-") as folder:
         Path(folder).chmod(0o755)  # PostgreSQL runs as another user
-        return [f"patroni, {how}"] if inside("patroni_inside.py", folder, how) else []
+        return [f"patroni, {how}"] if inside("patroni_failover", folder, how) else []
 
 
 def missing(chosen: list[str]) -> str | None:

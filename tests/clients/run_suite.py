@@ -1,8 +1,8 @@
 """One suite against one server, in a private network where the ports that it wants are free and nobody else listens.
 
-    suites_inside.py SUITE etcd|raftkv FOLDER
+    python -m tests.clients.run_suite SUITE etcd|raftkv FOLDER
 
-``suites_run.py`` starts it so. The suite's results are ``FOLDER/results`` afterwards, its output ``FOLDER/output``.
+``run.py`` starts it so. The suite's results are ``FOLDER/results`` afterwards, its output ``FOLDER/output``.
 """
 
 from __future__ import annotations

@@ -51,7 +51,7 @@ def manifest_of(folder: Path) -> Manifest:
 
 
 def main() -> None:
-    """`python recorded.py FOLDER ARGUMENTS`: `raftkv ARGUMENTS` on the machine that the member in FOLDER remembers."""
+    """Takes `DIRECTORY ARGUMENTS`, and runs `raftkv ARGUMENTS` on the host that the member's manifest records."""
     machine = Recorded(manifest_of(Path(sys.argv[1])))
     options = member.log_options
     member.log_options = lambda config, identity: replace(options(config, identity), environment=machine)

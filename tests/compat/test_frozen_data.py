@@ -119,7 +119,7 @@ class Resumed(NodeProcess):
     """A frozen member as a process that takes this machine for the one that it remembers."""
 
     def command(self) -> list[str]:
-        return [sys.executable, str(Path(__file__).with_name("recorded.py")), str(self.folder), *super().command()[1:]]
+        return [sys.executable, "-m", "tests.compat.recorded_host", str(self.folder), *super().command()[1:]]
 
 
 @pytest.mark.parametrize(

@@ -81,7 +81,7 @@ class Cluster:
         lines = ["\t".join([f"/run/share/{name}.log", *arguments]) + "\n" for name, arguments in commands.items()]
         (self.machine.share / "commands").write_text("".join(lines))
         folders = " ".join(f"{self.ring_root}/{member.name}" for member in self.members)
-        launch = f"{shlex.quote(PYTHON)} {shlex.quote(str(_HERE / 'dax_nodes.py'))} < commands"
+        launch = f"{shlex.quote(PYTHON)} {shlex.quote(str(_HERE / 'guest_launcher.py'))} < commands"
         self.machine.must(f"busybox mkdir -p {folders} && {launch}", START_SECONDS)
 
     def output(self, name: str) -> str:

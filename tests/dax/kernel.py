@@ -3,7 +3,7 @@
 Debian's kernel package is downloaded and unpacked into a cache folder: installing it would run hooks for boot loaders
 and initial file systems that a container has no use for. The kernel is unpacked from its compressed image once here
 rather than at every boot in the guest, where emulation makes that take seconds; QEMU starts it by its PVH entry. The
-initial file system holds busybox, the modules in the order in which they are to be loaded, and `dax_init.sh`, which
+initial file system holds busybox, the modules in the order in which they are to be loaded, and `guest_init.sh`, which
 mounts the host's own root read-only. So what is installed here, the project's virtual environment included, is there in
 the guest. (virtme-ng does the like; this does without udev and Python before the first command, which halves a boot.)
 """
@@ -141,7 +141,7 @@ def _initial_file_system(busybox: Path, modules: Path) -> bytes:
     names = [f"{number:02d}-{path.name.split('.')[0]}.ko" for number, path in enumerate(order)]
     archive = [_member(folder, 0o040755) for folder in ("bin", "modules", "root", "proc", "sys", "dev")]
     archive.append(_member("bin/busybox", 0o100755, busybox.read_bytes()))
-    archive.append(_member("init", 0o100755, (_HERE / "dax_init.sh").read_bytes()))
+    archive.append(_member("init", 0o100755, (_HERE / "guest_init.sh").read_bytes()))
     archive += [_member(f"modules/{name}", 0o100644, _module(path)) for name, path in zip(names, order, strict=True)]
     archive.append(_member("TRAILER!!!", 0))
     return b"".join(archive)

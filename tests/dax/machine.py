@@ -88,7 +88,7 @@ class Machine:
         self.boots += 1
         self._command = 0
         self.share.mkdir(parents=True)
-        agent = (Path(__file__).parent / "dax_agent.sh").read_bytes()
+        agent = (Path(__file__).parent / "guest_agent.sh").read_bytes()
         (self.share / "agent.sh").write_bytes(agent)
         with (self.share / "qemu").open("wb") as log:
             self.process = subprocess.Popen(self._arguments(), stdin=subprocess.DEVNULL, stdout=log, stderr=log)

@@ -1,9 +1,9 @@
 """Power cuts on a real DAX file system: does every acknowledged write come back?
 
-    python tests/dax/power_cuts.py [--cuts N] [--seed S] [--plant NAME]          (make test-dax CUTS=N PLANT=NAME)
+    python -m tests.dax.power_cuts [--cuts N] [--seed S] [--plant NAME]          (make test-dax CUTS=N PLANT=NAME)
 
 A virtual machine has persistent memory (an emulated NVDIMM, ext4 `dax=always`, rings mapped with `MAP_SYNC`) and a
-disk that loses what was not flushed (`dax_disk`). Three members run in it under load from outside (`dax_load`). At a
+disk that loses what was not flushed (`disk.py`). Three members run in it under load from outside (`load.py`). At a
 random moment QEMU is killed and the disk drops a random part of what it had not flushed. Then the machine boots again;
 all three members have to recover and to hold every write that was ever acknowledged, each on its own and by a
 linearizable read. The run ends with a clean shutdown and a boot after it, which must find nothing to recover (D9,
@@ -11,8 +11,8 @@ row 8).
 
 What this shows: the whole path from the file system's promise to the recovered store, on the kernel's real DAX code,
 with a machine whose caches, timers and disk are cut off at once. What it cannot show: emulation has no CPU cache, so a
-missing cache line flush or fence goes unnoticed here; the crash-state tests in `tests/node/adr/` are for that. Nor can an
-NVDIMM of QEMU's raise the count of unsafe shutdowns or report damaged blocks.
+missing cache line flush or fence goes unnoticed here; the crash-state tests in `tests/node/adr/` cover that. QEMU's
+NVDIMM also cannot raise the count of unsafe shutdowns or report damaged blocks.
 
 A test that cannot fail shows nothing. Each `--plant` breaks the machine, not the program, and the run has to notice:
     lying-disk         flushes are answered and forgotten from the moment the load begins

@@ -1,4 +1,4 @@
-"""One Python target under atheris: python fuzz_python.py TARGET SEEDS_FOLDER [libFuzzer's options]."""
+"""Runs one Python fuzz target under atheris. Arguments: TARGET SEED_DIRECTORY [libFuzzer's options]."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """A live engine under hostile clients: whatever one does to its connection, the next client's call is answered.
 
-python live_engine.py SECONDS [SEED]    prints connections, calls that worked, the engine's peak memory
+python -m tests.fuzz.live_engine SECONDS [SEED]    prints connections, calls that worked, the engine's peak memory
 """
 
 from __future__ import annotations

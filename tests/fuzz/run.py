@@ -118,7 +118,7 @@ def _python(name: str, seconds: int, atheris: bool) -> Row:
         return _mutations(name, seconds)
     corpus = WORK / "corpus" / f"node-{name}"
     corpus.mkdir(parents=True, exist_ok=True)
-    command = [sys.executable, str(HERE / "fuzz_python.py"), name, str(corpus), *_options(f"node-{name}", seconds)]
+    command = [sys.executable, "-m", "tests.fuzz.atheris_target", name, str(corpus), *_options(f"node-{name}", seconds)]
     return _fuzzed(f"node {name}", command, corpus)
 
 
@@ -161,7 +161,7 @@ def _fuzzed(name: str, command: list[str], corpus: Path) -> Row:
 
 def _live(seconds: int) -> Row:
     print("live engine ...", flush=True)
-    command = [sys.executable, str(HERE / "live_engine.py"), str(seconds), str(int(time.time()))]
+    command = [sys.executable, "-m", "tests.fuzz.live_engine", str(seconds), str(int(time.time()))]
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     row = Row("live engine", crashes=int(done.returncode != 0))
     found = re.search(r"connections (\d+) calls (\d+) peak_mb (\d+)", done.stdout)

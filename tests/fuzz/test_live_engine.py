@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 import subprocess
 import sys
-from pathlib import Path
 
 from tests.fuzz.live_engine import ATTACKS
 from tests.support.fixed_seeds import choose_seed
@@ -17,7 +16,7 @@ def test_whatever_a_client_does_the_next_call_is_answered() -> None:
     # In a process of its own: the peak of memory that it is held to would else be that of any test before.
     command = [
         sys.executable,
-        str(Path(__file__).with_name("live_engine.py")),
+        *("-m", "tests.fuzz.live_engine"),
         str(SECONDS),
         str(choose_seed()),
     ]

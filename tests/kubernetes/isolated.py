@@ -1,6 +1,6 @@
 """Runs a command in a network namespace of its own, in which this machine answers on the addresses of pods.
 
-    python tests/kubernetes/isolated.py COMMAND [ARGUMENT ...]
+    python -m tests.kubernetes.isolated COMMAND [ARGUMENT ...]
 
 Endpoints must not be loopback addresses in Kubernetes. Here they need no setting up, all ports are free, and nothing
 outside can be reached: what the tests fetch is fetched before. No rights are needed.

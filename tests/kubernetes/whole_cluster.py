@@ -5,7 +5,7 @@ disks are folders. All of it is in a network namespace of its own (`isolated.py`
 
 As a program it gives the cluster to a command, or to a shell, and ends with it::
 
-    python tests/kubernetes/whole_cluster.py [--nodes 3] [--operator] [COMMAND ...]
+    python -m tests.kubernetes.whole_cluster [--nodes 3] [--operator] [COMMAND ...]
 """
 
 from __future__ import annotations
@@ -158,7 +158,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     parser.add_argument("command", nargs=argparse.REMAINDER)
     options = parser.parse_args(argv)
     if not isolated():
-        isolate([sys.executable, *sys.argv])
+        isolate([sys.executable, "-m", "tests.kubernetes.whole_cluster", *sys.argv[1:]])
     folder = Path(tempfile.mkdtemp(prefix="raftkv-kubernetes-"))
     try:
         with whole_cluster(folder, options.nodes) as kubectl:

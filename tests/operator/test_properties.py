@@ -1,6 +1,6 @@
 """Random lives: edits, failing and lost members, operators that crash or act on what they saw long ago.
 
-The world (``operator_world``) raises at every call that must never happen; whatever is done to the cluster, it must
+The world (``world.py``) raises at every call that must never happen; whatever is done to the cluster, it must
 come to rest as wished once it is left alone.
 """
 

@@ -7,7 +7,7 @@ beforehand, without the decision table:
 - A member whose manifest said *dirty* when it died does not come up without its ring (NO_VOTE_TWICE_AFTER_RING_LOSS);
   it refuses as absent, and comes up on the host where the ring is.
 - A member ends by an error of its disk only if that very error is the cause, and only by one that it may end by
-  (`simulation_faulty_disk`).
+  (`faulty_disk.py`).
 - A member whose bytes rotted refuses as corrupt, or the bytes did not matter: then it has all that was durable
   (ACKNOWLEDGED_IMPLIES_DURABLE), as every start is checked.
 - No other start is ever refused.

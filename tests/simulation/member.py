@@ -2,8 +2,8 @@
 
 Raft, log, recovery, store, applier, the queues of writes and reads, the key space's requests and answers: all of it is
 the code that a node runs, and it is the node's own driver that ties it together. What is replaced lies around it, and
-`simulation_installed` names every piece: the clock, randomness, threads (their loops' bodies are events here), links to
-peers, the engine, the disk (`simulation_disk`). Limits are made small, so that they are met.
+`installed.py` names every piece: the clock, randomness, threads (their loops' bodies are events here), links to
+peers, the engine, the disk (`disk.py`). Limits are made small, so that they are met.
 """
 
 from __future__ import annotations
@@ -305,7 +305,7 @@ class MemberNode:
         self._peers.judged.add(sender)
         if first:
             self.world.post(self.id, sender, "introduced", self.id, self.member.admission.hello(sender).encode(), False)
-        self._peers.send_generations(sender, self.member.admission.openings())
+        self._peers.send_generations(sender, self.member.admission.encode_generations())
 
     def lives_on(self, generation: int) -> bool:
         """Whether this member runs, on that opening of its log."""

@@ -19,7 +19,7 @@ from tests.simulation.soak_runs import GOALS, WEATHER
 
 Ranges = tuple[tuple[int, int], ...]
 """First seeds and last ones, ascending, all inclusive."""
-WATCHED = ("node", "tests/simulation", "tests/node/adr", "tests/node/store", "tests/histories")
+WATCHED = ("node", "tests/simulation", "tests/support/adr", "tests/support/store", "tests/support/histories")
 """What decides how a seed plays."""
 
 

@@ -3,7 +3,7 @@
 Everything that happens is an event in a heap, everything random comes from one generator, so a seed replays a run to
 the letter. A run has two phases. In the **safety phase** all faults are on: messages are lost, doubled, late and out of
 order, the network splits, processes die at every point of their turn, sleep and wake up late, clocks run unevenly,
-members are added, promoted, demoted and removed. `simulation_checks` looks at every turn. In the **liveness phase** the
+members are added, promoted, demoted and removed. `checks.py` looks at every turn. In the **liveness phase** the
 faults end, everybody who is needed is started, and the cluster must elect a leader, serve, and converge.
 """
 

@@ -1,5 +1,5 @@
-"""Makes importable: clients and checkers of chaos and histories, how members are started, released versions."""
+"""Environment for the upgrade tests."""
 
 import os
 
-os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # it tells of each connection that a member refuses
+os.environ.setdefault("GRPC_VERBOSITY", "NONE")  # gRPC logs each refused connection

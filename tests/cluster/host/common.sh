@@ -1,5 +1,5 @@
 # Sourced by control-plane.sh and worker.sh, which are the first processes of the hosts' containers.
-# cluster_hosts.py sets CONTROL_PLANE, ADDRESS, SUBNET, SERVICES and POD_ROUTES.
+# ../hosts.py sets CONTROL_PLANE, ADDRESS, SUBNET, SERVICES and POD_ROUTES.
 set -eu
 export PATH=/opt/kubernetes:/opt/coredns:$PATH
 CONFIG=/etc/kubernetes

@@ -1,5 +1,5 @@
 #!/bin/sh
-# A worker: containerd, the kubelet and kube-proxy. cluster_hosts.py also sets PODS and ZONE.
+# A worker: containerd, the kubelet and kube-proxy. ../hosts.py also sets PODS and ZONE.
 . /opt/host/common.sh
 
 # The kubelet manages every cgroup that it can see, so it must see only this container's.

@@ -1,6 +1,6 @@
 """What callers of every kind are answered by a member where users have to log in, call by call.
 
-`python tests/conformance/etcd/auth_calls.py ENDPOINT` prints it; the member must be new. The answers of a real etcd are
+`python -m tests.conformance.etcd.auth_calls ENDPOINT` prints it; the member must be new. The answers of a real etcd are
 in `auth-etcd-3.5.30.txt`.
 """
 

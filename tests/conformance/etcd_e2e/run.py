@@ -1,7 +1,7 @@
 """Runs etcd's own end-to-end tests against `raftkv node`: `make etcd-e2e`.
 
 The tests come from Debian's package and are compiled into `.cache`. Each runs in a network namespace of its own that
-has only a loopback device. `etcd_e2e_excluded.py` lists the tests that are left out, each with its reason.
+has only a loopback device. `excluded.py` lists the tests that are left out, each with its reason.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 """Replay a recording of a real Kubernetes API server against the playground's, and tell the differences.
 
-``python recorded_replay.py RECORDING`` starts a server (and the controllers, see ``--without-controllers``), sends
+``make conformance-k8s RECORDING=DIR`` starts a server (and the controllers, see ``--without-controllers``), sends
 all recorded requests in order, then runs the recorded kubectl commands, and compares every answer as a whole after
-the normalisation in ``recorded_normal``. Differences that ``known-differences.yaml`` lists, each with its reason, are
+the normalisation in ``normalize.py``. Differences that ``known-differences.yaml`` lists, each with its reason, are
 counted; any other is printed and makes the exit code 1.
 
 Reading requests that follow a pause in the recording depend on controllers: they are repeated until they agree or

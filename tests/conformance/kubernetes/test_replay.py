@@ -12,8 +12,6 @@ import pytest
 from tests.conformance.kubernetes import normalize as normal
 from tests.conformance.kubernetes.replay import Difference, Known, strict_labels
 
-HERE = Path(__file__).parent
-
 
 def _recording() -> Path | None:
     given = os.environ.get("RECORDING")
@@ -26,7 +24,10 @@ def test_the_server_answers_like_the_recorded_one() -> None:
     if recording is None:
         pytest.skip("no recording: set RECORDING to its folder")
     done = subprocess.run(
-        [sys.executable, str(HERE / "recorded_replay.py"), str(recording)], capture_output=True, text=True, check=False
+        [sys.executable, "-m", "tests.conformance.kubernetes.replay", str(recording)],
+        capture_output=True,
+        text=True,
+        check=False,
     )
     assert done.returncode == 0, done.stdout[-20_000:] + done.stderr[-5_000:]
 

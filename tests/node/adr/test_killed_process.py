@@ -7,7 +7,6 @@ import shutil
 import signal
 import subprocess
 import sys
-from pathlib import Path
 
 import pytest
 from raftkv_node.adr import Identity, Level, Log, LogOptions
@@ -15,7 +14,7 @@ from raftkv_node.adr import Identity, Level, Log, LogOptions
 from tests.support.adr.crash import laboratory
 
 ROUNDS = 5
-VICTIM = Path(__file__).with_name("adr_victim.py")
+APPEND_PROCESS = "tests.support.adr.append_process"
 
 
 @pytest.mark.parametrize("mode", ["ring", "disk"])
@@ -29,7 +28,7 @@ def test_a_killed_process_has_lost_nothing_that_it_acknowledged(mode: str) -> No
     try:
         for number in range(ROUNDS):
             process = subprocess.Popen(
-                [sys.executable, str(VICTIM), str(data), ring], stdout=subprocess.PIPE, text=True
+                [sys.executable, "-m", APPEND_PROCESS, str(data), ring], stdout=subprocess.PIPE, text=True
             )
             try:
                 assert process.stdout is not None

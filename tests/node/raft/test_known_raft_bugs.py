@@ -1,7 +1,7 @@
 """Bugs that other Rafts have had, each under its number there, as stories that must end well here.
 
 The list is docs/internals/testing.md; those of the key space are in `tests/node/store/test_known_bugs.py`. The text of
-each story is in the format of `raft_script`; what it must say is written below it.
+each story is in the format of `script.py`; what it must say is written below it.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Planted mistakes: each breaks one rule in the production code, and the world must find it.
 
-So that the watchers of ``operator_world`` are known to bark, and the clause that each mistake removes to be needed.
+So that the watchers of ``world.py`` are known to bark, and the clause that each mistake removes to be needed.
 """
 
 from __future__ import annotations
@@ -13,14 +13,18 @@ from typing import Any
 import pytest
 from raftkv_operator.act.executor import Executor
 from raftkv_operator.api.types import ClusterIdentity
-from raftkv_operator.decide import actions, rules
+from raftkv_operator.decide import rules
+from raftkv_operator.decide.actions.admin import RemoveMember, Retire
+from raftkv_operator.decide.actions.identity import WriteLatch
+from raftkv_operator.decide.actions.objects import DeleteStatefulSet
 from raftkv_operator.decide.bootstrap import identity, new_cluster
 from raftkv_operator.decide.cluster_view import Picture
+from raftkv_operator.decide.decisions import Action
 from raftkv_operator.decide.member_view import MemberView
 from raftkv_operator.decide.membership import reconfiguration
 from raftkv_operator.decide.rollout import restarts
+from raftkv_operator.observe.admin_types import Retirement
 from raftkv_operator.observe.interfaces import CLAIMS, CLUSTERS
-from raftkv_operator.observe.state import Retirement
 
 from tests.support.operator.world import NAME, ViolationError, World, sample, settled
 
@@ -39,10 +43,10 @@ def _scale_in() -> World:
 
 
 def test_m10_a_member_destroyed_before_its_id_is_removed(monkeypatch: pytest.MonkeyPatch) -> None:
-    def eager(picture: Picture) -> actions.Action | None:
+    def eager(picture: Picture) -> Action | None:
         for m in picture.leaving:
             if m.set is not None:
-                return actions.DeleteStatefulSet(m.number, m.name, m.set.name, m.set.uid)
+                return DeleteStatefulSet(m.number, m.name, m.set.name, m.set.uid)
         return None
 
     _with_rule(monkeypatch, eager)
@@ -51,10 +55,10 @@ def test_m10_a_member_destroyed_before_its_id_is_removed(monkeypatch: pytest.Mon
 
 
 def test_m10_a_disk_wiped_before_its_id_is_removed(monkeypatch: pytest.MonkeyPatch) -> None:
-    def eager(picture: Picture) -> actions.Action | None:
+    def eager(picture: Picture) -> Action | None:
         for m in picture.leaving:
             ground = Retirement(picture.cluster_identity.cluster_id, m.entry.member_id, m.entry.disk_uuid)
-            return actions.Retire(m.number, m.name, m.address, ground)
+            return Retire(m.number, m.name, m.address, ground)
         return None
 
     _with_rule(monkeypatch, eager)
@@ -63,11 +67,11 @@ def test_m10_a_disk_wiped_before_its_id_is_removed(monkeypatch: pytest.MonkeyPat
 
 
 def test_m7_a_voter_removed_by_the_operator(monkeypatch: pytest.MonkeyPatch) -> None:
-    def eager(picture: Picture) -> actions.Action | None:
+    def eager(picture: Picture) -> Action | None:
         conf = picture.configuration
         for m in picture.leaving:
             if conf is not None and picture.leader is not None:
-                return actions.RemoveMember(m.number, m.name, picture.leader.address, conf.index, m.entry.member_id)
+                return RemoveMember(m.number, m.name, picture.leader.address, conf.index, m.entry.member_id)
         return None
 
     _with_rule(monkeypatch, eager)
@@ -88,13 +92,13 @@ def test_m2_a_latch_written_by_merge_patch(monkeypatch: pytest.MonkeyPatch) -> N
 def test_m2_a_latch_replaced_after_the_cluster_was_opened(monkeypatch: pytest.MonkeyPatch) -> None:
     """Nobody answers: what was promised to clients is still on the disks, and a new cluster would forget it."""
 
-    def anew(picture: Picture) -> actions.Action | None:
+    def anew(picture: Picture) -> Action | None:
         if picture.cluster_identity.phase != "Opened" or picture.configuration is not None:
             return None
         cluster_identity = replace(
             picture.cluster_identity, cluster_id=picture.cluster_identity.cluster_id ^ 1, phase="Latched"
         )
-        return actions.WriteLatch("Form", cluster_identity, "forming the cluster anew")
+        return WriteLatch("Form", cluster_identity, "forming the cluster anew")
 
     world = settled(3)
     _with_rule(monkeypatch, anew)
@@ -109,15 +113,13 @@ def test_m2_a_latch_replaced_after_the_cluster_was_opened(monkeypatch: pytest.Mo
 
 def test_m10_a_member_destroyed_by_a_decision_that_is_stale(monkeypatch: pytest.MonkeyPatch) -> None:
     """The operator decides while fewer members are wished, is stopped, and acts when more are wished again."""
-    decided: list[actions.Action] = []
+    decided: list[Action] = []
     scaled_back = False
 
-    def late(picture: Picture) -> actions.Action | None:
+    def late(picture: Picture) -> Action | None:
         if not decided:
             decided.extend(
-                actions.DeleteStatefulSet(m.number, m.name, m.set.name, m.set.uid)
-                for m in picture.leaving
-                if m.set is not None
+                DeleteStatefulSet(m.number, m.name, m.set.name, m.set.uid) for m in picture.leaving if m.set is not None
             )
         return decided[0] if decided and scaled_back else None
 
@@ -151,7 +153,7 @@ def test_m1_a_number_issued_twice(monkeypatch: pytest.MonkeyPatch) -> None:
 
     def reuse(picture: Picture) -> Any:
         answer = right(picture)
-        if isinstance(answer, actions.WriteLatch) and answer.step == "ReserveNumbers":
+        if isinstance(answer, WriteLatch) and answer.step == "ReserveNumbers":
             fresh = type(picture.cluster_identity.members[0])(1) if picture.cluster_identity.members else None
             if fresh is not None and picture.cluster_identity.member(1) is None:
                 cluster_identity = type(picture.cluster_identity)(
@@ -161,7 +163,7 @@ def test_m1_a_number_issued_twice(monkeypatch: pytest.MonkeyPatch) -> None:
                     picture.cluster_identity.first_member,
                     (*picture.cluster_identity.members, fresh),
                 )
-                return actions.WriteLatch("ReserveNumbers", cluster_identity, "reusing a number")
+                return WriteLatch("ReserveNumbers", cluster_identity, "reusing a number")
         return answer
 
     monkeypatch.setattr(decide_module, "RULES", tuple(reuse if r is right else r for r in decide_module.RULES))

@@ -1,6 +1,6 @@
 """Crash states: every one that a power cut may leave, opened by the real code and held against named invariants.
 
-A run of a job gives a trace (`adr_crash`): each store, flush and fence of the ring beneath the Rust functions, and each
+A run of a job gives a trace (`crash.py`): each store, flush and fence of the ring beneath the Rust functions, and each
 operation on the disk. At each moment of it some things are uncertain: the 8-byte words that were stored and not yet
 flushed and fenced, and the sectors and names that were not yet synced. Any subset of them may have survived. Where a
 moment has few such states all are tried, where many a sample is. What recovery shows is judged by what was acknowledged
