@@ -78,7 +78,7 @@ class SimPeers:
             )
 
     def send_generations(self, to: int, openings: bytes) -> None:
-        self._node.world.post(self._node.id, to, "told", self._node.id, openings)
+        self._node.world.post(self._node.id, to, "handle_generations", self._node.id, openings)
 
 
 class SimEngine:

@@ -147,7 +147,7 @@ def test_m5_a_restored_clean_disk_is_found_out_before_it_promises_anything(seed:
 BLIND = {
     admission_module: {"Gate": lambda own, ring_proof, patience: Gate(own, True, patience)},
     hello_module.HelloValidator: {"refusal": lambda self, hello: None},
-    admission_module.Admission: {"told": lambda self, by, data: None},
+    admission_module.Admission: {"handle_generations": lambda self, by, data: None},
 }
 """No gate, and peers that know nothing of openings."""
 

@@ -304,8 +304,8 @@ def _absent(observed: Observed, manifest: Manifest, is_mounted: bool) -> tuple[s
     where = manifest.adr_path
     if observed.host != manifest.host:
         return (
-            f"{ring} is on host {manifest.host} in {where} and not here ({observed.host}): start it on that host, with the "
-            "same --adr-path mounted",
+            f"{ring} is on host {manifest.host} in {where} and not here ({observed.host}): start it on that host, "
+            "with the same --adr-path mounted",
             "",
         )
     if is_mounted:

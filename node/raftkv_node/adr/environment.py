@@ -1,7 +1,7 @@
 """Detects the durability level: the failures that an acknowledged write survives. It is never overstated (D12).
 
 - `power` survives power loss. It applies to a MAP_SYNC mapping of memory whose region reports a persistence domain. It
-  also applies to fdatasync on a disk, unless a layer beneath is known to be weaker (see `disks`).
+  also applies to fdatasync on a disk, unless a layer beneath is weaker (see `disk_durability`).
 - `kernel` survives a kernel crash or a warm reboot. It applies to emulated persistent memory, where MAP_SYNC is granted
   but the region reports no persistence domain. It also applies to a disk mounted without barriers.
 - `process` survives only the exit of the process. It applies to tmpfs, and to a log buffer in any ordinary file.

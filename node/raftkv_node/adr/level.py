@@ -1,4 +1,4 @@
-"""The durability levels, ordered from weakest to strongest (D12). The `levels` module defines and detects them."""
+"""The durability levels, ordered from weakest to strongest (D12). The `environment` module defines and detects them."""
 
 from __future__ import annotations
 

@@ -164,8 +164,8 @@ class Log(ABC):
     def _appended(self, count: int, size_bytes: int, used_bytes: int, capacity_bytes: int) -> None:
         """Updates the statistics and the backpressure state after an append.
 
-        `used_bytes` is the used part of the buffer's capacity `capacity_bytes`. A concurrent drain may already have reduced
-        it.
+        `used_bytes` is the used part of the buffer's capacity `capacity_bytes`. A concurrent drain may already have
+        reduced it.
         """
         counts = self._counts
         counts["appended_batches"] += 1

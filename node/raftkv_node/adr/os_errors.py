@@ -44,7 +44,7 @@ def describe_error(error: OSError) -> str:
     if error.errno in (errno.EACCES, errno.EPERM) and error.filename:
         return _not_permitted(Path(os.fsdecode(error.filename)), reason)
     if error.errno == errno.EROFS:
-        return f"cannot write{where}: {reason}; mount it writable (if a disk error made it read-only, check the disk first)"
+        return f"cannot write{where}: {reason}; mount it writable (after a disk error, check the disk first)"
     if error.errno == errno.EMFILE:
         limit = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
         return (
@@ -89,10 +89,10 @@ def blocking_path(path: Path) -> Path:
 
     That is `path` itself or its innermost visible ancestor, or else the parent of that path.
     """
-    there = path
-    while there != there.parent and not _is_visible(there):
-        there = there.parent
-    return next((place for place in (there, there.parent) if not has_access(place)), there)
+    visible = path
+    while visible != visible.parent and not _is_visible(visible):
+        visible = visible.parent
+    return next((place for place in (visible, visible.parent) if not has_access(place)), visible)
 
 
 def _is_visible(path: Path) -> bool:

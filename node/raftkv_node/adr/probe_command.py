@@ -1,7 +1,7 @@
 """`raftkv adr probe`: reports the durability level that a directory provides, and why. It changes nothing.
 
-Each check is reported separately. The level is derived from the checks as described in `levels`. The reported reason is
-the first check that rules out a higher level.
+Each check is reported separately. The level is derived from the checks as described in `environment`. The reported
+reason is the first check that rules out a higher level.
 """
 
 from __future__ import annotations

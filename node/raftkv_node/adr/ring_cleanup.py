@@ -1,9 +1,10 @@
 """Cleans up log buffers that removed members left behind on this host.
 
 When a member moves to another host with its disk, its log buffer stays behind. If the member returns, it deletes the
-old buffer itself (see `places`). A member whose removal from the cluster is committed never returns (M10), and
-persistent memory is scarce. The next member of the same cluster that starts on the host therefore deletes the buffer.
-It does so only if the buffer is marked clean, which means that all its records had reached the disk (D9).
+old buffer itself (`ring_directories`). A member whose removal from the cluster is committed never returns
+(M10), and persistent memory is scarce. The next member of the same cluster that starts on the host therefore
+deletes the buffer. It does so only if the buffer is marked clean, which means that all its records had reached
+the disk (D9).
 
 If the disk was damaged after that, the log buffer is evidence (D10). A member that detects the damage on this host
 creates a marker file that keeps its buffers indefinitely. A member that detects it on another host cannot do that, so

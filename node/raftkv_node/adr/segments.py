@@ -174,8 +174,8 @@ class Segments:
         self._chain: list[Segment] = []
         self._fd: int | None = None
         self._unsynced = False
-        #: Whether the last segment's file must no longer be used after an error. `_replacement` is the file that replaces
-        #: it.
+        #: Whether the last segment's file must no longer be used after an error. `_replacement` is the file that
+        #: replaces it.
         self._suspect = False
         self._replacement: Path | None = None
         #: Amount of zeros written ahead of the records, or 0 for none. Must be set before the first write.
@@ -193,8 +193,8 @@ class Segments:
         """Reads and validates all records below `drained_lsn`, which must be intact, and adds them to `index`.
 
         Returns the files that start at or after `drained_lsn` without reading them. Each is a tuple of path, first LSN
-        and generation, taken from the file name. No file is changed. `may_start_at_drained_lsn` means that `drained_lsn` is
-        the start of the newest segment (disk mode), so all earlier segments may have been released.
+        and generation, taken from the file name. No file is changed. `may_start_at_drained_lsn` means that
+        `drained_lsn` is the start of the newest segment (disk mode), so all earlier segments may have been released.
         """
         named = []
         for path in sorted(self._directory.iterdir()) if is_directory(self._directory) else []:

@@ -309,8 +309,8 @@ def _check_durability(state: OpenState, ring_probe: Probe | None) -> Probe:
     disk = options.environment.probe_disk(options.data_dir)
     if options.begins_cluster and is_network(disk.file_system):
         raise DurabilityTooLow(
-            f"{options.data_dir} is on a network file system ({disk.file_system}): {NETWORK_BOOTSTRAP_REASON}; give the new "
-            "cluster a local disk, or a volume that is a block device"
+            f"{options.data_dir} is on a network file system ({disk.file_system}): {NETWORK_BOOTSTRAP_REASON}; "
+            "give the new cluster a local disk, or a volume that is a block device"
         )
     probe = ring_probe if ring_probe is not None else disk
     places = [(probe, options.adr_path or options.data_dir), (disk, options.data_dir)]

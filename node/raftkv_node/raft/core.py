@@ -5,7 +5,7 @@
     Core         state, log, configurations in the log, roles            core.py
     Replication  appends, heartbeats, acknowledgements, commit           replication.py
     Snapshots    sending snapshots to lagging members, installing them   snapshots.py
-    Reading      ReadIndex and forwarding of reads                       reading.py
+    ReadIndex    ReadIndex and forwarding of reads                       read_index.py
     Membership   configuration changes                                   membership.py
     Elections    pre-votes, votes, ticks, leadership transfer            elections.py
     Raft         the public API: step, propose, ready, persisted         raft.py
@@ -130,7 +130,7 @@ class Core(ABC):
     def _after_match(self, member: int, progress: Progress) -> None:
         """Called on the leader after a member's match index has advanced."""
 
-    # -- what the outside may see ----------------------------------------------------------------------------
+    # -- public properties -----------------------------------------------------------------------------------
 
     @property
     def configuration(self) -> Configuration:

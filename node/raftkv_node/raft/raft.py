@@ -262,7 +262,7 @@ class Raft(Elections):
         if message.log_term == self._incarnation:
             self._rejected_proposals.append(RejectedProposal(message.context, ProposalReason(message.reason)))
 
-    # -- input: what the caller has done ---------------------------------------------------------------------
+    # -- input: completed work -------------------------------------------------------------------------------
 
     def persisted(self, number: int) -> None:
         """Records that the writes of all Readys up to `number` are durable on this member.
@@ -406,7 +406,7 @@ class Raft(Elections):
         self._last_configuration = (index, configuration)
         return ConfigurationInForce(index, configuration)
 
-    # -- looking ---------------------------------------------------------------------------------------------
+    # -- status ----------------------------------------------------------------------------------------------
 
     def status(self) -> Status:
         """Returns this member's status. `members` is empty unless this member is the leader."""

@@ -228,7 +228,7 @@ class Replication(Core):
         """
         return min(progress.match, self._log.committed)
 
-    # -- leader: answers -------------------------------------------------------------------------------------
+    # -- leader: responses -----------------------------------------------------------------------------------
 
     def _handle_append_response(self, message: Message) -> None:
         progress = self._record_response(message)

@@ -2,11 +2,11 @@
 
 A connection begins with a hello (hello.py). The sender is checked against what is known about its disk. That is the
 disk UUID that the configuration or an earlier hello has bound to its ID (M4, M6), and the latest log generation that
-any member has stored for it (M5, disk_openings.py).
+any member has stored for it (M5, generations.py).
 
 This member in turn learns what the others have stored about its own log generation. If they know a newer disk, it stops
-permanently. If enough of them have stored its current generation, it may take part (gate.py). Until then it processes
-no Raft messages and starts no election.
+permanently. If enough of them have stored its current generation, it may take part (vote_gate.py). Until then it
+processes no Raft messages and starts no election.
 
 A hello also states the sender's release, which is valid until its connection closes (L1, docs/internals/releases.md).
 """
@@ -56,8 +56,8 @@ class AdmissionHost(Protocol):
     def connected(self) -> Collection[int]:
         """IDs of the members to which messages can currently be sent."""
 
-    def send_generations(self, to: int, openings: bytes) -> None:
-        """Sends the log generations that this member has stored (`openings`) to the member `to`."""
+    def send_generations(self, to: int, generations: bytes) -> None:
+        """Sends the log generations that this member has stored (`generations`) to the member `to`."""
 
     def receipt(self, member: int) -> tuple[int, int]:
         """Returns the latest (term, index) that `member` has acknowledged since its last hello, or (0, 0) if none."""
@@ -78,7 +78,7 @@ class Admission:
         initial_configuration: Configuration,
         *,
         gate_timeout_seconds: float,
-        openings: PeerGenerations,
+        peer_generations: PeerGenerations,
         log: Log,
         recovered: Recovered,
         raft: Raft,
@@ -96,7 +96,7 @@ class Admission:
             recovered.fresh or not self._initial_peers <= identity.bindings.keys()
         )
         self._initial_peers_seen = not self._initial_peers
-        self._generations = openings
+        self._generations = peer_generations
         self._latest_report = GenerationReport()
         self._hellos: dict[int, Hello] = {}
         """The last accepted hello of each member, by member ID."""
@@ -128,17 +128,15 @@ class Admission:
     @property
     def generations(self) -> dict[int, int]:
         """The latest known log generation of each member, including this one."""
-        heard = {member_id: generation for member_id, (generation, _) in self._generations.known.items()}
-        return {**heard, self._identity.member_id: self._log.generation}
+        peers = {member_id: generation for member_id, (generation, _) in self._generations.known.items()}
+        return {**peers, self._identity.member_id: self._log.generation}
 
     @property
     def runs(self) -> dict[int, Runs]:
         """The release and feature level of this member and of each connected member's current process (L1)."""
         connected = self._host.connected
-        handle_generations = {
-            member_id: hello.runs for member_id, hello in self._hellos.items() if member_id in connected
-        }
-        return {**handle_generations, self._identity.member_id: self._runs}
+        peers = {member_id: hello.runs for member_id, hello in self._hellos.items() if member_id in connected}
+        return {**peers, self._identity.member_id: self._runs}
 
     @property
     def _needed_level(self) -> int:
@@ -265,9 +263,9 @@ class Admission:
         configuration = self._raft.committed_configuration[1]
         return members_frame(self._identity.cluster_id, configuration.encode()) if configuration.members else None
 
-    # -- log generations (disk_openings.py, gate.py) -------------------------------------------------------------------
+    # -- log generations (generations.py, vote_gate.py) ----------------------------------------------------------------
 
-    def openings(self, wants_reply: bool = False) -> bytes:
+    def encode_generations(self, wants_reply: bool = False) -> bytes:
         """Encodes the voters and the peers' log generations that this member has stored, for an OPENINGS frame."""
         index, committed = self._raft.committed_configuration
         return GenerationReport(
@@ -275,8 +273,8 @@ class Admission:
         ).encode()
 
     def broadcast_generations(self, wants_reply: bool = False) -> None:
-        """Sends the stored log generations to all connected members. If `wants_reply` is set, requests theirs in return."""
-        frame = self.openings(wants_reply)
+        """Sends the stored log generations to all connected members. `wants_reply` requests theirs in return."""
+        frame = self.encode_generations(wants_reply)
         for member_id in self._host.connected:
             self._host.send_generations(member_id, frame)
 
@@ -285,30 +283,27 @@ class Admission:
 
         Raises :class:`Refused` if they show that this member's disk is not the newest.
         """
-        handle_generations = GenerationReport.decode(data)
+        report = GenerationReport.decode(data)
         own = self._identity.member_id
         current = self._log.generation, self._nonce
-        reported = handle_generations.openings.get(own)
+        reported = report.generations.get(own)
         if reported is not None and reported[0] >= current[0] and reported != current:
-            words = OLDER_DISK if reported[0] > current[0] else RUNS_TWICE
-            self.rejected(by, f"member {own:x} {words} {reported[0]}")
+            problem = OLDER_DISK if reported[0] > current[0] else RUNS_TWICE
+            self.rejected(by, f"member {own:x} {problem} {reported[0]}")
         if reported == current:
             self._gate.stored_by.add(by)
-        if (
-            handle_generations.configuration_index >= self._latest_report.configuration_index
-            and handle_generations.voters
-        ):
-            self._latest_report = handle_generations
+        if report.configuration_index >= self._latest_report.configuration_index and report.voters:
+            self._latest_report = report
         removed = self._raft.committed_configuration[1].removed
-        for member_id, (generation, nonce) in handle_generations.openings.items():
+        for member_id, (generation, nonce) in report.generations.items():
             if (
                 member_id != own
                 and member_id not in removed
                 and generation > self._generations.known.get(member_id, (0, 0))[0]
             ):
                 self._generations.record(member_id, generation, nonce)
-        if handle_generations.wants_reply:
-            self._host.send_generations(by, self.openings())
+        if report.wants_reply:
+            self._host.send_generations(by, self.encode_generations())
         self.check_gate(monotonic())
 
     @property

@@ -1,16 +1,16 @@
 """Durably records the latest log generation of each peer, and shares these records with the other members (M5).
 
-Each time a member opens its log, the log gets a higher generation and a random nonce. The code calls this pair an
-"opening".
+Each time a member opens its log, the log gets a higher generation and a random nonce. The two together are a
+`GenerationId`. The file and the frame type keep their released name, "openings".
 
 A member whose disk is older than one that it has presented before, such as a volume restored from a snapshot, has
 forgotten votes and entries. Its peers detect this from the generation, and reject it. The member must then stop
 permanently, because each restart raises the generation and it would eventually be accepted.
 
-A worker writes an accepted opening to disk, so that the event loop never waits for the disk. The opening then counts as
-*stored*, and all stored openings are sent to every connected member (:class:`GenerationReport`). Each member thus learns which
-peers have stored its own opening, which `gate.py` waits for. It also learns the openings of third members, including
-those from before it joined.
+A worker writes an accepted generation to disk, so that the event loop never waits for the disk. The generation then
+counts as *stored*, and all stored generations are sent to every connected member (:class:`GenerationReport`). Each
+member thus learns which peers have stored its own generation, which `vote_gate.py` waits for. It also learns the
+generations of third members, including those from before it joined.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ _COUNT = struct.Struct("<H")
 _OPENING = struct.Struct("<QQQ")
 
 GenerationId = tuple[int, int]
-"""The (generation, nonce) pair that identifies one opening of a member's log."""
+"""The (generation, nonce) pair that identifies one generation of a member's log."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,15 +103,17 @@ class Jobs(Protocol):
 class PeerGenerations:
     """The latest log generation and nonce of each peer. `known` is the state in memory, and `stored` is on disk."""
 
-    def __init__(self, data_dir: Path, workers: Jobs, stored: Callable[[], None], warn: Callable[[str], None]) -> None:
-        """Reads the file. ``stored`` is called on the event loop thread after each successful write.
+    def __init__(
+        self, data_dir: Path, workers: Jobs, on_stored: Callable[[], None], warn: Callable[[str], None]
+    ) -> None:
+        """Reads the file. ``on_stored`` is called on the event loop thread after each successful write.
 
         Raises :class:`IdentityError` if the file is damaged, and :class:`Newer` if a newer release wrote it.
         """
         self._path = data_dir / FILE_NAME
         self._files = Files()
         self._workers = workers
-        self._on_stored = stored
+        self._on_stored = on_stored
         self._warn = warn
         self._writing = threading.Lock()
         self._write_pending = False

@@ -13,7 +13,7 @@ A frame consists of a kind (one byte) and a body:
     RESPONSE  id u64 | gRPC status u8 | message, or the error's text
     PING      8 bytes that are echoed in a PONG
     MEMBERS   cluster id u64 | the configuration    the response to an ASKING hello
-    OPENINGS  the voters, and the members' stored log generations (disk_openings.py)
+    OPENINGS  the voters, and the members' stored log generations (generations.py)
 
 All integers are little-endian. A malformed frame closes the connection on which it arrived.
 """
@@ -149,7 +149,7 @@ class Handshake(Protocol):
     def rejected(self, by: int, reason: str) -> None:
         """Handles the rejection of this node's hello by the member `by`."""
 
-    def generations(self) -> bytes:
+    def encode_generations(self) -> bytes:
         """Returns the members' log generations that this node has stored, as an encoded :class:`GenerationReport`."""
 
     def handle_generations(self, by: int, data: bytes) -> None:
@@ -302,8 +302,8 @@ class Peers:
         """Records an accepted hello, and closes the member's connections from earlier log generations (M5).
 
         If a disk was copied and both copies run, the older process may have voted in a term in which the newer one
-        votes differently. The older process soon learns that it is outdated (`Admission.handle_generations`). The messages that
-        it sent before then must not count alongside those of the newer process.
+        votes differently. The older process soon learns that it is outdated (`Admission.handle_generations`). The
+        messages that it sent before then must not count alongside those of the newer process.
         """
         member_id = hello.from_id
         self._generation_of[connection] = hello.generation
@@ -378,7 +378,7 @@ class Peers:
         self._inbound_of[hello.from_id] = connection
         self._record_hello(connection, hello)
         self._choose_route(hello.from_id)
-        self.send_generations(hello.from_id, self._handshake.generations())
+        self.send_generations(hello.from_id, self._handshake.encode_generations())
 
     def _refuse(self, connection: int, reason: str, address: str) -> None:
         self._transport.peer_reject(connection, reason.encode())
@@ -423,7 +423,7 @@ class Peers:
         self._record_hello(link_id, hello)
         self._choose_route(link.member_id)
         self._log.info("peer link is up", peer=member(link.member_id), url=link.url)
-        self.send_generations(link.member_id, self._handshake.generations())
+        self.send_generations(link.member_id, self._handshake.encode_generations())
 
     def tick(self, now: float) -> None:
         """Resolves names again and reconnects where links are down, and periodically measures round-trip times."""

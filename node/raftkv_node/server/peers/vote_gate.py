@@ -13,8 +13,8 @@ member takes part once one of these conditions holds:
    That set and a quorum of the others must overlap. So if a newer generation ever existed, one of the responding voters
    knows it and rejects the member.
 4. **Other voters stay unavailable**, and the member is configured to proceed. No quorum of the others was reachable for
-   ``gate_timeout_seconds``, and a quorum that includes this member has stored the generation. A member needs this rule to
-   recover from a crash while the cluster has as many members down as it can tolerate. Proceeding is safe unless this
+   ``gate_timeout_seconds``, and a quorum that includes this member has stored the generation. A member needs this rule
+   to recover from a crash while the cluster has as many members down as it can tolerate. Proceeding is safe unless this
    disk was also restored, which is one more disk failure than the cluster is designed for. With a value of 0, the
    member waits indefinitely instead.
 
@@ -99,4 +99,4 @@ class Gate:
         return self.is_open
 
     def _stored(self, voters: Collection[int]) -> int:
-        return sum(1 for voters in voters if voters in self.stored_by and voters != self._own)
+        return sum(1 for voter in voters if voter in self.stored_by and voter != self._own)

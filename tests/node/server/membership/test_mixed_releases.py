@@ -20,7 +20,7 @@ import sys
 from raftkv_node.server.membership.feature_levels import FeatureLevels
 FeatureLevels.tick = FeatureLevels.look = lambda self, now: None
 from raftkv_node.adr import feature_level
-feature_level.noted_level = lambda data_dir: 0
+feature_level.read_feature_level = lambda data_dir: 0
 from raftkv_node.server.runtime import level_note, newer
 newer.check_configuration = lambda encoded: None
 level_note.LevelNote.raised = lambda note, level: None
@@ -112,7 +112,7 @@ def test_l1_l2_l4_the_level_rises_after_the_last_upgrade_and_keeps_the_old_relea
         wait_until("the note of it (L6)", lambda one=one: read_feature_level(one.data_dir) == FEATURE_LEVEL)
 
     third.restart(old=True)
-    wait_until("a refusal", lambda: "peer refuses this member" in third.log_text())
+    wait_until("a refusal", lambda: "peer rejected this member" in third.log_text())
     assert f"start release {FIRST_RELEASE[FEATURE_LEVEL]} or later there" in third.log_text()
     assert third.get("/health")[0] != 200 and leader.healthy()
 

@@ -71,7 +71,7 @@ class Transport:
 
 
 class Host:
-    """Introductions of the member under test."""
+    """The handshake of the member under test."""
 
     def hello(self, to_id: int) -> Hello:
         return hello(OWN, to_id)
@@ -82,10 +82,10 @@ class Host:
     def rejected(self, by: int, reason: str) -> None:
         pass
 
-    def openings(self) -> bytes:
+    def encode_generations(self) -> bytes:
         return b"stored here"
 
-    def told(self, by: int, data: bytes) -> None:
+    def handle_generations(self, by: int, data: bytes) -> None:
         GenerationReport.decode(data)
         self.told_by = by
 
@@ -158,7 +158,7 @@ def test_a_member_that_no_link_can_be_made_to_is_said_once_and_stops_nothing(fix
     fixture.peers.tick(0.0)
     fixture.peers.tick(0.1)
     assert list(fixture.transport.links.values()) == [("host-2", 2380)]
-    assert fixture.log.getvalue().count("peer cannot be connected to") == 1
+    assert fixture.log.getvalue().count("cannot connect to peer") == 1
     assert "ca_file" in fixture.log.getvalue()
     fixture.peers.set_members({**members, THIRD: "http://host-3:2381"})
     assert sorted(fixture.transport.links.values()) == [("host-2", 2380), ("host-3", 2381)]
@@ -219,10 +219,10 @@ def test_a_refusal_is_logged_once_a_minute_however_often_it_is_met(fixture: Fixt
         stranger = hello(OTHER, cluster=0xC2).encode()
         fixture.peers.handle((_engine.EV_PEER_INBOUND, INBOUND + number, stranger, "address"))
         fixture.peers.tick(0.1 * number)
-    assert fixture.log.getvalue().count("peer is not heard") == 1
+    assert fixture.log.getvalue().count("rejected peer connection") == 1
     fixture.peers.tick(100.0)
     fixture.peers.handle((_engine.EV_PEER_INBOUND, INBOUND, hello(OTHER, cluster=0xC2).encode(), "address"))
-    assert fixture.log.getvalue().count("peer is not heard") == 2
+    assert fixture.log.getvalue().count("rejected peer connection") == 2
     assert len(fixture.transport.rejected) == 51
 
 
@@ -368,7 +368,7 @@ def test_an_asking_node_finds_itself_by_its_url() -> None:
     only = founders([("n1", ("http://a:1",))], "t")
     kind = bytes((FrameKind.MEMBERS,))
     assert discovery.receive([(link, [kind + members_frame(0xC1, only.configuration.encode())])]) is None
-    assert "add it first" in log.getvalue()
+    assert "member add first" in log.getvalue()
     discovery.tick(5.0)
     (link,) = transport.links
     both = founders([("n1", ("http://a:1",)), ("n2", ("http://b:2",))], "t")
