@@ -17,10 +17,10 @@ from dataclasses import dataclass, field, replace
 import grpc
 from raftkv_node.bench import workloads
 from raftkv_node.bench.runner import Outcome, Size, build, run
-from raftkv_node.bench.target import Target
 from raftkv_node.bench.templates import Shape
 from raftkv_node.bench.workloads import LoadPlan, Watchers
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
+from raftkv_node.remote.target import Target
 
 from benchmarks.clusters import Cluster, Member
 from benchmarks.stages import Figures, Session, Wanted, busiest_seconds, look_at_fresh

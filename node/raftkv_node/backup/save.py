@@ -21,11 +21,11 @@ import lmdb
 
 from raftkv_node.adr import EXIT_UNUSABLE, os_errors
 from raftkv_node.config import EXIT_USAGE
-from raftkv_node.follow.fence import MEMBER, fences, lift_fence, raise_fence
 from raftkv_node.follow.source import Rate, Source
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.remote.client import CALL_SECONDS, Access, Remote, RemoteError, connect, stub
 from raftkv_node.remote.credentials import Credentials, Metadata
+from raftkv_node.remote.fence import MEMBER, fences, lift_fence, raise_fence
 from raftkv_node.store import StoreCorrupt, StoreError
 from raftkv_node.util.secret_files import read_password
 from raftkv_node.util.usage import add_json

@@ -13,10 +13,10 @@ from raftkv_node.bench import nodes, report, workloads
 from raftkv_node.bench.max_nodes import find
 from raftkv_node.bench.runner import Progress, Size, fill, grant, run
 from raftkv_node.bench.workloads import LoadPlan, Watchers
+from raftkv_node.remote.target import Target, TargetError, parse_endpoints
 
 from ..config import EXIT_USAGE
 from .options import common, node_count, ratio, seconds, whole
-from .target import Target, TargetError, parse_endpoints
 from .templates import Shape
 
 EXIT_ERRORS = 1

@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 from raftkv_node.bench.nodes import Compactor, Heard, Heartbeats, hear
 from raftkv_node.bench.runner import Size, Watching
-from raftkv_node.bench.target import Target, TargetError
+from raftkv_node.remote.target import Target, TargetError
 
 MOST_NODES = 5_000_000
 _FIRST_GUESS = 20_000

@@ -15,10 +15,10 @@ from typing import Any
 
 from raftkv_node.bench.runner import Interval, Outcome, Size, Watching, grow, run
 from raftkv_node.bench.workloads import Beat, LoadPlan, Operation, Watchers, cas_operation, list_operations
+from raftkv_node.remote.target import Target, TargetError
 
 from .._engine import Histogram, LoadSnapshot
 from . import report
-from .target import Target, TargetError
 from .templates import Shape
 
 RENEW_SECONDS = 10.0

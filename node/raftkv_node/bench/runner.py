@@ -10,9 +10,9 @@ from dataclasses import dataclass, field, replace
 
 from raftkv_node._engine import Histogram, Load, LoadSnapshot
 from raftkv_node.bench import workloads
-from raftkv_node.bench.target import Target, TargetError
 from raftkv_node.bench.templates import Shape
 from raftkv_node.bench.workloads import LoadPlan
+from raftkv_node.remote.target import Target, TargetError
 
 _LOOK_SECONDS = 1.0
 _FILL_CLIENTS = 200

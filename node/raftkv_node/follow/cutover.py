@@ -1,6 +1,6 @@
 """The cutover, in which the replica cluster takes over from its source.
 
-No write is lost, because the source is *fenced* (`follow/fence.py`) before its final revision is read. Keep-alives
+No write is lost, because the source is *fenced* (`remote/fence.py`) before its final revision is read. Keep-alives
 still succeed on the source, so a client there still considers its lock valid. No lease may therefore expire in the
 replica cluster until the source is stopped (`closure`). A failure before the takeover request lifts the fence. After
 that request, the fence stays.
@@ -20,7 +20,6 @@ from typing import Final
 
 from raftkv_node.backup.etcd_file import SnapshotFile
 from raftkv_node.follow.comparison import compare_keys, compare_leases
-from raftkv_node.follow.fence import fences, lift_fence, raise_fence
 from raftkv_node.follow.progress import Progress
 from raftkv_node.follow.replicator import Follower
 from raftkv_node.follow.snapshot_loader import SNAPSHOT, take_in
@@ -28,6 +27,7 @@ from raftkv_node.follow.source import Source
 from raftkv_node.follow.source_shutdown import CLOSED_SECONDS, Closure
 from raftkv_node.follow.target import FOLLOWING, LOADING, OPENED, TAKING_OVER, Target
 from raftkv_node.remote.client import Interrupted, RemoteError, Unfinished, Unreachable
+from raftkv_node.remote.fence import fences, lift_fence, raise_fence
 
 LEVEL_REVISIONS: Final = 1000
 """Maximum lag at which the source is fenced. Replicating the rest blocks writes for some tens of milliseconds."""

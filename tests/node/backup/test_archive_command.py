@@ -13,9 +13,9 @@ import pytest
 from raftkv_node.backup.archive.cluster_client import ClusterError, Members
 from raftkv_node.backup.restore_cli import restore_main, verify_main
 from raftkv_node.backup.save import save_main
-from raftkv_node.bench.target import Endpoint, Target
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.remote.credentials import Credentials
+from raftkv_node.remote.target import Endpoint, Target
 
 from tests.support.engine.certificates import Authority
 from tests.support.machine import free_ports

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 from raftkv_node.bench import cli
-from raftkv_node.bench.target import Endpoint, parse_endpoints
 from raftkv_node.config import EXIT_USAGE
+from raftkv_node.remote.target import Endpoint, parse_endpoints
 
 
 @pytest.mark.parametrize(

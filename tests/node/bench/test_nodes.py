@@ -14,8 +14,8 @@ import pytest
 from raftkv_node.bench import max_nodes, nodes
 from raftkv_node.bench.nodes import Compactor, Heard, Heartbeats, hear
 from raftkv_node.bench.runner import Size
-from raftkv_node.bench.target import Target, TargetError, parse_endpoints
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
+from raftkv_node.remote.target import Target, TargetError, parse_endpoints
 
 from tests.support.server.processes import RAFTKV, NodeProcess, channel, cluster
 

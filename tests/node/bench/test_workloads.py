@@ -18,10 +18,10 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import rsa
 from raftkv_node.bench import report, workloads
 from raftkv_node.bench.runner import Outcome, Size, fill, grant, run
-from raftkv_node.bench.target import Target, TargetError, parse_endpoints
 from raftkv_node.bench.templates import Shape
 from raftkv_node.bench.workloads import LoadPlan, Watchers
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
+from raftkv_node.remote.target import Target, TargetError, parse_endpoints
 
 from tests.support.server.processes import RAFTKV, Cluster, NodeProcess, channel, cluster
 from tests.support.server.users import add_user, enable

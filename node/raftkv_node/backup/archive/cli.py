@@ -15,9 +15,9 @@ from time import time
 
 from raftkv_node.backup.archive.cluster_client import Members
 from raftkv_node.backup.storage import NotStored, StorageError, open_storage
-from raftkv_node.bench.target import Target, TargetError, parse_endpoints
 from raftkv_node.config import EXIT_USAGE
 from raftkv_node.remote.credentials import Credentials
+from raftkv_node.remote.target import Target, TargetError, parse_endpoints
 from raftkv_node.util.listen import listen_address
 from raftkv_node.util.secret_files import read_password
 from raftkv_node.util.usage import add_json

@@ -9,10 +9,10 @@ from typing import Any, Final, TypeVar
 
 import grpc
 
-from raftkv_node.bench.target import Target, TargetError, describe
 from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2
 from raftkv_node.remote.client import stub
 from raftkv_node.remote.credentials import Credentials, Metadata
+from raftkv_node.remote.target import Target, TargetError, describe
 
 CALL_SECONDS: Final = 10.0
 HASH_SECONDS: Final = 3600.0

@@ -12,10 +12,9 @@ from urllib.parse import urlsplit
 
 import grpc
 
+from raftkv_node._engine import TlsConfig
+from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from raftkv_node.util.addresses import grpc_target, host_port
-
-from .._engine import TlsConfig
-from ..pb import rpc_pb2, rpc_pb2_grpc
 
 DEFAULT_PORT = 2379
 _PAGE_KEYS = 5_000
