@@ -12,7 +12,7 @@ from unittest.mock import patch
 
 from raftkv_node import adr, compiled
 from raftkv_node.adr import log as log_module
-from raftkv_node.adr import startup as opening_module
+from raftkv_node.adr import next_generation
 from raftkv_node.raft import Config, Raft, Ready
 from raftkv_node.server.consensus import applier as applier_module
 from raftkv_node.server.consensus import history_purge as sweeping_module
@@ -140,7 +140,7 @@ def installed(world: Surroundings) -> Iterator[None]:
         kv_module: {"monotonic": clock, "READS_PER_SLICE": 1},
         identities: {"Files": lambda: world.starting.files},
         openings_module: {"Files": lambda: world.starting.files},
-        opening_module: {
+        next_generation: {
             "Ring": lambda path, *rest: SimRing(world.starting.place, path, *rest),
             "secrets": SimpleNamespace(token_bytes=token_bytes),
         },

@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from raftkv_node.adr import disk_log, ring_log, startup
+from raftkv_node.adr import disk_log, ring_log, scan
 from raftkv_node.adr.decision_table import Action, Verdict, decide
 from raftkv_node.adr.errors import LogFailed
 from raftkv_node.adr.log import Log
@@ -146,13 +146,13 @@ def found(world: HardWorld) -> str:
     [
         pytest.param(
             losses,
-            {startup: {"decide": starts_without_its_ring}},
+            {scan: {"decide": starts_without_its_ring}},
             {"NO_VOTE_TWICE_AFTER_RING_LOSS", "NO_VOTE_TWICE", "ACKNOWLEDGED_IMPLIES_DURABLE", "FAILED"},
             id="a lost ring is not missed",
         ),
         pytest.param(
             rotting_rings,
-            {startup: {"_read_ring": takes_damage_for_the_end}},
+            {scan: {"_read_ring": takes_damage_for_the_end}},
             {"NO_VOTE_TWICE", "ACKNOWLEDGED_IMPLIES_DURABLE", "RECOVERED_IS_PREFIX"},
             id="damage in a ring taken for its end",
         ),
@@ -211,7 +211,7 @@ def test_a_vote_that_is_given_again_after_a_ring_was_lost_has_a_name_of_its_own(
 def test_a_failure_is_shrunk_to_less_that_breaks_the_same_rule(monkeypatch: pytest.MonkeyPatch) -> None:
     class Planted(HardWorld):
         def __init__(self, seed: int, setup: Any) -> None:
-            super().__init__(seed, setup, planted={startup: {"decide": starts_without_its_ring}})
+            super().__init__(seed, setup, planted={scan: {"decide": starts_without_its_ring}})
 
     monkeypatch.setitem(soak_runs.WORLDS, "hard", Planted)
     for seed in range(PATIENCE):

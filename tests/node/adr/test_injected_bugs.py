@@ -10,8 +10,7 @@ from typing import Any
 
 import pytest
 from raftkv_node._engine import LogCorrupt
-from raftkv_node.adr import Refused, entry
-from raftkv_node.adr import startup as opening_module
+from raftkv_node.adr import Refused, entry, next_generation
 from raftkv_node.adr.ring_log import RingLog
 
 from tests.support.adr.harness import Member, durably, entries
@@ -59,7 +58,7 @@ def row_5(member: Member) -> None:
 
 
 def test_no_generation_bump_is_found(member: Member, monkeypatch: pytest.MonkeyPatch) -> None:
-    following = opening_module._next_manifest
+    following = next_generation._next_manifest
 
     def same(opened: Any, findings: Any, mode: Any) -> Any:
         manifest = following(opened, findings, mode)
@@ -69,7 +68,7 @@ def test_no_generation_bump_is_found(member: Member, monkeypatch: pytest.MonkeyP
         old = findings.previous
         return manifest.replace(generation=old.generation, ring_uuid=old.ring_uuid)
 
-    monkeypatch.setattr(opening_module, "_next_manifest", same)
+    monkeypatch.setattr(next_generation, "_next_manifest", same)
     with pytest.raises(pytest.fail.Exception):
         row_5(member)
 

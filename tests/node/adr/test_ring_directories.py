@@ -533,7 +533,7 @@ def test_a_memory_that_is_bad_everywhere_is_refused_and_nothing_is_lost(member: 
 
 
 def test_where_a_file_lies_is_not_told_reading_it_decides(member: Member, monkeypatch: pytest.MonkeyPatch) -> None:
-    from raftkv_node.adr import startup as opening_module
+    from raftkv_node.adr import next_generation
 
     class Mapped(Machine):
         def extents(self, path: Path) -> list[tuple[int, int]] | None:
@@ -541,7 +541,7 @@ def test_where_a_file_lies_is_not_told_reading_it_decides(member: Member, monkey
 
     member.machine = Mapped(bad=BadBlocks(5, None))
     answers = [False, True]
-    monkeypatch.setattr(opening_module, "readable", lambda path: answers.pop(0))
+    monkeypatch.setattr(next_generation, "readable", lambda path: answers.pop(0))
     log, _ = member.open()
     assert answers == []
     log.close()

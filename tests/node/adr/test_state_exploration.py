@@ -18,8 +18,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 import pytest
-from raftkv_node.adr import Files, Level, Log, Refused, entry
-from raftkv_node.adr import startup as opening_module
+from raftkv_node.adr import Files, Level, Log, Refused, entry, scan
 from raftkv_node.adr.decision_table import Action, Observed, Verdict, decide
 from raftkv_node.adr.manifest import Manifest, State
 from raftkv_node.adr.ring_log import RingLog
@@ -304,7 +303,7 @@ def test_a_row_that_is_left_out_is_found(room: Path, monkeypatch: pytest.MonkeyP
             return Verdict(13, Action.RECOVER, ring=same[0])
         return Verdict(8, Action.SWITCH)
 
-    monkeypatch.setattr(opening_module, "decide", blind)
+    monkeypatch.setattr(scan, "decide", blind)
     with pytest.raises((AssertionError, Refused)):
         for first, (event, opening) in itertools.product(FIRST, STEPS):
             for third in (("restore_disk", ("write_and_stop", None)), ("nothing", ("write_and_stop", None))):

@@ -21,8 +21,7 @@ from typing import Any
 
 import pytest
 from raftkv_node._engine import Ring
-from raftkv_node.adr import CONFIGURATION, ENTRY, HARD_STATE, Files, Log, Record, Recovered
-from raftkv_node.adr import startup as opening_module
+from raftkv_node.adr import CONFIGURATION, ENTRY, HARD_STATE, Files, Log, Record, Recovered, next_generation
 from raftkv_node.adr.disk_log import DiskLog
 from raftkv_node.adr.files import decode_document, encode_document
 from raftkv_node.adr.manifest import MANIFEST_FILE
@@ -324,9 +323,9 @@ class Lab:
             return ring
 
         with self._monkeypatch.context() as patch:
-            patch.setattr(opening_module, "Ring", recorded)
+            patch.setattr(next_generation, "Ring", recorded)
             # Uuids and secrets from the seed: a state can be named, and found again.
-            patch.setattr(opening_module, "secrets", SimpleNamespace(token_bytes=self._rng.randbytes))
+            patch.setattr(next_generation, "secrets", SimpleNamespace(token_bytes=self._rng.randbytes))
             log, recovered = world.member.open(files=files)
             trace.opened = trace.position()
             trace.fenced.append((trace.opened[1], log.durable_lsn))

@@ -12,9 +12,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from raftkv_node.adr import Files, hard_state
+from raftkv_node.adr import Files, hard_state, next_generation
 from raftkv_node.adr import log as log_module
-from raftkv_node.adr import startup as opening_module
 from raftkv_node.adr.manifest import State
 from raftkv_node.adr.records import RECORD_ALIGN_BYTES
 from raftkv_node.adr.ring_file import RingFile, ring_files
@@ -100,35 +99,35 @@ def scan_from_the_first_record(patch: pytest.MonkeyPatch) -> None:
 
 
 def no_generation_bump(patch: pytest.MonkeyPatch) -> None:
-    following = opening_module._next_manifest
+    following = next_generation._next_manifest
 
     def same(opened: Any, findings: Any, mode: Any) -> Any:
         manifest = following(opened, findings, mode)
         return manifest.replace(generation=manifest.generation - (findings.previous is not None))
 
-    patch.setattr(opening_module, "_next_manifest", same)
+    patch.setattr(next_generation, "_next_manifest", same)
 
 
 def generation_reused_after_prepared(patch: pytest.MonkeyPatch) -> None:
-    following = opening_module._next_manifest
+    following = next_generation._next_manifest
 
     def reused(opened: Any, findings: Any, mode: Any) -> Any:
         manifest = following(opened, findings, mode)
         reuse = findings.previous is not None and findings.previous.state == State.PREPARED
         return manifest.replace(generation=manifest.generation - reuse)
 
-    patch.setattr(opening_module, "_next_manifest", reused)
+    patch.setattr(next_generation, "_next_manifest", reused)
 
 
 def old_ring_unlinked_first(patch: pytest.MonkeyPatch) -> None:
-    prepare = opening_module._prepare
+    prepare = next_generation._prepare
 
     def too_early(opened: Any, found: Any, folder: Path) -> Path:
         for ring in ring_files(folder):
             opened.options.files.unlink(ring)
         return prepare(opened, found, folder)
 
-    patch.setattr(opening_module, "_prepare", too_early)
+    patch.setattr(next_generation, "_prepare", too_early)
 
 
 def clean_before_drained(patch: pytest.MonkeyPatch) -> None:

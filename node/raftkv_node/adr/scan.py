@@ -1,0 +1,307 @@
+"""The read-only phase of opening a log (step 1 in `startup`).
+
+It takes the locks, applies the decision table, checks the durability level, and reads the segments and the log buffer.
+A refusal in this phase leaves all files unchanged.
+"""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from raftkv_node._engine import LogCorrupt, LogIndex, RingImage
+from raftkv_node.adr.decision_table import Action, Observed, Verdict, decide
+from raftkv_node.adr.disk_durability import NETWORK_BOOTSTRAP_REASON, is_network
+from raftkv_node.adr.environment import Probe
+from raftkv_node.adr.errors import (
+    LOST_RING_ROWS,
+    REPLACE,
+    DurabilityTooLow,
+    Owned,
+    Refusal,
+    Refused,
+    RingDamaged,
+    Unusable,
+    check_record_format,
+)
+from raftkv_node.adr.feature_level import LEVEL_FILE
+from raftkv_node.adr.files import is_directory
+from raftkv_node.adr.loss import LOSS_FILE
+from raftkv_node.adr.manifest import (
+    MANIFEST_FILE,
+    Manifest,
+    ManifestInvalid,
+    Mode,
+    read_manifest,
+)
+from raftkv_node.adr.open_state import OpenState, ScanResult
+from raftkv_node.adr.options import LogOptions
+from raftkv_node.adr.ring_directories import inspect_recorded_directory, lock
+from raftkv_node.adr.ring_file import (
+    RingFile,
+    find_rings,
+    ring_directory,
+)
+from raftkv_node.adr.segments import Generation, Segments, has_segments
+
+SHARED_PATH_REMEDY = "give each member on a host its own --adr-path"
+#: Files that, like the identity files, do not mark a data directory as used: entries that file systems create
+#: themselves, and documents that do not imply that log data exists.
+_DOCUMENTS = (MANIFEST_FILE, LOSS_FILE, LEVEL_FILE)
+_IGNORED_FILES = frozenset({"lost+found", *(name + end for name in _DOCUMENTS for end in ("", ".tmp"))})
+
+
+def new_open_state(options: LogOptions) -> OpenState:
+    segments = Segments(options.files, options.segment_folder, options.identity.member)
+    return OpenState(options, LogIndex(), segments, locks=[])
+
+
+def scan_log(state: OpenState) -> ScanResult:
+    options = state.options
+    environment = options.environment
+    if not is_directory(options.data_dir):
+        raise Unusable(f"the data directory {options.data_dir} does not exist")
+    state.locks.append(lock(options.data_dir, "data directory"))
+    mode = Mode.DISK if options.adr_path is None else Mode.RING
+    directory = own_ring_directory(options)
+    if directory is not None and is_directory(directory):
+        lock_ring_directory(state, directory)
+    manifest: Manifest | str | None
+    try:
+        manifest = read_manifest(options.data_dir)
+    except ManifestInvalid as error:
+        manifest = str(error)
+    rings = find_rings(directory) if directory is not None else []
+    recorded_directory = None
+    if isinstance(manifest, Manifest):
+        recorded_directory = inspect_recorded_directory(manifest, options.adr_path, environment, state.locks)
+    ring_probe = None
+    if options.adr_path is not None and is_directory(options.adr_path):
+        ring_probe = environment.probe_ring(options.adr_path)
+    observed = Observed(
+        member=options.identity.member,
+        manifest=manifest,
+        others=_has_other_data(options),
+        rings=rings,
+        mode=mode,
+        host=environment.host(),
+        boot_id=environment.boot_id(),
+        file_system=ring_probe.identity if ring_probe is not None else None,
+        kind=ring_probe.file_system if ring_probe is not None else "",
+        unsafe_shutdowns=ring_probe.unsafe_shutdowns if ring_probe is not None else None,
+        begun=options.begun,
+        recorded_directory=recorded_directory,
+        holds_records=lambda ring: isinstance(manifest, Manifest) and _holds_records(ring, manifest),
+    )
+    verdict = _apply_decision_table(state, observed)
+    previous = manifest if isinstance(manifest, Manifest) else None
+    _check_cluster_name(options, previous)
+    if mode == Mode.RING and ring_probe is None:
+        raise Refused(
+            Refusal.ABSENT,
+            f"the log buffer directory {options.adr_path} does not exist on {observed.host}: is it mounted?",
+        )
+    probe = _check_durability(state, ring_probe)
+    scan = ScanResult(previous, verdict, probe, later=[])
+    _read_log(state, scan)
+    known = state.index.configuration
+    if known is not None and options.check_configuration is not None:
+        options.check_configuration(known[-1])
+    return scan
+
+
+def lock_ring_directory(state: OpenState, directory: Path) -> None:
+    """Locks the member's log buffer directory, which is required before any write to it.
+
+    Without the lock, two members that start at the same time would both write there, and neither would accept the
+    directory at its next start.
+    """
+    try:
+        state.locks.append(lock(directory, "log buffer"))
+    except Owned as error:
+        raise Owned(f"{error}, or {SHARED_PATH_REMEDY}") from error
+    state.ring_directory_locked = True
+
+
+def _apply_decision_table(state: OpenState, observed: Observed) -> Verdict:
+    """Returns the decision table's verdict, or raises `Refused`.
+
+    If the caller accepts the loss of the log buffer (`accept_loss`), a lost or damaged buffer is abandoned instead, and
+    the log continues from the data on disk.
+    """
+    try:
+        verdict = decide(observed)
+    except RingDamaged as damaged:  # raised while the log buffer was read to check row 7
+        if not state.options.accept_loss:
+            raise
+        state.abandoned_rings.append(damaged.path)
+        return Verdict(0, Action.SWITCH)
+    if verdict.refusal is None:
+        return verdict
+    if not state.options.accept_loss or verdict.row not in LOST_RING_ROWS:
+        raise Refused(verdict.refusal, verdict.message, verdict.row, verdict.remedy)
+    if verdict.ring is not None:
+        state.abandoned_rings.append(verdict.ring.path)
+    return Verdict(verdict.row, Action.SWITCH)
+
+
+def own_ring_directory(options: LogOptions) -> Path | None:
+    if options.adr_path is None:
+        return None
+    return ring_directory(options.adr_path, options.identity.cluster_id, options.identity.number)
+
+
+def _has_other_data(options: LogOptions) -> bool:
+    """Returns whether there is data besides the identity files: segments, or any file that could be a backend."""
+    ignored = options.identity_files | _IGNORED_FILES | {name + ".tmp" for name in options.identity_files}
+    if has_segments(options.segment_folder):
+        return True
+    for path in options.data_dir.iterdir():
+        if path.name in ignored:
+            continue
+        if path.is_dir() and not any(path.iterdir()):
+            continue
+        return True
+    return False
+
+
+def _holds_records(ring: RingFile, manifest: Manifest) -> bool:
+    return _load(ring, manifest).holds_any(manifest.generation, manifest.seed)
+
+
+def _load(ring: RingFile, manifest: Manifest) -> RingImage:
+    reason = ring.damage(manifest.ring_size_bytes)
+    if reason is not None:
+        raise RingDamaged(ring.path, reason)
+    return ring.load()
+
+
+def _check_cluster_name(options: LogOptions, previous: Manifest | None) -> None:
+    """Raises `Refused` if the manifest records a different namespace or cluster name.
+
+    A volume that appears in another cluster must not be used until it is adopted under a new cluster ID (M5).
+    """
+    if previous is None:
+        return
+    place = (options.identity.namespace, options.identity.cluster_name)
+    recorded = (previous.namespace, previous.cluster_name)
+    if place != recorded:
+        raise Refused(
+            Refusal.MISMATCH,
+            # Released operators match the start of this text, so it must not change.
+            f"the data folder belongs to cluster {'/'.join(recorded)}, not to {'/'.join(place)}",
+        )
+
+
+def _check_durability(state: OpenState, ring_probe: Probe | None) -> Probe:
+    """Sets the log's durability level to the weaker of the log buffer's and the disk's level (D12).
+
+    Returns the log buffer's probe, or the disk's in disk mode. Raises `DurabilityTooLow` if the level is below the
+    minimum, or if a new cluster would be bootstrapped on a network file system.
+    """
+    options = state.options
+    disk = options.environment.probe_disk(options.data_dir)
+    if options.begins_cluster and is_network(disk.file_system):
+        raise DurabilityTooLow(
+            f"{options.data_dir} is on a network file system ({disk.file_system}): {NETWORK_BOOTSTRAP_REASON}; "
+            "give the new cluster a local disk, or a volume that is a block device"
+        )
+    probe = ring_probe if ring_probe is not None else disk
+    places = [(probe, options.adr_path or options.data_dir), (disk, options.data_dir)]
+    if (segments := options.drain_dir) is not None:
+        existing = next(path for path in (segments, *segments.absolute().parents) if is_directory(path))
+        places.append((options.environment.probe_disk(existing), segments))
+    weaker, where = min(places, key=lambda place: place[0].level.rank)
+    state.level, state.medium, state.bad_sectors = weaker.level, probe.medium, probe.bad_sectors
+    if weaker.level.rank < options.minimum_durability.rank:
+        reason = f", {weaker.because}" if weaker.because else ""
+        raise DurabilityTooLow(
+            f"{where} ({weaker.file_system}{reason}) provides durability level {weaker.level}, weaker than the minimum "
+            f"{options.minimum_durability}: use more durable storage, or lower --minimum-durability"
+        )
+    return probe
+
+
+def _read_log(state: OpenState, scan: ScanResult) -> None:
+    """Reads the entire log from the segments and the log buffer, without changing any file.
+
+    Raises `Refused` if the log is corrupt.
+    """
+    previous, verdict = scan.previous, scan.verdict
+    if previous is None:
+        state.index.reset(0, 0)
+        return
+    drained = previous.drained_lsn
+    _check_segments(state.options, previous)
+    scan.later = state.segments.load(drained, state.index, may_start_at_drained_lsn=previous.mode == Mode.DISK)
+    scan.end_lsn = drained
+    if verdict.action != Action.RECOVER:
+        return
+    generation = generation_of(previous)
+    if verdict.ring is None:
+        scan.end_lsn, scan.torn_tail_bytes = state.segments.scan_tail(scan.later, generation, state.index)
+        return
+    try:
+        _read_ring(state, scan, verdict.ring, generation)
+    except RingDamaged as damaged:
+        if not state.options.accept_loss:
+            raise
+        state.abandoned_rings.append(damaged.path)
+        _read_without_ring(state, scan)
+
+
+def _check_segments(options: LogOptions, previous: Manifest) -> None:
+    """Raises `Refused` if segments are expected but there are none.
+
+    With a separate segment directory, the reason is "absent" rather than "corrupt", because that directory may not be
+    mounted yet.
+    """
+    is_expected = previous.drained_lsn > 0 or (previous.mode == Mode.DISK and options.begun)
+    if not is_expected or has_segments(options.segment_folder):
+        return
+    if options.drain_dir is None:
+        raise Refused(Refusal.CORRUPT, f"the log's segments are missing in {options.segment_folder}", remedy=REPLACE)
+    raise Refused(
+        Refusal.ABSENT,
+        f"the log's segments are not in {options.segment_folder}: mount their volume there, or correct --wal-dir or "
+        "--adr-drain-dir, and start again",
+        remedy=f"if they are lost, {REPLACE}",
+    )
+
+
+def _read_without_ring(state: OpenState, scan: ScanResult) -> None:
+    """Reads the log again from the segments alone, and discards all state that was read from the log buffer."""
+    fresh = new_open_state(state.options)
+    state.index, state.segments = fresh.index, fresh.segments
+    scan.verdict = Verdict(scan.verdict.row, Action.SWITCH)
+    scan.tail, scan.replayed, scan.torn_tail_bytes = b"", 0, 0
+    _read_log(state, scan)
+
+
+def generation_of(manifest: Manifest) -> Generation:
+    return Generation(manifest.generation, bytes.fromhex(manifest.ring_uuid), bytes.fromhex(manifest.secret))
+
+
+def _read_ring(state: OpenState, scan: ScanResult, ring: RingFile, generation: Generation) -> None:
+    assert scan.previous is not None
+    start = scan.previous.drained_lsn
+    number, seed = generation.number, generation.seed
+    image = _load(ring, scan.previous)
+    end, scan.replayed, reason, scan.torn_tail_bytes = image.scan(start, number, seed)
+    if reason is not None:
+        check_record_format(ring.path, reason)
+        raise RingDamaged(ring.path, reason)
+    try:
+        scan.tail = image.linear(start, end, number, seed)
+        # Records that will start a new segment must begin with a preamble, or the next start could not read them.
+        begins = not continues_segment(state, start, generation)
+        state.index.absorb(scan.tail, start, number, seed, begins)
+    except LogCorrupt as error:
+        check_record_format(ring.path, error)
+        raise RingDamaged(ring.path, str(error)) from error
+    scan.tail_lsn, scan.end_lsn = start, end
+
+
+def continues_segment(state: OpenState, lsn: int, generation: Generation) -> bool:
+    """Returns whether the records at `lsn` continue the last segment. If not, they must start a new segment."""
+    last = state.segments.segment_at(lsn - 1) if lsn else None
+    return last is not None and last.generation == generation
