@@ -335,15 +335,21 @@ class Store(StateMachine):
     def start_range(self, request: rpc_pb2.RangeRequest) -> bytes | ColdRead:
         """Starts a range read of the applied state. Returns the encoded response, or a `ColdRead` for a worker.
 
-        Raises `EtcdError` as the response for the client.
+        This is `start_one_of_many` and `start_keys` for a single request. Raises `EtcdError` as the response for the
+        client.
         """
         found = self.start_one_of_many(request)
-        return self._reader.start_range(request, self.header()) if isinstance(found, Entry) else found
+        if not isinstance(found, Entry):
+            return found
+        keys = self.start_keys([found])
+        keys.close()  # The `ColdRead` pins the same revision.
+        return ColdRead(self._pins, self.revision, lambda: next(keys.responses())[0])
 
     def start_one_of_many(self, request: rpc_pb2.RangeRequest) -> bytes | ColdRead | Entry:
-        """Starts a range read like `start_range`, but returns the index `Entry` for a read of one uncached key.
+        """Starts one of a turn's range reads. Returns the encoded response, or a `ColdRead` for a worker.
 
-        Pass such entries to `start_keys` before anything else is applied.
+        For a read of one uncached key, returns its index `Entry` instead. Pass all such entries to `start_keys` before
+        anything else is applied. Raises `EtcdError` as the response for the client.
         """
         mvcc = self.mvcc
         self.ranges_total += 1

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
@@ -90,9 +91,24 @@ class Pair:
                 self.driver.apply(*requests)
 
     def check(self, request: rpc_pb2.RangeRequest) -> None:
-        assert plain(self.driver.range(request.key, request.range_end, **_rest(request))) == self.model.apply(request)
+        self.start_check(request)()
+
+    def start_check(self, *requests: rpc_pb2.RangeRequest) -> Callable[[], None]:
+        """Starts reads now. The returned function finishes them and compares them with the model's present answers."""
+        expected = [self.model.apply(request) for request in requests]
+        finish = self.driver.start_ranges(*requests)
+
+        def check() -> None:
+            assert [plain(response) for response in finish()] == expected
+
+        return check
+
+    def single_key_reads(self) -> list[rpc_pb2.RangeRequest]:
+        """Returns a read of each key that ever existed."""
+        return [rpc_pb2.RangeRequest(key=key) for key in sorted(set().union(*self.model.history))]
 
     def check_all(self) -> None:
+        self.start_check(*self.single_key_reads())()
         for revision in range(max(self.model.compacted, 1), self.model.revision + 1):
             self.check(rpc_pb2.RangeRequest(key=b"\0", range_end=b"\0", revision=revision))
 
@@ -119,10 +135,6 @@ class Pair:
             found = {(record_key(data), main_of(rid)) for rid, data in records}
         assert found == expected | {(key, model.revision) for key in deleted}
         assert {key for key, _ in found} == set(self.driver.store.mvcc.index.entries)
-
-
-def _rest(request: rpc_pb2.RangeRequest) -> dict[str, Any]:
-    return {field.name: value for field, value in request.ListFields() if field.name not in ("key", "range_end")}
 
 
 @SETTINGS
@@ -165,17 +177,10 @@ def test_reads_are_as_of_their_start(steps: list[tuple[Any, str]], late: list[An
     with fast_folder() as folder:
         pair = Pair(Path(folder), value_cache_bytes=0)
         waiting: list[tuple[Any, ColdRead, Any]] = []
+        checks: list[Callable[[], None]] = []
         for request, moment in [*steps, *((request, "") for request in late)]:
             if isinstance(request, rpc_pb2.RangeRequest):
-                expected = pair.model.apply(request)
-                if isinstance(expected, Exception):
-                    pair.check(request)
-                    continue
-                read = pair.driver.store.start_range(request)
-                if isinstance(read, bytes):
-                    assert plain(rpc_pb2.RangeResponse.FromString(read)) == expected
-                else:
-                    waiting.append((rpc_pb2.RangeResponse, read, expected))
+                checks.append(pair.start_check(request, *pair.single_key_reads()))
             elif isinstance(request, rpc_pb2.TxnRequest) and request in late:
                 pass
             elif not isinstance(request, rpc_pb2.TxnRequest) or not _reads_only(request):
@@ -190,6 +195,8 @@ def test_reads_are_as_of_their_start(steps: list[tuple[Any, str]], late: list[An
                     waiting.append((rpc_pb2.TxnResponse, read, expected))
             if moment != "crash":
                 pair.disturb(moment)
+        for check in checks:
+            check()
         for response_type, read, expected in waiting:
             assert plain(response_type.FromString(read.run())) == expected
         pair.driver.sweep()

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import tempfile
+from collections.abc import Callable
 from pathlib import Path
 from typing import Any, NamedTuple, TypeVar
 
@@ -13,6 +14,7 @@ from raftkv_node.store import Batch, ColdRead, EtcdError, PendingCompaction, Sto
 from raftkv_node.store.auth.apply import encode_login
 from raftkv_node.store.auth.sessions import hash_token
 from raftkv_node.store.lease.apply import DECIDED, LEASE_NUMBER, REMAINING
+from raftkv_node.store.mvcc.entry import Entry
 
 CLUSTER, MEMBER, TERM = 0xC1C2C3C4C5C6C7C8, 0xA1, 3
 
@@ -162,10 +164,37 @@ class Driver:
     def range(self, key: bytes, range_end: bytes = b"", **more: Any) -> Any:
         """A parsed RangeResponse, or the error."""
         request = rpc_pb2.RangeRequest(key=key, range_end=range_end, **more)
-        try:
-            return rpc_pb2.RangeResponse.FromString(self.run(self.store.start_range(request)))
-        except EtcdError as error:
-            return error
+        return self.start_ranges(request)()[0]
+
+    def start_ranges(self, *requests: rpc_pb2.RangeRequest) -> Callable[[], list[Any]]:
+        """Starts reads as the KV service does in one turn, with one job for all uncached single keys.
+
+        The returned function does the workers' part, and returns a parsed RangeResponse or an error per request.
+        """
+        started: list[bytes | ColdRead | Entry | EtcdError] = []
+        for request in requests:
+            try:
+                started.append(self.store.start_one_of_many(request))
+            except EtcdError as error:
+                started.append(error)
+        entries = [read for read in started if isinstance(read, Entry)]
+        cold_keys = self.store.start_keys(entries) if entries else None
+
+        def finish() -> list[Any]:
+            batched: list[bytes] = []
+            if cold_keys is not None:
+                batched = [response for part in cold_keys.responses() for response in part]
+                cold_keys.close()
+            responses: list[Any] = []
+            for read in started:
+                if isinstance(read, EtcdError):
+                    responses.append(read)
+                else:
+                    encoded = batched.pop(0) if isinstance(read, Entry) else self.run(read)
+                    responses.append(rpc_pb2.RangeResponse.FromString(encoded))
+            return responses
+
+        return finish
 
     def read_txn(self, request: rpc_pb2.TxnRequest) -> Any:
         try:
