@@ -223,7 +223,7 @@ def _claimed(folder: Path, disk_uuid: bytes) -> Iterator[Path]:
 
 
 def _check_empty(folder: Path, disk_uuid: bytes) -> None:
-    names = {one.name for one in folder.iterdir()} - {unfinished_restore.HARMLESS} if folder.exists() else set()
+    names = {one.name for one in folder.iterdir()} - {unfinished_restore.LOST_AND_FOUND} if folder.exists() else set()
     is_left = RESTORING in names and identities.FILE_NAME not in names and names <= _MADE_HERE
     if names and not (is_left or (names <= {identities.FILE_NAME, RESTORING} and _waits(folder, disk_uuid))):
         shown = ", ".join(sorted(names)[:3])

@@ -11,11 +11,11 @@ def check_config(settings: Settings) -> None:
     """Print one line per setting, without its value. Then raise `ConfigError` if a start would refuse the settings."""
     bootstrapping = not holds_member(settings.unchecked.data_dir)
     wal_dir.resolve(settings, settings.unchecked)
-    rows = [(name, one) for one in settings.findings(bootstrapping=bootstrapping) for name in one.names]
+    rows = [(name, finding) for finding in settings.findings(bootstrapping=bootstrapping) for name in finding.names]
     name_width = max((len(name) for name, _ in rows), default=0)
-    treatment_width = max((len(one.treatment) for _, one in rows), default=0)
-    for name, one in rows:
-        print(f"{name:{name_width}}  {one.treatment:{treatment_width}}  {one.reason}".rstrip())
+    treatment_width = max((len(finding.treatment) for _, finding in rows), default=0)
+    for name, finding in rows:
+        print(f"{name:{name_width}}  {finding.treatment:{treatment_width}}  {finding.reason}".rstrip())
     config = settings.checked()
     if bootstrapping:
         check_founding(config)

@@ -114,15 +114,15 @@ def test_one_that_stands_still_goes_once_its_place_is_wanted(monkeypatch: pytest
     service: Any = snapshot_save.SnapshotService(tmp_path, *[cast(Any, None)] * 3)
     answers: list[object] = []
     stream = ServerStream(1, 36, cast(Any, None), cast(Any, None))
-    service._room(stream, answers.append)
+    service._wait_for_client(stream, answers.append)
     now[0] = 100.0
     service.tick()
     assert not answers
-    service._refused_at = 99.0
+    service._rejected_at = 99.0
     service.tick()
     assert answers == [TOO_MANY_REQUESTS]
-    service._room(stream, answers.append)
+    service._wait_for_client(stream, answers.append)
     stream.drained()
     assert answers[1:] == [b""]
     service.tick()
-    assert not service._awaited
+    assert not service._polls

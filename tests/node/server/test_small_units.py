@@ -27,7 +27,7 @@ from raftkv_node.api.http import (
 from raftkv_node.server.metrics.collector import Histogram
 from raftkv_node.server.peers.resolver import make_resolver, parse_hosts
 from raftkv_node.server.runtime.log import Logger
-from raftkv_node.server.services.probes import METRICS_TRIES, render_metrics
+from raftkv_node.server.services.probes import METRICS_ATTEMPTS, render_metrics
 
 
 def test_hosts_are_read_as_etc_hosts() -> None:
@@ -128,7 +128,7 @@ class Changing:
             yield GaugeMetricFamily(f"figure_{one}", "text", value)
 
 
-@pytest.mark.parametrize(("times", "status"), [(0, 200), (METRICS_TRIES - 1, 200), (METRICS_TRIES, 500)])
+@pytest.mark.parametrize(("times", "status"), [(0, 200), (METRICS_ATTEMPTS - 1, 200), (METRICS_ATTEMPTS, 500)])
 def test_figures_that_change_while_they_are_read_end_nothing(times: int, status: int) -> None:
     registry = CollectorRegistry(auto_describe=False)
     registry.register(Changing(times))
@@ -151,7 +151,7 @@ def test_log_lines_stay_lines() -> None:
     text, objects = io.StringIO(), io.StringIO()
     Logger(stream=text, clock=lambda: 0.0).warn("peer refused", reason='a "b"\nc', id="a1")
     assert text.getvalue() == '1970-01-01T00:00:00.000Z WARN  peer refused reason="a \\"b\\"\\nc" id=a1\n'
-    Logger(form="json", stream=objects, clock=lambda: 0.0).info("started", term=3)
+    Logger(log_format="json", stream=objects, clock=lambda: 0.0).info("started", term=3)
     assert json.loads(objects.getvalue()) == {
         "time": "1970-01-01T00:00:00.000Z", "level": "info", "event": "started", "term": 3,
     }  # fmt: skip

@@ -18,8 +18,8 @@ def is_password(password: str, hashed: bytes) -> bool:
     """Returns True if `hashed` is the hash of `password`. Takes as long as hashing the password."""
     import bcrypt
 
-    given = password.encode()
-    return len(given) <= MAX_PASSWORD_BYTES and bool(hashed) and bool(bcrypt.checkpw(given, hashed))
+    encoded = password.encode()
+    return len(encoded) <= MAX_PASSWORD_BYTES and bool(hashed) and bool(bcrypt.checkpw(encoded, hashed))
 
 
 def hash_password(password: str, cost: int) -> str:

@@ -43,15 +43,15 @@ _OPTIONS: Final[Any] = {
 class SignedTokens:
     """Signs and verifies auth tokens. The constructor raises ``ValueError`` if the keys cannot be used."""
 
-    def __init__(self, wanted: AuthToken, *, wall: Callable[[], float] = time) -> None:
-        self._method = wanted.method
-        self._seconds = wanted.seconds
+    def __init__(self, settings: AuthToken, *, wall: Callable[[], float] = time) -> None:
+        self._method = settings.method
+        self._seconds = settings.seconds
         self._wall = wall
-        self._private, self._public = _keys(wanted)
-        self.weakness = jwt.get_algorithm_by_name(wanted.method).check_key_length(self._public) or ""
+        self._private, self._public = _keys(settings)
+        self.weakness = jwt.get_algorithm_by_name(settings.method).check_key_length(self._public) or ""
         """A warning about a key that is too short. Empty if the key is long enough."""
         warnings.filterwarnings("ignore", category=jwt.InsecureKeyLengthWarning)
-        self._known: dict[bytes, tuple[bytes, float]] = {}
+        self._cache: dict[bytes, tuple[bytes, float]] = {}
         """Cache of verified tokens. Each maps to its proof of identity and its expiry time."""
 
     @property
@@ -67,19 +67,19 @@ class SignedTokens:
     def proof_of(self, token: bytes, now: float | None = None) -> bytes:
         """Returns a token's proof of identity in the format of `store.sessions`, or only its hash if it is invalid."""
         now = monotonic() if now is None else now
-        known = self._known.get(token)
-        if known is not None and known[1] > now:
-            return known[0]
-        self._known.pop(token, None)
-        found = self._verified(token, now)
-        if found is None:
+        cached = self._cache.get(token)
+        if cached is not None and cached[1] > now:
+            return cached[0]
+        self._cache.pop(token, None)
+        verified = self._verify(token, now)
+        if verified is None:
             return hash_token(token)
-        if len(self._known) >= MAX_REMEMBERED:
-            del self._known[next(iter(self._known))]
-        self._known[token] = found
-        return found[0]
+        if len(self._cache) >= MAX_REMEMBERED:
+            del self._cache[next(iter(self._cache))]
+        self._cache[token] = verified
+        return verified[0]
 
-    def _verified(self, token: bytes, now: float) -> tuple[bytes, float] | None:
+    def _verify(self, token: bytes, now: float) -> tuple[bytes, float] | None:
         if len(token) > MAX_TOKEN_BYTES:
             return None
         try:
@@ -90,35 +90,39 @@ class SignedTokens:
         revision: Any = claims.get("revision")
         if not isinstance(user, str) or not user or not _is_count(revision):
             return None
-        until = now + int(claims["exp"]) - self._wall() if "exp" in claims else math.inf
-        return encode_proof(user, int(revision), until), until
+        expires_at = now + int(claims["exp"]) - self._wall() if "exp" in claims else math.inf
+        return encode_proof(user, int(revision), expires_at), expires_at
 
 
 def _is_count(value: Any) -> bool:
     return type(value) in (int, float) and 0 <= value < 1 << 64
 
 
-def _keys(wanted: AuthToken) -> tuple[Any, Any]:
+def _keys(settings: AuthToken) -> tuple[Any, Any]:
     """Loads and returns the signing key, which may be None, and the verification key."""
-    secret = _read(wanted.private_key)
-    if wanted.method.startswith("HS"):
+    secret = _read(settings.private_key)
+    if settings.method.startswith("HS"):
         if not secret:
-            raise ValueError(f"{wanted.private_key} is empty")
+            raise ValueError(f"{settings.private_key} is empty")
         try:
-            jwt.get_algorithm_by_name(wanted.method).prepare_key(secret)
+            jwt.get_algorithm_by_name(settings.method).prepare_key(secret)
         except jwt.InvalidKeyError:
             raise ValueError(
-                f"{wanted.private_key} holds a key of a pair, and {wanted.method} wants a secret"
+                f"{settings.private_key} holds a key of a pair, and {settings.method} wants a secret"
             ) from None
         return secret, secret
-    private = _of_kind(wanted, wanted.private_key, _private_key(wanted.private_key, secret)) if secret else None
+    private = (
+        _check_key_type(settings, settings.private_key, _private_key(settings.private_key, secret)) if secret else None
+    )
     public = None
-    if wanted.public_key is not None:
-        public = _of_kind(wanted, wanted.public_key, _public_key(wanted.public_key, _read(wanted.public_key)))
+    if settings.public_key is not None:
+        public = _check_key_type(
+            settings, settings.public_key, _public_key(settings.public_key, _read(settings.public_key))
+        )
     if private is None:
         return None, public
     if public is not None and public != private.public_key():
-        raise ValueError(f"{wanted.public_key} is not the public key of {wanted.private_key}")
+        raise ValueError(f"{settings.public_key} is not the public key of {settings.private_key}")
     return private, private.public_key()
 
 
@@ -149,13 +153,13 @@ def _public_key(path: Path | None, text: bytes) -> Any:
         raise ValueError(f"{path} holds neither a public key nor a certificate (PEM)") from None
 
 
-def _of_kind(wanted: AuthToken, path: Path | None, found: Any) -> Any:
-    """Returns the key `found` if it suits the signing method. Raises ValueError otherwise."""
-    name, kinds = _KEYS[wanted.method[:2]]
-    curve = _CURVES.get(wanted.method)
-    if not isinstance(found, kinds):
-        raise ValueError(f"the key in {path} is no {name} key, as {wanted.method} wants it")
-    key: Any = found
+def _check_key_type(settings: AuthToken, path: Path | None, loaded: Any) -> Any:
+    """Returns the key `loaded` if it suits the signing method. Raises ValueError otherwise."""
+    name, kinds = _KEYS[settings.method[:2]]
+    curve = _CURVES.get(settings.method)
+    if not isinstance(loaded, kinds):
+        raise ValueError(f"the key in {path} is no {name} key, as {settings.method} wants it")
+    key: Any = loaded
     if curve is not None and key.curve.name != curve:
-        raise ValueError(f"the key in {path} is of the curve {key.curve.name}, and {wanted.method} wants {curve}")
+        raise ValueError(f"the key in {path} is of the curve {key.curve.name}, and {settings.method} wants {curve}")
     return key

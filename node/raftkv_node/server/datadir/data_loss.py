@@ -65,18 +65,18 @@ def explained(config: NodeConfig, identity: Identity, refused: Refused) -> Refus
     """
     if not refused.disk_is_left and refused.kind != Refusal.MISMATCH:
         return refused
-    held = committed(config.data_dir / install.BACKEND)
+    backend = committed(config.data_dir / install.BACKEND)
     if identity.operated:
-        if held is None:
+        if backend is None:
             return refused
-        has = f"its disk has entry {held.applied_index} of term {held.applied_term}"
-        finding, left = f"{refused.finding} ({has})", refused.disk_is_left
-        return Refused(refused.kind, finding, refused.row, refused.remedy, disk_is_left=left)
+        position = f"its disk has entry {backend.applied_index} of term {backend.applied_term}"
+        finding, disk_is_left = f"{refused.finding} ({position})", refused.disk_is_left
+        return Refused(refused.kind, finding, refused.row, refused.remedy, disk_is_left=disk_is_left)
     if not refused.disk_is_left:
         return refused
-    known = held.configuration if held is not None and held.configuration else identity.founding
-    voters = Configuration.decode(known).voters if known else frozenset()
-    index = held.applied_index if held is not None else 0
+    configuration = backend.configuration if backend is not None and backend.configuration else identity.founding
+    voters = Configuration.decode(configuration).voters if configuration else frozenset()
+    index = backend.applied_index if backend is not None else 0
     if voters != {identity.member_id}:
         if refused.kind == Refusal.ABSENT:
             return refused

@@ -27,24 +27,24 @@ class LevelNote:
         self._logger = logger
         self.level = read_feature_level(data_dir)
         """The level that is durably recorded."""
-        self._wanted = self.level
-        self._under_way = self._told = False
+        self._target_level = self.level
+        self._writing = self._failure_logged = False
 
     def raised(self, level: int) -> None:
         """Schedules recording `level`, which the cluster has just reached or already had when the member started."""
-        self._wanted = max(self._wanted, level)
+        self._target_level = max(self._target_level, level)
         self.write()
 
     def write(self) -> None:
         """Submits a worker job if the recorded level is out of date. Must be called on every tick, to retry
         failures."""
-        if self._under_way or self._wanted == self.level:
+        if self._writing or self._target_level == self.level:
             return
         try:
-            self._workers.submit(partial(self._write, self._wanted))
-            self._under_way = True
+            self._workers.submit(partial(self._write, self._target_level))
+            self._writing = True
         except Full:
-            self._tell("the workers have too much to do")
+            self._log_failure("the workers have too much to do")
 
     def _write(self, level: int) -> None:
         """Writes the level to disk. Runs on a worker thread."""
@@ -57,15 +57,15 @@ class LevelNote:
 
     def _written(self, level: int, failure: str) -> None:
         """Handles the result of a write. Runs on the event loop thread."""
-        self._under_way = False
+        self._writing = False
         if failure:
-            self._tell(failure)
+            self._log_failure(failure)
             return
-        self.level, self._told = level, False
+        self.level, self._failure_logged = level, False
         self.write()
 
-    def _tell(self, why: str) -> None:
+    def _log_failure(self, reason: str) -> None:
         """Logs a failure only once until a write succeeds, because the write is retried several times per second."""
-        if not self._told:
-            self._told = True
-            self._logger.warn("the feature level cannot be noted yet", reached=self._wanted, reason=why)
+        if not self._failure_logged:
+            self._failure_logged = True
+            self._logger.warn("the feature level cannot be noted yet", reached=self._target_level, reason=reason)

@@ -36,7 +36,7 @@ RESTORING = "restoring"
 DISOWNED = (
     "this member's disk is older than one that it has shown, or a copy: was a volume restored? Replace the member"
 )
-_OF_A_MEMBER = frozenset(
+_MEMBER_FILES = frozenset(
     {MANIFEST_FILE, SEGMENT_FOLDER, install.BACKEND, install.REPLACED, install.WHOLE, install.PARTIAL}
 )
 """Entries in a data directory that show that it belongs to a member, even if the identity file is missing."""
@@ -126,33 +126,33 @@ class Identity:
     def issued(self) -> bool:
         return self.member_id != 0
 
-    def issue(self, wanted: Identity) -> Identity:
-        """Returns this identity with the IDs of ``wanted`` (M1).
+    def issue(self, requested: Identity) -> Identity:
+        """Returns this identity with the IDs of ``requested`` (M1).
 
         A repeat with the same content is idempotent. Raises :class:`IdentityError` for any other content.
         """
-        if wanted.disk_uuid != self.disk_uuid:
-            raise IdentityError(f"this disk is {self.disk_uuid.hex()}, not {wanted.disk_uuid.hex()}")
-        if not wanted.cluster_id or not wanted.member_id:
+        if requested.disk_uuid != self.disk_uuid:
+            raise IdentityError(f"this disk is {self.disk_uuid.hex()}, not {requested.disk_uuid.hex()}")
+        if not requested.cluster_id or not requested.member_id:
             raise IdentityError("an identity needs a cluster id and a member id")
-        if self.number and wanted.number != self.number:
-            raise IdentityError(f"this node has number {self.number}, not {wanted.number}")
+        if self.number and requested.number != self.number:
+            raise IdentityError(f"this node has number {self.number}, not {requested.number}")
         if self.retired:
             raise IdentityError("this node is being wiped")
         if not self.issued:
-            return replace(wanted, bindings=self.bindings)
-        same = replace(
-            wanted,
+            return replace(requested, bindings=self.bindings)
+        repeated = replace(
+            requested,
             peers=self.peers,
             bindings=self.bindings,
             begun=self.begun,
             began_level=self.began_level,
             disowned=self.disowned,
         )
-        if same != self:
+        if repeated != self:
             raise IdentityError(
                 f"this node already is member {self.member_id:x} of cluster {self.cluster_id:x}"
-                + (", with other content" if same.member_id == self.member_id else "")
+                + (", with other content" if repeated.member_id == self.member_id else "")
             )
         return self
 
@@ -169,12 +169,12 @@ class Identity:
                 "zone": self.zone,
                 "operated": self.operated,
                 "founding": self.founding.hex(),
-                "peers": [[f"{one.member_id:016x}", one.peer_url, one.disk_uuid.hex()] for one in self.peers],
+                "peers": [[f"{item.member_id:016x}", item.peer_url, item.disk_uuid.hex()] for item in self.peers],
                 "bindings": {f"{member:016x}": disk.hex() for member, disk in sorted(self.bindings.items())},
                 "begun": self.begun,
                 "began_level": self.began_level,
                 "disowned": self.disowned,
-                "forcing": [f"{one:016x}" for one in self.forcing or ()],
+                "forcing": [f"{item:016x}" for item in self.forcing or ()],
                 "forcing_disk": self.forcing_disk.hex(),
                 "forced_from": f"{self.forced_from:016x}",
                 "origin": self.origin,
@@ -246,40 +246,43 @@ def _pair(ids: list[str]) -> tuple[int, int] | None:
     return int(cluster, 16), int(member, 16)
 
 
-def save(folder: Path, identity: Identity) -> None:
+def save(data_dir: Path, identity: Identity) -> None:
     """Replaces the identity file atomically and durably."""
-    replace_file(Files(), folder / FILE_NAME, identity.encode())
+    replace_file(Files(), data_dir / FILE_NAME, identity.encode())
 
 
-def _not_ours(folder: Path, names: list[str]) -> IdentityError:
+def _missing_identity_error(data_dir: Path, names: list[str]) -> IdentityError:
     """Returns the error for a directory that contains `names` but no identity file."""
     if RESTORING in names:
         return ForeignFolder(
-            f"a restore to {folder} was cut off or has failed: run `raftkv snapshot restore` again, or empty the folder"
+            f"a restore to {data_dir} was cut off or has failed: run `raftkv snapshot restore` again, or empty the "
+            "folder"
         )
-    if any((root / "snap" / "db").exists() or any(root.glob("wal/*.wal")) for root in (folder, folder / "member")):
+    if any((root / "snap" / "db").exists() or any(root.glob("wal/*.wal")) for root in (data_dir, data_dir / "member")):
         return ForeignFolder(
-            f"{folder} is etcd's data folder, which RaftKV does not read (nothing was changed): start with an empty "
+            f"{data_dir} is etcd's data folder, which RaftKV does not read (nothing was changed): start with an empty "
             "--data-dir and bring the data over with `raftkv follow`, or `raftkv snapshot save` and `restore`"
         )
-    holds = f"{folder} holds {', '.join(names[:3])} but no identity file"
-    if _OF_A_MEMBER.isdisjoint(names):
-        return ForeignFolder(f"{holds}: it is no member's data folder (nothing was changed); give an empty --data-dir")
-    return IdentityError(holds)
+    problem = f"{data_dir} holds {', '.join(names[:3])} but no identity file"
+    if _MEMBER_FILES.isdisjoint(names):
+        return ForeignFolder(
+            f"{problem}: it is no member's data folder (nothing was changed); give an empty --data-dir"
+        )
+    return IdentityError(problem)
 
 
-def holds_member(folder: Path) -> bool:
+def holds_member(data_dir: Path) -> bool:
     """Whether a member already exists in the data directory, so that a start does not bootstrap. Writes nothing."""
     try:
-        return Identity.decode((folder / FILE_NAME).read_bytes()).issued
+        return Identity.decode((data_dir / FILE_NAME).read_bytes()).issued
     except (FileNotFoundError, NotADirectoryError):
         return False
     except (IdentityError, OSError):
         return True  # The start reports why the file is unusable.
 
 
-def load_or_format(folder: Path, number: int, name: str, ignored: Collection[str] = ()) -> Identity:
-    """Loads the identity in `folder`. An empty directory is first initialized with a random disk UUID.
+def load_or_format(data_dir: Path, number: int, name: str, ignored: Collection[str] = ()) -> Identity:
+    """Loads the identity in `data_dir`. An empty directory is first initialized with a random disk UUID.
 
     Entries named in `ignored` do not count as content.
 
@@ -287,14 +290,14 @@ def load_or_format(folder: Path, number: int, name: str, ignored: Collection[str
     identity is never guessed for existing data. The error is a :class:`ForeignFolder` if the content is not a RaftKV
     member's.
     """
-    path = folder / FILE_NAME
+    path = data_dir / FILE_NAME
     try:
         return Identity.decode(path.read_bytes())
     except FileNotFoundError:
         pass
-    others = sorted({entry.name for entry in folder.iterdir()} - {"lost+found", f"{FILE_NAME}.tmp", *ignored})
+    others = sorted({entry.name for entry in data_dir.iterdir()} - {"lost+found", f"{FILE_NAME}.tmp", *ignored})
     if others:
-        raise _not_ours(folder, others)
+        raise _missing_identity_error(data_dir, others)
     identity = Identity(disk_uuid=os.urandom(16), number=number, name=name)
-    save(folder, identity)
+    save(data_dir, identity)
     return identity

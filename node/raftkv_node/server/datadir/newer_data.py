@@ -19,15 +19,15 @@ from raftkv_node.releases import FEATURE_LEVEL
 from raftkv_node.store.backend import install
 from raftkv_node.store.recovery import committed
 
-_WHAT = "the cluster's configuration"
+_SUBJECT = "the cluster's configuration"
 
 
 def check_store(data_dir: Path) -> None:
     """Raises `Newer` if the backend, or a snapshot that will replace it, has a later format or feature level."""
     for name in (install.BACKEND, install.WHOLE):
-        held = committed(data_dir / name)
-        if held is not None and held.configuration:
-            check_configuration(held.configuration)
+        backend = committed(data_dir / name)
+        if backend is not None and backend.configuration:
+            check_configuration(backend.configuration)
 
 
 def check_configuration(encoded: bytes) -> None:
@@ -38,8 +38,8 @@ def check_configuration(encoded: bytes) -> None:
     try:
         settings = admin_pb2.Settings.FromString(Configuration.decode(encoded).settings)
     except ConfigurationTooNew as error:
-        raise Newer(_WHAT, str(error)) from error
+        raise Newer(_SUBJECT, str(error)) from error
     except (ConfigurationError, DecodeError) as error:
-        raise Refused(Refusal.CORRUPT, f"{_WHAT} cannot be read: {error}", remedy=REPLACE) from error
+        raise Refused(Refusal.CORRUPT, f"{_SUBJECT} cannot be read: {error}", remedy=REPLACE) from error
     if settings.feature_level > FEATURE_LEVEL:
-        raise Newer(_WHAT, f"feature level {settings.feature_level}")
+        raise Newer(_SUBJECT, f"feature level {settings.feature_level}")

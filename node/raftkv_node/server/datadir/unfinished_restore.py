@@ -17,46 +17,46 @@ from raftkv_node.adr.files import Files
 from raftkv_node.adr.ring_directories import lock
 from raftkv_node.server.datadir.identity import FILE_NAME, RESTORING
 
-HARMLESS: Final = "lost+found"
+LOST_AND_FOUND: Final = "lost+found"
 
 
-def clear(folder: Path) -> None:
+def clear(data_dir: Path) -> None:
     """Deletes the files that a restore has created. Keeps the `restoring` directory and the saved identity file."""
-    for path in [*folder.iterdir(), *(folder / RESTORING).iterdir()]:
-        if path.name not in (RESTORING, HARMLESS) and path != folder / RESTORING / FILE_NAME:
+    for path in [*data_dir.iterdir(), *(data_dir / RESTORING).iterdir()]:
+        if path.name not in (RESTORING, LOST_AND_FOUND) and path != data_dir / RESTORING / FILE_NAME:
             shutil.rmtree(path) if path.is_dir() else path.unlink()
 
 
-def set_aside(folder: Path) -> None:
+def set_aside(data_dir: Path) -> None:
     """Moves the identity file into `restoring`, so that the directory no longer belongs to a waiting node."""
-    if (folder / FILE_NAME).exists():
-        Files().rename(folder / FILE_NAME, folder / RESTORING / FILE_NAME)
+    if (data_dir / FILE_NAME).exists():
+        Files().rename(data_dir / FILE_NAME, data_dir / RESTORING / FILE_NAME)
 
 
-def put_back(folder: Path) -> None:
+def put_back(data_dir: Path) -> None:
     """Undoes a restore, and moves the saved identity file back so that the node waits again.
 
     If no identity was saved, the `restoring` directory stays, and prevents a member from starting there.
     """
-    if (folder / RESTORING / FILE_NAME).exists():
-        clear(folder)
-        Files().rename(folder / RESTORING / FILE_NAME, folder / FILE_NAME)
-        Files().sync_folder(folder)
-        (folder / RESTORING).rmdir()
+    if (data_dir / RESTORING / FILE_NAME).exists():
+        clear(data_dir)
+        Files().rename(data_dir / RESTORING / FILE_NAME, data_dir / FILE_NAME)
+        Files().sync_folder(data_dir)
+        (data_dir / RESTORING).rmdir()
 
 
-def give_up(folder: Path) -> None:
+def give_up(data_dir: Path) -> None:
     """Abandons an unfinished restore before a node starts. Raises `Owned` if another process is still running it."""
-    work = folder / RESTORING
-    if not work.is_dir():
+    work_dir = data_dir / RESTORING
+    if not work_dir.is_dir():
         return
-    if not (folder / FILE_NAME).exists():
-        held = lock(work, "folder")
+    if not (data_dir / FILE_NAME).exists():
+        lock_descriptor = lock(work_dir, "folder")
         try:
-            put_back(folder)
+            put_back(data_dir)
         finally:
-            os.close(held)
+            os.close(lock_descriptor)
         return
-    (work / FILE_NAME).unlink(missing_ok=True)
+    (work_dir / FILE_NAME).unlink(missing_ok=True)
     with suppress(OSError):  # It is empty once the member exists. If it holds an unknown file, it stays.
-        work.rmdir()
+        work_dir.rmdir()

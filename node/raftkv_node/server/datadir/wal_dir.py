@@ -19,27 +19,27 @@ from raftkv_node.config import NodeConfig, Settings
 
 def resolve(settings: Settings, config: NodeConfig) -> NodeConfig:
     """Return the configuration with `adr_drain_dir` set to ``--wal-dir``, or record why the setting has no effect."""
-    wanted, default = config.wal_dir, config.data_dir / SEGMENT_FOLDER
-    if wanted is None:
+    wal_dir, default = config.wal_dir, config.data_dir / SEGMENT_FOLDER
+    if wal_dir is None:
         return config
     if config.adr_drain_dir is not None:
         reason = "--adr-drain-dir takes precedence."
-    elif has_segments(default) and not _same(default, wanted):
+    elif has_segments(default) and not _same_path(default, wal_dir):
         reason = f"The existing log stays in {default}. To relocate it, stop the member and move the files."
     else:
-        return replace(config, adr_drain_dir=wanted)
+        return replace(config, adr_drain_dir=wal_dir)
     settings.ignore("wal-dir", reason)
     return replace(config, wal_dir=None)
 
 
 def create(config: NodeConfig) -> None:
     """Create the directory and the link to it. Requires a configuration from `resolve`. Raises OSError."""
-    wanted, link = config.wal_dir, config.data_dir / SEGMENT_FOLDER
-    if wanted is None:
+    wal_dir, link = config.wal_dir, config.data_dir / SEGMENT_FOLDER
+    if wal_dir is None:
         return
-    for directory in reversed([path for path in (wanted, *wanted.parents) if not path.is_dir()]):
+    for directory in reversed([path for path in (wal_dir, *wal_dir.parents) if not path.is_dir()]):
         make_directory(Files(), directory)
-    if _same(link, wanted) or _same(link, wanted.parent):
+    if _same_path(link, wal_dir) or _same_path(link, wal_dir.parent):
         return
     if link.is_symlink():
         link.unlink()
@@ -47,7 +47,7 @@ def create(config: NodeConfig) -> None:
         if os.path.ismount(link) or any(link.iterdir()):
             return
         link.rmdir()
-    link.symlink_to(wanted.absolute())
+    link.symlink_to(wal_dir.absolute())
 
 
 def configured_entries(config: NodeConfig) -> frozenset[str]:
@@ -55,18 +55,18 @@ def configured_entries(config: NodeConfig) -> frozenset[str]:
 
     They are no sign of an earlier member. A ``--wal-dir`` that holds files is not included.
     """
-    names = {path.name for path in config.log_files if _same(path.parent, config.data_dir)}
-    wanted = config.wal_dir
-    if wanted is not None:
-        if _same(wanted.parent, config.data_dir) and _is_empty(wanted):
-            names.add(wanted.name)
-        if (config.data_dir / SEGMENT_FOLDER).is_symlink() and not has_segments(wanted):
+    names = {path.name for path in config.log_files if _same_path(path.parent, config.data_dir)}
+    wal_dir = config.wal_dir
+    if wal_dir is not None:
+        if _same_path(wal_dir.parent, config.data_dir) and _is_empty(wal_dir):
+            names.add(wal_dir.name)
+        if (config.data_dir / SEGMENT_FOLDER).is_symlink() and not has_segments(wal_dir):
             names.add(SEGMENT_FOLDER)
     return frozenset(names)
 
 
-def _same(one: Path, other: Path) -> bool:
-    return os.path.realpath(one) == os.path.realpath(other)
+def _same_path(path: Path, other: Path) -> bool:
+    return os.path.realpath(path) == os.path.realpath(other)
 
 
 def _is_empty(directory: Path) -> bool:

@@ -28,12 +28,12 @@ class Call(Protocol):
         """Answers with an error."""
 
 
-def answer(call: Call, given: bytes | EtcdError) -> None:
-    """Responds to `call` with `given`, which is an encoded response or an error."""
-    if isinstance(given, EtcdError):
-        call.error(given)
+def answer(call: Call, result: bytes | EtcdError) -> None:
+    """Responds to `call` with `result`, which is an encoded response or an error."""
+    if isinstance(result, EtcdError):
+        call.error(result)
     else:
-        call.ok(given)
+        call.ok(result)
 
 
 class ClientCall:

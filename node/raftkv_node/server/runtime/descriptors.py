@@ -19,27 +19,27 @@ from raftkv_node.server.runtime.log import Logger
 
 Result = TypeVar("Result")
 
-MOST: Final = 1 << 20
+MAX_LIMIT: Final = 1 << 20
 """The highest limit that is requested. It is the kernel's default maximum for a process."""
-LOOK_SECONDS: Final = 1.0
+CHECK_INTERVAL_SECONDS: Final = 1.0
 QUIET_SECONDS: Final = 10.0
 """Time without a rejected connection after which a shortage counts as over, provided that there is capacity. Clients
 pause between reconnection attempts."""
 
 
 def raise_limit() -> None:
-    """Raises the soft limit on open files to the hard limit, up to `MOST`.
+    """Raises the soft limit on open files to the hard limit, up to `MAX_LIMIT`.
 
     The usual default of 1,024 exists for programs that use select().
     """
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    wanted = MOST if hard == resource.RLIM_INFINITY else min(hard, MOST)
-    if soft != resource.RLIM_INFINITY and soft < wanted:
+    limit = MAX_LIMIT if hard == resource.RLIM_INFINITY else min(hard, MAX_LIMIT)
+    if soft != resource.RLIM_INFINITY and soft < limit:
         with contextlib.suppress(OSError, ValueError):
-            resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+            resource.setrlimit(resource.RLIMIT_NOFILE, (limit, hard))
 
 
-NONE_LEFT: Final = frozenset({errno.EMFILE, errno.ENFILE})
+OUT_OF_DESCRIPTORS: Final = frozenset({errno.EMFILE, errno.ENFILE})
 """Error codes for a process or a host that is out of descriptors. The failed call opened and created nothing."""
 WAIT_SECONDS: Final = 60.0
 PAUSE_SECONDS: Final = 0.05
@@ -56,21 +56,21 @@ class WaitingFiles(Files):
         self.wait_seconds = 0.0
 
     def create(self, path: Path) -> int:
-        return self._when_there_is_one(lambda: Files.create(self, path))
+        return self._retry_until_available(lambda: Files.create(self, path))
 
     def open(self, path: Path) -> int:
-        return self._when_there_is_one(lambda: Files.open(self, path))
+        return self._retry_until_available(lambda: Files.open(self, path))
 
     def sync_folder(self, path: Path) -> None:
-        self._when_there_is_one(lambda: Files.sync_folder(self, path))
+        self._retry_until_available(lambda: Files.sync_folder(self, path))
 
-    def _when_there_is_one(self, operation: Callable[[], Result]) -> Result:
+    def _retry_until_available(self, operation: Callable[[], Result]) -> Result:
         deadline = monotonic() + self.wait_seconds
         while True:
             try:
                 return operation()
             except OSError as error:
-                if error.errno not in NONE_LEFT or monotonic() >= deadline:
+                if error.errno not in OUT_OF_DESCRIPTORS or monotonic() >= deadline:
                     raise
             sleep(PAUSE_SECONDS)
 
@@ -87,28 +87,32 @@ class ClientRoom:
     def __init__(self, connections: Connections, logger: Logger) -> None:
         self._connections = connections
         self._logger = logger
-        self._next_look = 0.0
-        self._turned_away = 0
-        self._before = 0
-        self._last: float | None = None
+        self._next_check = 0.0
+        self._rejected = 0
+        self._rejected_before_shortage = 0
+        self._last_rejection_at: float | None = None
 
     def tick(self, now: float) -> None:
         """Checks whether connections were rejected since the last check, and logs a change."""
-        if now < self._next_look:
+        if now < self._next_check:
             return
-        self._next_look = now + LOOK_SECONDS
+        self._next_check = now + CHECK_INTERVAL_SECONDS
         stats = self._connections.stats()
-        if stats["connections_rejected"] != self._turned_away:
-            if self._last is None:
-                self._before = self._turned_away
+        if stats["connections_rejected"] != self._rejected:
+            if self._last_rejection_at is None:
+                self._rejected_before_shortage = self._rejected
                 self._logger.warn(
                     "clients are turned away: too many connections",
                     connections=stats["connections"],
                     open_files_allowed=resource.getrlimit(resource.RLIMIT_NOFILE)[0],
                     advice="allow the node more open files (ulimit -n, LimitNOFILE), or spread its clients",
                 )
-            self._turned_away = stats["connections_rejected"]
-            self._last = now
-        elif self._last is not None and now - self._last >= QUIET_SECONDS and stats["room_for_clients"]:
-            self._last = None
-            self._logger.info("clients are taken again", turned_away=self._turned_away - self._before)
+            self._rejected = stats["connections_rejected"]
+            self._last_rejection_at = now
+        elif (
+            self._last_rejection_at is not None
+            and now - self._last_rejection_at >= QUIET_SECONDS
+            and stats["room_for_clients"]
+        ):
+            self._last_rejection_at = None
+            self._logger.info("clients are taken again", turned_away=self._rejected - self._rejected_before_shortage)

@@ -27,14 +27,14 @@ class RequestFault(Exception):
 
 
 @contextmanager
-def faults_told(method: int, tell: Callable[[EtcdError], object]) -> Iterator[None]:
+def faults_told(method: int, respond: Callable[[EtcdError], object]) -> Iterator[None]:
     """Context manager for the code that handles one request on a worker thread.
 
-    On one of `REQUEST_FAULTS`, it passes `INTERNAL_FAULT` to `tell` for the request's caller, and raises
+    On one of `REQUEST_FAULTS`, it passes `INTERNAL_FAULT` to `respond` for the request's caller, and raises
     `RequestFault`.
     """
     try:
         yield
     except REQUEST_FAULTS as error:
-        tell(INTERNAL_FAULT)
+        respond(INTERNAL_FAULT)
         raise RequestFault(method, error) from error

@@ -43,14 +43,14 @@ class Trimming:
 
     def __init__(self, now: float) -> None:
         self._library = _glibc()
-        self._looked_at, self._used = now, process_time()
-        self._worked = True
+        self._checked_at, self._cpu_seconds = now, process_time()
+        self._was_busy = True
 
     def look(self, now: float) -> None:
         """Trims the heap if the process has become idle. Called between turns."""
-        if now - self._looked_at < LOOK_SECONDS or self._library is None:
+        if now - self._checked_at < LOOK_SECONDS or self._library is None:
             return
-        busy = process_time() - self._used > BUSY_PROCESSORS * (now - self._looked_at)
-        if self._worked and not busy:
+        busy = process_time() - self._cpu_seconds > BUSY_PROCESSORS * (now - self._checked_at)
+        if self._was_busy and not busy:
             self._library.malloc_trim(0)
-        self._worked, self._looked_at, self._used = busy, now, process_time()
+        self._was_busy, self._checked_at, self._cpu_seconds = busy, now, process_time()

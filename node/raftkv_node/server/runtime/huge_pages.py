@@ -48,7 +48,7 @@ TRIES = 8
 """Number of failed collapses, with no success at all, after which the kernel is assumed not to support them."""
 _MADV_COLLAPSE = 25
 _ENTRY_BYTES = 8
-_NONE_TO_SPARE = (errno.ENOMEM, errno.EBUSY)
+_OUT_OF_MEMORY = (errno.ENOMEM, errno.EBUSY)
 
 
 class Refused(Exception):
@@ -95,8 +95,8 @@ class HugePages:
         self._metrics = metrics
         self._madvise = ctypes.CDLL(None, use_errno=True).madvise
         self._collapsed: set[int] = set()
-        self._passes = self._refused = 0
-        self._works = False
+        self._passes = self._failures = 0
+        self._has_succeeded = False
         """Whether any collapse has succeeded."""
 
     def start(self) -> None:
@@ -124,42 +124,42 @@ class HugePages:
             self._collapsed.clear()
         if not wanted():
             return 0
-        done = 0
+        collapsed = 0
         for address in self._nearly_full():
-            began = perf_counter()
+            started_at = perf_counter()
             failed = self._madvise(ctypes.c_void_p(address), ctypes.c_size_t(HUGE_BYTES), _MADV_COLLAPSE) != 0
-            took = perf_counter() - began
-            self._metrics.collapse_seconds += took
+            seconds = perf_counter() - started_at
+            self._metrics.collapse_seconds += seconds
             if not failed:
                 self._collapsed.add(address)
-                self._works = True
-                done += 1
-            elif not self._go_on(ctypes.get_errno()):
+                self._has_succeeded = True
+                collapsed += 1
+            elif not self._should_continue(ctypes.get_errno()):
                 break
-            if done >= MAX_COLLAPSES:
+            if collapsed >= MAX_COLLAPSES:
                 break
-            self._rest(took)
-        return done
+            self._rest(seconds)
+        return collapsed
 
-    def _rest(self, took: float) -> None:
-        """Sleeps after a collapse that lasted `took` seconds, and sleeps longer if the process is busy."""
-        rest, used = max(MIN_REST_SECONDS, REST_PER_WORK * took), process_time()
-        sleep(rest)
-        if process_time() - used > BUSY_PROCESSORS * rest:
-            sleep((BUSY_REST_PER_WORK - REST_PER_WORK) * took)
+    def _rest(self, seconds: float) -> None:
+        """Sleeps after a collapse that lasted `seconds` seconds, and sleeps longer if the process is busy."""
+        pause, cpu_seconds = max(MIN_REST_SECONDS, REST_PER_WORK * seconds), process_time()
+        sleep(pause)
+        if process_time() - cpu_seconds > BUSY_PROCESSORS * pause:
+            sleep((BUSY_REST_PER_WORK - REST_PER_WORK) * seconds)
 
-    def _go_on(self, error: int) -> bool:
+    def _should_continue(self, error: int) -> bool:
         """Returns True if the pass should continue with other regions after a collapse has failed with `error`.
 
         One region can fail because it was unmapped, is shared, is in use or is used in a way that forbids a collapse.
         The pass ends if the system or the cgroup has no memory to spare. Raises `Refused` after `TRIES` failures
         without any success.
         """
-        if error in _NONE_TO_SPARE:
+        if error in _OUT_OF_MEMORY:
             return False
         if error != errno.EAGAIN:
-            self._refused += 1
-        if self._refused >= TRIES and not self._works:
+            self._failures += 1
+        if self._failures >= TRIES and not self._has_succeeded:
             raise Refused(os.strerror(error))
         return True
 

@@ -24,18 +24,18 @@ class Logger:
     def __init__(
         self,
         level: str = "info",
-        form: str = "text",
+        log_format: str = "text",
         stream: TextIO | None = None,
         clock: Callable[[], float] = time.time,
         copies: Sequence[TextIO] = (),
     ) -> None:
         """`stream` defaults to standard error. Each of `copies` receives the same lines."""
         self._threshold = _LEVELS[level]
-        self._json = form == "json"
+        self._json = log_format == "json"
         self._streams = (sys.stderr if stream is None else stream, *copies)
         self._clock = clock
-        beneath = [getattr(one, "buffer", None) for one in self._streams]
-        self._outputs = [one for one in beneath if isinstance(one, Output)]
+        buffers = [getattr(destination, "buffer", None) for destination in self._streams]
+        self._outputs = [destination for destination in buffers if isinstance(destination, Output)]
         for output in self._outputs:
             output.told = lambda lines: self._line("warn", "log lines were dropped: nobody read them", {"lines": lines})
 
@@ -68,14 +68,14 @@ class Logger:
                 stream.flush()
 
     def _line(self, level: str, event: str, fields: dict[str, Any]) -> str:
-        moment = datetime.fromtimestamp(self._clock(), UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
+        timestamp = datetime.fromtimestamp(self._clock(), UTC).isoformat(timespec="milliseconds").replace("+00:00", "Z")
         if self._json:
-            return json.dumps({"time": moment, "level": level, "event": event, **fields}, default=str)
-        words = "".join(f" {name}={_word(value)}" for name, value in fields.items())
-        return f"{moment} {level.upper():5} {event}{words}"
+            return json.dumps({"time": timestamp, "level": level, "event": event, **fields}, default=str)
+        pairs = "".join(f" {name}={_format_value(value)}" for name, value in fields.items())
+        return f"{timestamp} {level.upper():5} {event}{pairs}"
 
 
-def _word(value: Any) -> str:
+def _format_value(value: Any) -> str:
     text = str(value)
     plain = text and text.isprintable() and not any(character in text for character in ' "=')
     return text if plain else json.dumps(text)

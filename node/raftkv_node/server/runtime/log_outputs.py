@@ -94,7 +94,9 @@ class LogFile(Output):
     def _delete_old_backups(self, rotation: LogRotation) -> None:
         stem, suffix = re.escape(self._path.stem), re.escape(self._path.suffix)
         pattern = re.compile(rf"{stem}-\d{{4}}-\d\d-\d\dT\d\d-\d\d-\d\d\.\d{{3}}{suffix}(\.gz)?")
-        newest_first = sorted((one for one in self._path.parent.iterdir() if pattern.fullmatch(one.name)), reverse=True)
+        newest_first = sorted(
+            (path for path in self._path.parent.iterdir() if pattern.fullmatch(path.name)), reverse=True
+        )
         for number, backup in enumerate(newest_first, start=1):
             age_days = (time.time() - backup.stat().st_mtime) / _DAY_SECONDS
             if 0 < rotation.max_backups < number or 0 < rotation.max_age_days < age_days:

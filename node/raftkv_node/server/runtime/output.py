@@ -34,7 +34,7 @@ _LOG_FILES: list[Output] = []
 """Outputs besides the standard streams that `settle` waits for."""
 
 
-def _told(lines: int) -> str:
+def _default_drop_notice(lines: int) -> str:
     return f"{lines} lines were dropped: nobody read them"
 
 
@@ -46,13 +46,13 @@ class Output(io.RawIOBase):
         self._limit_bytes = limit_bytes
         # The lock is reentrant because a signal handler may write while the interrupted thread is writing.
         self._changed = threading.Condition(threading.RLock())
-        self._waiting: deque[bytes] = deque()
-        self._waiting_bytes = 0
+        self._queue: deque[bytes] = deque()
+        self._queued_bytes = 0
         self._writing = False
-        self._untold = 0
+        self._unreported_lines = 0
         self.dropped_lines = 0
         """Total number of lines that were dropped."""
-        self.told: Callable[[int], str] = _told
+        self.told: Callable[[int], str] = _default_drop_notice
         """Formats the line that reports the number of dropped lines."""
         daemon("output", self._run).start()
 
@@ -69,22 +69,22 @@ class Output(io.RawIOBase):
 
     def write(self, data: ReadableBuffer, /) -> int:
         """Queues all of `data` and returns its length. Never blocks."""
-        given = bytes(data)
+        chunk = bytes(data)
         with self._changed:
-            self._waiting.append(given)
-            self._waiting_bytes += len(given)
-            while self._waiting_bytes > self._limit_bytes and len(self._waiting) > 1:
-                old = self._waiting.popleft()
-                self._waiting_bytes -= len(old)
+            self._queue.append(chunk)
+            self._queued_bytes += len(chunk)
+            while self._queued_bytes > self._limit_bytes and len(self._queue) > 1:
+                old = self._queue.popleft()
+                self._queued_bytes -= len(old)
                 self._drop(old)
             self._changed.notify_all()
-        return len(given)
+        return len(chunk)
 
     def settle(self, seconds: float = SETTLE_SECONDS) -> bool:
         """Waits up to `seconds` for the queue to be written. Returns True if everything was written."""
         deadline = monotonic() + seconds
         with self._changed:
-            while self._waiting or self._writing:
+            while self._queue or self._writing:
                 if not self._changed.wait(deadline - monotonic()) and monotonic() >= deadline:
                     return False
         return True
@@ -96,25 +96,25 @@ class Output(io.RawIOBase):
             with self._changed:
                 self._writing = False
                 self._changed.notify_all()
-                while not self._waiting:
+                while not self._queue:
                     self._changed.wait()
                 self._writing = True
-                untold, self._untold = self._untold, 0
-                data = self._waiting.popleft()
-                self._waiting_bytes -= len(data)
+                unreported, self._unreported_lines = self._unreported_lines, 0
+                data = self._queue.popleft()
+                self._queued_bytes -= len(data)
             try:
-                if untold:
-                    self._write_all(f"{self.told(untold)}\n".encode(errors="backslashreplace"))
-                    untold = 0
+                if unreported:
+                    self._write_all(f"{self.told(unreported)}\n".encode(errors="backslashreplace"))
+                    unreported = 0
                 self._write_all(data)
             except OSError:  # A closed pipe or a full disk must not stop the node, and the next write may succeed.
                 with self._changed:
-                    self._untold += untold
+                    self._unreported_lines += unreported
                     self._drop(data)
 
     def _drop(self, data: bytes) -> None:
         lines = data.count(b"\n")
-        self._untold += lines
+        self._unreported_lines += lines
         self.dropped_lines += lines
 
     def _write_all(self, data: bytes) -> None:
@@ -131,16 +131,16 @@ class Output(io.RawIOBase):
 @contextlib.contextmanager
 def outputs() -> Iterator[None]:
     """Routes `sys.stdout` and `sys.stderr` through writer threads, and waits for queued output on exit."""
-    kept = sys.stdout, sys.stderr
-    sys.stdout, sys.stderr = _beside(sys.stdout), _beside(sys.stderr)
+    originals = sys.stdout, sys.stderr
+    sys.stdout, sys.stderr = _non_blocking(sys.stdout), _non_blocking(sys.stderr)
     try:
         yield
     finally:
         settle()
-        sys.stdout, sys.stderr = kept
+        sys.stdout, sys.stderr = originals
 
 
-def _beside(stream: TextIO) -> TextIO:
+def _non_blocking(stream: TextIO) -> TextIO:
     try:
         descriptor = stream.fileno()
     except (AttributeError, OSError, ValueError):  # the stream was closed at startup, or is not a file
@@ -154,10 +154,10 @@ def settle() -> None:
     """Waits up to `SETTLE_SECONDS` for all queued output to be written."""
     deadline = monotonic() + SETTLE_SECONDS
     for stream in (sys.stdout, sys.stderr):
-        beneath = getattr(stream, "buffer", None)
-        if isinstance(beneath, Output):
+        buffer = getattr(stream, "buffer", None)
+        if isinstance(buffer, Output):
             stream.flush()
-            beneath.settle(deadline - monotonic())
+            buffer.settle(deadline - monotonic())
     for output in _LOG_FILES:
         output.settle(deadline - monotonic())
 

@@ -31,15 +31,15 @@ class Answers:
         self._ids: list[int] = []
         self._messages: list[bytes] = []
         self._errors: list[tuple[int, int, str]] = []
-        self._own: dict[int, Done] = {}
-        self._own_calls = 0
+        self._internal: dict[int, Done] = {}
+        self._internal_calls = 0
         self._from_workers: Final[deque[tuple[int, Answer]]] = deque()
 
     def expect(self, done: Done) -> int:
         """Allocates and returns the ID for an internal call. `done` receives the call's response."""
-        self._own_calls += 1
-        self._own[-self._own_calls] = done
-        return -self._own_calls
+        self._internal_calls += 1
+        self._internal[-self._internal_calls] = done
+        return -self._internal_calls
 
     def ok(self, call_ids: Sequence[int], messages: Sequence[bytes]) -> None:
         """Queues a successful response for each call."""
@@ -81,29 +81,39 @@ class Answers:
 
         Returns True if an internal call was answered, which may create more work.
         """
-        own = self._take_own() if self._own else []
+        internal = self._take_internal() if self._internal else []
         if self._ids:
             self._engine.reply(self._ids, self._messages)
             self._ids, self._messages = [], []
         if self._errors:
             self._engine.reply_errors(self._errors)
             self._errors = []
-        for call_id, answer in own:
-            done = self._own.pop(call_id, None)
+        for call_id, result in internal:
+            done = self._internal.pop(call_id, None)
             if done is not None:
-                done(answer)
-        return bool(own)
+                done(result)
+        return bool(internal)
 
-    def _take_own(self) -> list[tuple[int, Answer]]:
+    def _take_internal(self) -> list[tuple[int, Answer]]:
         """Removes the responses to internal calls from the buffers, and returns them."""
-        own: list[tuple[int, Answer]] = []
+        internal: list[tuple[int, Answer]] = []
         if any(call_id < 0 for call_id in self._ids):
-            kept = [(one, message) for one, message in zip(self._ids, self._messages, strict=True) if one >= 0]
-            own += [(one, message) for one, message in zip(self._ids, self._messages, strict=True) if one < 0]
-            self._ids, self._messages = [one for one, _ in kept], [message for _, message in kept]
+            kept = [
+                (buffered_id, message)
+                for buffered_id, message in zip(self._ids, self._messages, strict=True)
+                if buffered_id >= 0
+            ]
+            internal += [
+                (buffered_id, message)
+                for buffered_id, message in zip(self._ids, self._messages, strict=True)
+                if buffered_id < 0
+            ]
+            self._ids, self._messages = [buffered_id for buffered_id, _ in kept], [message for _, message in kept]
         if any(error[0] < 0 for error in self._errors):
-            own += [(one, EtcdError(code, text)) for one, code, text in self._errors if one < 0]
+            internal += [
+                (buffered_id, EtcdError(code, text)) for buffered_id, code, text in self._errors if buffered_id < 0
+            ]
             self._errors = [error for error in self._errors if error[0] >= 0]
         while self._from_workers:
-            own.append(self._from_workers.popleft())
-        return own
+            internal.append(self._from_workers.popleft())
+        return internal

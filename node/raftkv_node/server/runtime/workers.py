@@ -24,7 +24,7 @@ MAX_QUEUED_JOBS = 10_000
 MAX_QUEUED_LONG_JOBS = 100
 """Maximum number of queued long jobs, which amounts to several seconds of work."""
 
-NICE_WHEN_LONG = 3
+LONG_JOB_NICE = 3
 """Nice value of the thread for long jobs. It gives the thread half the CPU share of a normal one."""
 
 Job = Callable[[], None]
@@ -43,8 +43,8 @@ class Workers:
         self._queue: Queue = SimpleQueue()
         self._long_queue: Queue = SimpleQueue()
         self._long_thread: Thread | None = None
-        self._apart: list[Thread] = []
-        self._ending = Event()
+        self._dedicated: list[Thread] = []
+        self._shutting_down = Event()
         self.failures: deque[Exception] = deque()
         """Unexpected exceptions that jobs have raised, for the event loop to handle."""
         self.done: deque[Callable[[], None]] = deque()
@@ -79,17 +79,17 @@ class Workers:
                 self.failures.append(error)
             self._wake()
 
-        self._apart = [one for one in self._apart if one.is_alive()]
-        self._apart.append(daemon("worker-apart", run))
-        self._apart[-1].start()
+        self._dedicated = [thread for thread in self._dedicated if thread.is_alive()]
+        self._dedicated.append(daemon("worker-apart", run))
+        self._dedicated[-1].start()
 
     def rest(self, seconds: float) -> None:
         """Pauses a `run_apart` job for `seconds`. Raises `Ending` if the process is shutting down."""
-        if self._ending.wait(seconds):
+        if self._shutting_down.wait(seconds):
             raise Ending
 
     def _run_long(self) -> None:
-        be_nice(NICE_WHEN_LONG)
+        be_nice(LONG_JOB_NICE)
         self._run(self._long_queue)
 
     def _run(self, queue: Queue) -> None:
@@ -103,8 +103,8 @@ class Workers:
     def close(self, timeout_seconds: float = 5.0) -> None:
         """Stops the worker threads after their queued jobs, and interrupts `run_apart` jobs. Long jobs are not
         awaited."""
-        self._ending.set()
+        self._shutting_down.set()
         for _ in self._threads:
             self._queue.put(None)
-        for thread in (*self._threads, *self._apart):
+        for thread in (*self._threads, *self._dedicated):
             thread.join(timeout_seconds)

@@ -53,11 +53,11 @@ NO_TOKEN = EtcdError(UNAUTHENTICATED, "raftkv: the admin service asks for the be
 
 
 MAX_ZONED_MEMBERS = 200
-MOST_WATCHES = 20_000
+MAX_EXAMINED_WATCHES = 20_000
 """Maximum number of watches that one `Contents` call examines. They are examined in a single turn."""
 
 
-def _refused(text: str) -> EtcdError:
+def _failed_precondition(text: str) -> EtcdError:
     return EtcdError(FAILED_PRECONDITION, f"raftkv: {text}")
 
 
@@ -66,7 +66,7 @@ class TokenFile:
 
     def __init__(self, path: Path | None) -> None:
         self._path = path
-        self._stamp = (-1, -1)
+        self._file_version = (-1, -1)
         self._token = b""
 
     @property
@@ -80,13 +80,13 @@ class TokenFile:
             return False
         try:
             status = self._path.stat()
-            if (status.st_ino, status.st_mtime_ns) != self._stamp:
+            if (status.st_ino, status.st_mtime_ns) != self._file_version:
                 self._token = read_token_bytes(self._path)
-                self._stamp = (status.st_ino, status.st_mtime_ns)
+                self._file_version = (status.st_ino, status.st_mtime_ns)
         except OSError:
             return False
-        given = authorization or b""
-        return bool(self._token) and hmac.compare_digest(given, b"Bearer " + self._token)
+        header = authorization or b""
+        return bool(self._token) and hmac.compare_digest(header, b"Bearer " + self._token)
 
 
 class AdminService(UnaryService):
@@ -124,7 +124,7 @@ class AdminService(UnaryService):
         # Only the operator may redirect links. On a standalone member this service can be open to every client.
         if member is not None and host.config.operated and request.peer_addresses:
             member.resolver.set_hints(request.peer_addresses)
-        answer = admin_pb2.DescribeResponse(
+        response = admin_pb2.DescribeResponse(
             phase=admin_pb2.PHASE_WAITING,
             identity=to_proto(host.identity),
             version=versions.RAFTKV_VERSION,
@@ -134,59 +134,61 @@ class AdminService(UnaryService):
             oldest_release=FIRST_RELEASE[0],
         )
         if host.identity.retired:
-            answer.phase = admin_pb2.PHASE_RETIRED
+            response.phase = admin_pb2.PHASE_RETIRED
         elif member is not None:
             raft, store = member.raft, member.store
-            answer.phase = admin_pb2.PHASE_OPENED if member.opened else admin_pb2.PHASE_LATCHED
-            answer.durability = str(member.log.level)
-            answer.medium = str(member.log.medium)
-            answer.alarms.extend(f"{name}: {text}" for name, text in sorted(member.log.alarms().items()))
+            response.phase = admin_pb2.PHASE_OPENED if member.opened else admin_pb2.PHASE_LATCHED
+            response.durability = str(member.log.level)
+            response.medium = str(member.log.medium)
+            response.alarms.extend(f"{name}: {text}" for name, text in sorted(member.log.alarms().items()))
             if member.quota.exceeded:
-                answer.alarms.append(f"{ALARM_NO_SPACE}: {member.quota.reason()}")
-            answer.alarms.extend(
-                f"{alarm_name(alarm)}: raised for member {one:x}; see etcdctl alarm list"
-                for alarm, one in sorted(member.store.alarms.raised)
-                if one != host.identity.member_id or not member.quota.exceeded
+                response.alarms.append(f"{ALARM_NO_SPACE}: {member.quota.reason()}")
+            response.alarms.extend(
+                f"{alarm_name(alarm)}: raised for member {member_id:x}; see etcdctl alarm list"
+                for alarm, member_id in sorted(member.store.alarms.raised)
+                if member_id != host.identity.member_id or not member.quota.exceeded
             )
-            answer.ring_size_bytes, answer.ring_used_bytes = ring_bytes(member.log, host.config)
-            answer.leader_id = member.leader_id
-            answer.term = raft.term
-            answer.commit_index = raft.commit_index
-            answer.applied_index = store.applied_index
-            answer.last_index, answer.last_term = raft.last_index, raft.last_term
-            answer.role = own_role(member)
-            answer.voter_ids.extend(sorted(raft.configuration.all_voters))
-            answer.revision, answer.writes_stopped = store.revision, store.alarms.fenced
-            answer.db_size_bytes = store.db_size_bytes
-            answer.feature_level = member.feature_level
+            response.ring_size_bytes, response.ring_used_bytes = ring_bytes(member.log, host.config)
+            response.leader_id = member.leader_id
+            response.term = raft.term
+            response.commit_index = raft.commit_index
+            response.applied_index = store.applied_index
+            response.last_index, response.last_term = raft.last_index, raft.last_term
+            response.role = own_role(member)
+            response.voter_ids.extend(sorted(raft.configuration.all_voters))
+            response.revision, response.writes_stopped = store.revision, store.alarms.fenced
+            response.db_size_bytes = store.db_size_bytes
+            response.feature_level = member.feature_level
             # use the latest configuration in the log, which may be committed at any moment
-            answer.oldest_release = FIRST_RELEASE.get(settings(raft.configuration.settings).feature_level, "")
-        call.ok(answer.SerializeToString())
+            response.oldest_release = FIRST_RELEASE.get(settings(raft.configuration.settings).feature_level, "")
+        call.ok(response.SerializeToString())
 
     # -- identity -----------------------------------------------------------------------------------------------------
 
     def _bootstrap(self, call: Call, request: admin_pb2.BootstrapRequest, _now: float) -> None:
         if request.settings.opened:
-            call.error(_refused("a cluster is opened by SetSettings, not by Bootstrap"))
+            call.error(_failed_precondition("a cluster is opened by SetSettings, not by Bootstrap"))
             return
-        founding = b""
+        initial_configuration = b""
         if request.identity.member_id:
-            founding = bootstrap_configuration(request.identity, wished_settings(request.settings, b"")).encode()
-        self._issue(call, from_proto(request.identity, founding), admin_pb2.BootstrapResponse())
+            initial_configuration = bootstrap_configuration(
+                request.identity, wished_settings(request.settings, b"")
+            ).encode()
+        self._issue(call, from_proto(request.identity, initial_configuration), admin_pb2.BootstrapResponse())
 
     def _join(self, call: Call, request: admin_pb2.JoinRequest, _now: float) -> None:
         self._issue(call, from_proto(request.identity, peers=request.peers), admin_pb2.JoinResponse())
 
-    def _issue(self, call: Call, wanted: Identity, response: Message) -> None:
+    def _issue(self, call: Call, requested: Identity, response: Message) -> None:
         """Issues the node's identity once (M1). A repeat with the same content succeeds, and any other is rejected."""
         host = self._host
         if not host.config.operated:
-            call.error(_refused("this node was started by hand and has its identity from its flags"))
+            call.error(_failed_precondition("this node was started by hand and has its identity from its flags"))
             return
         try:
-            issued = host.identity.issue(wanted)
+            issued = host.identity.issue(requested)
         except IdentityError as error:
-            call.error(_refused(str(error)))
+            call.error(_failed_precondition(str(error)))
             return
         if host.member is None:
             host.take_identity(issued)
@@ -194,7 +196,7 @@ class AdminService(UnaryService):
 
     # -- configuration ------------------------------------------------------------------------------------------------
 
-    def _leading(self, call: Call) -> Member | None:
+    def _require_leader(self, call: Call) -> Member | None:
         member = self._host.member
         if member is None or not member.raft.is_leader:
             call.error(NOT_LEADER)
@@ -202,11 +204,11 @@ class AdminService(UnaryService):
         return member
 
     def _get_configuration(self, call: Call, _request: Message, now: float) -> None:
-        member = self._leading(call)
+        member = self._require_leader(call)
         if member is None:
             return
 
-        def answer(error: EtcdError | None) -> None:
+        def respond(error: EtcdError | None) -> None:
             if error is None and not member.raft.is_leader:
                 error = NOT_LEADER
             if error is not None:
@@ -214,7 +216,7 @@ class AdminService(UnaryService):
             else:
                 call.ok(configuration_response(member, now).SerializeToString())
 
-        member.reads.add(answer, now)
+        member.reads.add(respond, now)
 
     def _read_log(self, call: Call, request: admin_pb2.ReadLogRequest, now: float) -> None:
         """Returns log entries for a backup after a linearizable read, without which the archive's age would be
@@ -228,13 +230,13 @@ class AdminService(UnaryService):
             call.error(member.too_early("ReadLog", SINCE_0_2))
             return
 
-        def answer(error: EtcdError | None) -> None:
+        def respond(error: EtcdError | None) -> None:
             if error is not None:
                 call.error(error)
             else:
                 member.archives.entries(call, request, member.store, milliseconds)
 
-        member.reads.add(answer, now)
+        member.reads.add(respond, now)
 
     def _read_snapshot(self, call: Call, request: admin_pb2.ReadSnapshotRequest, now: float) -> None:
         member = self._host.member
@@ -244,7 +246,7 @@ class AdminService(UnaryService):
             member.archives.snapshot(call, request, now)
 
     def _change(self, call: Call, change: ConfigurationChange, decided_at: int, now: float) -> None:
-        member = self._leading(call)
+        member = self._require_leader(call)
         if member is None:
             return
 
@@ -261,12 +263,14 @@ class AdminService(UnaryService):
         if not identity.member_id or not _is_url(identity.peer_url) or len(identity.disk_uuid) != 16:
             call.error(EtcdError(INVALID_ARGUMENT, "raftkv: a member needs an id, a disk uuid and a peer URL"))
             return
-        member = self._leading(call)
+        member = self._require_leader(call)
         if member is None:
             return
-        known = {encoded for one, encoded in member.configuration.members.items() if one != identity.member_id}
-        if any(attributes(encoded).disk_uuid == identity.disk_uuid for encoded in known):
-            call.error(_refused(f"disk {identity.disk_uuid.hex()} is bound to another member"))
+        others = {
+            encoded for member_id, encoded in member.configuration.members.items() if member_id != identity.member_id
+        }
+        if any(attributes(encoded).disk_uuid == identity.disk_uuid for encoded in others):
+            call.error(_failed_precondition(f"disk {identity.disk_uuid.hex()} is bound to another member"))
             return
         change = ConfigurationChange(add_learners={identity.member_id: encode_attributes(identity)})
         self._change(call, change, request.decided_at_index, now)
@@ -276,28 +280,28 @@ class AdminService(UnaryService):
         self._change(call, change, request.decided_at_index, now)
 
     def _set_settings(self, call: Call, request: admin_pb2.SetSettingsRequest, now: float) -> None:
-        member = self._leading(call)
+        member = self._require_leader(call)
         if member is None:
             return
-        wanted = wished_settings(request.settings, member.configuration.settings)
-        if wanted.max_voters > 9 or (wanted.max_voters and wanted.max_voters % 2 == 0):
+        desired = wished_settings(request.settings, member.configuration.settings)
+        if desired.max_voters > 9 or (desired.max_voters and desired.max_voters % 2 == 0):
             call.error(EtcdError(INVALID_ARGUMENT, "raftkv: max_voters is odd, 1 to 9"))
             return
         try:
-            LeaderPreference.parse(wanted.leader_preference)
+            LeaderPreference.parse(desired.leader_preference)
         except ValueError as error:
             call.error(EtcdError(INVALID_ARGUMENT, f"raftkv: leader_preference: {error}"))
             return
-        if len(wanted.zones) > MAX_ZONED_MEMBERS or any(
-            len(zone) > MAX_ZONE_CHARACTERS for zone in wanted.zones.values()
+        if len(desired.zones) > MAX_ZONED_MEMBERS or any(
+            len(zone) > MAX_ZONE_CHARACTERS for zone in desired.zones.values()
         ):
             text = f"raftkv: at most {MAX_ZONED_MEMBERS} members with zones of {MAX_ZONE_CHARACTERS} characters"
             call.error(EtcdError(INVALID_ARGUMENT, text))
             return
-        if settings(member.configuration.settings).opened and not wanted.opened:
-            call.error(_refused("a cluster that is opened is never closed again"))
+        if settings(member.configuration.settings).opened and not desired.opened:
+            call.error(_failed_precondition("a cluster that is opened is never closed again"))
             return
-        encoded = encode_settings(wanted)
+        encoded = encode_settings(desired)
         index, committed = member.raft.committed_configuration
         if encoded == committed.settings and index == request.decided_at_index and not member.changes.changing:
             call.ok(admin_pb2.ConfigurationChanged(configuration_index=index).SerializeToString())
@@ -309,35 +313,35 @@ class AdminService(UnaryService):
         if member is None:
             call.error(NO_LEADER)
             return
-        watched = member.watches.watched(MOST_WATCHES)
+        watched = member.watches.watched(MAX_EXAMINED_WATCHES)
         member.archives.contents(call, request, member.store, watched, member.watches.hub.watchers_total)
 
     def _restart_ticket(self, call: Call, request: admin_pb2.RestartTicketRequest, now: float) -> None:
         """Grants permission to restart a member, or responds with the reason for denying it (M11)."""
-        member = self._leading(call)
+        member = self._require_leader(call)
         if member is None:
             return
-        one, decided_at = request.member_id, request.decided_at_index
-        reason = member.tickets.denial(one, now)
+        member_id, decided_at = request.member_id, request.decided_at_index
+        reason = member.tickets.denial(member_id, now)
         if reason is not None:
             call.ok(admin_pb2.RestartTicketResponse(reason=reason).SerializeToString())
             return
-        answer = admin_pb2.RestartTicketResponse(
+        response = admin_pb2.RestartTicketResponse(
             granted=True,
             valid_seconds=VALID_SECONDS,
             hold_seconds=HOLD_SECONDS,
-            sole_voter=member.configuration.voters == {one},
+            sole_voter=member.configuration.voters == {member_id},
         )
 
         def done(error: EtcdError | None, index: int) -> None:
-            answer.configuration_index = index
+            response.configuration_index = index
             if error is not None:
                 call.error(error)
             else:
-                call.ok(answer.SerializeToString())
+                call.ok(response.SerializeToString())
 
-        number = member.tickets.grant(one, decided_at, now, done)
-        answer.number = number
+        number = member.tickets.grant(member_id, decided_at, now, done)
+        response.number = number
 
     # -- replication from another cluster ------------------------------------------------------------------------------
 
@@ -361,23 +365,26 @@ class AdminService(UnaryService):
         Its removal must be committed, unless the whole cluster is being deleted.
         """
         host = self._host
-        own = host.identity
+        identity = host.identity
         if not host.config.operated:
-            call.error(_refused("this node was started by hand; only an operated one is retired"))
+            call.error(_failed_precondition("this node was started by hand; only an operated one is retired"))
             return
         if (request.cluster_id, request.member_id, request.disk_uuid) != (
-            own.cluster_id, own.member_id, own.disk_uuid,
+            identity.cluster_id, identity.member_id, identity.disk_uuid,
         ):  # fmt: skip
             call.error(
-                _refused(
-                    f"this is member {own.member_id:x} of cluster {own.cluster_id:x} on disk {own.disk_uuid.hex()}"
+                _failed_precondition(
+                    f"this is member {identity.member_id:x} of cluster {identity.cluster_id:x} "
+                    f"on disk {identity.disk_uuid.hex()}"
                 )
             )
             return
         if not request.cluster_deleted and not self._removal_known(request.configuration_index):
-            call.error(_refused(f"the removal of member {own.member_id:x} is not known to be committed"))
+            call.error(
+                _failed_precondition(f"the removal of member {identity.member_id:x} is not known to be committed")
+            )
             return
-        host.retire(own)
+        host.retire(identity)
         call.ok(admin_pb2.RetireResponse().SerializeToString())
 
     def _removal_known(self, configuration_index: int) -> bool:
@@ -391,8 +398,8 @@ class AdminService(UnaryService):
         if member is None:
             return configuration_index > 0
         index, committed = member.raft.committed_configuration
-        own = self._host.identity.member_id
-        return own in committed.removed or configuration_index > index
+        own_id = self._host.identity.member_id
+        return own_id in committed.removed or configuration_index > index
 
 
 def _is_url(text: str) -> bool:
@@ -421,8 +428,8 @@ def configuration_response(member: Member, now: float) -> admin_pb2.GetConfigura
     """Builds a response with the committed configuration and the leader's view of each member."""
     raft = member.raft
     index, committed = raft.committed_configuration
-    wanted = role_settings(committed.settings)
-    answer = admin_pb2.GetConfigurationResponse(
+    desired = role_settings(committed.settings)
+    response = admin_pb2.GetConfigurationResponse(
         cluster_id=member.identity.cluster_id,
         configuration_index=index,
         changing=member.changes.changing,
@@ -431,38 +438,38 @@ def configuration_response(member: Member, now: float) -> admin_pb2.GetConfigura
         commit_index=raft.commit_index,
         removed=sorted(committed.removed),
         settings=settings(committed.settings),
-        wished_voters=wished_number(wanted, committed.ids),
+        wished_voters=wished_number(desired, committed.ids),
     )
-    if answer.settings.HasField("restart"):
-        answer.restart.CopyFrom(answer.settings.restart)
-        answer.settings.ClearField("restart")
-    answer.next_feature_level, answer.level_waits_for, answer.level_rises_in_seconds = member.levels.outlook(now)
+    if response.settings.HasField("restart"):
+        response.restart.CopyFrom(response.settings.restart)
+        response.settings.ClearField("restart")
+    response.next_feature_level, response.level_waits_for, response.level_rises_in_seconds = member.levels.outlook(now)
     states, runs = raft.status().members, member.admission.runs
-    ticks = raft.config.election_ticks
-    where = zones(committed)
-    for one in sorted(committed.ids):
+    election_ticks = raft.config.election_ticks
+    zone_of = zones(committed)
+    for member_id in sorted(committed.ids):
         identity = admin_pb2.Identity()
-        identity.CopyFrom(attributes(committed.members[one]))
+        identity.CopyFrom(attributes(committed.members[member_id]))
         identity.cluster_id = member.identity.cluster_id
-        identity.zone = where[one]
-        shown = answer.members.add(identity=identity, role=_role(member, committed, one))
-        if runs.get(one, Runs()).level:  # a level of 0 means that the member has not reported its release
-            shown.release, shown.highest_feature_level = runs[one].release, runs[one].level
-        state = states.get(one)
+        identity.zone = zone_of[member_id]
+        entry = response.members.add(identity=identity, role=_role(member, committed, member_id))
+        if runs.get(member_id, Runs()).level:  # a level of 0 means that the member has not reported its release
+            entry.release, entry.highest_feature_level = runs[member_id].release, runs[member_id].level
+        state = states.get(member_id)
         if state is None:
             continue
-        shown.match_index = state.match
-        shown.recent_active = state.answered_ticks_ago is not None and state.answered_ticks_ago <= ticks
-        shown.caught_up = is_caught_up(state, ticks)
-        shown.lag_entries = max(0, state.entries_behind)
+        entry.match_index = state.match
+        entry.recent_active = state.answered_ticks_ago is not None and state.answered_ticks_ago <= election_ticks
+        entry.caught_up = is_caught_up(state, election_ticks)
+        entry.lag_entries = max(0, state.entries_behind)
         if state.ticks_behind is not None:
-            shown.lag_milliseconds = state.ticks_behind * member.config.heartbeat_interval
-    return answer
+            entry.lag_milliseconds = state.ticks_behind * member.config.heartbeat_interval
+    return response
 
 
-def _role(member: Member, configuration: Configuration, one: int) -> admin_pb2.Role:
-    if configuration.is_voter(one):
+def _role(member: Member, configuration: Configuration, member_id: int) -> admin_pb2.Role:
+    if configuration.is_voter(member_id):
         return admin_pb2.ROLE_VOTER
-    wanted = role_settings(configuration.settings)
-    waiting = wanted.replicas > 0 and wished_number(wanted, configuration.ids) <= len(configuration.voters)
-    return admin_pb2.ROLE_STANDBY if one in configuration.standbys or waiting else admin_pb2.ROLE_LEARNER
+    desired = role_settings(configuration.settings)
+    waiting = desired.replicas > 0 and wished_number(desired, configuration.ids) <= len(configuration.voters)
+    return admin_pb2.ROLE_STANDBY if member_id in configuration.standbys or waiting else admin_pb2.ROLE_LEARNER

@@ -47,12 +47,12 @@ if TYPE_CHECKING:
     from raftkv_node.server.auth.signed_tokens import SignedTokens
 
 TOKEN_BYTES = 16
-ONLY_CHECKED = EtcdError(UNKNOWN, "auth: token signing attempted with verify-only key")
+VERIFY_ONLY_KEY = EtcdError(UNKNOWN, "auth: token signing attempted with verify-only key")
 ALL_KEYS = auth_pb2.Permission(permType=auth_pb2.Permission.READWRITE, range_end=b"\0")
 """The permission that etcd reports for the `root` role: read and write access to all keys."""
 
 
-def proposed(kind: int) -> Callable[[AuthService, ClientCall, Message, float], None]:
+def proposing(kind: int) -> Callable[[AuthService, ClientCall, Message, float], None]:
     """Returns a handler that proposes the request unchanged, as a command of type `kind`."""
 
     def handle(service: AuthService, call: ClientCall, request: Message, now: float) -> None:
@@ -70,24 +70,24 @@ class AuthService(MemberService):
         member: Member,
         answers: Answers,
         workers: Workers,
-        signed: SignedTokens | None = None,
+        signed_tokens: SignedTokens | None = None,
     ) -> None:
-        self._signed = signed
+        self._signed_tokens = signed_tokens
         self._answers = answers
         self._workers = workers
         super().__init__(config, member, (AUTH,))
 
     # -- changes ------------------------------------------------------------------------------------------------------
 
-    _auth_enable = proposed(commands.AUTH_ENABLE)
-    _auth_disable = proposed(commands.AUTH_DISABLE)
-    _user_delete = proposed(commands.USER_DELETE)
-    _user_grant_role = proposed(commands.USER_GRANT_ROLE)
-    _user_revoke_role = proposed(commands.USER_REVOKE_ROLE)
-    _role_add = proposed(commands.ROLE_ADD)
-    _role_delete = proposed(commands.ROLE_DELETE)
-    _role_grant_permission = proposed(commands.ROLE_GRANT_PERMISSION)
-    _role_revoke_permission = proposed(commands.ROLE_REVOKE_PERMISSION)
+    _auth_enable = proposing(commands.AUTH_ENABLE)
+    _auth_disable = proposing(commands.AUTH_DISABLE)
+    _user_delete = proposing(commands.USER_DELETE)
+    _user_grant_role = proposing(commands.USER_GRANT_ROLE)
+    _user_revoke_role = proposing(commands.USER_REVOKE_ROLE)
+    _role_add = proposing(commands.ROLE_ADD)
+    _role_delete = proposing(commands.ROLE_DELETE)
+    _role_grant_permission = proposing(commands.ROLE_GRANT_PERMISSION)
+    _role_revoke_permission = proposing(commands.ROLE_REVOKE_PERMISSION)
 
     def propose(self, kind: int, call: ClientCall, request: Message, now: float) -> None:
         """Proposes the request as a log command. The call is answered when the command is applied."""
@@ -146,9 +146,11 @@ class AuthService(MemberService):
     def _authenticate(self, call: ClientCall, request: rpc_pb2.AuthenticateRequest, now: float) -> None:
         """Checks a password after a linearizable read. Neither the password nor the token is ever stored."""
         name, password = request.name, request.password
-        self._member.reads.add(lambda error: self._compare(call, name, password, now, error), now)
+        self._member.reads.add(lambda error: self._check_user(call, name, password, now, error), now)
 
-    def _compare(self, call: ClientCall, name: str, password: str, came: float, error: EtcdError | None) -> None:
+    def _check_user(
+        self, call: ClientCall, name: str, password: str, received_at: float, error: EtcdError | None
+    ) -> None:
         accounts = self._member.store.accounts
         user = accounts.users.get(name)
         if error is not None:
@@ -160,21 +162,21 @@ class AuthService(MemberService):
         elif user.options.no_password:
             call.error(NO_PASSWORD_USER)
         else:
-            self._compare_aside(call, user, password, came)
+            self._check_password(call, user, password, received_at)
 
-    def _compare_aside(self, call: ClientCall, user: auth_pb2.User, password: str, came: float) -> None:
+    def _check_password(self, call: ClientCall, user: auth_pb2.User, password: str, received_at: float) -> None:
         revision = self._member.store.accounts.revision
 
         def job() -> None:
             with faults_told(call.method, lambda error: self._workers.done.append(partial(call.error, error))):
-                is_right = is_password(password, user.password)
-            if not is_right:
-                then = partial(call.error, AUTH_FAILED)
-            elif self._signed is None:
-                then = partial(self._log_in, call, user, came)
+                matches = is_password(password, user.password)
+            if not matches:
+                callback = partial(call.error, AUTH_FAILED)
+            elif self._signed_tokens is None:
+                callback = partial(self._log_in, call, user, received_at)
             else:
-                then = partial(self._sign, call, user.name.decode(), revision)
-            self._workers.done.append(then)
+                callback = partial(self._sign, call, user.name.decode(), revision)
+            self._workers.done.append(callback)
 
         try:
             self._workers.submit_long(job)
@@ -184,78 +186,78 @@ class AuthService(MemberService):
     def _sign(self, call: ClientCall, user: str, revision: int) -> None:
         """Responds with a signed token for the auth revision at which the password was checked. Any member can verify
         it."""
-        if self._signed is None or not self._signed.signs:
-            call.error(ONLY_CHECKED)
+        if self._signed_tokens is None or not self._signed_tokens.signs:
+            call.error(VERIFY_ONLY_KEY)
         else:
-            call.ok(self.respond(rpc_pb2.AuthenticateResponse(token=self._signed.sign(user, revision))))
+            call.ok(self.respond(rpc_pb2.AuthenticateResponse(token=self._signed_tokens.sign(user, revision))))
 
-    def _log_in(self, call: ClientCall, user: auth_pb2.User, came: float) -> None:
+    def _log_in(self, call: ClientCall, user: auth_pb2.User, received_at: float) -> None:
         """Generates a token, replicates its hash to all members through the log, and then responds with the token."""
         token = token_hex(TOKEN_BYTES).encode()
 
-        def known(answer: bytes | EtcdError) -> None:
-            if isinstance(answer, EtcdError):
-                call.error(answer)
+        def replicated(result: bytes | EtcdError) -> None:
+            if isinstance(result, EtcdError):
+                call.error(result)
             else:
-                call.ok(answer + field(b"\x12", token))
+                call.ok(result + field(b"\x12", token))
 
-        own_call = self._answers.expect(known)
+        internal_call = self._answers.expect(replicated)
         payload = encode_login(hash_token(token), user)
-        self._answers.errors(self._member.writes.accept(commands.LOG_IN, [own_call], [payload], came))
+        self._answers.errors(self._member.writes.accept(commands.LOG_IN, [internal_call], [payload], received_at))
 
     # -- queries -------------------------------------------------------------------------------------------------------
 
     def _auth_status(self, call: ClientCall, _request: Message, now: float) -> None:
-        def found() -> Message:
+        def build_response() -> Message:
             accounts = self._member.store.accounts
             return rpc_pb2.AuthStatusResponse(enabled=accounts.enabled, authRevision=accounts.revision)
 
-        self.answer_when_current(call, found, now)
+        self.answer_when_current(call, build_response, now)
 
-    def _may_ask(self, user: str, of: Callable[[auth_pb2.User], bool]) -> EtcdError | None:
+    def _authorize_query(self, user: str, is_own: Callable[[auth_pb2.User], bool]) -> EtcdError | None:
         """Returns the error if `user` may not read a user or role, or None.
 
-        The `root` role may read everything. Other users may read their own data, which the predicate `of` identifies.
+        The `root` role may read everything. Other users may read their own data, which `is_own` identifies.
         """
         accounts = self._member.store.accounts
         if not accounts.enabled:
             return None
         try:
             permits = permits_of(accounts, user)
-        except EtcdError as refusal:
-            return refusal
-        return None if permits.everything or of(accounts.users[user]) else PERMISSION
+        except EtcdError as denied:
+            return denied
+        return None if permits.everything or is_own(accounts.users[user]) else PERMISSION
 
     def _user_get(self, call: ClientCall, request: rpc_pb2.AuthUserGetRequest, now: float) -> None:
-        def found() -> Message | EtcdError:
-            refusal = self._may_ask(call.user, lambda own: own.name.decode() == request.name)
-            if refusal is not None:
-                return refusal
+        def build_response() -> Message | EtcdError:
+            denied = self._authorize_query(call.user, lambda caller: caller.name.decode() == request.name)
+            if denied is not None:
+                return denied
             user = self._member.store.accounts.users.get(request.name)
             return USER_NOT_FOUND if user is None else rpc_pb2.AuthUserGetResponse(roles=user.roles)
 
-        self.answer_when_current(call, found, now)
+        self.answer_when_current(call, build_response, now)
 
     def _user_list(self, call: ClientCall, _request: Message, now: float) -> None:
-        def found() -> Message:
+        def build_response() -> Message:
             return rpc_pb2.AuthUserListResponse(users=sorted(self._member.store.accounts.users))
 
-        self.answer_when_current(call, found, now)
+        self.answer_when_current(call, build_response, now)
 
     def _role_get(self, call: ClientCall, request: rpc_pb2.AuthRoleGetRequest, now: float) -> None:
-        def found() -> Message | EtcdError:
-            refusal = self._may_ask(call.user, lambda own: request.role in own.roles)
-            if refusal is not None:
-                return refusal
+        def build_response() -> Message | EtcdError:
+            denied = self._authorize_query(call.user, lambda caller: request.role in caller.roles)
+            if denied is not None:
+                return denied
             role = self._member.store.accounts.roles.get(request.role)
             if role is None:
                 return ROLE_NOT_FOUND
             return rpc_pb2.AuthRoleGetResponse(perm=[ALL_KEYS] if request.role == ROOT else role.keyPermission)
 
-        self.answer_when_current(call, found, now)
+        self.answer_when_current(call, build_response, now)
 
     def _role_list(self, call: ClientCall, _request: Message, now: float) -> None:
-        def found() -> Message:
+        def build_response() -> Message:
             return rpc_pb2.AuthRoleListResponse(roles=sorted(self._member.store.accounts.roles))
 
-        self.answer_when_current(call, found, now)
+        self.answer_when_current(call, build_response, now)

@@ -39,13 +39,15 @@ _GATEWAY: Final = 3
 _COMMON_NAME: Final = 4
 API_VERSION: Final = 5
 _BEARER: Final = b"Bearer "
-_TOLD_ON_STREAMS: Final = (INVALID_AUTH_TOKEN, AUTH_OLD_REVISION)
+_PER_REQUEST_ERRORS: Final = (INVALID_AUTH_TOKEN, AUTH_OLD_REVISION)
 """Errors that are reported for each request on a stream, instead of rejecting the stream itself."""
-_TELLING_LATER: Final = {int(one) for one in ACCESS if ACCESS[one] == Access.BY_RIGHTS} - {int(Method.OBSERVE)}
+_PER_REQUEST_AUTH_METHODS: Final = {int(method) for method in ACCESS if ACCESS[method] == Access.BY_RIGHTS} - {
+    int(Method.OBSERVE)
+}
 """Methods whose streams authorize each request separately."""
-OPERATORS_METHODS: Final = ADMIN_METHODS | {
-    int(one)
-    for one in (
+ADMIN_TOKEN_METHODS: Final = ADMIN_METHODS | {
+    int(method)
+    for method in (
         *(Method.MOVE_LEADER, Method.ALARM, Method.USER_CHANGE_PASSWORD),
         *(Method.STATUS, Method.SNAPSHOT, Method.HASH_KV, Method.MEMBER_LIST),
     )
@@ -74,9 +76,9 @@ class Calls:
 
 Serve = Callable[[Calls, float, str], None]
 """Callback that serves calls. It receives the calls, their arrival time and their user."""
-Again = Callable[[Calls, float], None]
+Redispatch = Callable[[Calls, float], None]
 """Callback that dispatches calls again, as if they had just arrived."""
-Refuse = Callable[[int, list[int], EtcdError], None]
+Reject = Callable[[int, list[int], EtcdError], None]
 Opened = Callable[[bytes, EtcdError | None], None]
 """Callback that receives the hash of a stream's token, and the error if the stream is rejected."""
 
@@ -87,19 +89,19 @@ class Door:
     def __init__(
         self,
         member: Member,
-        operators: TokenFile,
+        admin_token: TokenFile,
         serve: Serve,
-        again: Again,
-        refuse: Refuse,
-        signed: SignedTokens | None = None,
+        redispatch: Redispatch,
+        reject: Reject,
+        signed_tokens: SignedTokens | None = None,
     ) -> None:
         self._member = member
-        self._operators = operators
-        self._signed = signed
+        self._admin_token = admin_token
+        self._signed_tokens = signed_tokens
         self._serve = serve
-        self._again = again
-        self._refuse = refuse
-        self._is_sure = False
+        self._redispatch = redispatch
+        self._reject = reject
+        self._is_up_to_date = False
         """Whether this member has applied everything that was committed when the current calls arrived."""
         self.waiting = 0
         """Number of calls that wait for a linearizable read before they are checked again."""
@@ -117,25 +119,25 @@ class Door:
         The other calls are checked again after a linearizable read, and are rejected only then.
         """
         by_user: dict[str, Calls] = {}
-        doubtful = Calls(method)
+        to_recheck = Calls(method)
         same_for_all = ACCESS.get(method) == Access.BY_RIGHTS  # the result then does not depend on the message
         seen: dict[_engine.Metadata, str | EtcdError] = {}
-        for at, call_id in enumerate(call_ids):
-            message, values = messages[at], metadata[at] if metadata is not None else None
+        for position, call_id in enumerate(call_ids):
+            message, values = messages[position], metadata[position] if metadata is not None else None
             user = seen.get(values)
             if user is None or not same_for_all:
                 user = seen[values] = self._user(method, message, values)
             if not isinstance(user, EtcdError):
                 by_user.setdefault(user, Calls(method)).add(call_id, message, values)
-            elif self._is_sure:
-                self._refuse(method, [call_id], user)
+            elif self._is_up_to_date:
+                self._reject(method, [call_id], user)
             else:
-                doubtful.add(call_id, message, values)
+                to_recheck.add(call_id, message, values)
         for user, calls in by_user.items():
             self._serve(calls, now, user)
-        if doubtful.call_ids:
-            self.waiting += len(doubtful.call_ids)
-            self._member.reads.add(partial(self._take_surely, doubtful, now), now)
+        if to_recheck.call_ids:
+            self.waiting += len(to_recheck.call_ids)
+            self._member.reads.add(partial(self._recheck, to_recheck, now), now)
 
     def _token(self, metadata: _engine.Metadata) -> bytes:
         """Returns the call's credential: its token's hash, or the proof from a signed token or a client certificate.
@@ -149,47 +151,47 @@ class Door:
             name = metadata[_COMMON_NAME]
             # a gateway's certificate identifies the gateway, not the client behind it (CVE-2018-16886)
             return encode_proof(name.decode()) if name and metadata[_GATEWAY] is None else b""
-        return hash_token(token) if self._signed is None else self._signed.proof_of(token)
+        return hash_token(token) if self._signed_tokens is None else self._signed_tokens.proof_of(token)
 
     def _identify(self, method: int, metadata: _engine.Metadata) -> str:
         accounts, token = self._member.store.accounts, self._token(metadata)
-        if revision_of(token) > accounts.revision and not self._is_sure:
+        if revision_of(token) > accounts.revision and not self._is_up_to_date:
             raise INVALID_AUTH_TOKEN.fresh()  # the token is newer than this member's users and roles
         return user_for_keys(accounts, token) if method in FOR_KEYS else user_of(accounts, token)
 
     def _user(self, method: int, message: bytes, metadata: _engine.Metadata) -> str | EtcdError:
         """Returns the call's user (empty if anonymous), or the error with which the call is rejected."""
-        if method in OPERATORS_METHODS and self._is_operators(method, metadata):
+        if method in ADMIN_TOKEN_METHODS and self._uses_admin_token(method, metadata):
             return "" if method in ADMIN_METHODS else ROOT
         accounts = self._member.store.accounts
         try:
             user = "" if ACCESS.get(method) == Access.ANYBODY else self._identify(method, metadata)
             permit_call(method, message, accounts, user)
-        except EtcdError as refusal:
-            return refusal
+        except EtcdError as denied:
+            return denied
         except DecodeError:
             return MALFORMED_REQUEST
         return user
 
-    def _is_operators(self, method: int, metadata: _engine.Metadata) -> bool:
+    def _uses_admin_token(self, method: int, metadata: _engine.Metadata) -> bool:
         """Returns True if the admin token decides access to this call.
 
         On an operator-managed member that holds for all admin calls, because the admin service checks the token itself.
         """
         if method in ADMIN_METHODS and self._member.config.operated:
             return True
-        return metadata is not None and self._operators.has(metadata[AUTHORIZATION])
+        return metadata is not None and self._admin_token.has(metadata[AUTHORIZATION])
 
-    def _take_surely(self, calls: Calls, came: float, error: EtcdError | None) -> None:
+    def _recheck(self, calls: Calls, received_at: float, error: EtcdError | None) -> None:
         self.waiting -= len(calls.call_ids)
         if error is not None:
-            self._refuse(calls.method, calls.call_ids, error)
+            self._reject(calls.method, calls.call_ids, error)
             return
-        self._is_sure = True
+        self._is_up_to_date = True
         try:
-            self._again(calls, came)
+            self._redispatch(calls, received_at)
         finally:
-            self._is_sure = False
+            self._is_up_to_date = False
 
     def admit(
         self, method: int, message: bytes, user: str, now: float, done: Callable[[EtcdError | None], None]
@@ -197,21 +199,21 @@ class Door:
         """Checks whether `user` may make a call that another member has forwarded. Passes the error or None to
         `done`."""
 
-        def look(error: EtcdError | None) -> EtcdError | None:
+        def check(error: EtcdError | None) -> EtcdError | None:
             accounts = self._member.store.accounts
             try:
                 if error is None and accounts.enabled:
                     permit_call(method, message, accounts, user)
-            except EtcdError as refusal:
-                return refusal
+            except EtcdError as denied:
+                return denied
             except DecodeError:
                 return MALFORMED_REQUEST
             return error
 
-        if look(None) is None:
+        if check(None) is None:
             done(None)
         else:
-            self._member.reads.add(lambda error: done(look(error)), now)
+            self._member.reads.add(lambda error: done(check(error)), now)
 
     def refusal(self, method: int, metadata: _engine.Metadata) -> EtcdError | None:
         """Returns the error if the current users and roles do not allow a stream to open or continue, or None."""
@@ -229,12 +231,12 @@ class Door:
         accounts = self._member.store.accounts
         revision = accounts.revision
 
-        def look(call_id: int) -> str:
+        def current_user(call_id: int) -> str:
             if accounts.revision == revision and accounts is self._member.store.accounts:
                 return user
             return self._identify(calls.method, calls.metadata[calls.call_ids.index(call_id)])
 
-        return look
+        return current_user
 
     def open(self, method: int, metadata: _engine.Metadata, now: float, done: Opened) -> None:
         """Checks whether a stream may be opened, and passes its token's hash and any error to `done`.
@@ -243,12 +245,12 @@ class Door:
         """
         token = self._token(metadata)
 
-        def look_surely(error: EtcdError | None) -> None:
-            refusal = error or self.refusal(method, metadata)
-            told_later = refusal in _TOLD_ON_STREAMS and method in _TELLING_LATER
-            done(token, None if told_later else refusal)
+        def recheck(error: EtcdError | None) -> None:
+            denied = error or self.refusal(method, metadata)
+            reported_per_request = denied in _PER_REQUEST_ERRORS and method in _PER_REQUEST_AUTH_METHODS
+            done(token, None if reported_per_request else denied)
 
         if self.refusal(method, metadata) is None:
             done(token, None)
         else:
-            self._member.reads.add(look_surely, now)
+            self._member.reads.add(recheck, now)

@@ -35,22 +35,24 @@ from raftkv_node.server.runtime.calls import Call, answer
 from raftkv_node.server.services.member_service import MemberService
 from raftkv_node.store.errors import BAD_MEMBER_URLS, FAILED_PRECONDITION, EtcdError
 
-OPERATED = EtcdError(
+MEMBERS_MANAGED_BY_OPERATOR = EtcdError(
     FAILED_PRECONDITION,
     "raftkv: the operator adds and removes this cluster's members: change spec.replicas of its RaftKVCluster",
 )
 """Each kind of change has one owner (M7). A member that the operator did not issue would have no disk, pod or
 number."""
-ADDRESSED = EtcdError(FAILED_PRECONDITION, "raftkv: the operator gives this cluster's members their addresses")
+URLS_MANAGED_BY_OPERATOR = EtcdError(
+    FAILED_PRECONDITION, "raftkv: the operator gives this cluster's members their addresses"
+)
 
 
 def _checked_urls(urls: Iterable[str]) -> list[str]:
     """Returns a member's URLs normalized and sorted, or an empty list if any is invalid or duplicated."""
     try:
-        found = sorted(parse_url(url).url for url in urls)
+        normalized = sorted(parse_url(url).url for url in urls)
     except ValueError:
         return []
-    return found if len(set(found)) == len(found) else []
+    return normalized if len(set(normalized)) == len(normalized) else []
 
 
 def on_leader(handler: Callable[[ClusterService, Call, Any, float], None]) -> Callable[..., None]:
@@ -58,7 +60,7 @@ def on_leader(handler: Callable[[ClusterService, Call, Any, float], None]) -> Ca
 
     @wraps(handler)
     def handle(service: ClusterService, call: Call, request: Message, now: float) -> None:
-        if service.leads:
+        if service.is_leader:
             handler(service, call, request, now)
         else:
             service.forward(call, request, now)
@@ -75,7 +77,7 @@ class ClusterService(MemberService):
         """Forwarded MemberRemove calls without an answer, and the member that each removes."""
 
     @property
-    def leads(self) -> bool:
+    def is_leader(self) -> bool:
         """Whether this member is the leader."""
         return self._member.raft.is_leader
 
@@ -109,34 +111,36 @@ class ClusterService(MemberService):
     # -- members ------------------------------------------------------------------------------------------------------
 
     def _members(self) -> list[rpc_pb2.Member]:
-        found = member_list(self._member.raft.committed_configuration[1], self._member.published())
+        members = member_list(self._member.raft.committed_configuration[1], self._member.published())
         if self._config.operated and self._config.peer_tls == "required":
-            for one in found:  # URLs recorded before the cluster switched to TLS use http, which no longer works
-                one.peerURLs[:] = [url.replace("http://", "https://", 1) for url in one.peerURLs]
-        return found
+            for member in members:  # URLs recorded before the cluster switched to TLS use http, which no longer works
+                member.peerURLs[:] = [url.replace("http://", "https://", 1) for url in member.peerURLs]
+        return members
 
     def _member_list(self, call: Call, request: rpc_pb2.MemberListRequest, now: float) -> None:
-        def answer() -> Message:
+        def build_response() -> Message:
             return rpc_pb2.MemberListResponse(members=self._members())
 
         if request.linearizable:
-            self.answer_when_current(call, answer, now)
+            self.answer_when_current(call, build_response, now)
         else:
-            call.ok(self.respond(answer()))
+            call.ok(self.respond(build_response()))
 
-    def _change(self, call: Call, change: ConfigurationChange, now: float, answer: Callable[[], Message]) -> None:
+    def _change(
+        self, call: Call, change: ConfigurationChange, now: float, build_response: Callable[[], Message]
+    ) -> None:
         def done(error: EtcdError | None, _index: int) -> None:
             if error is not None:
                 call.error(error)
             else:
-                call.ok(self.respond(answer()))
+                call.ok(self.respond(build_response()))
 
         self._member.changes.propose(change, self._member.raft.configuration_index, now, done)
 
     @on_leader
     def _member_add(self, call: Call, request: rpc_pb2.MemberAddRequest, now: float) -> None:
         if self._config.operated:
-            call.error(OPERATED)
+            call.error(MEMBERS_MANAGED_BY_OPERATOR)
             return
         urls = _checked_urls(request.peerURLs)
         if not urls:
@@ -159,19 +163,19 @@ class ClusterService(MemberService):
             return
         identity = admin_pb2.Identity(member_id=added, peer_url=urls[0], voter_wished=not request.isLearner)
         change = ConfigurationChange(add_learners={added: encode_attributes(identity)})
-        shown = rpc_pb2.Member(ID=added, peerURLs=urls, isLearner=request.isLearner)
-        self._change(call, change, now, lambda: rpc_pb2.MemberAddResponse(member=shown, members=self._members()))
+        new_member = rpc_pb2.Member(ID=added, peerURLs=urls, isLearner=request.isLearner)
+        self._change(call, change, now, lambda: rpc_pb2.MemberAddResponse(member=new_member, members=self._members()))
 
     def _may_add_voter(self) -> bool:
         """Returns True if the started voters would still be a quorum with one more voter (etcd's strict check)."""
         voters = self._member.configuration.voters
-        started = sum(1 for one in self._members() if one.ID in voters and one.name)
+        started = sum(1 for member in self._members() if member.ID in voters and member.name)
         return started == len(voters) == 1 or started >= (len(voters) + 1) // 2 + 1
 
     @on_leader
     def _member_remove(self, call: Call, request: rpc_pb2.MemberRemoveRequest, now: float) -> None:
         if self._config.operated:
-            call.error(OPERATED)
+            call.error(MEMBERS_MANAGED_BY_OPERATOR)
             return
         configuration = self._member.configuration
         if request.ID not in configuration.members:
@@ -187,30 +191,32 @@ class ClusterService(MemberService):
     def _member_update(self, call: Call, request: rpc_pb2.MemberUpdateRequest, now: float) -> None:
         """Changes a member's peer URL. Its role and its disk binding do not change."""
         if self._config.operated:
-            call.error(ADDRESSED)
+            call.error(URLS_MANAGED_BY_OPERATOR)
             return
         urls = _checked_urls(request.peerURLs)
         if not urls:
             call.error(BAD_MEMBER_URLS)
             return
-        known = {one: attributes(encoded) for one, encoded in self._member.configuration.members.items()}
+        known = {known_id: attributes(encoded) for known_id, encoded in self._member.configuration.members.items()}
         if request.ID not in known:
             call.error(MEMBER_NOT_FOUND)
             return
-        if any(one != request.ID and member.peer_url in urls for one, member in known.items()):
+        if any(known_id != request.ID and member.peer_url in urls for known_id, member in known.items()):
             call.error(PEER_URLS_EXIST)
             return
 
-        def answer() -> Message:
+        def build_response() -> Message:
             return rpc_pb2.MemberUpdateResponse(members=self._members())
 
         if known[request.ID].peer_url == urls[0]:
-            self.answer_when_current(call, answer, now)
+            self.answer_when_current(call, build_response, now)
             return
-        moved = admin_pb2.Identity()
-        moved.CopyFrom(known[request.ID])
-        moved.peer_url = urls[0]
-        self._change(call, ConfigurationChange(attributes={request.ID: encode_attributes(moved)}), now, answer)
+        updated = admin_pb2.Identity()
+        updated.CopyFrom(known[request.ID])
+        updated.peer_url = urls[0]
+        self._change(
+            call, ConfigurationChange(attributes={request.ID: encode_attributes(updated)}), now, build_response
+        )
 
     @on_leader
     def _member_promote(self, call: Call, request: rpc_pb2.MemberPromoteRequest, now: float) -> None:

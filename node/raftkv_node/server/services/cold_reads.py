@@ -45,27 +45,27 @@ class ColdKeyReads:
         respond."""
         if self._waiting + len(call_ids) <= MAX_QUEUED_JOBS:
             with suppress(Full):
-                self._workers.submit(partial(self._answer, call_ids, cold))
+                self._workers.submit(partial(self._respond, call_ids, cold))
                 self._waiting += len(call_ids)
                 return True
         cold.close()
         return False
 
-    def _answer(self, call_ids: list[int], cold: ColdKeys) -> None:
-        left = list(call_ids)
+    def _respond(self, call_ids: list[int], cold: ColdKeys) -> None:
+        remaining = list(call_ids)
 
-        def tell(error: EtcdError) -> None:
-            for call_id in left:
+        def fail_remaining(error: EtcdError) -> None:
+            for call_id in remaining:
                 self._answers.error_now(call_id, error)
 
         try:
-            with faults_told(Method.RANGE, tell):
+            with faults_told(Method.RANGE, fail_remaining):
                 for messages in cold.responses():
-                    self._answers.many_ok_now(left[: len(messages)], messages)
-                    del left[: len(messages)]
+                    self._answers.many_ok_now(remaining[: len(messages)], messages)
+                    del remaining[: len(messages)]
         finally:
             cold.close()
-            self._workers.done.append(partial(self._answered, len(call_ids)))
+            self._workers.done.append(partial(self._batch_done, len(call_ids)))
 
-    def _answered(self, calls: int) -> None:
+    def _batch_done(self, calls: int) -> None:
         self._waiting -= calls

@@ -32,9 +32,9 @@ from raftkv_node.store.errors import (
     EtcdError,
 )
 
-OWN_LEASE_SECONDS: Final = 60
+DEFAULT_LEASE_SECONDS: Final = 60
 """TTL of the lease that is granted to a caller who provides none. This lease is never renewed."""
-KEPT_CODES: Final = frozenset((CANCELLED, INTERNAL, RESOURCE_EXHAUSTED, UNAVAILABLE))
+PASS_THROUGH_CODES: Final = frozenset((CANCELLED, INTERNAL, RESOURCE_EXHAUSTED, UNAVAILABLE))
 """Status codes that are passed through unchanged: gRPC's own, and those on which a client should retry or back off."""
 T = TypeVar("T")
 
@@ -48,11 +48,11 @@ def concurrency_error(text: str) -> EtcdError:
 
 
 def as_etcd(steps: Steps[T]) -> Steps[T]:
-    """Runs `steps`, and converts their errors to the code UNKNOWN as etcd does, except for `KEPT_CODES`."""
+    """Runs `steps`, and converts their errors to the code UNKNOWN as etcd does, except for `PASS_THROUGH_CODES`."""
     try:
         return (yield from steps)
     except EtcdError as error:
-        if error.grpc_code in KEPT_CODES:
+        if error.grpc_code in PASS_THROUGH_CODES:
             raise
         raise concurrency_error(error.message) from None
 
@@ -60,7 +60,7 @@ def as_etcd(steps: Steps[T]) -> Steps[T]:
 class Keys:
     """Access to the member's keys, leases and watches on behalf of one client call.
 
-    Every operation goes through `_ask` or `_listen`, and is subject to the permissions of the call's user.
+    Every operation goes through `_call` or `_listen`, and is subject to the permissions of the call's user.
     """
 
     def __init__(self, key_space: KeySpace, member: Member, answers: Answers, metrics: Metrics, user: str) -> None:
@@ -70,14 +70,14 @@ class Keys:
         self._answers = answers
         self._metrics = metrics
 
-    def _ask(self, method: Method, request: Message, changes: bool, resume: Resume) -> BreakOff | None:
+    def _call(self, method: Method, request: Message, writes: bool, resume: Resume) -> BreakOff | None:
         """Step that issues a key-value call as if a client had sent it. The metrics count it as a client call."""
         counters = self._metrics.method(method)
         counters.started += 1
         counters.received += 1
         call_id = self._answers.expect(resume)
         self._key_space.handle(method, [call_id], [request.SerializeToString()], monotonic(), self._user)
-        return None if changes else _nothing
+        return None if writes else no_cleanup
 
     def _listen(self, watches: Sequence[_Create], resume: Resume) -> BreakOff:
         """Step that waits for the first response from any of `watches`."""
@@ -85,21 +85,21 @@ class Keys:
 
     def grant(self) -> Steps[int]:
         """Grants a lease for a caller who provided none, and returns its ID."""
-        request = rpc_pb2.LeaseGrantRequest(TTL=OWN_LEASE_SECONDS)
-        answer = yield partial(self._ask, Method.LEASE_GRANT, request, True)
-        return rpc_pb2.LeaseGrantResponse.FromString(answer).ID
+        request = rpc_pb2.LeaseGrantRequest(TTL=DEFAULT_LEASE_SECONDS)
+        response = yield partial(self._call, Method.LEASE_GRANT, request, True)
+        return rpc_pb2.LeaseGrantResponse.FromString(response).ID
 
     def change(self, request: rpc_pb2.TxnRequest) -> Steps[rpc_pb2.TxnResponse]:
         """Runs a transaction that writes, and returns its response."""
-        answer = yield partial(self._ask, Method.TXN, request, True)
-        return rpc_pb2.TxnResponse.FromString(answer)
+        response = yield partial(self._call, Method.TXN, request, True)
+        return rpc_pb2.TxnResponse.FromString(response)
 
     def read(self, *ranges: _Range) -> Steps[tuple[rpc_pb2.ResponseHeader, list[list[kv_pb2.KeyValue]]]]:
         """Reads all `ranges` at one revision. Returns the response header and the key-values of each range."""
-        request = rpc_pb2.TxnRequest(success=[rpc_pb2.RequestOp(request_range=one) for one in ranges])
-        answer = yield partial(self._ask, Method.TXN, request, False)
-        found = rpc_pb2.TxnResponse.FromString(answer)
-        return found.header, [list(one.response_range.kvs) for one in found.responses]
+        request = rpc_pb2.TxnRequest(success=[rpc_pb2.RequestOp(request_range=item) for item in ranges])
+        response = yield partial(self._call, Method.TXN, request, False)
+        txn = rpc_pb2.TxnResponse.FromString(response)
+        return txn.header, [list(item.response_range.kvs) for item in txn.responses]
 
     def read_patiently(self, *ranges: _Range) -> Steps[tuple[rpc_pb2.ResponseHeader, list[list[kv_pb2.KeyValue]]]]:
         """Reads like `read`, but retries until a quorum is available. It is meant for calls that block anyway."""
@@ -112,18 +112,18 @@ class Keys:
 
     def events(self, *watches: _Create) -> Steps[rpc_pb2.WatchResponse]:
         """Waits for events on any of `watches`. The response may have none, and the caller must then read the keys."""
-        answer = yield partial(self._listen, watches)
-        return rpc_pb2.WatchResponse.FromString(answer)
+        response = yield partial(self._listen, watches)
+        return rpc_pb2.WatchResponse.FromString(response)
 
 
-class Place(NamedTuple):
+class QueuePosition(NamedTuple):
     """A contender's position in the queue."""
 
     key: bytes
     revision: int
     """The key's create revision."""
     header: rpc_pb2.ResponseHeader
-    before: kv_pb2.KeyValue | None
+    existing: kv_pb2.KeyValue | None
     """The existing key, if an earlier call with the same lease had created it. Otherwise None."""
     lease: int
     value: bytes
@@ -155,11 +155,11 @@ def put(key: bytes, value: bytes, lease: int) -> rpc_pb2.RequestOp:
 def leave(keys: Keys, key: bytes, revision: int) -> Steps[rpc_pb2.ResponseHeader]:
     """Deletes `key` if its create revision is still `revision`."""
     delete = rpc_pb2.RequestOp(request_delete_range=rpc_pb2.DeleteRangeRequest(key=key))
-    answer = yield from keys.change(rpc_pb2.TxnRequest(compare=[created(key, revision)], success=[delete]))
-    return answer.header
+    response = yield from keys.change(rpc_pb2.TxnRequest(compare=[created(key, revision)], success=[delete]))
+    return response.header
 
 
-def withdraw(keys: Keys, name: bytes, place: Place) -> Steps[None]:
+def withdraw(keys: Keys, name: bytes, position: QueuePosition) -> Steps[None]:
     """Deletes the key of a call that has failed, but only while an older key exists.
 
     The client may have repeated the call at another member with the same lease. Once the key is the oldest, that call
@@ -172,29 +172,31 @@ def withdraw(keys: Keys, name: bytes, place: Place) -> Steps[None]:
         range_end=end,
         target=rpc_pb2.Compare.CREATE,
         result=rpc_pb2.Compare.GREATER,
-        create_revision=place.revision - 1,
+        create_revision=position.revision - 1,
     )
-    delete = rpc_pb2.RequestOp(request_delete_range=rpc_pb2.DeleteRangeRequest(key=place.key))
+    delete = rpc_pb2.RequestOp(request_delete_range=rpc_pb2.DeleteRangeRequest(key=position.key))
     unless_oldest = rpc_pb2.RequestOp(request_txn=rpc_pb2.TxnRequest(compare=[is_oldest], failure=[delete]))
     with suppress(EtcdError):  # The key then stays until its lease expires.
         yield from keys.change(
-            rpc_pb2.TxnRequest(compare=[created(place.key, place.revision)], success=[unless_oldest])
+            rpc_pb2.TxnRequest(compare=[created(position.key, position.revision)], success=[unless_oldest])
         )
 
 
-def stand_in_line(keys: Keys, name: bytes, lease: int, value: bytes = b"") -> Steps[Place]:
+def stand_in_line(keys: Keys, name: bytes, lease: int, value: bytes = b"") -> Steps[QueuePosition]:
     """Joins the queue by creating the lease's key. An existing key keeps its position."""
     key = prefix_of(name)[0] + b"%x" % lease
     get = rpc_pb2.RequestOp(request_range=_Range(key=key))
     request = rpc_pb2.TxnRequest(compare=[created(key, 0)], success=[put(key, value, lease)], failure=[get])
-    answer = yield from keys.change(request)
-    if answer.succeeded:
-        return Place(key, answer.header.revision, answer.header, None, lease, value)
-    there = answer.responses[0].response_range.kvs[0]
-    return Place(key, there.create_revision, answer.header, there, lease, value)
+    response = yield from keys.change(request)
+    if response.succeeded:
+        return QueuePosition(key, response.header.revision, response.header, None, lease, value)
+    existing = response.responses[0].response_range.kvs[0]
+    return QueuePosition(key, existing.create_revision, response.header, existing, lease, value)
 
 
-def wait_in_line(keys: Keys, name: bytes, place: Place, lost: EtcdError) -> Steps[tuple[Place, rpc_pb2.ResponseHeader]]:
+def wait_in_line(
+    keys: Keys, name: bytes, position: QueuePosition, lost: EtcdError
+) -> Steps[tuple[QueuePosition, rpc_pb2.ResponseHeader]]:
     """Waits until the caller's key is the oldest in the queue.
 
     Raises `lost` if the key is deleted first, for example because its lease expires. A client that retries after a
@@ -202,46 +204,48 @@ def wait_in_line(keys: Keys, name: bytes, place: Place, lost: EtcdError) -> Step
     again.
     """
     while True:
-        header = yield from _wait(keys, name, place, lost)
+        header = yield from _wait(keys, name, position, lost)
         if header is not None:
-            return place, header
+            return position, header
         try:
-            place = yield from stand_in_line(keys, name, place.lease, place.value)
+            position = yield from stand_in_line(keys, name, position.lease, position.value)
         except EtcdError as error:
             raise lost.fresh() if error == LEASE_NOT_FOUND else error from None
 
 
-def _wait(keys: Keys, name: bytes, place: Place, lost: EtcdError) -> Steps[rpc_pb2.ResponseHeader | None]:
-    """Waits until the key of `place` is the oldest, and returns a response header.
+def _wait(keys: Keys, name: bytes, position: QueuePosition, lost: EtcdError) -> Steps[rpc_pb2.ResponseHeader | None]:
+    """Waits until the key of `position` is the oldest, and returns a response header.
 
     If the key is deleted, returns None if it came from an earlier call, and raises `lost` otherwise. A call that fails
     while it waits withdraws its key.
     """
     start, end = prefix_of(name)
-    own = _Range(key=place.key, keys_only=True)
-    before = _Range(key=start, range_end=end, limit=1, keys_only=True, max_create_revision=place.revision - 1)
-    before.sort_target, before.sort_order = _Range.CREATE, _Range.DESCEND
-    own.serializable = before.serializable = True  # this member has just written or read the key, so it is up to date
+    own = _Range(key=position.key, keys_only=True)
+    predecessor = _Range(key=start, range_end=end, limit=1, keys_only=True, max_create_revision=position.revision - 1)
+    predecessor.sort_target, predecessor.sort_order = _Range.CREATE, _Range.DESCEND
+    own.serializable = predecessor.serializable = (
+        True  # this member has just written or read the key, so it is up to date
+    )
     try:
         while True:
-            header, (mine, older) = yield from keys.read_patiently(own, before)
-            if not mine or mine[0].create_revision != place.revision:
+            header, (own_keys, older) = yield from keys.read_patiently(own, predecessor)
+            if not own_keys or own_keys[0].create_revision != position.revision:
                 break
             if not older:
-                return place.header if own.serializable else header
-            own.serializable = before.serializable = False
+                return position.header if own.serializable else header
+            own.serializable = predecessor.serializable = False
             since = header.revision + 1
-            ends = [
-                _Create(key=one, start_revision=since, filters=[_Create.NOPUT]) for one in (place.key, older[0].key)
+            deletions = [
+                _Create(key=key, start_revision=since, filters=[_Create.NOPUT]) for key in (position.key, older[0].key)
             ]
-            yield from keys.events(*ends)
+            yield from keys.events(*deletions)
     except EtcdError:
-        yield from withdraw(keys, name, place)
+        yield from withdraw(keys, name, position)
         raise
-    if place.before is None:
+    if position.before is None:
         raise lost.fresh()
     return None
 
 
-def _nothing() -> None:
+def no_cleanup() -> None:
     """Does nothing. This is the cancel callback of read steps, which can be cancelled at any time."""

@@ -31,16 +31,16 @@ from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.store import commands
 from raftkv_node.store.errors import MALFORMED_REQUEST, TOO_MANY_REQUESTS, EtcdError
 
-ANSWERED_SECONDS: Final = 1800.0
+HASH_TIMEOUT_SECONDS: Final = 1800.0
 """Timeout for a member's hash. A member that does not respond in time is left out of the comparison."""
-AT_START_SECONDS: Final = 30.0
+STARTUP_HASH_TIMEOUT_SECONDS: Final = 30.0
 """Timeout for a member's hash in the check at startup, for which clients wait."""
-CAUGHT_UP_SECONDS: Final = 5.0
+CATCH_UP_TIMEOUT_SECONDS: Final = 5.0
 """Maximum time that a member waits to reach the revision that it is asked to hash."""
-LINKED_SECONDS: Final = 2.0
+CONNECT_TIMEOUT_SECONDS: Final = 2.0
 """Maximum time that a starting member waits for connections to all other members."""
-MOST_WAITING: Final = 20
-REST: Final = 3.0
+MAX_WAITING: Final = 20
+PAUSE_RATIO: Final = 3.0
 """Ratio of pause to work for the hashing thread."""
 
 
@@ -57,7 +57,7 @@ class Finding(NamedTuple):
 
     compared: int
     """Number of members whose hashes were compared."""
-    wrong: frozenset[int]
+    differing: frozenset[int]
     """IDs of the members that differ from the majority. The ID 0 means that hashes differ but there is no majority."""
 
 
@@ -66,27 +66,31 @@ def compare(hashes: Mapping[int, Hash], members: int) -> Finding:
 
     `members` is the size of the cluster, including members that have not responded.
     """
-    compacted = [revision for revision, _ in Counter(one.compacted for one in hashes.values()).most_common(1)]
-    alike = {member: one.value for member, one in hashes.items() if one.compacted in compacted}
-    groups = Counter(alike.values()).most_common()
+    compacted = [
+        revision for revision, _ in Counter(member_hash.compacted for member_hash in hashes.values()).most_common(1)
+    ]
+    comparable = {
+        member: member_hash.value for member, member_hash in hashes.items() if member_hash.compacted in compacted
+    }
+    groups = Counter(comparable.values()).most_common()
     if len(groups) <= 1:
-        return Finding(len(alike), frozenset())
-    right, votes = groups[0]
+        return Finding(len(comparable), frozenset())
+    majority_hash, votes = groups[0]
     if votes <= members // 2:
         # A member that has not compacted yet may complete the majority. The next round then identifies the wrong one.
-        return Finding(len(alike), frozenset({0} if len(alike) == len(hashes) else ()))
-    return Finding(len(alike), frozenset(member for member, value in alike.items() if value != right))
+        return Finding(len(comparable), frozenset({0} if len(comparable) == len(hashes) else ()))
+    return Finding(len(comparable), frozenset(member for member, value in comparable.items() if value != majority_hash))
 
 
 class _Round:
     """A comparison that is in progress."""
 
-    def __init__(self, revision: int, members: frozenset[int], judge: Callable[[_Round], None]) -> None:
+    def __init__(self, revision: int, members: frozenset[int], evaluate: Callable[[_Round], None]) -> None:
         self.revision = revision
         self.members = members
         self.awaited = set(members)
         self.hashes: dict[int, Hash] = {}
-        self.judge = judge
+        self.evaluate = evaluate
 
 
 class CorruptionChecks:
@@ -97,32 +101,32 @@ class CorruptionChecks:
         self._member = member
         self._workers = workers
         self._logger = logger
-        self._own = member.identity.member_id
+        self._own_id = member.identity.member_id
         self._busy = False
         """Whether a comparison is in progress or about to begin."""
         self._round: _Round | None = None
-        self._check_at = 0.0
-        self._look_at = 0.0
+        self._periodic_check_at = 0.0
+        self._compaction_check_at = 0.0
         self._compared_at_compaction = 0
         self._waiting: list[tuple[Call, int, float]] = []
         """Hash requests for revisions that this member has not applied yet, as (call, revision, deadline)."""
         self.serves = not config.checks_at_start
         """Whether clients may be served. False until the check at startup, if enabled, has found no fault in this
         member."""
-        self._linked_by = 0.0
+        self._connect_deadline = 0.0
 
     def tick(self, now: float) -> None:
         """Starts a comparison if one is due, and retries the waiting hash requests."""
-        if not self.serves and not self._linked_by:
-            self._linked_by = now + LINKED_SECONDS
+        if not self.serves and not self._connect_deadline:
+            self._connect_deadline = now + CONNECT_TIMEOUT_SECONDS
         if not self.serves and not self._busy:
             self._check_at_start(now)
         if self._round is not None:
-            for gone in self._round.awaited - set(self._member.peers.connected) - {self._own}:
-                self._told(self._round, gone, TIMEOUT)
+            for disconnected in self._round.awaited - set(self._member.peers.connected) - {self._own_id}:
+                self._record_hash(self._round, disconnected, TIMEOUT)
         waiting, self._waiting = self._waiting, []
-        for call, revision, until in waiting:
-            self._answer(call, revision, now, until)
+        for call, revision, deadline in waiting:
+            self._respond_with_hash(call, revision, now, deadline)
         if self._member.raft.is_leader and not self._busy and self._is_due(now):
             self._busy = True
             self._member.reads.add(partial(self._begin_as_leader, now), now)
@@ -130,15 +134,15 @@ class CorruptionChecks:
     def _is_due(self, now: float) -> bool:
         """Returns True if a check is due, either periodically or because of a compaction since the last check."""
         config, compacted = self._config, self._member.store.compact_revision
-        if not self._check_at:
-            self._check_at = now + config.corrupt_check_time
-            self._look_at = now + config.compact_hash_check_time
+        if not self._periodic_check_at:
+            self._periodic_check_at = now + config.corrupt_check_time
+            self._compaction_check_at = now + config.compact_hash_check_time
         due = False
-        if config.corrupt_check_time and now >= self._check_at:
-            self._check_at = now + config.corrupt_check_time
+        if config.corrupt_check_time and now >= self._periodic_check_at:
+            self._periodic_check_at = now + config.corrupt_check_time
             due = True
-        if config.checks_compactions and now >= self._look_at:
-            self._look_at = now + config.compact_hash_check_time
+        if config.checks_compactions and now >= self._compaction_check_at:
+            self._compaction_check_at = now + config.compact_hash_check_time
             due = due or compacted > self._compared_at_compaction
         return due
 
@@ -149,63 +153,70 @@ class CorruptionChecks:
         if error is not None or not self._member.raft.is_leader:
             self._busy = False
         else:
-            self._compare(now + ANSWERED_SECONDS, self._judge_as_leader)
+            self._compare(now + HASH_TIMEOUT_SECONDS, self._evaluate_as_leader)
 
-    def _compare(self, deadline: float, judge: Callable[[_Round], None]) -> None:
+    def _compare(self, deadline: float, evaluate: Callable[[_Round], None]) -> None:
         member = self._member
         self._busy = True
-        self._round = round_ = _Round(member.store.revision, frozenset(member.configuration.ids) | {self._own}, judge)
+        self._round = round_ = _Round(
+            member.store.revision, frozenset(member.configuration.ids) | {self._own_id}, evaluate
+        )
         message = rpc_pb2.HashKVRequest(revision=round_.revision).SerializeToString()
-        for other in round_.members - {self._own}:
-            done = partial(self._told, round_, other)
+        for other in round_.members - {self._own_id}:
+            done = partial(self._record_hash, round_, other)
             if not member.pending_requests.ask(other, Method.HASH_KV, message, deadline, done):
                 round_.awaited.discard(other)
-        self._hash(round_.revision, partial(self._told, round_, self._own), REST if self.serves else 0.0)
+        self._hash(
+            round_.revision, partial(self._record_hash, round_, self._own_id), PAUSE_RATIO if self.serves else 0.0
+        )
 
-    def _told(self, round_: _Round, member: int, told: bytes | EtcdError) -> None:
+    def _record_hash(self, round_: _Round, member: int, result: bytes | EtcdError) -> None:
         """Records one member's hash or error, and evaluates the round once all members have responded."""
         if member not in round_.awaited:
             return
         round_.awaited.discard(member)
-        if isinstance(told, bytes):
-            found = rpc_pb2.HashKVResponse.FromString(told)
-            round_.hashes[member] = Hash(found.hash, found.compact_revision)
+        if isinstance(result, bytes):
+            response = rpc_pb2.HashKVResponse.FromString(result)
+            round_.hashes[member] = Hash(response.hash, response.compact_revision)
         else:
-            self._logger.debug("no hash of a member", member=shown(member), reason=told.message)
+            self._logger.debug("no hash of a member", member=shown(member), reason=result.message)
         if not round_.awaited:
             self._busy, self._round = False, None
-            round_.judge(round_)
+            round_.evaluate(round_)
 
-    def _judge_as_leader(self, round_: _Round) -> None:
-        if self._own not in round_.hashes:
+    def _evaluate_as_leader(self, round_: _Round) -> None:
+        if self._own_id not in round_.hashes:
             return
-        found = compare(round_.hashes, len(round_.members))
+        comparison = compare(round_.hashes, len(round_.members))
         self._member.metrics.corruption_checks += 1
         # If the feature level does not allow an alarm yet, the next check finds the same difference and retries.
-        told = not found.wrong or self._member.feature_level >= commands.LEVELS[commands.ALARM]
-        if found.compared == len(round_.members) and told:
-            self._compared_at_compaction = max(one.compacted for one in round_.hashes.values())
+        reportable = not comparison.differing or self._member.feature_level >= commands.LEVELS[commands.ALARM]
+        if comparison.compared == len(round_.members) and reportable:
+            self._compared_at_compaction = max(member_hash.compacted for member_hash in round_.hashes.values())
         self._logger.info(
-            "members' data are compared", revision=round_.revision, members=found.compared, differing=len(found.wrong)
+            "members' data are compared",
+            revision=round_.revision,
+            members=comparison.compared,
+            differing=len(comparison.differing),
         )
-        for one in sorted(found.wrong):
-            self._raise(one, round_)
+        for member_hash in sorted(comparison.differing):
+            self._raise_alarm(member_hash, round_)
 
-    def _raise(self, wrong: int, round_: _Round) -> None:
-        """Logs that the data of member `wrong` differs, and proposes a CORRUPT alarm unless it is already active."""
+    def _raise_alarm(self, member_id: int, round_: _Round) -> None:
+        """Logs that the data of `member_id` differs, and proposes a CORRUPT alarm unless it is already active."""
         member = self._member
         self._logger.error(
             "data of members differ",
-            member=shown(wrong) if wrong else "unknown: there is no majority",
+            member=shown(member_id) if member_id else "unknown: there is no majority",
             revision=round_.revision,
-            hashes=",".join(f"{one:x}={hashed.value}" for one, hashed in sorted(round_.hashes.items())),
+            hashes=",".join(f"{other:x}={hashed.value}" for other, hashed in sorted(round_.hashes.items())),
             repair="remove this member and add it anew, then: etcdctl alarm disarm",
         )
-        if (rpc_pb2.CORRUPT, wrong) in member.store.alarms.raised:
+        if (rpc_pb2.CORRUPT, member_id) in member.store.alarms.raised:
             return
         if member.feature_level >= commands.LEVELS[commands.ALARM]:
             request = rpc_pb2.AlarmRequest(
-                action=rpc_pb2.AlarmRequest.ACTIVATE, memberID=wrong, alarm=rpc_pb2.CORRUPT
+                action=rpc_pb2.AlarmRequest.ACTIVATE, memberID=member_id, alarm=rpc_pb2.CORRUPT
             ).SerializeToString()
             member.writes.accept(commands.ALARM, [NOBODY], [request], monotonic(), member.as_root)
 
@@ -214,26 +225,26 @@ class CorruptionChecks:
     def _check_at_start(self, now: float) -> None:
         """Starts the check at startup once all other members are connected, or once the wait for them has timed out."""
         member = self._member
-        others = set(member.configuration.ids) - {self._own}
-        if not others and self._own in member.configuration.ids:
+        others = set(member.configuration.ids) - {self._own_id}
+        if not others and self._own_id in member.configuration.ids:
             self.serves = True
-        elif now >= self._linked_by or others <= set(member.peers.connected):
-            self._compare(now + AT_START_SECONDS, self._judge_at_start)
+        elif now >= self._connect_deadline or others <= set(member.peers.connected):
+            self._compare(now + STARTUP_HASH_TIMEOUT_SECONDS, self._evaluate_at_start)
 
-    def _judge_at_start(self, round_: _Round) -> None:
+    def _evaluate_at_start(self, round_: _Round) -> None:
         """Raises `Refused` if this member differs from the majority. Otherwise allows clients to be served.
 
         If the others have not responded, or disagree among themselves, the decision is left to the leader's checks.
         """
-        found = compare(round_.hashes, len(round_.members))
-        if self._own in found.wrong:
+        comparison = compare(round_.hashes, len(round_.members))
+        if self._own_id in comparison.differing:
             raise Refused(
                 Refusal.CORRUPT,
                 f"the data of this member differ from the others' at revision {round_.revision}",
                 remedy="replace this member",
             )
         self.serves = True
-        self._logger.info("data are compared before clients are served", members=found.compared)
+        self._logger.info("data are compared before clients are served", members=comparison.compared)
 
     # -- serving hash requests -----------------------------------------------------------------------------------------
 
@@ -244,22 +255,24 @@ class CorruptionChecks:
         except DecodeError:
             call.error(MALFORMED_REQUEST)
             return
-        if len(self._waiting) >= MOST_WAITING:
+        if len(self._waiting) >= MAX_WAITING:
             call.error(TOO_MANY_REQUESTS)
         else:
-            self._answer(call, revision, now, now + CAUGHT_UP_SECONDS)
+            self._respond_with_hash(call, revision, now, now + CATCH_UP_TIMEOUT_SECONDS)
 
-    def _answer(self, call: Call, revision: int, now: float, until: float) -> None:
-        if self._member.store.revision < revision and now < until:
-            self._waiting.append((call, revision, until))
+    def _respond_with_hash(self, call: Call, revision: int, now: float, deadline: float) -> None:
+        if self._member.store.revision < revision and now < deadline:
+            self._waiting.append((call, revision, deadline))
         else:
-            self._hash(revision, partial(answer, call), REST)
+            self._hash(revision, partial(answer, call), PAUSE_RATIO)
 
-    def _hash(self, revision: int, done: Callable[[bytes | EtcdError], None], rest: float) -> None:
+    def _hash(self, revision: int, done: Callable[[bytes | EtcdError], None], pause_ratio: float) -> None:
         """Hashes this member's data up to `revision` on a background thread, and passes the result to `done`."""
         try:
-            cold = self._member.store.start_hash(revision, lambda took: self._workers.rest(rest * took))
-        except EtcdError as refusal:
-            done(refusal)
+            cold = self._member.store.start_hash(
+                revision, lambda work_seconds: self._workers.rest(pause_ratio * work_seconds)
+            )
+        except EtcdError as error:
+            done(error)
             return
         self._workers.run_apart(lambda: self._workers.done.append(partial(done, cold.run())))

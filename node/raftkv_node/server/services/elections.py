@@ -65,33 +65,33 @@ class ElectionService(UnaryService):
 
 def _campaign(keys: Keys, request: election_pb2.CampaignRequest) -> Steps[bytes]:
     lease = request.lease or (yield from keys.grant())
-    place = yield from stand_in_line(keys, request.name, lease, request.value)
-    leader = election_pb2.LeaderKey(name=request.name, key=place.key, rev=place.revision, lease=lease)
-    if place.before is not None and place.before.value != request.value:
+    position = yield from stand_in_line(keys, request.name, lease, request.value)
+    leader = election_pb2.LeaderKey(name=request.name, key=position.key, rev=position.revision, lease=lease)
+    if position.existing is not None and position.existing.value != request.value:
         try:
-            yield from _say(keys, leader, lease, request.value)
+            yield from _set_value(keys, leader, lease, request.value)
         except EtcdError:
-            yield from withdraw(keys, request.name, place)
+            yield from withdraw(keys, request.name, position)
             raise
-    place, _ = yield from wait_in_line(keys, request.name, place, NOT_LEADER)
-    leader.rev = place.revision
-    return election_pb2.CampaignResponse(header=place.header, leader=leader).SerializeToString()
+    position, _ = yield from wait_in_line(keys, request.name, position, NOT_LEADER)
+    leader.rev = position.revision
+    return election_pb2.CampaignResponse(header=position.header, leader=leader).SerializeToString()
 
 
-def _say(keys: Keys, leader: election_pb2.LeaderKey, lease: int, value: bytes) -> Steps[rpc_pb2.ResponseHeader]:
+def _set_value(keys: Keys, leader: election_pb2.LeaderKey, lease: int, value: bytes) -> Steps[rpc_pb2.ResponseHeader]:
     """Updates the value of the leader's key. Raises `NOT_LEADER` if the key was deleted or re-created."""
     request = rpc_pb2.TxnRequest(compare=[created(leader.key, leader.rev)], success=[put(leader.key, value, lease)])
-    answer = yield from keys.change(request)
-    if not answer.succeeded:
+    response = yield from keys.change(request)
+    if not response.succeeded:
         raise NOT_LEADER.fresh()
-    return answer.header
+    return response.header
 
 
 def _proclaim(keys: Keys, request: election_pb2.ProclaimRequest) -> Steps[bytes]:
     if not request.HasField("leader"):
         raise NO_LEADER_KEY.fresh()
     lease = request.leader.lease or (yield from keys.grant())
-    header = yield from _say(keys, request.leader, lease, request.value)
+    header = yield from _set_value(keys, request.leader, lease, request.value)
     return election_pb2.ProclaimResponse(header=header).SerializeToString()
 
 
@@ -103,10 +103,10 @@ def _resign(keys: Keys, request: election_pb2.ResignRequest) -> Steps[bytes]:
 
 
 def _leader(keys: Keys, request: election_pb2.LeaderRequest) -> Steps[bytes]:
-    header, (found,) = yield from keys.read(first(request.name))
-    if not found:
+    header, (kvs,) = yield from keys.read(first(request.name))
+    if not kvs:
         raise NO_LEADER.fresh()
-    return election_pb2.LeaderResponse(header=header, kv=found[0]).SerializeToString()
+    return election_pb2.LeaderResponse(header=header, kv=kvs[0]).SerializeToString()
 
 
 def _observe(keys: Keys, stream: ServerStream) -> Steps[bytes]:
@@ -120,18 +120,18 @@ def _observe(keys: Keys, stream: ServerStream) -> Steps[bytes]:
         name = election_pb2.LeaderRequest.FromString(message).name
     except DecodeError:
         raise MALFORMED_REQUEST.fresh() from None
-    told = (0, 0)
+    last_sent = (0, 0)
     while True:
-        header, (found,) = yield from keys.read_patiently(first(name))
-        if not found:
-            header, found = yield from _first_candidate(keys, name, header.revision + 1)
-        for leader in found:
-            if told != (leader.create_revision, leader.mod_revision):
-                yield from _tell(stream, header, leader)
-            told = yield from _follow(keys, stream, leader, header.revision + 1)
+        header, (kvs,) = yield from keys.read_patiently(first(name))
+        if not kvs:
+            header, kvs = yield from _first_candidate(keys, name, header.revision + 1)
+        for leader in kvs:
+            if last_sent != (leader.create_revision, leader.mod_revision):
+                yield from _send_leader(stream, header, leader)
+            last_sent = yield from _stream_values(keys, stream, leader, header.revision + 1)
 
 
-def _tell(stream: ServerStream, header: rpc_pb2.ResponseHeader, leader: kv_pb2.KeyValue) -> Steps[None]:
+def _send_leader(stream: ServerStream, header: rpc_pb2.ResponseHeader, leader: kv_pb2.KeyValue) -> Steps[None]:
     response = election_pb2.LeaderResponse(header=header, kv=leader)
     if not stream.send(response.SerializeToString()):
         yield stream.room
@@ -143,26 +143,28 @@ def _first_candidate(
     """Waits for the first candidate's key and returns it. An empty list means that the caller must read the keys
     again."""
     start, end = prefix_of(name)
-    heard = yield from keys.events(_Create(key=start, range_end=end, start_revision=since, filters=[_Create.NODELETE]))
-    found = [event.kv for event in heard.events[:1]]
-    if found:
-        heard.header.revision = found[0].mod_revision  # the response may include later candidates
-    return heard.header, found
+    response = yield from keys.events(
+        _Create(key=start, range_end=end, start_revision=since, filters=[_Create.NODELETE])
+    )
+    kvs = [event.kv for event in response.events[:1]]
+    if kvs:
+        response.header.revision = kvs[0].mod_revision  # the response may include later candidates
+    return response.header, kvs
 
 
-def _follow(keys: Keys, stream: ServerStream, leader: kv_pb2.KeyValue, since: int) -> Steps[tuple[int, int]]:
+def _stream_values(keys: Keys, stream: ServerStream, leader: kv_pb2.KeyValue, since: int) -> Steps[tuple[int, int]]:
     """Streams a leader's values until its key is deleted or the history is compacted.
 
     Returns the create revision and the mod revision of the last value that was sent.
     """
-    told = leader.create_revision, leader.mod_revision
+    last_sent = leader.create_revision, leader.mod_revision
     while True:
-        heard = yield from keys.events(_Create(key=leader.key, start_revision=since))
-        if not heard.events:
-            return told
-        for event in heard.events:
+        response = yield from keys.events(_Create(key=leader.key, start_revision=since))
+        if not response.events:
+            return last_sent
+        for event in response.events:
             if event.type == kv_pb2.Event.DELETE:
-                return told
-            yield from _tell(stream, heard.header, event.kv)
-            told = event.kv.create_revision, event.kv.mod_revision
+                return last_sent
+            yield from _send_leader(stream, response.header, event.kv)
+            last_sent = event.kv.create_revision, event.kv.mod_revision
             since = event.kv.mod_revision + 1

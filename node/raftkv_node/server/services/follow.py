@@ -1,6 +1,7 @@
 """The admin calls with which `raftkv follow` replicates another cluster into this one, and lists this one's keys.
 
-Each replication step is a log command, and may be sent to any member. `store/apply/replica_cluster.py` describes its effect.
+Each replication step is a log command, and may be sent to any member. `store/apply/replica_cluster.py` describes its
+effect.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from raftkv_node.server.runtime.calls import Call, ClientCall
 from raftkv_node.store import commands
 from raftkv_node.store.errors import TOO_MANY_REQUESTS, EtcdError
 
-KEYS_AT_ONCE: Final = 2000
+KEYS_PER_PAGE: Final = 2000
 
 
 def take_step(member: Member, call: Call, step: admin_pb2.FollowStep, now: float) -> None:
@@ -29,14 +30,14 @@ def take_step(member: Member, call: Call, step: admin_pb2.FollowStep, now: float
 
 def tell_keys(member: Member, call: Call, request: admin_pb2.FollowedKeysRequest, now: float) -> None:
     """Responds with one page of the existing keys, after a linearizable read."""
-    member.reads.add(partial(_tell_keys, member, call, request.after), now)
+    member.reads.add(partial(_respond_with_keys, member, call, request.after), now)
 
 
-def _tell_keys(member: Member, call: Call, after: bytes, error: EtcdError | None) -> None:
+def _respond_with_keys(member: Member, call: Call, after: bytes, error: EtcdError | None) -> None:
     if error is not None:
         call.error(error)
         return
     index = member.store.mvcc.index
-    keys = index.live.slice(after + b"\0" if after else b"", None, KEYS_AT_ONCE)
-    answer = admin_pb2.FollowedKeysResponse(keys=keys, ids=b"".join([index.entries[key].rid for key in keys]))
-    call.ok(answer.SerializeToString())
+    keys = index.live.slice(after + b"\0" if after else b"", None, KEYS_PER_PAGE)
+    response = admin_pb2.FollowedKeysResponse(keys=keys, ids=b"".join([index.entries[key].rid for key in keys]))
+    call.ok(response.SerializeToString())

@@ -86,28 +86,28 @@ class KeySpace:
         elif method == Method.COMPACT:
             self._write(commands.COMPACT, method, admit_compactions(call_ids, payloads, limit), now, user)
         elif method == Method.LEASE_GRANT:
-            made, chosen = admit_grants(call_ids, payloads, self._config.least_lease_seconds, self._new_lease_id)
-            self._write(commands.LEASE_GRANT, method, made, now, user)
+            generated, chosen = admit_grants(call_ids, payloads, self._config.least_lease_seconds, self._new_lease_id)
+            self._write(commands.LEASE_GRANT, method, generated, now, user)
             self._write(commands.LEASE_GRANT_CHOSEN, method, chosen, now, user)
         else:
             self._write(commands.LEASE_REVOKE, method, admit_revocations(call_ids, payloads), now, user)
 
     def _write(self, kind: int, method: int, admitted: Admitted, now: float, user: str) -> None:
-        self._refuse(method, admitted.errors)
+        self._reject(method, admitted.errors)
         if self._member.overloaded:
-            self._refuse(method, [(call_id, TOO_MANY_REQUESTS) for call_id in admitted.call_ids])
+            self._reject(method, [(call_id, TOO_MANY_REQUESTS) for call_id in admitted.call_ids])
             return
         if kind in _GROWING and admitted.payloads and self._member.store.exceeds_quota(bytes_of(admitted.payloads)):
             largest = max(map(len, admitted.payloads))
             admitted = within_quota(kind, admitted, self._member.store.room_bytes)
             if admitted.errors:
                 self._member.quota.refused(largest)
-            self._refuse(method, admitted.errors)
+            self._reject(method, admitted.errors)
         if admitted.call_ids:
             caller = encode_caller(self._member.store.accounts, user) if user else b""
-            self._refuse(method, self._member.writes.accept(kind, admitted.call_ids, admitted.payloads, now, caller))
+            self._reject(method, self._member.writes.accept(kind, admitted.call_ids, admitted.payloads, now, caller))
 
-    def _refuse(self, method: int, errors: Sequence[tuple[int, EtcdError]]) -> None:
+    def _reject(self, method: int, errors: Sequence[tuple[int, EtcdError]]) -> None:
         for _, error in errors:
             self._metrics.handled(method, error.grpc_code)
         self._answers.errors(errors)
@@ -116,7 +116,7 @@ class KeySpace:
         self, call_ids: list[int], payloads: list[bytes], now: float, user: str, user_now: UserNow | None
     ) -> None:
         ranges = sort_ranges(call_ids, payloads, self._config.max_request_bytes)
-        self._refuse(Method.RANGE, ranges.errors)
+        self._reject(Method.RANGE, ranges.errors)
         if ranges.serializable:
             self._serve(Method.RANGE, ranges.serializable, user, None, None)
         if ranges.linearizable:
@@ -137,7 +137,7 @@ class KeySpace:
     ) -> None:
         """Queues reads that may now be answered from the applied state, or fails all of them if `error` is set."""
         if error is not None:
-            self._refuse(method, [(call_id, error) for call_id, _ in reads])
+            self._reject(method, [(call_id, error) for call_id, _ in reads])
         else:
             self._to_serve.append((method, reads, user, user_now))
 
@@ -153,14 +153,14 @@ class KeySpace:
         """
         while self._to_serve:
             method, reads, user, user_now = self._to_serve.popleft()
-            self._answer(method, reads[:READS_PER_SLICE], user, user_now)
+            self._respond(method, reads[:READS_PER_SLICE], user, user_now)
             if len(reads) > READS_PER_SLICE:
                 self._to_serve.appendleft((method, reads[READS_PER_SLICE:], user, user_now))
             if monotonic() >= deadline:
                 break
         return bool(self._to_serve)
 
-    def _answer(self, method: int, reads: Sequence[Read], user: str, user_now: UserNow | None) -> None:
+    def _respond(self, method: int, reads: Sequence[Read], user: str, user_now: UserNow | None) -> None:
         store = self._member.store
         accounts = store.accounts
         ids: list[int] = []
@@ -174,27 +174,27 @@ class KeySpace:
                         user = user_now(call_id)
                     permit_read(accounts, store.leases, user, request)
                 if isinstance(request, rpc_pb2.RangeRequest):
-                    found = store.start_one_of_many(request)
+                    result = store.start_one_of_many(request)
                 else:
-                    found = store.start_txn(request)
+                    result = store.start_txn(request)
             except EtcdError as failure:
-                self._refuse(method, [(call_id, failure)])
+                self._reject(method, [(call_id, failure)])
                 continue
-            if isinstance(found, bytes):
+            if isinstance(result, bytes):
                 ids.append(call_id)
-                messages.append(found)
-            elif isinstance(found, Entry):
+                messages.append(result)
+            elif isinstance(result, Entry):
                 cold_ids.append(call_id)
-                cold_entries.append(found)
+                cold_entries.append(result)
             else:
-                self.run_cold(method, call_id, found, request, user)
+                self.run_cold(method, call_id, result, request, user)
         self._answers.ok(ids, messages)
         self._metrics.handled(method, 0, len(ids))
         if cold_ids:
             if self._cold_keys.start(cold_ids, store.start_keys(cold_entries)):
                 self._metrics.handled(method, 0, len(cold_ids))
             else:
-                self._refuse(method, [(call_id, TOO_MANY_REQUESTS) for call_id in cold_ids])
+                self._reject(method, [(call_id, TOO_MANY_REQUESTS) for call_id in cold_ids])
 
     def run_cold(
         self, method: int, call_id: int, cold: ColdRead, request: rpc_pb2.RangeRequest | rpc_pb2.TxnRequest, user: str
@@ -208,4 +208,4 @@ class KeySpace:
             self._metrics.handled(method, 0)
         except Full:
             cold.close()
-            self._refuse(method, [(call_id, TOO_MANY_REQUESTS)])
+            self._reject(method, [(call_id, TOO_MANY_REQUESTS)])

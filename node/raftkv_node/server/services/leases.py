@@ -26,17 +26,17 @@ from raftkv_node.store.auth.permissions import Permits
 from raftkv_node.store.encoding import field, varint
 from raftkv_node.store.errors import PERMISSION, TOO_MANY_REQUESTS, EtcdError
 
-AT_ONCE = 1000
+MAX_INLINE_ITEMS = 1000
 """Maximum number of leases and keys that the event loop lists itself. A worker thread builds larger responses."""
 
 
 @dataclass(slots=True)
-class _Question:
+class _Query:
     """A lease query that the leader must answer."""
 
     call: Call
     request: Any
-    answer: Callable[[Call, Any, float], None]
+    handler: Callable[[Call, Any, float], None]
     """Handler that answers the query on the member that manages the leases."""
     deadline: float
 
@@ -50,41 +50,41 @@ class LeaseService(UnaryService):
         self._workers = workers
         super().__init__((LEASE,))
 
-    def _ask(self, question: _Question, now: float) -> None:
+    def _submit(self, query: _Query, now: float) -> None:
         """Waits until a quorum has confirmed the leader, then answers the query here or forwards it."""
-        self._member.reads.add(partial(self._confirmed, question), now)
+        self._member.reads.add(partial(self._confirmed, query), now)
 
-    def _confirmed(self, question: _Question, error: EtcdError | None) -> None:
-        member, call, now = self._member, question.call, monotonic()
+    def _confirmed(self, query: _Query, error: EtcdError | None) -> None:
+        member, call, now = self._member, query.call, monotonic()
         if error is not None:
             call.error(error)
         # In a replica cluster, leases do not age and every member knows all of them.
         elif member.lessor.leads(now) or member.store.follows:
-            question.answer(call, question.request, now)
+            query.handler(call, query.request, now)
         elif call.forwarded:
             call.error(NOT_LEADER)
         else:
-            message, told = question.request.SerializeToString(), partial(self._told, question)
-            if not member.ask_leader(call.method, message, question.deadline, told, call.user):
+            message, relay = query.request.SerializeToString(), partial(self._relay, query)
+            if not member.ask_leader(call.method, message, query.deadline, relay, call.user):
                 call.error(NO_LEADER)
 
-    def _told(self, question: _Question, answer: bytes | EtcdError) -> None:
+    def _relay(self, query: _Query, response: bytes | EtcdError) -> None:
         """Relays the leader's response, which has no header. Retries if the recipient was no longer the leader."""
         now = monotonic()
-        if isinstance(answer, bytes):
-            self._ok(question.call, answer)
-        elif answer == NOT_LEADER and now < question.deadline:
-            self._ask(question, now)
+        if isinstance(response, bytes):
+            self._ok(query.call, response)
+        elif response == NOT_LEADER and now < query.deadline:
+            self._submit(query, now)
         else:
-            question.call.error(answer)
+            query.call.error(response)
 
-    def _ok(self, call: Call, answer: bytes) -> None:
+    def _ok(self, call: Call, response: bytes) -> None:
         """Sends a response. Only the member that the client called adds the header, because the header identifies
         it."""
-        call.ok(answer if call.forwarded else self._member.store.header() + answer)
+        call.ok(response if call.forwarded else self._member.store.header() + response)
 
     def _lease_time_to_live(self, call: Call, request: rpc_pb2.LeaseTimeToLiveRequest, now: float) -> None:
-        self._ask(_Question(call, request, self._time_to_live, now + self._config.request_timeout_seconds), now)
+        self._submit(_Query(call, request, self._time_to_live, now + self._config.request_timeout_seconds), now)
 
     def _time_to_live(self, call: Call, request: rpc_pb2.LeaseTimeToLiveRequest, now: float) -> None:
         leases, lease = self._member.store.leases, request.ID
@@ -92,16 +92,16 @@ class LeaseService(UnaryService):
             permits = self._permits(call)
             if permits is not None and request.keys:
                 permit_reading_lease(permits, leases, lease)
-        except EtcdError as refusal:
-            call.error(refusal)
+        except EtcdError as denied:
+            call.error(denied)
             return
-        answer = rpc_pb2.LeaseTimeToLiveResponse(ID=lease, TTL=-1)
+        response = rpc_pb2.LeaseTimeToLiveResponse(ID=lease, TTL=-1)
         if lease in leases:
-            answer.TTL = self._member.lessor.whole_seconds_left(lease, now)
-            answer.grantedTTL = leases.ttls[lease]
+            response.TTL = self._member.lessor.whole_seconds_left(lease, now)
+            response.grantedTTL = leases.ttls[lease]
             if request.keys:
-                answer.keys.extend(leases.keys(lease))
-        self._ok(call, answer.SerializeToString())
+                response.keys.extend(leases.keys(lease))
+        self._ok(call, response.SerializeToString())
 
     def _permits(self, call: Call) -> Permits | None:
         """Returns the caller's permissions, or None if it is unrestricted. Raises `EtcdError` if it is not logged
@@ -113,27 +113,27 @@ class LeaseService(UnaryService):
         return None if permits.everything else permits
 
     def _lease_leases(self, call: Call, request: rpc_pb2.LeaseLeasesRequest, now: float) -> None:
-        self._ask(_Question(call, request, self._leases, now + self._config.request_timeout_seconds), now)
+        self._submit(_Query(call, request, self._leases, now + self._config.request_timeout_seconds), now)
 
     def _leases(self, call: Call, _request: rpc_pb2.LeaseLeasesRequest, now: float) -> None:
         try:
             permits = self._permits(call)
-        except EtcdError as refusal:
-            call.error(refusal)
+        except EtcdError as denied:
+            call.error(denied)
             return
         leases = self._member.lessor.by_end(now)
         keys = [] if permits is None else list(self._member.store.leases.lease_of)
-        if len(leases) + len(keys) <= AT_ONCE:
+        if len(leases) + len(keys) <= MAX_INLINE_ITEMS:
             if _may_read_all(permits, keys):
-                self._ok(call, _listed(leases))
+                self._ok(call, _encode_leases(leases))
             else:
                 call.error(PERMISSION)
             return
 
         def work() -> None:
             if _may_read_all(permits, keys):
-                answer = _listed(leases)
-                self._workers.done.append(lambda: self._ok(call, answer))
+                response = _encode_leases(leases)
+                self._workers.done.append(lambda: self._ok(call, response))
             else:
                 self._workers.done.append(lambda: call.error(PERMISSION))
 
@@ -147,19 +147,19 @@ def _may_read_all(permits: Permits | None, keys: Sequence[bytes]) -> bool:
     """Returns True if the caller may read all `keys`. etcd lists leases only for users who may read all their keys."""
     if permits is None:
         return True
-    for at, key in enumerate(keys):
-        if not at % AT_ONCE:
+    for position, key in enumerate(keys):
+        if not position % MAX_INLINE_ITEMS:
             sleep(0)
         if key not in permits.reads:
             return False
     return True
 
 
-def _listed(leases: Sequence[int]) -> bytes:
+def _encode_leases(leases: Sequence[int]) -> bytes:
     """Encodes a LeaseLeasesResponse without its header."""
     parts = []
-    for at, lease in enumerate(leases):
-        if not at % AT_ONCE:
+    for position, lease in enumerate(leases):
+        if not position % MAX_INLINE_ITEMS:
             sleep(0)
         parts.append(field(b"\x12", b"\x08" + varint(lease)))
     return b"".join(parts)

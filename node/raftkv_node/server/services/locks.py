@@ -32,12 +32,12 @@ class LockService(UnaryService):
 
 def _lock(keys: Keys, request: lock_pb2.LockRequest) -> Steps[bytes]:
     lease = request.lease or (yield from keys.grant())
-    place = yield from stand_in_line(keys, request.name, lease)
-    place, header = yield from wait_in_line(keys, request.name, place, SESSION_EXPIRED)
-    return lock_pb2.LockResponse(header=header, key=place.key).SerializeToString()
+    position = yield from stand_in_line(keys, request.name, lease)
+    position, header = yield from wait_in_line(keys, request.name, position, SESSION_EXPIRED)
+    return lock_pb2.LockResponse(header=header, key=position.key).SerializeToString()
 
 
 def _unlock(keys: Keys, request: lock_pb2.UnlockRequest) -> Steps[bytes]:
     delete = rpc_pb2.RequestOp(request_delete_range=rpc_pb2.DeleteRangeRequest(key=request.key))
-    answer = yield from keys.change(rpc_pb2.TxnRequest(success=[delete]))
-    return lock_pb2.UnlockResponse(header=answer.header).SerializeToString()
+    response = yield from keys.change(rpc_pb2.TxnRequest(success=[delete]))
+    return lock_pb2.UnlockResponse(header=response.header).SerializeToString()

@@ -38,7 +38,7 @@ from raftkv_node.store.apply.alarms import alarm_response
 from raftkv_node.store.auth.checks import encode_caller
 from raftkv_node.store.errors import TOO_MANY_REQUESTS, EtcdError
 
-MAX_EARLY: Final = 100
+MAX_DEFERRED_ALARMS: Final = 100
 """Maximum number of Alarm calls that wait for the cluster's feature level to rise. Further ones are rejected."""
 _WITHOUT_HEADER: Final = b""
 """The empty response that etcd sends for Defragment and MoveLeader. Some clients depend on it having no header."""
@@ -58,22 +58,22 @@ class MaintenanceService(MemberService):
         self._workers = workers
         self._logger = logger
         self._transfers: list[_Transfer] = []
-        self._early: list[tuple[Call, rpc_pb2.AlarmRequest, float]] = []
+        self._deferred_alarms: list[tuple[Call, rpc_pb2.AlarmRequest, float]] = []
         super().__init__(config, member, (MAINTENANCE,))
 
     def tick(self, now: float) -> None:
         """Retries Alarm calls that wait for the feature level, and completes or times out leadership transfers."""
-        early, self._early = self._early, []
-        for call, request, came in early:
-            self._alarm(call, request, came)
+        deferred, self._deferred_alarms = self._deferred_alarms, []
+        for call, request, received_at in deferred:
+            self._alarm(call, request, received_at)
         waiting, self._transfers = self._transfers, []
-        for one in waiting:
-            if self._member.leader_id == one.target:
-                one.call.ok(_WITHOUT_HEADER)
-            elif now >= one.deadline:
-                one.call.error(TIMEOUT)
+        for transfer in waiting:
+            if self._member.leader_id == transfer.target:
+                transfer.call.ok(_WITHOUT_HEADER)
+            elif now >= transfer.deadline:
+                transfer.call.error(TIMEOUT)
             else:
-                self._transfers.append(one)
+                self._transfers.append(transfer)
 
     def _status(self, call: Call, _request: rpc_pb2.StatusRequest, _now: float) -> None:
         member = self._member
@@ -105,17 +105,17 @@ class MaintenanceService(MemberService):
     def _hash(self, call: Call, _request: rpc_pb2.HashRequest, _now: float) -> None:
         """Responds with a hash of the member's current data. Hashes differ between members while one of them lags."""
 
-        def answer(hashed: bytes) -> bytes:
-            found = rpc_pb2.HashKVResponse.FromString(hashed)
-            return rpc_pb2.HashResponse(header=found.header, hash=found.hash).SerializeToString()
+        def convert(hashed: bytes) -> bytes:
+            response = rpc_pb2.HashKVResponse.FromString(hashed)
+            return rpc_pb2.HashResponse(header=response.header, hash=response.hash).SerializeToString()
 
-        self._hashed(call, 0, answer)
+        self._respond_with_hash(call, 0, convert)
 
     def _hash_kv(self, call: Call, request: rpc_pb2.HashKVRequest, _now: float) -> None:
-        self._hashed(call, request.revision, lambda hashed: hashed)
+        self._respond_with_hash(call, request.revision, lambda hashed: hashed)
 
-    def _hashed(self, call: Call, revision: int, answer: Callable[[bytes], bytes]) -> None:
-        """Hashes all keys up to `revision` on a worker thread, and responds with the result converted by `answer`."""
+    def _respond_with_hash(self, call: Call, revision: int, convert: Callable[[bytes], bytes]) -> None:
+        """Hashes all keys up to `revision` on a worker thread, and responds with the result converted by `convert`."""
         try:
             cold = self._member.store.start_hash(revision)
         except EtcdError as error:
@@ -125,7 +125,7 @@ class MaintenanceService(MemberService):
         def job() -> None:
             try:
                 with faults_told(call.method, lambda e: self._workers.done.append(partial(call.error, e))):
-                    done = partial(call.ok, answer(cold.run()))
+                    done = partial(call.ok, convert(cold.run()))
             except EtcdError as error:
                 done = partial(call.error, error)
             self._workers.done.append(done)
@@ -141,7 +141,7 @@ class MaintenanceService(MemberService):
         if request.action == rpc_pb2.AlarmRequest.GET:
             self.answer_when_current(call, partial(self._alarms, request.alarm), now)
         elif member.feature_level < commands.LEVELS[commands.ALARM]:
-            self._change_early(call, request, now)
+            self._change_below_level(call, request, now)
         elif not isinstance(call, ClientCall):
             call.error(NOT_LEADER)  # members forward only the calls that require the leader
         else:
@@ -150,21 +150,21 @@ class MaintenanceService(MemberService):
             if member.writes.accept(commands.ALARM, [call.call_id], [payload], now, caller):
                 call.error(TOO_MANY_REQUESTS)
 
-    def _alarms(self, asked: int) -> rpc_pb2.AlarmResponse:
-        """Returns the active alarms of type `asked`, or all of them if `asked` is NONE."""
-        standing = self._member.alarms.standing
-        return alarm_response([one for one in standing if asked in (rpc_pb2.NONE, one[0])])
+    def _alarms(self, alarm_type: int) -> rpc_pb2.AlarmResponse:
+        """Returns the active alarms of type `alarm_type`, or all of them if `alarm_type` is NONE."""
+        active = self._member.alarms.standing
+        return alarm_response([alarm for alarm in active if alarm_type in (rpc_pb2.NONE, alarm[0])])
 
-    def _change_early(self, call: Call, request: rpc_pb2.AlarmRequest, came: float) -> None:
+    def _change_below_level(self, call: Call, request: rpc_pb2.AlarmRequest, received_at: float) -> None:
         """Handles an alarm change below the required feature level (L5).
 
         Like other such calls, an activation waits if the level may rise at any moment.
         """
-        in_time = monotonic() < came + self._config.request_timeout_seconds
+        in_time = monotonic() < received_at + self._config.request_timeout_seconds
         if request.action == rpc_pb2.AlarmRequest.DEACTIVATE:
             call.ok(self.respond(rpc_pb2.AlarmResponse()))  # no alarm can have been raised manually yet
-        elif in_time and self._member.level_may_rise and len(self._early) < MAX_EARLY:
-            self._early.append((call, request, came))
+        elif in_time and self._member.level_may_rise and len(self._deferred_alarms) < MAX_DEFERRED_ALARMS:
+            self._deferred_alarms.append((call, request, received_at))
         else:
             call.error(self._member.too_early("Alarm", commands.LEVELS[commands.ALARM]))
 
@@ -190,20 +190,20 @@ class MaintenanceService(MemberService):
         to cancel.
         """
 
-        def answer() -> Message | EtcdError:
+        def build_response() -> Message | EtcdError:
             target = series(request.version)
             if target is None:
                 return WRONG_DOWNGRADE_FORMAT
             oldest = series(FIRST_RELEASE[settings(self._member.configuration.settings).feature_level])
-            present = series(versions.RAFTKV_VERSION)
-            if oldest is None or present is None or not oldest <= target < present:
+            current = series(versions.RAFTKV_VERSION)
+            if oldest is None or current is None or not oldest <= target < current:
                 return INVALID_DOWNGRADE_TARGET
             return rpc_pb2.DowngradeResponse(version=versions.RAFTKV_VERSION)
 
         if request.action == rpc_pb2.DowngradeRequest.CANCEL:
             call.error(NO_DOWNGRADE)
         else:
-            self.answer_when_current(call, answer, now)
+            self.answer_when_current(call, build_response, now)
 
     # -- leadership transfer -------------------------------------------------------------------------------------------
 

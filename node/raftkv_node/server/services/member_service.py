@@ -25,14 +25,14 @@ class MemberService(UnaryService):
         """Serializes `message` with a response header for the current state."""
         return self._member.store.header() + message.SerializeToString()
 
-    def answer_when_current(self, call: Call, answer: Callable[[], Message | EtcdError], now: float) -> None:
-        """Responds with the result of `answer` once this member has applied everything committed before `now`."""
+    def answer_when_current(self, call: Call, build_response: Callable[[], Message | EtcdError], now: float) -> None:
+        """Responds with `build_response()` once this member has applied everything committed before `now`."""
 
         def confirmed(error: EtcdError | None) -> None:
-            found = error or answer()
-            if isinstance(found, EtcdError):
-                call.error(found)
+            result = error or build_response()
+            if isinstance(result, EtcdError):
+                call.error(result)
             else:
-                call.ok(self.respond(found))
+                call.ok(self.respond(result))
 
         self._member.reads.add(confirmed, now)

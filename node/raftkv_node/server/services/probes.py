@@ -28,7 +28,7 @@ from raftkv_node.store.errors import IS_LOADING, EtcdError
 BUSY = HttpReply(503, "text/plain; charset=utf-8", b"too many requests\n")
 
 
-METRICS_TRIES = 5
+METRICS_ATTEMPTS = 5
 """Maximum number of attempts to collect the metrics. An attempt can fail if the event loop changes them meanwhile."""
 
 
@@ -39,7 +39,7 @@ def render_metrics(registry: CollectorRegistry) -> HttpReply:
     retried. A scrape never stops the node.
     """
     reason = ""
-    for _ in range(METRICS_TRIES):
+    for _ in range(METRICS_ATTEMPTS):
         try:
             return HttpReply(200, CONTENT_TYPE_LATEST, generate_latest(registry))
         except RuntimeError as error:
@@ -98,7 +98,7 @@ class Probes:
     def _health(self, call_id: int, query: HealthQuery, now: float) -> None:
         node, member = self._node, self._node.member
 
-        def answer(reason: str) -> None:
+        def respond(reason: str) -> None:
             if reason:
                 node.metrics.health_failures += 1
             else:
@@ -106,32 +106,32 @@ class Probes:
             self._reply(call_id, render_health(reason))
 
         if member is None or not member.opened:
-            answer("NOT OPEN")
+            respond("NOT OPEN")
             return
         reason = alarm_reason(_write_alarms(member), query.exclude)
         if reason or query.serializable:
-            answer(reason)
+            respond(reason)
         elif not member.leader_id:
-            answer("RAFT NO LEADER")
+            respond("RAFT NO LEADER")
         else:
-            member.reads.add(lambda error: answer("" if error is None else f"RANGE ERROR:{error.message}"), now)
+            member.reads.add(lambda error: respond("" if error is None else f"RANGE ERROR:{error.message}"), now)
 
     def _probe(self, call_id: int, query: ProbeQuery, now: float) -> None:
         """Responds to a probe. Local checks run at once, and ``linearizable_read`` waits for quorum confirmation."""
-        failures = {check: reason for check in query.checks if (reason := self._local(check))}
+        failures = {check: reason for check in query.checks if (reason := self._local_failure(check))}
         member = self._node.member
         if "linearizable_read" not in query.checks or "linearizable_read" in failures or member is None:
             self._reply(call_id, render_probe(query, failures))
             return
 
-        def answer(error: EtcdError | None) -> None:
+        def respond(error: EtcdError | None) -> None:
             if error is not None:
                 failures["linearizable_read"] = error.message
             self._reply(call_id, render_probe(query, failures))
 
-        member.reads.add(answer, now)
+        member.reads.add(respond, now)
 
-    def _local(self, check: str) -> str:
+    def _local_failure(self, check: str) -> str:
         """Returns the reason why `check` fails according to local state, or an empty string if it passes."""
         member = self._node.member
         if check == "serializable_read":

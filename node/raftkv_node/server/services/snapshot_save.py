@@ -1,10 +1,10 @@
 """Maintenance.Snapshot: streams this member's data in etcd's snapshot file format.
 
-A separate process builds the file from the backend directory (`raftkv_node.backup.snapshot_process`). It runs at a lower priority
-than the member and does not compete for its GIL. The member only waits until the backend has committed the requested
-state, and then sends the finished file as fast as the client reads it. The file is created in the data directory, so
-free space is checked first. It is deleted when the call ends. Files that a killed member left behind are deleted at the
-next start.
+A separate process builds the file from the backend directory (`raftkv_node.backup.snapshot_process`). It runs at a
+lower priority than the member and does not compete for its GIL. The member only waits until the backend has committed
+the requested state, and then sends the finished file as fast as the client reads it. The file is created in the data
+directory, so free space is checked first. It is deleted when the call ends. Files that a killed member left behind are
+deleted at the next start.
 """
 
 from __future__ import annotations
@@ -35,25 +35,25 @@ from raftkv_node.store.errors import RESOURCE_EXHAUSTED, TOO_MANY_REQUESTS, UNAV
 
 FOLDER: Final = "saving"
 """Subdirectory of the data directory in which snapshot files are built."""
-PROGRAM: Final = "raftkv_node.backup.snapshot_process"
+BUILDER_MODULE: Final = "raftkv_node.backup.snapshot_process"
 MAX_SNAPSHOTS: Final = 2
 """Maximum number of concurrent Snapshot calls."""
 BLOB_BYTES: Final = 32 << 10
 """Size of the blob in each response message, as in etcd."""
-PIECE_BYTES: Final = 8 * BLOB_BYTES
+CHUNK_BYTES: Final = 8 * BLOB_BYTES
 """Amount of the file that one worker job reads and sends."""
 DIGEST_BYTES: Final = 32
 STORAGE_VERSION: Final = "3.5.0"
 """The oldest etcd version that can open the file. All later versions can open it too."""
 RESERVE_BYTES: Final = 256 << 20
 """Disk space that must stay free for the member itself."""
-STILL_SECONDS: Final = 30.0
+STALL_SECONDS: Final = 30.0
 """A client that reads nothing for this long is disconnected if another client was rejected for lack of a slot."""
 TOO_MANY_SNAPSHOTS: Final = EtcdError(
     RESOURCE_EXHAUSTED, f"raftkv: {MAX_SNAPSHOTS} snapshots of this member are being saved already"
 )
 
-Look = Callable[[], bytes | EtcdError | None]
+Poll = Callable[[], bytes | EtcdError | None]
 """Polls for a condition. Returns its result, or None if it is not met yet."""
 
 
@@ -61,74 +61,76 @@ class SnapshotService:
     """Handles Maintenance.Snapshot streams. Runs on the event loop thread."""
 
     def __init__(self, data_dir: Path, member: Member, workers: Workers, logger: Logger) -> None:
-        self._folder = data_dir / FOLDER
+        self._directory = data_dir / FOLDER
         self._backend = data_dir / BACKEND
         self._member = member
         self._workers = workers
         self._logger = logger
-        self._number = 0
+        self._last_file_number = 0
         self._running = 0
-        self._refused_at = -STILL_SECONDS
+        self._rejected_at = -STALL_SECONDS
         """Time at which a client was last rejected because `MAX_SNAPSHOTS` calls were running."""
-        self._awaited: list[tuple[Look, Resume]] = []
-        shutil.rmtree(self._folder, ignore_errors=True)
+        self._polls: list[tuple[Poll, Resume]] = []
+        shutil.rmtree(self._directory, ignore_errors=True)
 
     def tick(self) -> None:
         """Polls the conditions that calls wait for, and resumes the calls whose condition is met."""
-        awaited, self._awaited = self._awaited, []
-        for look, resume in awaited:
-            found = look()
-            if found is None:
-                self._awaited.append((look, resume))
+        polls, self._polls = self._polls, []
+        for poll, resume in polls:
+            result = poll()
+            if result is None:
+                self._polls.append((poll, resume))
             else:
-                resume(found)
+                resume(result)
 
-    def open(self, stream: ServerStream, needs_leader: bool, refusal: Callable[[], EtcdError | None]) -> None:
+    def open(self, stream: ServerStream, needs_leader: bool, authorize: Callable[[], EtcdError | None]) -> None:
         """Starts to serve a Snapshot stream that a client has opened.
 
-        The empty request may arrive much later, so `refusal` is called then to check that the user is still authorized.
+        The empty request may arrive much later, so `authorize` is called then to check the user again.
         """
-        self._member.stepped.begin(stream, self._save(stream, refusal), may_wait=True, needs_leader=needs_leader)
+        self._member.stepped.begin(stream, self._save(stream, authorize), may_wait=True, needs_leader=needs_leader)
 
-    def _save(self, stream: ServerStream, refusal: Callable[[], EtcdError | None]) -> Steps[bytes]:
+    def _save(self, stream: ServerStream, authorize: Callable[[], EtcdError | None]) -> Steps[bytes]:
         yield stream.request
         if self._running >= MAX_SNAPSHOTS:
-            self._refused_at = monotonic()
+            self._rejected_at = monotonic()
             raise TOO_MANY_SNAPSHOTS.fresh()
         self._running += 1
-        self._number += 1
-        making = _Making(self._backend, self._folder / f"{self._number}.db")
-        began = monotonic()
+        self._last_file_number += 1
+        builder = _Builder(self._backend, self._directory / f"{self._last_file_number}.db")
+        started_at = monotonic()
         try:
-            yield self._ask_quorum
-            if (refused := refusal()) is not None:
-                raise refused
+            yield self._wait_for_read_index
+            if (denied := authorize()) is not None:
+                raise denied
             store = self._member.store
             index = store.applied_index
-            yield partial(self._wait, lambda: b"" if self._member.store.committed_index >= index else None)
+            yield partial(self._poll_until, lambda: b"" if self._member.store.committed_index >= index else None)
             needed = store.db_size_in_use_bytes * 5 // 4 + RESERVE_BYTES
-            yield partial(self._work, partial(making.start, needed))
-            yield partial(self._wait, making.has_ended)
-            yield partial(self._work, making.check)
-            size = making.size
-            at = 0
-            while at < size:
+            yield partial(self._run_on_worker, partial(builder.start, needed))
+            yield partial(self._poll_until, builder.poll_exit)
+            yield partial(self._run_on_worker, builder.check)
+            size = builder.size
+            offset = 0
+            while offset < size:
                 stream.was_drained = False
-                queued = int.from_bytes((yield partial(self._work, partial(self._send, stream, making, at))), "big")
-                at += PIECE_BYTES
+                queued = int.from_bytes(
+                    (yield partial(self._run_on_worker, partial(self._send, stream, builder, offset))), "big"
+                )
+                offset += CHUNK_BYTES
                 if queued >= STREAM_QUEUE_HIGH_BYTES and not stream.was_drained:
-                    yield partial(self._room, stream)
+                    yield partial(self._wait_for_client, stream)
             self._logger.info(
-                "snapshot was saved by a client", bytes=size, index=index, seconds=round(monotonic() - began, 3)
+                "snapshot was saved by a client", bytes=size, index=index, seconds=round(monotonic() - started_at, 3)
             )
             return b""
         finally:
             self._running -= 1
-            self._clean(making)
+            self._clean_up(builder)
 
-    def _clean(self, making: _Making) -> None:
+    def _clean_up(self, builder: _Builder) -> None:
         def work() -> None:
-            making.stop()
+            builder.stop()
             with suppress(lmdb.Error):  # the backend is already closed
                 # A killed process leaves a stale entry in LMDB's reader table, which prevents pages from being reused.
                 self._member.store.backend.env.reader_check()
@@ -136,94 +138,97 @@ class SnapshotService:
         try:
             self._workers.submit(work)
         except Full:
-            making.stop()
+            builder.stop()
 
     # -- steps --------------------------------------------------------------------------------------------------------
 
-    def _ask_quorum(self, resume: Resume) -> BreakOff:
+    def _wait_for_read_index(self, resume: Resume) -> BreakOff:
         """Step that waits until this member has applied all writes acknowledged so far.
 
         Without a quorum the step still succeeds, and the member saves the data that it has.
         """
         # Resume through `done`, because a rejected read calls back synchronously, before this step has begun.
         self._member.reads.add(lambda _: self._workers.done.append(partial(resume, b"")), monotonic())
-        return _nothing
+        return no_cleanup
 
-    def _room(self, stream: ServerStream, resume: Resume) -> BreakOff:
+    def _wait_for_client(self, stream: ServerStream, resume: Resume) -> BreakOff:
         """Step that waits until the client has read most of the data that was sent.
 
         The step fails if the client is stalled while another client needs its slot.
         """
-        began, has_room = monotonic(), []
+        started_at, has_capacity = monotonic(), []
 
-        def drained(answer: bytes | EtcdError) -> None:
-            has_room.append(True)
-            resume(answer)
+        def drained(result: bytes | EtcdError) -> None:
+            has_capacity.append(True)
+            resume(result)
 
-        def look() -> bytes | EtcdError | None:
-            if has_room:
+        def poll() -> bytes | EtcdError | None:
+            if has_capacity:
                 return b""  # the step has already resumed, so this only ends the polling
             now = monotonic()
-            wanted = now - self._refused_at < STILL_SECONDS
-            return TOO_MANY_REQUESTS if wanted and now - began >= STILL_SECONDS else None
+            slot_needed = now - self._rejected_at < STALL_SECONDS
+            return TOO_MANY_REQUESTS if slot_needed and now - started_at >= STALL_SECONDS else None
 
         stream.room(drained)
-        return self._wait(look, resume)
+        return self._poll_until(poll, resume)
 
-    def _wait(self, look: Look, resume: Resume) -> BreakOff:
-        awaited = (look, resume)
-        self._awaited.append(awaited)
+    def _poll_until(self, poll: Poll, resume: Resume) -> BreakOff:
+        entry = (poll, resume)
+        self._polls.append(entry)
 
-        def break_off() -> None:
-            if awaited in self._awaited:
-                self._awaited.remove(awaited)
+        def cancel() -> None:
+            if entry in self._polls:
+                self._polls.remove(entry)
 
-        return break_off
+        return cancel
 
-    def _work(self, job: Callable[[], bytes], resume: Resume) -> None:
+    def _run_on_worker(self, job: Callable[[], bytes], resume: Resume) -> None:
         """Step that runs `job` on a worker thread. It cannot be cancelled."""
 
         def work() -> None:
-            answer: bytes | EtcdError
+            result: bytes | EtcdError
             try:
                 with faults_told(Method.SNAPSHOT, lambda error: self._workers.done.append(partial(resume, error))):
-                    answer = job()
+                    result = job()
             except EtcdError as error:
-                answer = error
+                result = error
             except OSError as error:
-                answer = EtcdError(UNAVAILABLE, f"raftkv: the snapshot cannot be made: {error}")
-            self._workers.done.append(partial(resume, answer))
+                result = EtcdError(UNAVAILABLE, f"raftkv: the snapshot cannot be made: {error}")
+            self._workers.done.append(partial(resume, result))
 
         try:
             self._workers.submit(work)
         except Full:
             raise TOO_MANY_REQUESTS.fresh() from None
 
-    def _send(self, stream: ServerStream, making: _Making, at: int) -> bytes:
+    def _send(self, stream: ServerStream, builder: _Builder, offset: int) -> bytes:
         """Sends the next blobs of the file. Runs on a worker thread.
 
         Returns the number of bytes then queued on the stream, as an 8-byte big-endian integer.
         """
-        with making.path.open("rb") as file:
-            file.seek(at)
-            piece = file.read(min(PIECE_BYTES, making.size - at))
+        with builder.path.open("rb") as file:
+            file.seek(offset)
+            chunk = file.read(min(CHUNK_BYTES, builder.size - offset))
         # The digest is sent last, as a separate blob.
-        pages = max(making.size - DIGEST_BYTES - at, 0)
-        starts = [*range(0, min(len(piece), pages), BLOB_BYTES), *([pages] if pages < len(piece) else [])]
+        database_bytes = max(builder.size - DIGEST_BYTES - offset, 0)
+        starts = [
+            *range(0, min(len(chunk), database_bytes), BLOB_BYTES),
+            *([database_bytes] if database_bytes < len(chunk) else []),
+        ]
         messages = []
-        for start, end in zip(starts, [*starts[1:], len(piece)], strict=True):
-            remaining = max(making.size - DIGEST_BYTES - at - end, 0)
-            blob = rpc_pb2.SnapshotResponse(remaining_bytes=remaining, blob=piece[start:end], version=STORAGE_VERSION)
+        for start, end in zip(starts, [*starts[1:], len(chunk)], strict=True):
+            remaining = max(builder.size - DIGEST_BYTES - offset - end, 0)
+            blob = rpc_pb2.SnapshotResponse(remaining_bytes=remaining, blob=chunk[start:end], version=STORAGE_VERSION)
             messages.append(blob.SerializeToString())
         return max(stream.send_all(messages), 0).to_bytes(8, "big")
 
 
-def _nothing() -> None:
+def no_cleanup() -> None:
     """Does nothing. This is the cancel callback of a step that needs no cleanup."""
 
 
-class _Making:
-    """The subprocess that builds a snapshot file. All methods except `has_ended` run on worker threads."""
+class _Builder:
+    """The subprocess that builds a snapshot file. All methods except `poll_exit` run on worker threads."""
 
     def __init__(self, backend: Path, path: Path) -> None:
         self._backend = backend
@@ -240,21 +245,21 @@ class _Making:
                 RESOURCE_EXHAUSTED,
                 f"raftkv: a snapshot needs {needed_bytes} bytes on the member's disk, {free} are free",
             )
-        command = [sys.executable, "-m", PROGRAM, str(self._backend), str(self.path)]
+        command = [sys.executable, "-m", BUILDER_MODULE, str(self._backend), str(self.path)]
         self._process = subprocess.Popen(
             command, stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE
         )
         return b""
 
-    def has_ended(self) -> bytes | None:
+    def poll_exit(self) -> bytes | None:
         return b"" if self._process is None or self._process.poll() is not None else None
 
     def check(self) -> bytes:
         """Records the size of the finished file. Raises `EtcdError` with the reason if the subprocess failed."""
         assert self._process is not None and self._process.stderr is not None
-        said = self._process.stderr.read().decode(errors="replace").strip()
+        stderr = self._process.stderr.read().decode(errors="replace").strip()
         if self._process.returncode:
-            reason = said.splitlines()[-1] if said else f"its process ended with {self._process.returncode}"
+            reason = stderr.splitlines()[-1] if stderr else f"its process ended with {self._process.returncode}"
             raise EtcdError(UNAVAILABLE, f"raftkv: the snapshot could not be made: {reason}")
         self.size = self.path.stat().st_size
         return b""

@@ -24,33 +24,33 @@ from raftkv_node.store.errors import FAILED_PRECONDITION, TOO_MANY_REQUESTS, UNA
 from raftkv_node.store.store import Store
 
 ENTRIES_BYTES: Final = 4 << 20
-PIECE_BYTES: Final = 1 << 20
+CHUNK_BYTES: Final = 1 << 20
 MAX_READS: Final = 4
 """Maximum number of concurrent reads. Further ones are rejected."""
 MAX_SNAPSHOTS: Final = 2
 IDLE_SECONDS: Final = 30.0
 
-NO_SUCH_PIECE: Final = EtcdError(
+SNAPSHOT_NOT_OPEN: Final = EtcdError(
     FAILED_PRECONDITION, "raftkv: this snapshot is not read here any more; begin a new one"
 )
 
 
-class _Reading:
+class _OpenSnapshot:
     """A snapshot that a client is reading."""
 
     def __init__(self, source: SnapshotSource, now: float) -> None:
         self.source = source
-        self.began = self.asked = now
+        self.opened_at = self.requested_at = now
         self.busy = False
         self.closed = False
         self.offset = 0
         """Offset of the chunk that was read last."""
-        self.piece = b""
+        self.chunk = b""
 
     def read(self, offset: int) -> None:
-        """Reads the chunk at `offset` into `piece`, unless it is the chunk already held. Runs on a worker thread."""
-        if offset == self.offset + len(self.piece):
-            self.piece = self.source.read(PIECE_BYTES)
+        """Reads the chunk at `offset` into `chunk`, unless it is the chunk already held. Runs on a worker thread."""
+        if offset == self.offset + len(self.chunk):
+            self.chunk = self.source.read(CHUNK_BYTES)
             self.offset = offset
 
 
@@ -63,11 +63,11 @@ class ArchiveReads:
         self._log = log
         self._open_source = open_source
         self._cluster_id = cluster_id
-        self._readings: dict[int, _Reading] = {}
-        self._number = int(time() * 1000)
+        self._snapshots: dict[int, _OpenSnapshot] = {}
+        self._last_number = int(time() * 1000)
         """The last snapshot number. It starts from the clock, so that no number of an earlier process is reused."""
         self._opening = self._reads = 0
-        self._counts = False
+        self._scanning = False
         """Whether a Contents call is running. Only one runs at a time."""
 
     def _submit(self, call: Call, work: Callable[[], Callable[[], None]]) -> bool:
@@ -79,18 +79,18 @@ class ArchiveReads:
             call.error(TOO_MANY_REQUESTS)
             return False
 
-        def end(then: Callable[[], None]) -> None:
+        def finish(callback: Callable[[], None]) -> None:
             self._reads -= 1
-            then()
+            callback()
 
         def run() -> None:
             try:
-                then = work()
+                callback = work()
             except Exception as error:
-                refusal = EtcdError(UNAVAILABLE, f"raftkv: it cannot be read now: {error}")
-                self._workers.done.append(lambda: end(lambda: call.error(refusal)))
+                failure = EtcdError(UNAVAILABLE, f"raftkv: it cannot be read now: {error}")
+                self._workers.done.append(lambda: finish(lambda: call.error(failure)))
             else:
-                self._workers.done.append(lambda: end(then))
+                self._workers.done.append(lambda: finish(callback))
 
         try:
             self._workers.submit(run)
@@ -105,7 +105,7 @@ class ArchiveReads:
     def entries(self, call: Call, request: admin_pb2.ReadLogRequest, store: Store, milliseconds: int) -> None:
         """Responds with the applied entries after the caller's last entry. `milliseconds` is the request's Unix
         time."""
-        answer = admin_pb2.ReadLogResponse(
+        response = admin_pb2.ReadLogResponse(
             cluster_id=self._cluster_id,
             unix_milliseconds=milliseconds,
             applied_index=store.applied_index,
@@ -115,16 +115,16 @@ class ArchiveReads:
 
         def work() -> Callable[[], None]:
             log = self._log
-            known = log.term(after) if after else 0
-            if known != request.after_term or after > answer.applied_index:
-                answer.gone = True
-            elif after < answer.applied_index:
-                found = log.read_entries(after + 1, answer.applied_index + 1, ENTRIES_BYTES)
-                answer.entries.extend(
-                    admin_pb2.LogEntry(term=one.term, type=one.kind, data=one.payload) for one in found
+            term = log.term(after) if after else 0
+            if term != request.after_term or after > response.applied_index:
+                response.gone = True
+            elif after < response.applied_index:
+                entries = log.read_entries(after + 1, response.applied_index + 1, ENTRIES_BYTES)
+                response.entries.extend(
+                    admin_pb2.LogEntry(term=entry.term, type=entry.kind, data=entry.payload) for entry in entries
                 )
-                answer.gone = not found and log.first_index > after + 1
-            encoded = answer.SerializeToString()
+                response.gone = not entries and log.first_index > after + 1
+            encoded = response.SerializeToString()
             return lambda: call.ok(encoded)
 
         self._submit(call, work)
@@ -138,24 +138,24 @@ class ArchiveReads:
 
         `watched` holds the first few watches, and `watches` is their total number.
         """
-        if self._counts:
+        if self._scanning:
             call.error(TOO_MANY_REQUESTS)
             return
-        answer = admin_pb2.ContentsResponse(revision=store.revision, watches=watches, watches_seen=len(watched))
+        response = admin_pb2.ContentsResponse(revision=store.revision, watches=watches, watches_seen=len(watched))
 
-        def end(then: Callable[[], None]) -> None:
-            self._counts = False
-            then()
+        def finish(callback: Callable[[], None]) -> None:
+            self._scanning = False
+            callback()
 
         def run() -> None:
             try:
-                fill(answer, request, store, self._log, watched, self._workers.rest)
-                then = partial(call.ok, answer.SerializeToString())
+                fill(response, request, store, self._log, watched, self._workers.rest)
+                callback = partial(call.ok, response.SerializeToString())
             except Exception as error:
-                then = partial(call.error, EtcdError(UNAVAILABLE, f"raftkv: it cannot be read now: {error}"))
-            self._workers.done.append(partial(end, then))
+                callback = partial(call.error, EtcdError(UNAVAILABLE, f"raftkv: it cannot be read now: {error}"))
+            self._workers.done.append(partial(finish, callback))
 
-        self._counts = True
+        self._scanning = True
         # The scan can take minutes, so it gets its own thread. Lagging followers and cold reads depend on the workers.
         self._workers.run_apart(run)
 
@@ -164,27 +164,29 @@ class ArchiveReads:
     def snapshot(self, call: Call, request: admin_pb2.ReadSnapshotRequest, now: float) -> None:
         """Responds with the requested chunk of an open snapshot, or with the first chunk of a new one."""
         if not request.number:
-            self._begin(call, now)
+            self._open_snapshot(call, now)
             return
-        reading = self._readings.get(request.number)
-        if reading is None or request.offset not in (reading.offset, reading.offset + len(reading.piece)):
-            call.error(NO_SUCH_PIECE)
+        snapshot = self._snapshots.get(request.number)
+        if snapshot is None or request.offset not in (snapshot.offset, snapshot.offset + len(snapshot.chunk)):
+            call.error(SNAPSHOT_NOT_OPEN)
         else:
-            self._read(call, request.number, reading, request.offset, now)
+            self._read(call, request.number, snapshot, request.offset, now)
 
-    def _begin(self, call: Call, now: float) -> None:
-        for number in [one for one, reading in self._readings.items() if reading.source.done and not reading.busy]:
+    def _open_snapshot(self, call: Call, now: float) -> None:
+        for number in [
+            finished for finished, snapshot in self._snapshots.items() if snapshot.source.done and not snapshot.busy
+        ]:
             self._close(number)  # it was kept only in case the client had to request its last chunk again
-        if len(self._readings) + self._opening >= MAX_SNAPSHOTS:
+        if len(self._snapshots) + self._opening >= MAX_SNAPSHOTS:
             call.error(TOO_MANY_REQUESTS)
             return
         self._opening += 1
 
         def opened(source: SnapshotSource) -> None:
             self._opening -= 1
-            self._number += 1
-            reading = self._readings[self._number] = _Reading(source, now)
-            self._read(call, self._number, reading, 0, now)
+            self._last_number += 1
+            snapshot = self._snapshots[self._last_number] = _OpenSnapshot(source, now)
+            self._read(call, self._last_number, snapshot, 0, now)
 
         def failed(reason: str) -> None:
             self._opening -= 1
@@ -205,49 +207,51 @@ class ArchiveReads:
             self._opening -= 1
             call.error(TOO_MANY_REQUESTS)
 
-    def _read(self, call: Call, number: int, reading: _Reading, offset: int, now: float) -> None:
-        if reading.busy or self._reads >= MAX_READS:
+    def _read(self, call: Call, number: int, snapshot: _OpenSnapshot, offset: int, now: float) -> None:
+        if snapshot.busy or self._reads >= MAX_READS:
             call.error(TOO_MANY_REQUESTS)
             return
-        reading.asked = now
+        snapshot.requested_at = now
 
         def work() -> Callable[[], None]:
             try:
-                reading.read(offset)
+                snapshot.read(offset)
             finally:
-                self._workers.done.append(lambda: self._was_read(reading))
-            source = reading.source
-            answer = admin_pb2.ReadSnapshotResponse(
+                self._workers.done.append(lambda: self._chunk_read(snapshot))
+            source = snapshot.source
+            response = admin_pb2.ReadSnapshotResponse(
                 number=number,
                 cluster_id=self._cluster_id,
                 index=source.index,
                 term=source.term,
                 revision=source.revision,
-                data=reading.piece,
+                data=snapshot.chunk,
                 last=source.done,
             ).SerializeToString()
-            return lambda: call.ok(answer)
+            return lambda: call.ok(response)
 
-        reading.busy = self._submit(call, work)
+        snapshot.busy = self._submit(call, work)
 
-    def _was_read(self, reading: _Reading) -> None:
-        reading.busy = False
-        if reading.closed:
-            reading.source.close()
+    def _chunk_read(self, snapshot: _OpenSnapshot) -> None:
+        snapshot.busy = False
+        if snapshot.closed:
+            snapshot.source.close()
 
     def tick(self, now: float) -> None:
         """Closes the snapshots that are idle or have been open for too long."""
-        for number, reading in list(self._readings.items()):
-            if now - reading.asked >= IDLE_SECONDS or now - reading.began >= life_seconds(reading.source.size_bytes):
+        for number, snapshot in list(self._snapshots.items()):
+            if now - snapshot.requested_at >= IDLE_SECONDS or now - snapshot.opened_at >= life_seconds(
+                snapshot.source.size_bytes
+            ):
                 self._close(number)
 
     def _close(self, number: int) -> None:
-        reading = self._readings.pop(number)
-        reading.closed = True
-        if not reading.busy:
-            reading.source.close()
+        snapshot = self._snapshots.pop(number)
+        snapshot.closed = True
+        if not snapshot.busy:
+            snapshot.source.close()
 
     def abandon(self) -> None:
         """Closes all open snapshots."""
-        for number in list(self._readings):
+        for number in list(self._snapshots):
             self._close(number)

@@ -57,23 +57,23 @@ class Prepared(NamedTuple):
     store: Store
 
 
-class Incoming:
+class IncomingTransfer:
     """The state of one incoming snapshot transfer."""
 
     def __init__(self, message: Message, now: float) -> None:
         self.first = message
-        self.began = now
+        self.started_at = now
         self.expected = 0
         """Offset of the next chunk to be queued."""
         self.written = 0
         self.queue: deque[Message] = deque()
         self.queued_bytes = 0
         self.sink: SnapshotSink | None = None
-        self.whole = False
+        self.has_last_chunk = False
         """Whether the last chunk has been queued."""
         self.closed = False
 
-    def is_of(self, message: Message) -> bool:
+    def contains(self, message: Message) -> bool:
         """Returns True if the chunk in `message` belongs to this transfer."""
         return self._key(message) == self._key(self.first)
 
@@ -92,13 +92,13 @@ class Incoming:
 class SnapshotReceiver:
     """Receives and installs one snapshot at a time. Runs on the event loop thread."""
 
-    def __init__(self, raft: Raft, workers: Workers, metrics: Metrics, logger: Logger, places: Places) -> None:
+    def __init__(self, raft: Raft, workers: Workers, metrics: Metrics, logger: Logger, storage: Places) -> None:
         self._raft = raft
         self._workers = workers
         self._metrics = metrics
         self._logger = logger
-        self._places = places
-        self._incoming: Incoming | None = None
+        self._storage = storage
+        self._incoming: IncomingTransfer | None = None
         self._jobs: deque[Callable[[], Callable[[], None]]] = deque()
         self._busy = False
         self.preparing = False
@@ -107,7 +107,7 @@ class SnapshotReceiver:
         """The snapshot that the Raft core has accepted, until the store has switched to it."""
         self.swapping = False
         """Whether the store uses a snapshot whose directory has not yet been renamed to the backend's."""
-        self._began = self._now = 0.0
+        self._started_at = self._now = 0.0
 
     @property
     def under_way(self) -> bool:
@@ -124,7 +124,7 @@ class SnapshotReceiver:
             return
         offset, checksum, last = PIECE.unpack(message.context)
         incoming = self._incoming
-        if incoming is None or not incoming.is_of(message):
+        if incoming is None or not incoming.contains(message):
             if (
                 self.preparing
                 or self.prepared is not None
@@ -135,8 +135,8 @@ class SnapshotReceiver:
             if offset:
                 self._raft.answer_snapshot(message, TAKEN.pack(0), reject=True)
                 return
-            incoming = self._begin(message, now)
-        if offset != incoming.expected or incoming.whole:
+            incoming = self._start(message, now)
+        if offset != incoming.expected or incoming.has_last_chunk:
             self._raft.answer_snapshot(message, TAKEN.pack(incoming.written))
             return
         if checksum != crc32c(message.data):
@@ -146,23 +146,23 @@ class SnapshotReceiver:
             return
         incoming.expected += len(message.data)
         incoming.queued_bytes += len(message.data)
-        incoming.whole = bool(last)
+        incoming.has_last_chunk = bool(last)
         incoming.queue.append(message)
         self._metrics.snapshots.received_bytes += len(message.data)
         self._submit(lambda: self._write(incoming))
 
-    def _begin(self, message: Message, now: float) -> Incoming:
+    def _start(self, message: Message, now: float) -> IncomingTransfer:
         if self._incoming is not None:
             self._logger.info("snapshot is superseded", sender=member(self._incoming.first.sender))
-            self._give_up(self._incoming)
-        self._incoming = incoming = Incoming(message, now)
+            self._cancel(self._incoming)
+        self._incoming = incoming = IncomingTransfer(message, now)
         self._metrics.snapshots.receiving[message.sender] = 1
         self._logger.info(
             "receiving a snapshot", sender=member(message.sender), index=message.index, term=message.log_term
         )
         return incoming
 
-    def _give_up(self, incoming: Incoming) -> None:
+    def _cancel(self, incoming: IncomingTransfer) -> None:
         """Cancels a transfer. Its sink is closed after any job that may be writing to it."""
         incoming.closed = True
         if self._incoming is incoming:
@@ -189,8 +189,8 @@ class SnapshotReceiver:
         job = self._jobs[0]
 
         def work() -> None:
-            then = job()
-            self._workers.done.append(lambda: self._job_done(then))
+            callback = job()
+            self._workers.done.append(lambda: self._job_done(callback))
 
         try:
             self._workers.submit(work)
@@ -199,9 +199,9 @@ class SnapshotReceiver:
         self._busy = True
         self._jobs.popleft()
 
-    def _job_done(self, then: Callable[[], None]) -> None:
+    def _job_done(self, callback: Callable[[], None]) -> None:
         self._busy = False
-        then()
+        callback()
         self._next_job()
 
     def tick(self, now: float) -> None:
@@ -209,14 +209,14 @@ class SnapshotReceiver:
         self._now = now
         self._next_job()
 
-    def _write(self, incoming: Incoming) -> Callable[[], None]:
+    def _write(self, incoming: IncomingTransfer) -> Callable[[], None]:
         """Writes the next queued chunk to the sink. Runs on a worker thread."""
         message = incoming.queue.popleft()
         if incoming.closed:
             return lambda: None
         try:
             if incoming.sink is None:
-                incoming.sink = self._places.open_sink()
+                incoming.sink = self._storage.open_sink()
             incoming.sink.feed(message.data)
         except Newer:
             raise
@@ -225,53 +225,53 @@ class SnapshotReceiver:
             return lambda: self._failed(incoming, message, reason)
         return lambda: self._written(incoming, message)
 
-    def _failed(self, incoming: Incoming, message: Message, reason: str) -> None:
+    def _failed(self, incoming: IncomingTransfer, message: Message, reason: str) -> None:
         if incoming.closed:
             return
-        self._give_up(incoming)
+        self._cancel(incoming)
         self._metrics.snapshots.count(self._metrics.snapshots.receive_failures, message.sender)
         self._logger.error("snapshot cannot be taken", sender=member(message.sender), reason=reason)
         self._raft.answer_snapshot(message, TAKEN.pack(0), reject=True)
 
-    def _written(self, incoming: Incoming, message: Message) -> None:
+    def _written(self, incoming: IncomingTransfer, message: Message) -> None:
         if incoming.closed:
             return
         incoming.written += len(message.data)
         incoming.queued_bytes -= len(message.data)
         self._raft.answer_snapshot(message, TAKEN.pack(incoming.written))
-        if incoming.whole and incoming.written == incoming.expected:
+        if incoming.has_last_chunk and incoming.written == incoming.expected:
             self._received(incoming, message)
 
     # -- installing ---------------------------------------------------------------------------------------------------
 
-    def _received(self, incoming: Incoming, message: Message) -> None:
+    def _received(self, incoming: IncomingTransfer, message: Message) -> None:
         sink = incoming.sink
         assert sink is not None
         if not sink.complete:
             self._failed(incoming, message, "the snapshot ends before its end")
             return
-        self._began = incoming.began
+        self._started_at = incoming.started_at
         self._incoming = None
         self.preparing = True
         self._metrics.snapshots.installing = 1
         snapshots = self._metrics.snapshots
         snapshots.receiving.clear()
         snapshots.count(snapshots.received, message.sender)
-        snapshots.took(snapshots.receive_seconds, message.sender, self._now - incoming.began)
+        snapshots.took(snapshots.receive_seconds, message.sender, self._now - incoming.started_at)
         self._logger.info("snapshot is received", sender=member(message.sender), index=message.index, bytes=sink.bytes)
 
         def prepare() -> Callable[[], None]:
             try:
-                prepared = self._places.complete(sink)
+                prepared = self._storage.complete(sink)
             except FAULTS as error:
                 sink.close()
                 reason = str(error)
-                return lambda: self._unusable(incoming, message, reason)
+                return lambda: self._prepare_failed(incoming, message, reason)
             return lambda: self._ready(prepared)
 
         self._submit(prepare)
 
-    def _unusable(self, incoming: Incoming, message: Message, reason: str) -> None:
+    def _prepare_failed(self, incoming: IncomingTransfer, message: Message, reason: str) -> None:
         self.preparing = False
         self._metrics.snapshots.installing = 0
         self._failed(incoming, message, reason)
@@ -286,7 +286,7 @@ class SnapshotReceiver:
         self._logger.info("snapshot is not needed any more", index=prepared.snapshot.index)
 
         def discard() -> Callable[[], None]:
-            self._places.discard(prepared.store)
+            self._storage.discard(prepared.store)
             return lambda: None
 
         self._submit(discard)
@@ -297,13 +297,13 @@ class SnapshotReceiver:
         prepared, self.prepared = self.prepared, None
         assert prepared is not None
         self._metrics.snapshots.installing = 0
-        self._metrics.snapshots.install_seconds.add(now - self._began)
+        self._metrics.snapshots.install_seconds.add(now - self._started_at)
         self._logger.info(
             "snapshot is installed",
             index=prepared.snapshot.index,
             term=prepared.snapshot.term,
             revision=prepared.store.revision,
-            seconds=round(now - self._began, 3),
+            seconds=round(now - self._started_at, 3),
         )
 
         self.swapping = True

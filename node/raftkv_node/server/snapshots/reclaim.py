@@ -22,9 +22,9 @@ def committed_index(data_dir: Path) -> int:
     if (data_dir / install.WHOLE).exists():
         return 0
     backend = data_dir / install.BACKEND
-    found = committed(backend)
-    if found is None:
+    state = committed(backend)
+    if state is None:
         return 0
     # A killed process may have left the commit in the page cache.
     sync_file(Files(), backend / "data.mdb")
-    return found.applied_index
+    return state.applied_index

@@ -55,7 +55,7 @@ def life_seconds(size_bytes: int) -> float:
     return LIFE_SECONDS + size_bytes / SLOWEST_BYTES_PER_SECOND
 
 
-class Piece(NamedTuple):
+class Chunk(NamedTuple):
     """A chunk of the snapshot stream. It is kept until it is acknowledged."""
 
     offset: int
@@ -67,32 +67,32 @@ class Piece(NamedTuple):
         return self.offset + len(self.data)
 
 
-class Outgoing:
+class OutgoingTransfer:
     """The state of one outgoing snapshot transfer."""
 
     def __init__(self, peer: int, number: int, source: SnapshotSource, now: float) -> None:
         self.peer = peer
         self.number = number
         self.source = source
-        self.began = self.progressed = now
+        self.started_at = self.progressed_at = now
         self.reading = False
         self.closed = False
-        self.unanswered: deque[Piece] = deque()
+        self.unacknowledged: deque[Chunk] = deque()
         self.sent = 0
         """Number of unacknowledged chunks that have been sent since the last suspected loss."""
         self.read_bytes = 0
-        self.taken_bytes = 0
+        self.acknowledged_bytes = 0
         self.window = CHUNK_BYTES
         """The send window in bytes. It doubles with each acknowledgement, and drops to one chunk on a suspected
         loss."""
         self.resend_at = now + RESEND_SECONDS
         self.resend_seconds = RESEND_SECONDS
-        self.last: Piece | None = None
+        self.last: Chunk | None = None
 
     @property
     def complete(self) -> bool:
         """Whether the receiver has written the whole snapshot, and only has to install it."""
-        return self.last is not None and self.taken_bytes >= self.last.end
+        return self.last is not None and self.acknowledged_bytes >= self.last.end
 
 
 class SnapshotSender:
@@ -112,11 +112,11 @@ class SnapshotSender:
         self._metrics = metrics
         self._logger = logger
         self._open_source = open_source
-        self._running: dict[int, Outgoing] = {}
+        self._running: dict[int, OutgoingTransfer] = {}
         self._opening: set[int] = set()
         self._failures: dict[int, tuple[int, float]] = {}
         """For each member, the number of consecutive failures and the earliest time for the next transfer."""
-        self._number = 0
+        self._last_transfer_number = 0
         self._now = 0.0
         """Time of the latest tick or request. The retry delay after a worker's failure starts at this time."""
 
@@ -127,7 +127,7 @@ class SnapshotSender:
 
     def lowest_index(self) -> int | None:
         """Returns the lowest index of a snapshot being sent, or None. Its receiver will need the entries after it."""
-        return min((one.source.index for one in self._running.values()), default=None)
+        return min((transfer.source.index for transfer in self._running.values()), default=None)
 
     # -- starting and stopping transfers -------------------------------------------------------------------------------
 
@@ -147,7 +147,7 @@ class SnapshotSender:
                 source = self._open_source()
             except Exception as error:
                 reason = str(error)
-                self._workers.done.append(lambda: self._not_opened(peer, reason))
+                self._workers.done.append(lambda: self._open_failed(peer, reason))
                 return
             self._workers.done.append(lambda: self._opened(peer, source, now))
 
@@ -158,7 +158,7 @@ class SnapshotSender:
             return
         self._opening.add(peer)
 
-    def _not_opened(self, peer: int, reason: str) -> None:
+    def _open_failed(self, peer: int, reason: str) -> None:
         self._opening.discard(peer)
         self._failed(peer, self._now, reason)
 
@@ -167,27 +167,27 @@ class SnapshotSender:
         if not self._raft.snapshot_started(peer, source.index):
             source.close()
             return
-        self._number += 1
-        self._running[peer] = out = Outgoing(peer, self._number, source, now)
+        self._last_transfer_number += 1
+        self._running[peer] = transfer = OutgoingTransfer(peer, self._last_transfer_number, source, now)
         self._metrics.snapshots.sending[peer] = 1
         self._logger.info(
             "sending a snapshot", to=member(peer), index=source.index, term=source.term, bytes=source.size_bytes
         )
-        self._pump(out)
+        self._pump(transfer)
 
-    def _close(self, peer: int) -> Outgoing | None:
-        out = self._running.pop(peer, None)
-        if out is not None:
-            out.closed = True
+    def _close(self, peer: int) -> OutgoingTransfer | None:
+        transfer = self._running.pop(peer, None)
+        if transfer is not None:
+            transfer.closed = True
             self._metrics.snapshots.sending.pop(peer, None)
-            if not out.reading:
-                out.source.close()
-        return out
+            if not transfer.reading:
+                transfer.source.close()
+        return transfer
 
     def _failed(self, peer: int, now: float, reason: str) -> None:
         failures = self._failures.get(peer, (0, 0.0))[0] + 1
-        pause = min(RETRY_SECONDS * 2 ** min(failures - 1, 16), RETRY_MAXIMUM_SECONDS)
-        self._failures[peer] = (failures, now + pause)
+        delay = min(RETRY_SECONDS * 2 ** min(failures - 1, 16), RETRY_MAXIMUM_SECONDS)
+        self._failures[peer] = (failures, now + delay)
         self._metrics.snapshots.count(self._metrics.snapshots.send_failures, peer)
         self._logger.warn("snapshot was not sent", to=member(peer), reason=reason)
         self._raft.snapshot_failed(peer)
@@ -199,124 +199,132 @@ class SnapshotSender:
 
     # -- chunks --------------------------------------------------------------------------------------------------------
 
-    def _pump(self, out: Outgoing) -> None:
+    def _pump(self, transfer: OutgoingTransfer) -> None:
         """Sends as many chunks as the window allows, and reads ahead up to the maximum window size."""
-        under_way = sum(len(piece.data) for _, piece in zip(range(out.sent), out.unanswered, strict=False))
-        while out.sent < len(out.unanswered) and (not out.sent or under_way < out.window):
-            piece = out.unanswered[out.sent]
-            self._send(out, piece)
-            out.sent += 1
-            under_way += len(piece.data)
-        if not out.reading and out.last is None and out.read_bytes - out.taken_bytes < WINDOW_BYTES:
-            self._read(out)
+        inflight_bytes = sum(
+            len(chunk.data) for _, chunk in zip(range(transfer.sent), transfer.unacknowledged, strict=False)
+        )
+        while transfer.sent < len(transfer.unacknowledged) and (not transfer.sent or inflight_bytes < transfer.window):
+            chunk = transfer.unacknowledged[transfer.sent]
+            self._send(transfer, chunk)
+            transfer.sent += 1
+            inflight_bytes += len(chunk.data)
+        if (
+            not transfer.reading
+            and transfer.last is None
+            and transfer.read_bytes - transfer.acknowledged_bytes < WINDOW_BYTES
+        ):
+            self._read(transfer)
 
-    def _send(self, out: Outgoing, piece: Piece) -> None:
-        context = PIECE.pack(piece.offset, crc32c(piece.data), piece.last)
-        source = out.source
-        self._raft.send_snapshot(out.peer, source.index, source.term, out.number, context, piece.data)
-        self._metrics.snapshots.sent_bytes += len(piece.data)
+    def _send(self, transfer: OutgoingTransfer, chunk: Chunk) -> None:
+        context = PIECE.pack(chunk.offset, crc32c(chunk.data), chunk.last)
+        source = transfer.source
+        self._raft.send_snapshot(transfer.peer, source.index, source.term, transfer.number, context, chunk.data)
+        self._metrics.snapshots.sent_bytes += len(chunk.data)
 
-    def _read(self, out: Outgoing) -> None:
+    def _read(self, transfer: OutgoingTransfer) -> None:
         def work() -> None:
             try:
-                data = out.source.read(CHUNK_BYTES)
+                data = transfer.source.read(CHUNK_BYTES)
             except Exception as error:
                 reason = str(error)
-                self._workers.done.append(lambda: self._unreadable(out, reason))
+                self._workers.done.append(lambda: self._read_failed(transfer, reason))
                 return
-            self._workers.done.append(lambda: self._was_read(out, data))
+            self._workers.done.append(lambda: self._chunk_read(transfer, data))
 
         try:
             self._workers.submit(work)
         except Full:
             return  # retried at the next tick
-        out.reading = True
+        transfer.reading = True
 
-    def _unreadable(self, out: Outgoing, reason: str) -> None:
-        out.reading = False
-        if out.closed:
-            out.source.close()
+    def _read_failed(self, transfer: OutgoingTransfer, reason: str) -> None:
+        transfer.reading = False
+        if transfer.closed:
+            transfer.source.close()
             return
-        self._close(out.peer)
-        self._failed(out.peer, self._now, reason)
+        self._close(transfer.peer)
+        self._failed(transfer.peer, self._now, reason)
 
-    def _was_read(self, out: Outgoing, data: bytes) -> None:
-        out.reading = False
-        if out.closed:
-            out.source.close()
+    def _chunk_read(self, transfer: OutgoingTransfer, data: bytes) -> None:
+        transfer.reading = False
+        if transfer.closed:
+            transfer.source.close()
             return
-        piece = Piece(out.read_bytes, data, out.source.done)
-        out.read_bytes += len(data)
-        out.unanswered.append(piece)
-        if piece.last:
-            out.last = piece
-        self._pump(out)
+        chunk = Chunk(transfer.read_bytes, data, transfer.source.done)
+        transfer.read_bytes += len(data)
+        transfer.unacknowledged.append(chunk)
+        if chunk.last:
+            transfer.last = chunk
+        self._pump(transfer)
 
     def answered(self, message: Message, now: float) -> None:
         """Handles a SNAPSHOT_RESPONSE, which acknowledges an offset or rejects the transfer."""
-        out = self._running.get(message.sender)
-        if out is None or out.number != message.sequence or len(message.context) != TAKEN.size:
+        transfer = self._running.get(message.sender)
+        if transfer is None or transfer.number != message.sequence or len(message.context) != TAKEN.size:
             return
         if message.reject:
-            self._close(out.peer)
-            self._failed(out.peer, now, "the member cannot use it any more")
+            self._close(transfer.peer)
+            self._failed(transfer.peer, now, "the member cannot use it any more")
             return
-        (taken,) = TAKEN.unpack(message.context)
-        if taken <= out.taken_bytes:
+        (acknowledged,) = TAKEN.unpack(message.context)
+        if acknowledged <= transfer.acknowledged_bytes:
             return
-        while out.unanswered and out.unanswered[0].end <= taken:
-            out.unanswered.popleft()
-            out.sent = max(0, out.sent - 1)
-        out.taken_bytes = taken
-        out.progressed = now
-        out.resend_seconds = RESEND_SECONDS
-        out.resend_at = now + RESEND_SECONDS
-        out.window = min(2 * out.window, WINDOW_BYTES)
-        self._pump(out)
+        while transfer.unacknowledged and transfer.unacknowledged[0].end <= acknowledged:
+            transfer.unacknowledged.popleft()
+            transfer.sent = max(0, transfer.sent - 1)
+        transfer.acknowledged_bytes = acknowledged
+        transfer.progressed_at = now
+        transfer.resend_seconds = RESEND_SECONDS
+        transfer.resend_at = now + RESEND_SECONDS
+        transfer.window = min(2 * transfer.window, WINDOW_BYTES)
+        self._pump(transfer)
 
     def tick(self, now: float) -> None:
         """Closes finished, stalled and overdue transfers, and resends chunks that appear to be lost."""
         self._now = now
-        for peer, out in list(self._running.items()):
+        for peer, transfer in list(self._running.items()):
             if not self._raft.awaits_snapshot(peer):
-                self._ended(out, now)
-            elif now - out.began >= life_seconds(out.source.size_bytes):
+                self._finish(transfer, now)
+            elif now - transfer.started_at >= life_seconds(transfer.source.size_bytes):
                 self._close(peer)
                 self._failed(peer, now, "too slow")
-            elif now - out.progressed >= STALL_SECONDS:
+            elif now - transfer.progressed_at >= STALL_SECONDS:
                 self._close(peer)
                 self._failed(peer, now, "the member takes no more of it")
             else:
-                if now >= out.resend_at:
-                    self._send_again(out, now)
-                self._pump(out)
+                if now >= transfer.resend_at:
+                    self._resend(transfer, now)
+                self._pump(transfer)
 
-    def _send_again(self, out: Outgoing, now: float) -> None:
+    def _resend(self, transfer: OutgoingTransfer, now: float) -> None:
         """Rewinds to the first unacknowledged chunk, shrinks the window and backs off.
 
         If all chunks are acknowledged, the last one is resent to ask whether the snapshot is installed.
         """
-        out.resend_seconds = min(2 * out.resend_seconds, RESEND_MAXIMUM_SECONDS)
-        out.resend_at = now + out.resend_seconds
-        out.window = CHUNK_BYTES
-        out.sent = 0
-        if out.complete and out.last is not None:
-            self._send(out, out.last)
+        transfer.resend_seconds = min(2 * transfer.resend_seconds, RESEND_MAXIMUM_SECONDS)
+        transfer.resend_at = now + transfer.resend_seconds
+        transfer.window = CHUNK_BYTES
+        transfer.sent = 0
+        if transfer.complete and transfer.last is not None:
+            self._send(transfer, transfer.last)
 
-    def _ended(self, out: Outgoing, now: float) -> None:
+    def _finish(self, transfer: OutgoingTransfer, now: float) -> None:
         """Closes a transfer because the receiver has the snapshot, or because this member is no longer the leader."""
-        self._close(out.peer)
+        self._close(transfer.peer)
         if not self._raft.is_leader:
-            self._logger.info("snapshot is not sent on: another leads", to=member(out.peer), bytes=out.taken_bytes)
+            self._logger.info(
+                "snapshot is not sent on: another leads", to=member(transfer.peer), bytes=transfer.acknowledged_bytes
+            )
             return
-        self._failures.pop(out.peer, None)
+        self._failures.pop(transfer.peer, None)
         snapshots = self._metrics.snapshots
-        snapshots.count(snapshots.sent, out.peer)
-        snapshots.took(snapshots.send_seconds, out.peer, now - out.began)
+        snapshots.count(snapshots.sent, transfer.peer)
+        snapshots.took(snapshots.send_seconds, transfer.peer, now - transfer.started_at)
         self._logger.info(
             "snapshot was sent",
-            to=member(out.peer),
-            index=out.source.index,
-            bytes=out.taken_bytes,
-            seconds=round(now - out.began, 3),
+            to=member(transfer.peer),
+            index=transfer.source.index,
+            bytes=transfer.acknowledged_bytes,
+            seconds=round(now - transfer.started_at, 3),
         )

@@ -17,31 +17,31 @@ from raftkv_node.store.store import Store
 
 LOG_BYTES: Final = 64 << 20
 """Size of the log's tail that is scanned to attribute writes to users."""
-LOG_PIECE_BYTES: Final = 4 << 20
-MOST_ENTRIES: Final = 200_000
-DEPTH: Final = 2
-MOST_DEPTH: Final = 32
-LATEST: Final = 100_000
+LOG_CHUNK_BYTES: Final = 4 << 20
+MAX_ENTRIES: Final = 200_000
+DEFAULT_DEPTH: Final = 2
+MAX_DEPTH: Final = 32
+DEFAULT_LATEST_REVISIONS: Final = 100_000
 
 Watched = tuple[bytes, str]
 """A watch's start key and its user."""
 
 
 def fill(
-    answer: admin_pb2.ContentsResponse,
+    response: admin_pb2.ContentsResponse,
     request: admin_pb2.ContentsRequest,
     store: Store,
     log: Log,
     watched: list[Watched],
-    rest: Callable[[float], None],
+    pause: Callable[[float], None],
 ) -> None:
-    """Fills `answer` with the usage statistics. Runs on a separate thread.
+    """Fills `response` with the usage statistics. Runs on a separate thread.
 
     It pauses for as long as it works, because the member is serving clients at the same time.
     """
-    depth, latest = min(request.depth or DEPTH, MOST_DEPTH), request.latest or LATEST
-    for prefix, share in shares(store.mvcc, answer.revision, depth, latest, rest).by_prefix.items():
-        answer.prefixes.add(
+    depth, latest = min(request.depth or DEFAULT_DEPTH, MAX_DEPTH), request.latest or DEFAULT_LATEST_REVISIONS
+    for prefix, share in shares(store.mvcc, response.revision, depth, latest, pause).by_prefix.items():
+        response.prefixes.add(
             prefix=prefix,
             keys=share.keys,
             bytes=share.bytes,
@@ -52,31 +52,31 @@ def fill(
         )
     writes: Counter[tuple[str, int]] = Counter()
     sizes: Counter[tuple[str, int]] = Counter()
-    for payload in _last_entries(log, rest):
-        answer.entries += 1
-        for who, size in _writes(payload):
-            writes[who] += 1
-            sizes[who] += size
-    for who, number in writes.most_common():
-        answer.writers.add(user=who[0], member_id=who[1], writes=number, bytes=sizes[who])
-    for (prefix, user), number in Counter((prefix_of(key, depth), user) for key, user in watched).most_common():
-        answer.watching.add(prefix=prefix, user=user, watches=number)
+    for payload in _last_entries(log, pause):
+        response.entries += 1
+        for writer, size in _writes(payload):
+            writes[writer] += 1
+            sizes[writer] += size
+    for writer, count in writes.most_common():
+        response.writers.add(user=writer[0], member_id=writer[1], writes=count, bytes=sizes[writer])
+    for (prefix, user), count in Counter((prefix_of(key, depth), user) for key, user in watched).most_common():
+        response.watching.add(prefix=prefix, user=user, watches=count)
 
 
-def _last_entries(log: Log, rest: Callable[[float], None]) -> Iterator[bytes]:
+def _last_entries(log: Log, pause: Callable[[float], None]) -> Iterator[bytes]:
     """Yields the payloads of the log's latest entries. Entries that are released during the scan are skipped."""
     end = log.last_index + 1
-    first = max(log.tail_index(LOG_BYTES), end - MOST_ENTRIES)
+    first = max(log.tail_index(LOG_BYTES), end - MAX_ENTRIES)
     while (first := max(first, log.first_index)) < end:
-        began = monotonic()
-        found = log.read_entries(first, end, LOG_PIECE_BYTES)
-        if not found and first >= log.first_index:
+        started_at = monotonic()
+        entries = log.read_entries(first, end, LOG_CHUNK_BYTES)
+        if not entries and first >= log.first_index:
             return
-        for entry in found:
+        for entry in entries:
             if entry.kind != CONFIG and entry.payload:
                 yield entry.payload
-        first += len(found)
-        rest(monotonic() - began)
+        first += len(entries)
+        pause(monotonic() - started_at)
 
 
 def _writes(payload: bytes) -> Iterator[tuple[tuple[str, int], int]]:

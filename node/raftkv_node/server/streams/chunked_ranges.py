@@ -38,7 +38,7 @@ MAX_WAITING = 10_000
 TOO_LARGE = EtcdError(RESOURCE_EXHAUSTED, "raftkv: the answer is larger than a gRPC message can be, ask with a limit")
 
 
-class AnswerTransport(StreamTransport, Protocol):
+class ResponseTransport(StreamTransport, Protocol):
     """The part of the engine that sending a response in parts needs."""
 
     def answers_queued_bytes(self) -> int: ...
@@ -52,14 +52,14 @@ class RangeAnswers(RangeStreams):
     def __init__(
         self,
         store: Store,
-        transport: AnswerTransport,
+        transport: ResponseTransport,
         workers: Workers,
         max_request_bytes: int,
         clock: Callable[[], float] = monotonic,
     ) -> None:
         super().__init__(store, Reads(0), transport, workers, Metrics(), max_request_bytes, clock)
         self._engine = transport
-        self._line: dict[int, tuple[rpc_pb2.RangeRequest, str]] = {}
+        self._queue: dict[int, tuple[rpc_pb2.RangeRequest, str]] = {}
         """The requests that wait for a slot, in order, with their users."""
 
     def unless_crowded(
@@ -80,29 +80,29 @@ class RangeAnswers(RangeStreams):
 
     def add(self, call_id: int, request: rpc_pb2.RangeRequest, user: str = "") -> None:
         """Queues a call to be answered in parts when a slot is free."""
-        if len(self._line) >= MAX_WAITING:
-            self._refuse(call_id, TOO_MANY_REQUESTS)
+        if len(self._queue) >= MAX_WAITING:
+            self._reject(call_id, TOO_MANY_REQUESTS)
         else:
-            self._line[call_id] = request, user
+            self._queue[call_id] = request, user
             self.advance()
 
     def advance(self) -> None:
         """Starts queued calls while slots are available."""
-        while self._line and self._make_place(MAX_IN_PARTS):
-            call_id = next(iter(self._line))
-            self._measure(call_id, *self._line.pop(call_id))
+        while self._queue and self._free_slot(MAX_IN_PARTS):
+            call_id = next(iter(self._queue))
+            self._measure(call_id, *self._queue.pop(call_id))
 
     def closed(self, call_id: int) -> bool:
         """Forgets a call that has ended. Returns True if it was queued or in progress here."""
-        return self._line.pop(call_id, None) is not None or super().closed(call_id)
+        return self._queue.pop(call_id, None) is not None or super().closed(call_id)
 
     def abandon(self, error: EtcdError) -> None:
         """Fails all queued and running calls with `error`."""
-        while self._line:
-            self._refuse(self._line.popitem()[0], error)
+        while self._queue:
+            self._reject(self._queue.popitem()[0], error)
         super().abandon(error)
 
-    def _refuse(self, call_id: int, error: EtcdError) -> None:
+    def _reject(self, call_id: int, error: EtcdError) -> None:
         self._transport.stream_close(call_id, error.grpc_code, error.message)
 
     def _measure(self, call_id: int, request: rpc_pb2.RangeRequest, user: str) -> None:
@@ -113,7 +113,7 @@ class RangeAnswers(RangeStreams):
                 permit_read(store.accounts, store.leases, user, request)
             cursor = store.open_range(request, answer=True)
         except EtcdError as failure:
-            self._refuse(call_id, failure)
+            self._reject(call_id, failure)
             return
         stream = self._streams[call_id] = Stream(False, self._clock())
         mvcc, release = store.mvcc, store.pin(cursor.revision)
@@ -124,7 +124,7 @@ class RangeAnswers(RangeStreams):
                     size = cursor.measure(mvcc, PIECES_BYTES // MAX_IN_PARTS)
             finally:
                 release()
-            self._workers.done.append(partial(self._begin, call_id, stream, cursor, size))
+            self._workers.done.append(partial(self._start_response, call_id, stream, cursor, size))
 
         try:
             self._workers.submit(job)
@@ -134,7 +134,7 @@ class RangeAnswers(RangeStreams):
         else:
             stream.reading = True
 
-    def _begin(self, call_id: int, stream: Stream, cursor: RangeCursor, size: int) -> None:
+    def _start_response(self, call_id: int, stream: Stream, cursor: RangeCursor, size: int) -> None:
         if self._streams.get(call_id) is not stream:
             return
         stream.reading, stream.cursor = False, cursor
@@ -143,12 +143,12 @@ class RangeAnswers(RangeStreams):
             return
         stream.announced_bytes = size
         self._engine.reply_in_parts(call_id)
-        self._order(call_id, stream, cursor)
+        self._read_next_chunk(call_id, stream, cursor)
 
-    def _hand_over(self, call_id: int, stream: Stream, message: bytes) -> int:
+    def _send_chunk(self, call_id: int, stream: Stream, message: bytes) -> int:
         announced, stream.announced_bytes = stream.announced_bytes, 0
         return self._transport.stream_send_part(call_id, announced, message)
 
-    def _sent(self, call_id: int, stream: Stream, cursor: RangeCursor, queued_bytes: int) -> None:
-        super()._sent(call_id, stream, cursor, queued_bytes)
+    def _chunk_sent(self, call_id: int, stream: Stream, cursor: RangeCursor, queued_bytes: int) -> None:
+        super()._chunk_sent(call_id, stream, cursor, queued_bytes)
         self.advance()

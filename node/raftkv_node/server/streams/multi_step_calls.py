@@ -53,33 +53,33 @@ class ServerStream:
         self.method = method
         self._transport = transport
         self._metrics = metrics
-        self._requested: Resume | None = None
-        self._drained: Resume | None = None
+        self._on_request: Resume | None = None
+        self._on_drained: Resume | None = None
         self.was_drained = False
         """Whether the engine reported a drained queue while no step was waiting for that. The event can arrive before
         the result of the worker that sends."""
 
     def request(self, resume: Resume) -> BreakOff:
         """Step that waits for the client's request."""
-        self._requested = resume
-        return _nothing
+        self._on_request = resume
+        return no_cleanup
 
     def room(self, resume: Resume) -> BreakOff:
         """Step that waits until the client has read most of the data that was sent."""
-        self._drained = resume
-        return _nothing
+        self._on_drained = resume
+        return no_cleanup
 
     def receive(self, message: bytes | EtcdError) -> None:
         """Delivers the request, or an error if there will be none, to the waiting step. Further messages are
         ignored."""
-        resume, self._requested = self._requested, None
+        resume, self._on_request = self._on_request, None
         if resume is not None:
             self._metrics.method(self.method).received += 1
             resume(message)
 
     def drained(self) -> None:
         """Resumes the step that waits for capacity, after the engine has sent most of the stream's queue."""
-        resume, self._drained = self._drained, None
+        resume, self._on_drained = self._on_drained, None
         self.was_drained = resume is None
         if resume is not None:
             resume(b"")
@@ -107,10 +107,10 @@ class ServerStream:
         self._transport.stream_close(self.call_id, code, text)
 
 
-class _Course:
+class _RunningCall:
     """The progress of one stepped call."""
 
-    __slots__ = ("break_off", "call", "gone", "needs_leader", "step", "steps")
+    __slots__ = ("call", "cancel_step", "disconnected", "needs_leader", "step", "steps")
 
     def __init__(self, call: Call, steps: Steps[bytes], needs_leader: bool) -> None:
         self.call = call
@@ -118,8 +118,8 @@ class _Course:
         self.needs_leader = needs_leader
         self.step = 0
         """Number of the current step. The result of an earlier step is ignored."""
-        self.break_off: BreakOff | None = None
-        self.gone = False
+        self.cancel_step: BreakOff | None = None
+        self.disconnected = False
         """Whether the client has disconnected and the generator has not been notified yet."""
 
 
@@ -128,109 +128,109 @@ class SteppedCalls:
 
     def __init__(self, workers: Workers) -> None:
         self._workers = workers
-        self._courses: dict[int, _Course] = {}
+        self._running: dict[int, _RunningCall] = {}
 
     @property
     def count(self) -> int:
         """Number of calls in progress."""
-        return len(self._courses)
+        return len(self._running)
 
     def begin(self, call: Call, steps: Steps[bytes], *, may_wait: bool, needs_leader: bool = False) -> None:
         """Starts a client's call.
 
         The limit applies only if `may_wait` is set, because other calls, such as Unlock, release waiting ones.
         """
-        if may_wait and len(self._courses) >= MAX_WAITING_CALLS:
+        if may_wait and len(self._running) >= MAX_WAITING_CALLS:
             call.error(TOO_MANY_WAIT)
             return
-        course = self._courses[call.call_id] = _Course(call, steps, needs_leader)
-        self._go_on(course, None)
+        running = self._running[call.call_id] = _RunningCall(call, steps, needs_leader)
+        self._resume(running, None)
 
-    def _go_on(self, course: _Course, answer: bytes | EtcdError | None) -> None:
-        """Passes `answer` to the call's generator, and starts its next step or finishes the call."""
-        course.step += 1
-        course.break_off = None
+    def _resume(self, running: _RunningCall, result: bytes | EtcdError | None) -> None:
+        """Passes `result` to the call's generator, and starts its next step or finishes the call."""
+        running.step += 1
+        running.cancel_step = None
         try:
-            if isinstance(answer, EtcdError):
-                step = course.steps.throw(answer.fresh())
+            if isinstance(result, EtcdError):
+                step = running.steps.throw(result.fresh())
             else:
-                step = next(course.steps) if answer is None else course.steps.send(answer)
-            course.break_off = step(partial(self._answered, course, course.step))
-        except StopIteration as end:
-            self._end(course, end.value)
+                step = next(running.steps) if result is None else running.steps.send(result)
+            running.cancel_step = step(partial(self._step_finished, running, running.step))
+        except StopIteration as stop:
+            self._finish(running, stop.value)
         except EtcdError as error:
-            self._end(course, error)
+            self._finish(running, error)
         except REQUEST_FAULTS as error:
-            self._workers.failures.append(RequestFault(course.call.method, error))
-            self._end(course, INTERNAL_FAULT)
+            self._workers.failures.append(RequestFault(running.call.method, error))
+            self._finish(running, INTERNAL_FAULT)
         else:
-            if course.gone:
-                self._cancel(course)
+            if running.disconnected:
+                self._cancel(running)
 
-    def _answered(self, course: _Course, step: int, answer: bytes | EtcdError) -> None:
-        if step == course.step:
-            self._go_on(course, answer)
+    def _step_finished(self, running: _RunningCall, step: int, result: bytes | EtcdError) -> None:
+        if step == running.step:
+            self._resume(running, result)
 
-    def _end(self, course: _Course, answer: bytes | EtcdError) -> None:
-        course.step += 1
-        if self._courses.get(course.call.call_id) is course:
-            del self._courses[course.call.call_id]
-        if isinstance(answer, EtcdError):
-            course.call.error(answer)
+    def _finish(self, running: _RunningCall, result: bytes | EtcdError) -> None:
+        running.step += 1
+        if self._running.get(running.call.call_id) is running:
+            del self._running[running.call.call_id]
+        if isinstance(result, EtcdError):
+            running.call.error(result)
         else:
-            course.call.ok(answer)
+            running.call.ok(result)
 
-    def _cancel(self, course: _Course) -> None:
+    def _cancel(self, running: _RunningCall) -> None:
         """Cancels the current step and raises `REQUEST_CANCELED` in the call, if the step can be cancelled."""
-        if course.break_off is not None:
-            course.gone = False
-            course.break_off()
-            self._go_on(course, REQUEST_CANCELED)
+        if running.cancel_step is not None:
+            running.disconnected = False
+            running.cancel_step()
+            self._resume(running, REQUEST_CANCELED)
 
     def closed(self, call_id: int) -> bool:
         """Cancels the call of a client that has disconnected. Returns True if it was a stepped call."""
-        course = self._courses.pop(call_id, None)
-        if course is None:
+        running = self._running.pop(call_id, None)
+        if running is None:
             return False
-        course.gone = True
-        self._cancel(course)
+        running.disconnected = True
+        self._cancel(running)
         return True
 
     def receive(self, call_id: int, message: bytes) -> None:
         """Delivers a client's message to its stream."""
-        self._hear(call_id, message)
+        self._deliver(call_id, message)
 
     def half_closed(self, call_id: int) -> None:
         """Handles a half-close by the client, which is an error if it has not sent a request."""
-        self._hear(call_id, MALFORMED_REQUEST)
+        self._deliver(call_id, MALFORMED_REQUEST)
 
-    def _hear(self, call_id: int, message: bytes | EtcdError) -> None:
-        course = self._courses.get(call_id)
-        if course is not None and isinstance(course.call, ServerStream):
-            course.call.receive(message)
+    def _deliver(self, call_id: int, message: bytes | EtcdError) -> None:
+        running = self._running.get(call_id)
+        if running is not None and isinstance(running.call, ServerStream):
+            running.call.receive(message)
 
     def drained(self, call_id: int) -> None:
         """Notifies a stream that the engine has sent most of its queue."""
-        course = self._courses.get(call_id)
-        if course is not None and isinstance(course.call, ServerStream):
-            course.call.drained()
+        running = self._running.get(call_id)
+        if running is not None and isinstance(running.call, ServerStream):
+            running.call.drained()
 
     def cancel_without_leader(self, error: EtcdError) -> None:
         """Closes the streams whose clients require a leader."""
-        for course in [one for one in self._courses.values() if one.needs_leader]:
-            self._abandon(course, error)
+        for running in [candidate for candidate in self._running.values() if candidate.needs_leader]:
+            self._abandon(running, error)
 
     def abandon(self, error: EtcdError) -> None:
         """Fails all calls with `error`. Their writes are not undone, so a client that retries elsewhere finds them."""
-        for course in list(self._courses.values()):
-            self._abandon(course, error)
+        for running in list(self._running.values()):
+            self._abandon(running, error)
 
-    def _abandon(self, course: _Course, error: EtcdError) -> None:
-        if course.break_off is not None:
-            course.break_off()
-        course.steps.close()
-        self._end(course, error)
+    def _abandon(self, running: _RunningCall, error: EtcdError) -> None:
+        if running.cancel_step is not None:
+            running.cancel_step()
+        running.steps.close()
+        self._finish(running, error)
 
 
-def _nothing() -> None:
+def no_cleanup() -> None:
     """Does nothing. This is the cancel callback of a step that needs no cleanup."""

@@ -38,14 +38,23 @@ MOVING_SECONDS = 1.0
 PIECES_BYTES = 64 << 20
 """Maximum total size of the chunks of all streams. Each chunk may exceed its share by its last record."""
 MIN_PIECE_BYTES = PIECES_BYTES // MAX_RANGE_STREAMS
-GONE = -1
+CALL_ENDED = -1
 """The queue size that the engine reports for a call that has ended."""
 
 
 class Stream:
     """The state of one streaming range call."""
 
-    __slots__ = ("announced_bytes", "asked", "cursor", "drained", "moved", "needs_leader", "reading", "token")
+    __slots__ = (
+        "announced_bytes",
+        "cursor",
+        "drained",
+        "has_request",
+        "needs_leader",
+        "progressed_at",
+        "reading",
+        "token",
+    )
 
     def __init__(self, needs_leader: bool, now: float, token: bytes = b"") -> None:
         self.token = token
@@ -53,9 +62,9 @@ class Stream:
         self.announced_bytes = 0
         """If all chunks form one message, its length. It is reset to 0 when the first chunk is sent."""
         self.needs_leader = needs_leader
-        self.moved = now
+        self.progressed_at = now
         """Time at which the stream was opened, or at which the client had last read enough to get another chunk."""
-        self.asked = False
+        self.has_request = False
         self.cursor: RangeCursor | None = None
         self.reading = False
         """Whether a chunk was requested from a worker and the event loop has not yet learned that it was sent."""
@@ -95,30 +104,30 @@ class RangeStreams:
     def moving(self) -> bool:
         """Whether any stream is reading a chunk or has recently made progress."""
         since = self._clock() - MOVING_SECONDS
-        return any(stream.reading or stream.moved >= since for stream in self._streams.values())
+        return any(stream.reading or stream.progressed_at >= since for stream in self._streams.values())
 
     def open(self, call_id: int, needs_leader: bool, token: bytes = b"") -> None:
         """Registers a stream that a client has opened, or rejects it if no slot is free. The request arrives later."""
-        has_place = self._make_place(MAX_RANGE_STREAMS)
+        has_slot = self._free_slot(MAX_RANGE_STREAMS)
         self._streams[call_id] = Stream(needs_leader, self._clock(), token)
-        if not has_place:
+        if not has_slot:
             self.end(call_id, TOO_MANY_REQUESTS)
 
-    def _make_place(self, places: int) -> bool:
-        """Returns True if fewer than `places` streams are open, after evicting a stalled one if necessary."""
-        if len(self._streams) >= places:
-            waiting = [one for one, stream in self._streams.items() if not stream.reading]
-            stillest = min(waiting, key=lambda one: self._streams[one].moved, default=None)
-            if stillest is not None and self._streams[stillest].moved <= self._clock() - STILL_SECONDS:
-                self.end(stillest, TOO_MANY_REQUESTS)
-        return len(self._streams) < places
+    def _free_slot(self, slots: int) -> bool:
+        """Returns True if fewer than `slots` streams are open, after evicting a stalled one if necessary."""
+        if len(self._streams) >= slots:
+            waiting = [other_id for other_id, stream in self._streams.items() if not stream.reading]
+            most_stalled = min(waiting, key=lambda other_id: self._streams[other_id].progressed_at, default=None)
+            if most_stalled is not None and self._streams[most_stalled].progressed_at <= self._clock() - STILL_SECONDS:
+                self.end(most_stalled, TOO_MANY_REQUESTS)
+        return len(self._streams) < slots
 
     def receive(self, call_id: int, message: bytes, now: float) -> None:
         """Handles the client's request. Any further messages on the stream are ignored."""
         stream = self._streams.get(call_id)
-        if stream is None or stream.asked:
+        if stream is None or stream.has_request:
             return
-        stream.asked = True
+        stream.has_request = True
         self._metrics.method(Method.RANGE_STREAM).received += 1
         request = admit_range_stream(message, self._max_request_bytes)
         if isinstance(request, EtcdError):
@@ -131,7 +140,7 @@ class RangeStreams:
     def half_closed(self, call_id: int) -> None:
         """Handles a half-close by the client, which is an error if it has not sent a request."""
         stream = self._streams.get(call_id)
-        if stream is not None and not stream.asked:
+        if stream is not None and not stream.has_request:
             self.end(call_id, MALFORMED_REQUEST)
 
     def drained(self, call_id: int) -> None:
@@ -142,7 +151,7 @@ class RangeStreams:
         if stream.reading:
             stream.drained = True
         elif stream.cursor is not None:
-            self._order(call_id, stream, stream.cursor)
+            self._read_next_chunk(call_id, stream, stream.cursor)
 
     def end(self, call_id: int, error: EtcdError | None = None) -> None:
         """Closes a stream from the server side, with `error` or, after the last chunk, with status OK."""
@@ -157,7 +166,7 @@ class RangeStreams:
 
     def cancel_without_leader(self, error: EtcdError) -> None:
         """Closes the streams whose clients require a leader."""
-        for call_id in [one for one, stream in self._streams.items() if stream.needs_leader]:
+        for call_id in [other_id for other_id, stream in self._streams.items() if stream.needs_leader]:
             self.end(call_id, error)
 
     def abandon(self, error: EtcdError) -> None:
@@ -181,50 +190,50 @@ class RangeStreams:
         except EtcdError as failure:
             self.end(call_id, failure)
         else:
-            self._order(call_id, stream, stream.cursor)
+            self._read_next_chunk(call_id, stream, stream.cursor)
 
-    def _piece_bytes(self) -> int:
+    def _chunk_bytes(self) -> int:
         """Returns the maximum size of the next chunk, which depends on the number of open streams."""
         return min(self._max_request_bytes, max(MIN_PIECE_BYTES, PIECES_BYTES // len(self._streams)))
 
-    def _order(self, call_id: int, stream: Stream, cursor: RangeCursor) -> None:
+    def _read_next_chunk(self, call_id: int, stream: Stream, cursor: RangeCursor) -> None:
         """Submits a worker job that reads the next chunk and passes it to the engine."""
         try:
-            piece = self._store.start_piece(cursor, self._piece_bytes())
+            chunk = self._store.start_piece(cursor, self._chunk_bytes())
         except EtcdError as failure:
             self.end(call_id, failure)
             return
 
         def job() -> None:
             with faults_told(Method.RANGE_STREAM, lambda e: self._workers.done.append(partial(self.end, call_id, e))):
-                message = piece.run()
-            queued = self._hand_over(call_id, stream, message)
-            self._workers.done.append(partial(self._sent, call_id, stream, cursor, queued))
+                message = chunk.run()
+            queued = self._send_chunk(call_id, stream, message)
+            self._workers.done.append(partial(self._chunk_sent, call_id, stream, cursor, queued))
 
         try:
             self._workers.submit(job)
         except Full:
-            piece.close()
+            chunk.close()
             self.end(call_id, TOO_MANY_REQUESTS)
         else:
-            stream.reading, stream.drained, stream.moved = True, False, self._clock()
+            stream.reading, stream.drained, stream.progressed_at = True, False, self._clock()
 
-    def _hand_over(self, call_id: int, stream: Stream, message: bytes) -> int:
+    def _send_chunk(self, call_id: int, stream: Stream, message: bytes) -> int:
         """Passes a chunk to the engine, and returns the number of bytes queued for the call. Runs on a worker
         thread."""
         return self._transport.stream_send([(call_id, message)])[0]
 
-    def _sent(self, call_id: int, stream: Stream, cursor: RangeCursor, queued_bytes: int) -> None:
+    def _chunk_sent(self, call_id: int, stream: Stream, cursor: RangeCursor, queued_bytes: int) -> None:
         """Continues or finishes a stream after the engine has accepted a chunk. `queued_bytes` is the call's queue
         size."""
         stream.reading = False
         if self._streams.get(call_id) is not stream:
             return
-        if queued_bytes == GONE:  # the client cancelled before the stream was registered, so no event will follow
+        if queued_bytes == CALL_ENDED:  # the client cancelled before the stream was registered, so no event will follow
             self.closed(call_id)
             return
         self._metrics.method(Method.RANGE_STREAM).sent += 1
         if cursor.finished:
             self.end(call_id)
         elif queued_bytes < STREAM_QUEUE_HIGH_BYTES or stream.drained:
-            self._order(call_id, stream, cursor)
+            self._read_next_chunk(call_id, stream, cursor)

@@ -46,15 +46,15 @@ REVISION_TOO_LONG = EtcdError(
     RESOURCE_EXHAUSTED, "raftkv: one revision is longer than a gRPC message can be, watch with fragments"
 )
 
-Heard = Callable[[bytes], None]
+Listener = Callable[[bytes], None]
 """Callback that receives an encoded WatchResponse, or empty bytes if the listener must read the keys itself."""
 
 
-LOG_IN = EtcdError(UNAVAILABLE, "raftkv: from now on users have to log in")
+AUTH_REQUIRED = EtcdError(UNAVAILABLE, "raftkv: from now on users have to log in")
 """Closes anonymous streams when auth is enabled. Clients then open a new stream, and log in if they can."""
 
 
-def as_go_says(error: EtcdError) -> str:
+def cancel_reason(error: EtcdError) -> str:
     """Formats an error as etcd does in the cancel reason of a watch. etcd's clients match on that text."""
     return f"rpc error: code = {GRPC_CODES[error.grpc_code]} desc = {error.message}"
 
@@ -91,29 +91,31 @@ class Watches:
         self._streams: dict[int, WatchStream] = {}
         self._calls: dict[WatchStream, int] = {}
         self._needing_leader: set[int] = set()
-        self._own: dict[WatchStream, Heard] = {}
+        self._listeners: dict[WatchStream, Listener] = {}
         """Internal streams that this member opens for blocking calls, with their callbacks."""
-        self._heard: list[tuple[WatchStream, bytes]] = []
+        self._listener_responses: list[tuple[WatchStream, bytes]] = []
         self._tokens: dict[WatchStream, bytes] = {}
         self._users: dict[WatchStream, str] = {}
         """The authenticated user of each stream that has requested a watch."""
-        self._permits: object = None
+        self._checked_permissions: object = None
         """The permission state against which the watches were last checked. It is compared by identity."""
 
     @property
     def count(self) -> int:
         """Number of open streams, including internal ones."""
-        return len(self._streams) + len(self._own)
+        return len(self._streams) + len(self._listeners)
 
-    def watched(self, most: int) -> list[tuple[bytes, str]]:
-        """Returns the start key and the user of up to `most` client watches."""
-        found = ((one.key, self._users.get(stream, "")) for stream in self._calls for one in stream.watchers.values())
-        return list(islice(found, most))
+    def watched(self, limit: int) -> list[tuple[bytes, str]]:
+        """Returns the start key and the user of up to `limit` client watches."""
+        watches = (
+            (watcher.key, self._users.get(stream, "")) for stream in self._calls for watcher in stream.watchers.values()
+        )
+        return list(islice(watches, limit))
 
     def notify(self, events: Sequence[RevisionEvents]) -> None:
         """Publishes applied events to the watchers, after rechecking permissions if they have changed."""
-        if self._store.accounts.permits_known is not self._permits:
-            self._look_at_permits()
+        if self._store.accounts.permits_known is not self._checked_permissions:
+            self._recheck_permissions()
         self.hub.publish(events)
 
     def open(self, call_id: int, needs_leader: bool, now: float, token: bytes = b"") -> None:
@@ -139,44 +141,44 @@ class Watches:
             return
         create = request.create_request
         if self._store.accounts.enabled and request.HasField("create_request") and create.start_revision >= 0:
-            refusal = self._refusal(stream, create)
-            if refusal is not None:
-                self.hub.refuse(stream, as_go_says(refusal))
+            denied = self._authorize(stream, create)
+            if denied is not None:
+                self.hub.refuse(stream, cancel_reason(denied))
                 return
         stream.receive(request)
 
-    def _refusal(self, stream: WatchStream, create: rpc_pb2.WatchCreateRequest) -> EtcdError | None:
+    def _authorize(self, stream: WatchStream, create: rpc_pb2.WatchCreateRequest) -> EtcdError | None:
         """Returns the error if the stream's user may not watch the requested keys. Otherwise records the user."""
         accounts = self._store.accounts
         try:
             user = user_for_keys(accounts, self._tokens.get(stream, b""))
             permit_reading(permits_of(accounts, user), create.key or b"\0", create.range_end)
-        except EtcdError as refusal:
-            return refusal
+        except EtcdError as denied:
+            return denied
         self._users[stream] = user
         return None
 
-    def _look_at_permits(self) -> None:
+    def _recheck_permissions(self) -> None:
         """Rechecks all watches after users or roles have changed, so that none reports keys that its user may not
         read."""
         accounts = self._store.accounts
-        self._permits = accounts.permits_known
+        self._checked_permissions = accounts.permits_known
         if not accounts.enabled:
             return
         for call_id, stream in list(self._streams.items()):
             if stream.watchers and not self._users.get(stream):
-                self.end(call_id, LOG_IN)
+                self.end(call_id, AUTH_REQUIRED)
                 continue
-            self._withdraw_forbidden(stream)
-        for stream in list(self._own):
-            self._withdraw_forbidden(stream)
+            self._cancel_forbidden(stream)
+        for stream in list(self._listeners):
+            self._cancel_forbidden(stream)
 
-    def _withdraw_forbidden(self, stream: WatchStream) -> None:
+    def _cancel_forbidden(self, stream: WatchStream) -> None:
         """Cancels the stream's watches on keys that its user may not read."""
         permits = self._store.accounts.permits(self._users.get(stream, ""))
         for watcher in list(stream.watchers.values()):
             if permits is None or not permits.may_watch(watcher.key, watcher.end):
-                self.hub.withdraw(watcher, as_go_says(PERMISSION))
+                self.hub.withdraw(watcher, cancel_reason(PERMISSION))
 
     def drained(self, call_id: int) -> None:
         """Lets a stream receive events again after the engine has sent most of its queue."""
@@ -219,43 +221,43 @@ class Watches:
         self.hub.tick(now)
 
     def listen(
-        self, requests: Sequence[rpc_pb2.WatchCreateRequest], heard: Heard, now: float, user: str = ""
+        self, requests: Sequence[rpc_pb2.WatchCreateRequest], listener: Listener, now: float, user: str = ""
     ) -> Callable[[], None]:
-        """Opens internal watches, and calls `heard` with their first event or cancellation.
+        """Opens internal watches, and calls `listener` with their first event or cancellation.
 
         Returns a function that stops listening. If `user` may not read the keys, the watch is cancelled. The listener
         then reads the keys itself, and that read is rejected.
         """
         stream = self.hub.open_stream(now)
-        self._own[stream] = heard
+        self._listeners[stream] = listener
         self._users[stream] = user
         for request in requests:
             self.hub.create(stream, request)
         if self._store.accounts.enabled:
-            self._withdraw_forbidden(stream)
+            self._cancel_forbidden(stream)
 
-        def end() -> None:
-            if self._own.pop(stream, None) is not None:
+        def stop() -> None:
+            if self._listeners.pop(stream, None) is not None:
                 self._users.pop(stream, None)
                 self.hub.close_stream(stream)
 
-        return end
+        return stop
 
-    def _tell_own(self) -> bool:
+    def _notify_listeners(self) -> bool:
         """Delivers the responses of internal streams to their callbacks. Returns True if any callback was called."""
-        told = False
-        heard, self._heard = self._heard, []
-        for stream, message in heard:
+        notified = False
+        responses, self._listener_responses = self._listener_responses, []
+        for stream, message in responses:
             response = rpc_pb2.WatchResponse.FromString(message)
             if message and not (response.events or response.canceled):
                 continue  # this response only confirms that the watch was created
-            tell = self._own.pop(stream, None)
-            if tell is not None:
+            listener = self._listeners.pop(stream, None)
+            if listener is not None:
                 self._users.pop(stream, None)
                 self.hub.close_stream(stream)
-                tell(message)
-                told = True
-        return told
+                listener(message)
+                notified = True
+        return notified
 
     def flush(self) -> bool:
         """Sends the hub's pending responses, and starts worker jobs that read history for lagging watchers.
@@ -263,32 +265,32 @@ class Watches:
         Returns True if an internal listener was notified, which may create more work.
         """
         hub = self.hub
-        if self._store.accounts.permits_known is not self._permits:
-            self._look_at_permits()
+        if self._store.accounts.permits_known is not self._checked_permissions:
+            self._recheck_permissions()
         if hub.unsynced:
             self._catch_up()
         if hub.speaking or hub.output.crowded:
             self._send()
         if hub.output.sending:
-            self._send_pieces()
-        return bool(self._heard) and self._tell_own()
+            self._send_chunks()
+        return bool(self._listener_responses) and self._notify_listeners()
 
     def _send(self) -> None:
         """Passes the hub's pending responses to the engine, and updates each stream's queue size."""
         messages: list[tuple[int, bytes]] = []
-        speakers: list[tuple[WatchStream, int]] = []
+        last_messages: list[tuple[WatchStream, int]] = []
         for stream, responses in self.hub.take_output():
             call_id = self._calls.get(stream)
             if call_id is None:
-                self._heard += [(stream, response) for response in responses]
+                self._listener_responses += [(stream, response) for response in responses]
                 stream.set_queued(0)
                 continue
             messages += [(call_id, response) for response in responses]
-            speakers.append((stream, len(messages) - 1))
+            last_messages.append((stream, len(messages) - 1))
         queued = self._transport.stream_send(messages)
         self._metrics.method(Method.WATCH).sent += len(messages)
-        for stream, last in speakers:
-            stream.set_queued(_waiting_bytes(queued[last]))
+        for stream, last in last_messages:
+            stream.set_queued(_flow_control_bytes(queued[last]))
         self.hub.output.set_crowded(self._transport.streams_queued_bytes() >= MAX_QUEUED_BYTES)
 
     def _catch_up(self) -> None:
@@ -306,23 +308,23 @@ class Watches:
             job.run()
             self.hub.finish_resync(job)
 
-    def _send_pieces(self) -> None:
+    def _send_chunks(self) -> None:
         """Starts worker jobs that read the next chunks of large revisions and pass them to the engine."""
-        for stream, piece in self.hub.parcels.start():
-            if stream in self._own:
-                self._heard.append((stream, b""))
+        for stream, chunk in self.hub.parcels.start():
+            if stream in self._listeners:
+                self._listener_responses.append((stream, b""))
                 continue
             try:
-                self._workers.submit(partial(self._send_piece, stream, self._calls[stream], piece))
+                self._workers.submit(partial(self._send_chunk, stream, self._calls[stream], chunk))
             except Full:
-                self._send_piece(stream, self._calls[stream], piece)
+                self._send_chunk(stream, self._calls[stream], chunk)
 
-    def _send_piece(self, stream: WatchStream, call_id: int, piece: PieceJob) -> None:
+    def _send_chunk(self, stream: WatchStream, call_id: int, chunk: PieceJob) -> None:
         """Reads one chunk of a large revision and passes it to the engine. Normally runs on a worker thread."""
         try:
-            message_bytes, part = piece.run()
+            message_bytes, part = chunk.run()
         except HistoryGone:
-            self._workers.done.append(partial(self._piece_lost, stream, call_id))
+            self._workers.done.append(partial(self._chunk_compacted, stream, call_id))
         except REQUEST_FAULTS as error:  # not raised, because this may run on the event loop thread
             self._workers.failures.append(RequestFault(Method.WATCH, error))
             self._workers.done.append(partial(self.end, call_id, INTERNAL_FAULT))
@@ -331,18 +333,18 @@ class Watches:
                 self._workers.done.append(partial(self.end, call_id, REVISION_TOO_LONG))
                 return
             queued = self._transport.stream_send_part(call_id, message_bytes, part)
-            self._workers.done.append(partial(self._piece_sent, stream, queued, message_bytes > 0))
+            self._workers.done.append(partial(self._chunk_sent, stream, queued, message_bytes > 0))
 
-    def _piece_sent(self, stream: WatchStream, queued_bytes: int, begins: bool) -> None:
-        self._metrics.method(Method.WATCH).sent += begins
-        self.hub.parcels.sent(stream, _waiting_bytes(queued_bytes))
+    def _chunk_sent(self, stream: WatchStream, queued_bytes: int, starts_message: bool) -> None:
+        self._metrics.method(Method.WATCH).sent += starts_message
+        self.hub.parcels.sent(stream, _flow_control_bytes(queued_bytes))
 
-    def _piece_lost(self, stream: WatchStream, call_id: int) -> None:
+    def _chunk_compacted(self, stream: WatchStream, call_id: int) -> None:
         if self.hub.parcels.lost(stream):
             self.end(call_id, HISTORY_COMPACTED)
 
 
-def _waiting_bytes(queued_bytes: int) -> int:
+def _flow_control_bytes(queued_bytes: int) -> int:
     """Returns the queue size to use for flow control, which is 0 below `STREAM_QUEUE_HIGH_BYTES`.
 
     The engine reports a drained queue only if it had reached that mark.

@@ -28,9 +28,9 @@ def ensure_certificate(directory: Path, hosts: Iterable[str], years: int) -> tup
         return cert_file, key_file
     key = ec.generate_private_key(ec.SECP256R1())
     name = x509.Name([x509.NameAttribute(NameOID.ORGANIZATION_NAME, "RaftKV")])
-    until = now + timedelta(days=365 * min(years, MAX_VALIDITY_YEARS))
+    expires_at = now + timedelta(days=365 * min(years, MAX_VALIDITY_YEARS))
     builder = x509.CertificateBuilder(name, name, key.public_key(), x509.random_serial_number())
-    builder = builder.not_valid_before(now - CLOCK_SKEW).not_valid_after(until)
+    builder = builder.not_valid_before(now - CLOCK_SKEW).not_valid_after(expires_at)
     usages = x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH])
     builder = builder.add_extension(usages, critical=False)
     if names := [_alternative_name(host) for host in dict.fromkeys(hosts) if host]:

@@ -25,11 +25,11 @@ from raftkv_node.server.transport.handshakes import HandshakeLog
 from raftkv_node.server.transport.tls_settings import TlsSettings, client_settings, metrics_settings, peer_settings
 from raftkv_node.util.threads import daemon
 
-LOOK_SECONDS: Final = 2.0
+CHECK_INTERVAL_SECONDS: Final = 2.0
 PATIENCE_SECONDS: Final = 10.0
 """Grace period before unusable files are logged, because they may be in the middle of a renewal."""
 
-Stamp = tuple[int, ...] | None
+FileVersion = tuple[int, ...] | None
 
 
 class PortCertificates:
@@ -40,12 +40,12 @@ class PortCertificates:
         member connects to a peer over TLS."""
         self.port = port
         self._settings = settings
-        self._stamps = self._look_at_files()
-        self._again = True
+        self._versions = self._file_versions()
+        self._reload_again = True
         """Whether to reload the files at the next check, even if their metadata has not changed."""
-        self._unfit_since: float | None = None
-        self._said = ""
-        self._said_expired: set[tuple[str, int]] = set()
+        self._unusable_since: float | None = None
+        self._logged_reason = ""
+        self._logged_expired: set[tuple[str, int]] = set()
         self.tls: _engine.TlsConfig | None = None
         """The TLS configuration that listeners and peer connections share. A renewal updates it in place."""
         try:
@@ -54,8 +54,8 @@ class PortCertificates:
             if not settings.has_only_ca:
                 raise
 
-    def _look_at_files(self) -> list[Stamp]:
-        return [_stamp(path) for path in self._settings.files]
+    def _file_versions(self) -> list[FileVersion]:
+        return [_file_version(path) for path in self._settings.files]
 
     def expirations(self) -> Iterator[tuple[str, int]]:
         """Yields (kind, Unix time) for the expiry of this port's certificate and of its last CA to expire."""
@@ -69,52 +69,54 @@ class PortCertificates:
 
     def look(self, now: float, logger: Logger) -> None:
         """Reloads the files if they have changed, and logs certificates that have expired."""
-        stamps = self._look_at_files()
-        changed = stamps != self._stamps
-        if changed or self._again:
-            self._stamps = stamps
+        versions = self._file_versions()
+        changed = versions != self._versions
+        if changed or self._reload_again:
+            self._versions = versions
             # Reload once more. A file that has just changed may have been read before it was complete, and its metadata
             # may not show that.
-            self._again = changed
+            self._reload_again = changed
             try:
-                self._take_up(logger)
-                self._unfit_since, self._said = None, ""
+                self._reload(logger)
+                self._unusable_since, self._logged_reason = None, ""
             except ValueError as error:
-                self._again = True
-                self._stays_unfit(str(error), now, logger)
-        self._say_expired(logger)
+                self._reload_again = True
+                self._reload_failed(str(error), now, logger)
+        self._log_expired(logger)
 
-    def _take_up(self, logger: Logger) -> None:
+    def _reload(self, logger: Logger) -> None:
         renewed = self._settings.load()
         if self.tls is None:
             self.tls = renewed
             return
-        own_files = " or ".join(str(one) for one in (self._settings.cert_file, self._settings.client_cert_file) if one)
+        own_files = " or ".join(
+            str(path) for path in (self._settings.cert_file, self._settings.client_cert_file) if path
+        )
         for file, old, new in (
             (own_files, self.tls.validity, renewed.validity),
             (self._settings.ca_file, self.tls.authorities_validity, renewed.authorities_validity),
         ):
-            if old is not None and new is not None and _holds(old) and not _holds(new):
-                raise ValueError(f"what {file} holds is valid from {_shown(new[0])} until {_shown(new[1])}")
+            if old is not None and new is not None and _is_valid_now(old) and not _is_valid_now(new):
+                raise ValueError(f"what {file} holds is valid from {_format_time(new[0])} until {_format_time(new[1])}")
         if self.tls.renew(renewed):
-            until = {f"{kind}_until": _shown(at) for kind, at in self.expirations()}
+            until = {f"{kind}_until": _format_time(at) for kind, at in self.expirations()}
             logger.info("renewed certificates are in use", port=self.port, **until)
 
-    def _stays_unfit(self, reason: str, now: float, logger: Logger) -> None:
-        if self._unfit_since is None:
-            self._unfit_since = now
-        if now - self._unfit_since >= PATIENCE_SECONDS and reason != self._said:
-            self._said = reason
+    def _reload_failed(self, reason: str, now: float, logger: Logger) -> None:
+        if self._unusable_since is None:
+            self._unusable_since = now
+        if now - self._unusable_since >= PATIENCE_SECONDS and reason != self._logged_reason:
+            self._logged_reason = reason
             logger.warn("renewed certificates cannot be used: the old ones stay", port=self.port, reason=reason)
 
-    def _say_expired(self, logger: Logger) -> None:
+    def _log_expired(self, logger: Logger) -> None:
         expired = {(kind, until) for kind, until in self.expirations() if until < time()}
-        for kind, until in sorted(expired - self._said_expired):
-            logger.error(f"the {kind} has expired: renew its file", port=self.port, until=_shown(until))
-        self._said_expired = expired
+        for kind, until in sorted(expired - self._logged_expired):
+            logger.error(f"the {kind} has expired: renew its file", port=self.port, until=_format_time(until))
+        self._logged_expired = expired
 
 
-def _stamp(path: Path) -> Stamp:
+def _file_version(path: Path) -> FileVersion:
     try:
         status = path.stat()  # follows symbolic links
     except OSError:
@@ -122,12 +124,12 @@ def _stamp(path: Path) -> Stamp:
     return status.st_dev, status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns
 
 
-def _holds(validity: tuple[int, int]) -> bool:
+def _is_valid_now(validity: tuple[int, int]) -> bool:
     return validity[0] <= time() <= validity[1]
 
 
-def _shown(moment: int) -> str:
-    return datetime.fromtimestamp(moment, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
+def _format_time(unix_seconds: int) -> str:
+    return datetime.fromtimestamp(unix_seconds, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
 
 
 def _unprotected_urls(config: NodeConfig) -> list[str]:
@@ -152,7 +154,7 @@ class Certificates:
         self._unprotected = _unprotected_urls(config)
 
     def __iter__(self) -> Iterator[PortCertificates]:
-        return (one for one in (self.client, self.peer, self.metrics) if one is not None)
+        return (port for port in (self.client, self.peer, self.metrics) if port is not None)
 
     def start(self, engine: _engine.Engine, logger: Logger, metrics: Metrics) -> None:
         """Starts the thread that reloads the files and logs failed handshakes. It runs until the process exits."""
@@ -168,11 +170,11 @@ class Certificates:
         def run() -> None:
             while True:
                 now = monotonic()
-                for one in certificates:
-                    one.look(now, logger)
-                    metrics.certificates.update({(one.port, kind): until for kind, until in one.expirations()})
+                for port in certificates:
+                    port.look(now, logger)
+                    metrics.certificates.update({(port.port, kind): until for kind, until in port.expirations()})
                 handshakes.look(now)
-                sleep(LOOK_SECONDS)
+                sleep(CHECK_INTERVAL_SECONDS)
 
         if certificates:
             daemon("certificates", run).start()

@@ -59,26 +59,26 @@ class HandshakeLog:
     def __init__(self, engine: Engine, logger: Logger) -> None:
         self._engine = engine
         self._logger = logger
-        self._said: set[tuple[str, str, str]] = set()
-        self._left_out = 0
-        self._minute_ends = 0.0
+        self._logged: set[tuple[str, str, str]] = set()
+        self._suppressed = 0
+        self._window_ends_at = 0.0
 
     def look(self, now: float) -> None:
         """Logs the handshakes that have failed since the last call."""
-        if now >= self._minute_ends:
-            if self._left_out:
-                self._logger.warn("more connections failed at TLS in the last minute", times=self._left_out)
-            self._said.clear()
-            self._left_out = 0
-            self._minute_ends = now + MINUTE_SECONDS
+        if now >= self._window_ends_at:
+            if self._suppressed:
+                self._logger.warn("more connections failed at TLS in the last minute", times=self._suppressed)
+            self._logged.clear()
+            self._suppressed = 0
+            self._window_ends_at = now + MINUTE_SECONDS
         failures, others = self._engine.failed_handshakes()
-        self._left_out += others
+        self._suppressed += others
         for side, remote, reason, times in failures:
             key = side, remote.rpartition(":")[0], reason
-            if key in self._said or len(self._said) >= MAX_LINES_A_MINUTE:
-                self._left_out += times
+            if key in self._logged or len(self._logged) >= MAX_LINES_A_MINUTE:
+                self._suppressed += times
                 continue
-            self._said.add(key)
+            self._logged.add(key)
             fields: dict[str, object] = {"remote-addr": remote, "error": reason, "times": times}
             if remedy := next((text for cause, text in REMEDIES.items() if cause in reason), None):
                 fields["remedy"] = remedy

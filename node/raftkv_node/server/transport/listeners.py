@@ -13,7 +13,7 @@ from raftkv_node import _engine
 from raftkv_node.config import Address, NodeConfig
 from raftkv_node.server.transport.certificates import Certificates
 
-ABSENT: Final = frozenset({errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL})
+ADDRESS_UNAVAILABLE: Final = frozenset({errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL})
 """Error codes that mean that this host does not have the address, or has no addresses of its family."""
 PROBE_PATHS: Final = ("/health", "/livez", "/readyz")
 """The paths of the metrics port that never require a client certificate."""
@@ -59,8 +59,8 @@ def open_listeners(config: NodeConfig, engine: _engine.Engine, certificates: Cer
         (config.listen_peer_urls, config.peer_tls, engine.listen_peer, certificates.peer),
         (config.listen_metrics_urls, config.metrics_tls, for_metrics, certificates.metrics),
     )
-    for urls, mode, listen, kept in listeners:
-        tls = kept.tls if kept is not None else None
+    for urls, mode, listen, port_certificates in listeners:
+        tls = port_certificates.tls if port_certificates is not None else None
         bound: set[tuple[str, int, bool]] = set()
         for url in dict.fromkeys(urls):
             if tls is None and (url.tls or mode != "url"):
@@ -117,18 +117,18 @@ def listen_everywhere(
         OSError: if the name is unknown, the host has none of its addresses, or the port is in use on any of them.
             A client that tried that address first would reach another process.
     """
-    found = socket.getaddrinfo(url.host.encode(), url.port, type=socket.SOCK_STREAM)
-    port, listening, absent = url.port, False, None
-    for host in dict.fromkeys(str(one[4][0]) for one in found):
+    addresses = socket.getaddrinfo(url.host.encode(), url.port, type=socket.SOCK_STREAM)
+    port, listening, unavailable = url.port, False, None
+    for host in dict.fromkeys(str(address[4][0]) for address in addresses):
         if (host, port, tls is not None) not in bound:
             try:
                 port = listen(host, port, tls)
             except OSError as error:
-                if error.errno not in ABSENT:
+                if error.errno not in ADDRESS_UNAVAILABLE:
                     raise
-                absent = error
+                unavailable = error
                 continue
             bound.add((host, port, tls is not None))
         listening = True
-    if absent is not None and not listening:
-        raise absent
+    if unavailable is not None and not listening:
+        raise unavailable

@@ -174,7 +174,7 @@ def test_a_token_is_remembered_until_it_expires_and_not_too_many_are(
     assert checked == sent[:3]
     for token in sent * 2:
         assert whose(tokens, token).startswith("user")
-    assert len(tokens._known) == 3
+    assert len(tokens._cache) == 3
     proof = tokens.proof_of(sent[3], NOW)
     accounts = Accounts()
     accounts.sessions.tick(NOW, 300)

@@ -67,9 +67,9 @@ def stream_to(pipe: Pipe, limit_bytes: int) -> tuple[TextIO, Output]:
 @pytest.mark.parametrize("form", ["text", "json"])
 def test_the_newest_lines_are_kept_and_the_missing_ones_told_once(pipe: Pipe, form: str) -> None:
     stream, output = stream_to(pipe, 1000)
-    logger = Logger(form=form, stream=stream)
+    logger = Logger(log_format=form, stream=stream)
     logger.info("first")
-    wait_until("a writer that waits", lambda: output._writing and not output._waiting)
+    wait_until("a writer that waits", lambda: output._writing and not output._queue)
     for number in range(100):
         logger.info("event", number=number)
     assert not output.settle(0.01), "nobody reads"

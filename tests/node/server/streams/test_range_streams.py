@@ -166,7 +166,7 @@ def test_clients_that_go_away(server: Server) -> None:
     assert server.streams.closed(7) and not server.streams.closed(7)
     assert server.work() == 1, "what was ordered is thrown away, and nothing follows"
     server.open(8)
-    server.transport.queued_bytes = range_streams.GONE
+    server.transport.queued_bytes = range_streams.CALL_ENDED
     assert server.work() == 1
     server.streams.drained(8)
     server.streams.closed(8)
