@@ -11,10 +11,10 @@ an action.
 A failed action backs off while other actions proceed (``act.setbacks``).
 
 No required state is kept only in memory. Everything that a pass needs from earlier passes is stored in the status, on
-the Kubernetes objects, or in the Raft configuration. For example, the status holds the cluster identity (``cluster_identity``) and
-the times at which a member became unready or was removed. The loop may be killed at any await and restarted, even while
-another instance is still running. That is safe because every side effect is either idempotent or conditional on the
-observed state (resourceVersion, UID, configuration index).
+the Kubernetes objects, or in the Raft configuration. For example, the status holds the cluster identity
+(``cluster_identity``) and the times at which a member became unready or was removed. The loop may be killed at any
+await and restarted, even while another instance is still running. That is safe because every side effect is either
+idempotent or conditional on the observed state (resourceVersion, UID, configuration index).
 """
 
 from __future__ import annotations
@@ -40,7 +40,8 @@ from raftkv_operator.api.pods import ServiceSettings
 from raftkv_operator.api.types import ClusterSpec, Names, Object
 from raftkv_operator.clients.admin_tokens import Tokens
 from raftkv_operator.decide import Action, Decision, Rest, Stall, Wait, rules
-from raftkv_operator.decide.actions import RestartMember, WriteLatch
+from raftkv_operator.decide.actions.identity import WriteLatch
+from raftkv_operator.decide.actions.objects import RestartMember
 from raftkv_operator.decide.bootstrap.replica_cluster import RunFollower, StopFollower
 from raftkv_operator.decide.cluster_view import Picture
 from raftkv_operator.decide.membership.evidence import remember
@@ -66,11 +67,12 @@ from raftkv_operator.observe.interfaces import (
     MemberError,
     Members,
 )
+from raftkv_operator.observe.object_views import ClaimView, controller_uid
 from raftkv_operator.observe.probes import Prober
 from raftkv_operator.observe.reader import Extras, Objects, observe, read_latch
 from raftkv_operator.observe.restore_sources import last_backup, located
 from raftkv_operator.observe.secret_reader import SecretReader
-from raftkv_operator.observe.state import ClaimView, Observed, controller_uid
+from raftkv_operator.observe.state import Observed
 from raftkv_operator.observe.warning_events import Complaints
 from raftkv_operator.observe.zones import Zones
 from raftkv_operator.resources.client_settings import accepts_tls

@@ -23,7 +23,7 @@ from raftkv_operator.api.template import Template
 from raftkv_operator.api.tls import Stage
 from raftkv_operator.api.types import ClusterIdentity, ClusterSpec, MemberIdentity, Names, milliseconds
 from raftkv_operator.clients import kube
-from raftkv_operator.observe.state import PodView, StatefulSetView
+from raftkv_operator.observe.object_views import PodView, StatefulSetView
 from raftkv_operator.resources import member as member_objects
 from raftkv_operator.resources.common import Owner, covers
 from raftkv_operator.resources.shared import in_place, read_token, shared_objects

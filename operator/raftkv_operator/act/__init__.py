@@ -1,1 +1,1 @@
-"""Execution of decided actions, with the clients it needs: HTTP for the Kubernetes API and gRPC for the members."""
+"""Executes the decided actions, tracks their failures, and writes the status and Events."""

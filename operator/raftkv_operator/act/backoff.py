@@ -15,7 +15,7 @@ from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import Final
 
-from raftkv_operator.decide.actions import Action
+from raftkv_operator.decide.decisions import Action
 from raftkv_operator.observe.interfaces import KubeError, MemberError
 
 FIRST_SECONDS: Final = 0.5

@@ -11,7 +11,39 @@ from raftkv_operator.act.certificates import CertificateWriter
 from raftkv_operator.api import constants, last_backup
 from raftkv_operator.api.bootstrap_requests import encode_requests
 from raftkv_operator.api.types import ClusterIdentity, ClusterSpec, Names, Object, hex_id
-from raftkv_operator.decide import actions as do
+from raftkv_operator.decide.actions.admin import (
+    AddMember,
+    Bootstrap,
+    Join,
+    LetWrite,
+    MoveLeader,
+    RemoveMember,
+    Retire,
+    SetSettings,
+    StopWrites,
+)
+from raftkv_operator.decide.actions.identity import WriteLatch
+from raftkv_operator.decide.actions.objects import (
+    AllowEvictions,
+    ApplyShared,
+    AskForCertificate,
+    CreateClaim,
+    CreateStatefulSet,
+    DeleteClaim,
+    DeleteShared,
+    DeleteStatefulSet,
+    GrowDisk,
+    MakeLastBackup,
+    NoteConfiguration,
+    NoteRecovery,
+    RecordBootstrapRequests,
+    RestartMember,
+    SetSecretOwners,
+    StampClaim,
+    UpdateStatefulSet,
+    WriteCertificate,
+)
+from raftkv_operator.decide.decisions import Action, MemberAction
 from raftkv_operator.decide.storage import claims
 from raftkv_operator.observe.interfaces import (
     BACKUPS,
@@ -54,26 +86,26 @@ class Executor:
     token: str = ""
     """The admin token that the members know, used to re-create its Secret. If empty, a random token is generated."""
 
-    async def run(self, action: do.Action) -> None:
+    async def run(self, action: Action) -> None:
         """Executes one action.
 
         Raises ``KubeError``, ``MemberError``, ``NameTakenError`` or ``NotNowError`` on failure.
         """
-        if isinstance(action, do.WriteLatch):
+        if isinstance(action, WriteLatch):
             await self._write_latch(action.cluster_identity)
-        elif isinstance(action, (do.ApplyShared, do.DeleteShared)):
+        elif isinstance(action, (ApplyShared, DeleteShared)):
             await self._shared(action)
-        elif isinstance(action, (do.WriteCertificate, do.AskForCertificate)):
+        elif isinstance(action, (WriteCertificate, AskForCertificate)):
             await self._certificate(action)
-        elif isinstance(action, do.SetSecretOwners):
+        elif isinstance(action, SetSecretOwners):
             await self._set_secret_owners(action)
-        elif isinstance(action, do.AllowEvictions):
+        elif isinstance(action, AllowEvictions):
             name = Names(self.seen.namespace, self.seen.name).disruption_budget
             patch = {"spec": {"maxUnavailable": action.number}}
             await self.kube.merge(DISRUPTION_BUDGETS, self.seen.namespace, name, patch)
-        elif isinstance(action, do.MakeLastBackup):
+        elif isinstance(action, MakeLastBackup):
             await self._make_last_backup(action)
-        elif isinstance(action, do.MemberAction) and await self._on_kubernetes(action):
+        elif isinstance(action, MemberAction) and await self._on_kubernetes(action):
             return
         else:
             await self._on_members(action)
@@ -98,7 +130,7 @@ class Executor:
                 raise KubeError(409, "Conflict", f"{seen.name} has changed") from error
             raise
 
-    async def _shared(self, action: do.ApplyShared | do.DeleteShared) -> None:
+    async def _shared(self, action: ApplyShared | DeleteShared) -> None:
         wished = next(
             s
             for s in shared_objects(self._owner(), self.token or secrets.token_urlsafe(32), self.spec.service)
@@ -106,7 +138,7 @@ class Executor:
         )
         namespace = self.seen.namespace
         actual = await self.kube.get(wished.resource, namespace, wished.name)
-        if isinstance(action, do.DeleteShared):
+        if isinstance(action, DeleteShared):
             if actual is not None:
                 await self.kube.delete(wished.resource, namespace, wished.name, actual["metadata"]["uid"])
         elif actual is None:
@@ -114,7 +146,7 @@ class Executor:
         elif not in_place(actual, wished):
             await self.kube.merge(wished.resource, namespace, wished.name, _correction(wished, actual))
 
-    async def _set_secret_owners(self, action: do.SetSecretOwners) -> None:
+    async def _set_secret_owners(self, action: SetSecretOwners) -> None:
         owners = [
             *([owner_reference(self._owner())] if action.controlled else []),
             *({"apiVersion": "v1", "kind": CLAIMS.kind, "name": name, "uid": uid} for name, uid in action.claims),
@@ -123,36 +155,36 @@ class Executor:
         patch = {"metadata": {"resourceVersion": action.secret.resource_version, "ownerReferences": owners}}
         await self.kube.merge(SECRETS, self.seen.namespace, action.secret.name, patch)
 
-    async def _make_last_backup(self, action: do.MakeLastBackup) -> None:
+    async def _make_last_backup(self, action: MakeLastBackup) -> None:
         owner = self._owner()
         place = {"name": self.seen.name, "namespace": self.seen.namespace}
         notes = {last_backup.OPENED if action.opened else last_backup.OPENS: action.goal}
         body = last_backup.manifest(place, hex_id(owner.cluster_id), action.number, action.to, notes)
         await self.kube.create(BACKUPS, self.seen.namespace, body)
 
-    async def _certificate(self, action: do.WriteCertificate | do.AskForCertificate) -> None:
+    async def _certificate(self, action: WriteCertificate | AskForCertificate) -> None:
         tls, found = self.spec.tls, self.seen.certificates
         if tls is None or found is None:
             raise AssertionError("certificates are written only for a cluster that is to have them")
         writer = CertificateWriter(self.kube, self._owner(), tls, self.seen.now)
-        if isinstance(action, do.AskForCertificate):
+        if isinstance(action, AskForCertificate):
             await writer.ask(action.role)
         else:
             await writer.write(next(one for one in found.changes if one.secret == action.secret))
 
-    async def _on_kubernetes(self, action: do.MemberAction) -> bool:
+    async def _on_kubernetes(self, action: MemberAction) -> bool:
         """Executes an action on a Kubernetes object. Returns False, and does nothing, for any other action."""
         namespace = self.seen.namespace
         match action:
-            case do.CreateClaim(number=number):
+            case CreateClaim(number=number):
                 body = member_objects.claim(self.spec, self._owner(), number, claims.access_mode(self.spec, self.seen))
                 await self._create_claim(number, body)
-            case do.CreateStatefulSet(number=number, preparation=preparation):
+            case CreateStatefulSet(number=number, preparation=preparation):
                 body = member_objects.stateful_set(self.spec, self._owner(), number, preparation=preparation)
                 await self._create_set(number, body)
-            case do.UpdateStatefulSet():
+            case UpdateStatefulSet():
                 await self._update_set(action)
-            case do.StampClaim():
+            case StampClaim():
                 name = Names(namespace, self.seen.name).claim(action.number)
                 notes = {
                     constants.ANNOTATION_CLUSTER_ID: hex_id(action.cluster_id),
@@ -166,14 +198,14 @@ class Executor:
                     notes[constants.ANNOTATION_DEFAULTS] = json.dumps(dict(self.seen.cluster_identity.defaults))
                 patch = {"metadata": {"uid": action.claim_uid, "annotations": notes}}
                 await self.kube.merge(CLAIMS, namespace, name, patch)
-            case do.NoteRecovery(claim_uid=uid, declined=declined, abandoned=abandoned):
+            case NoteRecovery(claim_uid=uid, declined=declined, abandoned=abandoned):
                 name = Names(namespace, self.seen.name).claim(action.number)
                 words = {
                     constants.ANNOTATION_DECLINED: declined or None,
                     constants.ANNOTATION_ABANDONED: hex_id(abandoned) if abandoned else None,
                 }
                 await self.kube.merge(CLAIMS, namespace, name, {"metadata": {"uid": uid, "annotations": words}})
-            case do.NoteConfiguration(claim_uid=uid, configuration=configuration, oldest_version=oldest):
+            case NoteConfiguration(claim_uid=uid, configuration=configuration, oldest_version=oldest):
                 name = Names(namespace, self.seen.name).claim(action.number)
                 notes = {constants.ANNOTATION_CONFIGURATION: configuration.encode()}
                 if oldest:
@@ -181,7 +213,7 @@ class Executor:
                 if action.clients:
                     notes[constants.ANNOTATION_CLIENTS] = action.clients
                 await self.kube.merge(CLAIMS, namespace, name, {"metadata": {"uid": uid, "annotations": notes}})
-            case do.RecordBootstrapRequests(claim_uid=uid, requests=requests):
+            case RecordBootstrapRequests(claim_uid=uid, requests=requests):
                 name = Names(namespace, self.seen.name).claim(action.number)
                 notes = {constants.ANNOTATION_BOOTSTRAP_REQUESTS: encode_requests(requests)}
                 await self.kube.merge(CLAIMS, namespace, name, {"metadata": {"uid": uid, "annotations": notes}})
@@ -191,19 +223,19 @@ class Executor:
             case claims.DeleteUnboundClaim(uid=uid, resource_version=version):
                 name = Names(namespace, self.seen.name).claim(action.number)
                 await self.kube.delete(CLAIMS, namespace, name, uid, version)
-            case do.GrowDisk():
+            case GrowDisk():
                 await self._grow(action)
-            case do.RestartMember():
+            case RestartMember():
                 await self._restart(action)
-            case do.DeleteStatefulSet(name=name, uid=uid):
+            case DeleteStatefulSet(name=name, uid=uid):
                 await self.kube.delete(STATEFUL_SETS, namespace, name, uid)
-            case do.DeleteClaim(name=name, uid=uid):
+            case DeleteClaim(name=name, uid=uid):
                 await self.kube.delete(CLAIMS, namespace, name, uid)
             case _:
                 return False
         return True
 
-    async def _grow(self, action: do.GrowDisk) -> None:
+    async def _grow(self, action: GrowDisk) -> None:
         """Requests a new size for a claim. If the claim cannot be resized, records the rejected size in an annotation.
 
         The request is attempted without a prior check, because an operator that is confined to namespaces may not read
@@ -220,7 +252,7 @@ class Executor:
             notes = {constants.ANNOTATION_CANNOT_GROW: action.size}
             await self.kube.merge(CLAIMS, *place, {"metadata": {"uid": action.claim_uid, "annotations": notes}})
 
-    async def _restart(self, action: do.RestartMember) -> None:
+    async def _restart(self, action: RestartMember) -> None:
         """Restarts a member by evicting or deleting its pod (M11).
 
         The decision may be stale. An eviction therefore requires a restart ticket from the leader, and a disruption
@@ -273,7 +305,7 @@ class Executor:
             if actual is not None and not any(o.get("uid") == self.seen.uid for o in owners):
                 raise NameTakenError(number, f"StatefulSet {name}") from error
 
-    async def _update_set(self, action: do.UpdateStatefulSet) -> None:
+    async def _update_set(self, action: UpdateStatefulSet) -> None:
         name = Names(self.seen.namespace, self.seen.name).member(action.number)
         actual = await self.kube.get(STATEFUL_SETS, self.seen.namespace, name)
         if actual is None or actual["metadata"]["resourceVersion"] != action.resource_version:
@@ -296,25 +328,25 @@ class Executor:
         actual["spec"]["updateStrategy"] = wished["spec"]["updateStrategy"]
         await self.kube.replace(STATEFUL_SETS, self.seen.namespace, name, actual)
 
-    async def _on_members(self, action: do.Action) -> None:
+    async def _on_members(self, action: Action) -> None:
         match action:
-            case do.Bootstrap(address=address, identity=identity, settings=settings):
+            case Bootstrap(address=address, identity=identity, settings=settings):
                 await self.members.bootstrap(address, identity, settings)
-            case do.Join(address=address, identity=identity, peers=peers):
+            case Join(address=address, identity=identity, peers=peers):
                 await self.members.join(address, identity, peers)
-            case do.AddMember(address=address, decided_at=index, identity=identity):
+            case AddMember(address=address, decided_at=index, identity=identity):
                 await self.members.add_member(address, index, identity)
-            case do.RemoveMember(address=address, decided_at=index, member_id=member_id):
+            case RemoveMember(address=address, decided_at=index, member_id=member_id):
                 await self.members.remove_member(address, index, member_id)
-            case do.SetSettings(address=address, decided_at=index, settings=settings):
+            case SetSettings(address=address, decided_at=index, settings=settings):
                 await self.members.set_settings(address, index, settings)
-            case do.MoveLeader(address=address, target_id=target):
+            case MoveLeader(address=address, target_id=target):
                 await self.members.move_leader(address, target)
-            case do.StopWrites(address=address):
+            case StopWrites(address=address):
                 await self.members.stop_writes(address, stopped=True)
-            case do.LetWrite(address=address):
+            case LetWrite(address=address):
                 await self.members.stop_writes(address, stopped=False)
-            case do.Retire(address=address, retirement=retirement):
+            case Retire(address=address, retirement=retirement):
                 await self.members.retire(address, retirement)
             case _:
                 raise AssertionError(f"no executor for {action!r}")

@@ -19,8 +19,8 @@ from raftkv_operator.observe.containers import (
 )
 from raftkv_operator.observe.credentials import ANNOTATION_CREDENTIALS, digest
 from raftkv_operator.observe.interfaces import DEPLOYMENTS, PODS, Kube, KubeError, MemberError, Members
+from raftkv_operator.observe.object_views import controller_uid, held_up, one_line
 from raftkv_operator.observe.replication import REFUSED, FollowerView, Following, FollowPhase, FollowState, done
-from raftkv_operator.observe.state import controller_uid, held_up, one_line
 from raftkv_operator.resources.client_settings import accepts_tls
 from raftkv_operator.resources.common import Owner, selector_text
 from raftkv_operator.resources.follower import CONTAINER, follower, selector

@@ -10,7 +10,7 @@ import os
 
 from raftkv_operator.api.types import ClusterSpec, Object
 from raftkv_operator.observe.interfaces import NETWORK_POLICIES, Kube, KubeError
-from raftkv_operator.observe.state import controller_uid
+from raftkv_operator.observe.object_views import controller_uid
 from raftkv_operator.resources.common import Owner
 from raftkv_operator.resources.network_policy import OPERATOR_PODS_VARIABLE, network_policy, operator_peer, policy_name
 

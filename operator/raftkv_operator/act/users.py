@@ -18,7 +18,7 @@ from raftkv_operator.api.auth import ACCESSES, ROOT, Auth, Permission, Step, Use
 from raftkv_operator.api.types import Object
 from raftkv_operator.decide.security.users import Accounts, steps
 from raftkv_operator.observe.interfaces import SECRETS, Kube, MemberError, Members
-from raftkv_operator.observe.state import controller_uid
+from raftkv_operator.observe.object_views import controller_uid
 from raftkv_operator.resources.common import Owner, covers
 from raftkv_operator.resources.connection_secret import connection, password_in
 

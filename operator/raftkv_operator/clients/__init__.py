@@ -1,0 +1,1 @@
+"""Clients of the Kubernetes API (HTTP) and of the members' admin API (gRPC)."""

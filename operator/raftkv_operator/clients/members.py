@@ -21,9 +21,7 @@ from raftkv_node.pb import admin_pb2_grpc, rpc_pb2, rpc_pb2_grpc
 from raftkv_operator import metrics
 from raftkv_operator.api import constants
 from raftkv_operator.clients.write_guard import NOT_LEADING, Permission
-from raftkv_operator.observe.interfaces import Credentials, MemberError
-from raftkv_operator.observe.replication import FollowPhase, FollowState
-from raftkv_operator.observe.state import (
+from raftkv_operator.observe.admin_types import (
     Configuration,
     MemberState,
     NodeIdentity,
@@ -34,6 +32,8 @@ from raftkv_operator.observe.state import (
     Role,
     Settings,
 )
+from raftkv_operator.observe.interfaces import Credentials, MemberError
+from raftkv_operator.observe.replication import FollowPhase, FollowState
 
 READ_TIMEOUT_SECONDS: Final = 2.0
 CHANGE_TIMEOUT_SECONDS: Final = 10.0

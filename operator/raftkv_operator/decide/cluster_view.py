@@ -12,7 +12,8 @@ from raftkv_operator.api.versions import older
 from raftkv_operator.decide.member_view import MemberView, configuration_of, join, keeps_up, votes
 from raftkv_operator.decide.membership.evidence import ELECTION, Ground, due, named, outgrown
 from raftkv_operator.decide.membership.removal import replaceable, surplus
-from raftkv_operator.observe.state import Configuration, NodeIdentity, Observed, Settings
+from raftkv_operator.observe.admin_types import Configuration, NodeIdentity, Settings
+from raftkv_operator.observe.state import Observed
 
 
 @dataclass(frozen=True)

@@ -18,18 +18,14 @@ from datetime import timedelta
 from typing import Final
 
 from raftkv_operator.api.types import ClusterSpec, Names
-from raftkv_operator.decide.actions import (
-    Answer,
-    Decision,
-    DeleteClaim,
-    DeleteShared,
-    DeleteStatefulSet,
-    Retire,
-    Wait,
-)
+from raftkv_operator.decide.actions.admin import Retire
+from raftkv_operator.decide.actions.objects import DeleteClaim, DeleteShared, DeleteStatefulSet
+from raftkv_operator.decide.decisions import Answer, Decision, Wait
 from raftkv_operator.decide.security import secret_owners
 from raftkv_operator.decide.selection import first
-from raftkv_operator.observe.state import NodePhase, Observed, Retirement, StatefulSetView
+from raftkv_operator.observe.admin_types import NodePhase, Retirement
+from raftkv_operator.observe.object_views import StatefulSetView
+from raftkv_operator.observe.state import Observed
 
 WIPE_PATIENCE: Final = timedelta(seconds=30)
 """Maximum time after the deletion to wait for members to wipe themselves. They are then stopped without wiping."""

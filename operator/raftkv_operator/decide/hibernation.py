@@ -2,8 +2,8 @@
 
 ``replicas: 0`` stops every member and removes none. Waking starts all members first and only then scales the cluster.
 
-The cluster identity keeps the ``hibernated`` flag until all members have been observed running again. Without it, a waking
-cluster would look as if it had lost members, and scaling would start among the members that came up first.
+The cluster identity keeps the ``hibernated`` flag until all members have been observed running again. Without it, a
+waking cluster would look as if it had lost members, and scaling would start among the members that came up first.
 """
 
 from __future__ import annotations
@@ -13,9 +13,11 @@ from dataclasses import replace
 from typing import Final
 
 from raftkv_operator.decide import maintenance
-from raftkv_operator.decide.actions import Action, Stall, UpdateStatefulSet, Wait, WriteLatch
+from raftkv_operator.decide.actions.identity import WriteLatch
+from raftkv_operator.decide.actions.objects import UpdateStatefulSet
 from raftkv_operator.decide.bootstrap import replica_cluster
 from raftkv_operator.decide.cluster_view import Picture
+from raftkv_operator.decide.decisions import Action, Stall, Wait
 from raftkv_operator.decide.member_view import MemberView
 from raftkv_operator.decide.membership import replacement
 from raftkv_operator.decide.membership.stop_safety import objection

@@ -6,17 +6,11 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 from raftkv_operator.api import constants
-from raftkv_operator.decide.actions import (
-    Action,
-    ApplyShared,
-    DeleteClaim,
-    DeleteStatefulSet,
-    NoteConfiguration,
-    Wait,
-)
+from raftkv_operator.decide.actions.objects import ApplyShared, DeleteClaim, DeleteStatefulSet, NoteConfiguration
 from raftkv_operator.decide.bootstrap.new_cluster import stamp_claim
 from raftkv_operator.decide.cluster_view import Picture
-from raftkv_operator.observe.state import NotedConfiguration
+from raftkv_operator.decide.decisions import Action, Wait
+from raftkv_operator.observe.object_views import NotedConfiguration
 
 
 def shared_objects(picture: Picture) -> Iterator[Action]:

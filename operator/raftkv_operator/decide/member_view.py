@@ -5,17 +5,9 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from raftkv_operator.api.types import ClusterIdentity, MemberIdentity, Names
-from raftkv_operator.observe.state import (
-    ClaimView,
-    Configuration,
-    MemberState,
-    NodePhase,
-    NodeView,
-    Observed,
-    PodView,
-    Role,
-    StatefulSetView,
-)
+from raftkv_operator.observe.admin_types import Configuration, MemberState, NodePhase, NodeView, Role
+from raftkv_operator.observe.object_views import ClaimView, PodView, StatefulSetView
+from raftkv_operator.observe.state import Observed
 
 
 @dataclass(frozen=True, slots=True)

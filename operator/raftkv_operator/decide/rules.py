@@ -24,7 +24,6 @@ from typing import Final
 
 from raftkv_operator.api.types import ClusterSpec
 from raftkv_operator.decide import deletion, hibernation, maintenance
-from raftkv_operator.decide.actions import Answer, Decision, Rest, Wait
 from raftkv_operator.decide.bootstrap import (
     disk_preparation,
     from_backup,
@@ -35,6 +34,7 @@ from raftkv_operator.decide.bootstrap import (
     restore_placement,
 )
 from raftkv_operator.decide.cluster_view import Picture
+from raftkv_operator.decide.decisions import Answer, Decision, Rest, Wait
 from raftkv_operator.decide.membership import reconfiguration, relocation, replacement
 from raftkv_operator.decide.recovery import quorum_loss, restore_in_place
 from raftkv_operator.decide.rollout import disruption_budget, restarts

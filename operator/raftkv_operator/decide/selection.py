@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from raftkv_operator.decide.actions import Action, Answer, Decision, Rest, Stall, Wait
+from raftkv_operator.decide.decisions import Action, Answer, Decision, Rest, Stall, Wait
 from raftkv_operator.observe.state import Observed
 
 

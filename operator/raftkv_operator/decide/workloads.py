@@ -11,21 +11,15 @@ from collections.abc import Iterator
 from typing import Final
 
 from raftkv_operator.api import constants
-from raftkv_operator.decide.actions import (
-    Action,
-    CreateClaim,
-    CreateStatefulSet,
-    RestartMember,
-    Stall,
-    UpdateStatefulSet,
-)
+from raftkv_operator.decide.actions.objects import CreateClaim, CreateStatefulSet, RestartMember, UpdateStatefulSet
 from raftkv_operator.decide.bootstrap.disk_preparation import wished
 from raftkv_operator.decide.cluster_view import Picture
+from raftkv_operator.decide.decisions import Action, Stall
 from raftkv_operator.decide.member_view import MemberView
 from raftkv_operator.decide.membership.relocation import is_bound_home, is_free_to_spread, is_to_be_left, is_to_move
 from raftkv_operator.decide.membership.stop_safety import guests, making_room, objection, stays_stopped
 from raftkv_operator.decide.recovery.quorum_loss import refounding
-from raftkv_operator.observe.state import StatefulSetView
+from raftkv_operator.observe.object_views import StatefulSetView
 
 HALTING: Final[dict[int, str]] = {
     constants.EXIT_USAGE: "InvalidConfiguration",

@@ -11,7 +11,8 @@ from raftkv_operator.api.claims import READ_WRITE_ONCE, READ_WRITE_ONCE_POD
 from raftkv_operator.api.quantities import quantity
 from raftkv_operator.api.types import ClusterSpec, Object
 from raftkv_operator.observe.interfaces import PERSISTENT_VOLUMES, Kube, KubeError
-from raftkv_operator.observe.state import ClaimView, Observed
+from raftkv_operator.observe.object_views import ClaimView
+from raftkv_operator.observe.state import Observed
 
 LIST_INTERVAL: Final = timedelta(seconds=10)
 """Minimum time between two lists of the PersistentVolumes, of which there may be thousands."""

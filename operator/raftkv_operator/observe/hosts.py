@@ -17,7 +17,8 @@ from raftkv_operator.api.types import Object
 from raftkv_operator.observe.affinity import is_node_key, locating_labels, reaches
 from raftkv_operator.observe.host_view import HostView
 from raftkv_operator.observe.interfaces import NODES, PERSISTENT_VOLUMES, Kube, KubeError
-from raftkv_operator.observe.state import Observed, parse_time
+from raftkv_operator.observe.state import Observed
+from raftkv_operator.observe.timestamps import parse_time
 
 LOOK_AFTER: Final = timedelta(seconds=10)
 """How long a member must be unready before its host is read. Most unready members are only starting."""

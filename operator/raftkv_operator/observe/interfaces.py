@@ -12,8 +12,15 @@ from typing import Any, Protocol
 
 from raftkv_operator.api import constants
 from raftkv_operator.api.types import Object
+from raftkv_operator.observe.admin_types import (
+    Configuration,
+    NodeIdentity,
+    NodeView,
+    RestartTicket,
+    Retirement,
+    Settings,
+)
 from raftkv_operator.observe.replication import FollowState
-from raftkv_operator.observe.state import Configuration, NodeIdentity, NodeView, RestartTicket, Retirement, Settings
 
 
 @dataclass(frozen=True, slots=True)

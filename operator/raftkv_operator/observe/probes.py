@@ -11,8 +11,9 @@ import asyncio
 from collections.abc import Mapping
 from typing import Final
 
+from raftkv_operator.observe.admin_types import NodeView
 from raftkv_operator.observe.interfaces import MemberError, Members
-from raftkv_operator.observe.state import NodeView, PodView
+from raftkv_operator.observe.object_views import PodView
 
 RETRY_WAIT_SECONDS: Final = 0.1
 """How long a step waits for a new call to a member that was unreachable at the previous call."""

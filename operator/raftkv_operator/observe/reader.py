@@ -11,18 +11,12 @@ from typing import Any, Final
 from raftkv_operator.api import constants
 from raftkv_operator.api.types import ClusterIdentity, Names, Object, hex_id
 from raftkv_operator.api.versions import latest
+from raftkv_operator.observe.admin_types import Configuration, NodeView
 from raftkv_operator.observe.interfaces import REFUSED, MemberError, Members
+from raftkv_operator.observe.object_views import ClaimView, PodView, StatefulSetView, by_number
 from raftkv_operator.observe.probes import Prober
-from raftkv_operator.observe.state import (
-    ClaimView,
-    Configuration,
-    NodeView,
-    Observed,
-    PodView,
-    StatefulSetView,
-    by_number,
-    parse_time,
-)
+from raftkv_operator.observe.state import Observed
+from raftkv_operator.observe.timestamps import parse_time
 
 FRESH_IDS: Final = 8
 """Number of random IDs supplied to each decision. The spares are used if an ID collides with one that is in use."""

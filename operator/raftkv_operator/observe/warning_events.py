@@ -14,7 +14,8 @@ from typing import Final
 
 from raftkv_operator.api.types import Object
 from raftkv_operator.observe.interfaces import Kube, KubeError
-from raftkv_operator.observe.state import Observed, one_line
+from raftkv_operator.observe.object_views import one_line
+from raftkv_operator.observe.state import Observed
 
 ASKED_AFTER: Final = timedelta(seconds=10)
 """How long a member must be unready before Events are read. Every starting member is briefly unready."""

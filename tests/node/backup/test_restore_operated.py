@@ -21,7 +21,9 @@ from raftkv_operator.api.restore import Restore
 from raftkv_operator.api.types import ClusterIdentity, ClusterSpec, MemberIdentity
 from raftkv_operator.decide.bootstrap.from_backup import founding
 from raftkv_operator.decide.cluster_view import Picture
-from raftkv_operator.observe.state import ClaimView, NodePhase, NodeView, Observed
+from raftkv_operator.observe.admin_types import NodePhase, NodeView
+from raftkv_operator.observe.object_views import ClaimView
+from raftkv_operator.observe.state import Observed
 
 from tests.node.backup.test_restore_data_dir import killed_at
 from tests.node.server.services.test_admin import CLUSTER_ID, Cluster, Operated, settings

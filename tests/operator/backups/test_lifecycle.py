@@ -15,7 +15,7 @@ from raftkv_operator.api.types import Object
 from raftkv_operator.backups.backup import MAX_FAILURES
 from raftkv_operator.backups.reconciler import BackupReconciler
 from raftkv_operator.observe.interfaces import BACKUPS, CLUSTERS, DEPLOYMENTS, PODS, SCHEDULES
-from raftkv_operator.observe.state import parse_time
+from raftkv_operator.observe.timestamps import parse_time
 
 from tests.support.operator.backup_world import START, BackupWorld
 

@@ -14,7 +14,7 @@ from raftkv_operator.api import constants
 from raftkv_operator.api.types import Object
 from raftkv_operator.certificates import pem
 from raftkv_operator.observe.interfaces import CERTIFICATES, SECRETS
-from raftkv_operator.observe.state import format_time
+from raftkv_operator.observe.timestamps import format_time
 
 from tests.support.operator.world import NAME, World, sample
 

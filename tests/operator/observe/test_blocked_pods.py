@@ -6,7 +6,8 @@ from typing import Any
 
 import pytest
 from raftkv_operator.api import constants
-from raftkv_operator.observe.state import MESSAGE_LIMIT_CHARACTERS, PodView
+from raftkv_operator.observe.containers import MESSAGE_LIMIT_CHARACTERS
+from raftkv_operator.observe.object_views import PodView
 
 SCHEDULER = "0/3 nodes are available: 1 node(s) were unschedulable, 2 node(s) didn't match pod anti-affinity rules."
 PULL = 'failed to resolve reference "ghcr.io/raftkv/raftkv:0.1.9": not found'

@@ -5,7 +5,7 @@ from raftkv_operator.api import constants
 from raftkv_operator.api.preparation import Preparation
 from raftkv_operator.api.types import ClusterSpec
 from raftkv_operator.observe.interfaces import BACKUPS, CLUSTERS, DEPLOYMENTS, PODS
-from raftkv_operator.observe.state import StatefulSetView
+from raftkv_operator.observe.object_views import StatefulSetView
 from raftkv_operator.resources import helper_pods, member
 
 from tests.operator.test_manifests import OWNER, SCHEMA, _broken_rules, _validate

@@ -15,7 +15,7 @@ from raftkv_operator.backups.attempt import finished
 from raftkv_operator.backups.objects import LABEL_TASK
 from raftkv_operator.backups.reconciler import BackupReconciler
 from raftkv_operator.observe.interfaces import BACKUPS, CLUSTERS, PODS, SCHEDULES, KubeError, Resource
-from raftkv_operator.observe.state import format_time
+from raftkv_operator.observe.timestamps import format_time
 from raftkv_operator.resources.common import covers, selector
 
 from tests.support.operator.backup_archivers import Archivers

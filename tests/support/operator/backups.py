@@ -11,8 +11,9 @@ from raftkv_operator.api import constants
 from raftkv_operator.api.last_backup import LABEL, opens
 from raftkv_operator.api.location import BackupLocation
 from raftkv_operator.api.types import Object
+from raftkv_operator.observe.admin_types import NodeIdentity, Settings
 from raftkv_operator.observe.interfaces import BACKUPS, CLAIMS
-from raftkv_operator.observe.state import NodeIdentity, Settings, format_time
+from raftkv_operator.observe.timestamps import format_time
 
 from tests.support.operator.recoveries import found_anew
 from tests.support.operator.rules import NAME, ViolationError

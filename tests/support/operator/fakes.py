@@ -9,6 +9,17 @@ from urllib.parse import urlsplit
 from raftkv_operator.api import constants
 from raftkv_operator.api.quantities import quantity
 from raftkv_operator.api.types import Object
+from raftkv_operator.observe.admin_types import (
+    Configuration,
+    MemberState,
+    NodeIdentity,
+    NodePhase,
+    NodeView,
+    RestartTicket,
+    Retirement,
+    Role,
+    Settings,
+)
 from raftkv_operator.observe.interfaces import (
     CLAIMS,
     DEPLOYMENTS,
@@ -23,18 +34,7 @@ from raftkv_operator.observe.interfaces import (
     Resource,
 )
 from raftkv_operator.observe.replication import FollowState
-from raftkv_operator.observe.state import (
-    Configuration,
-    MemberState,
-    NodeIdentity,
-    NodePhase,
-    NodeView,
-    RestartTicket,
-    Retirement,
-    Role,
-    Settings,
-    format_time,
-)
+from raftkv_operator.observe.timestamps import format_time
 
 from tests.support.operator.accounts import READS
 from tests.support.operator.recoveries import check_given_up

@@ -19,7 +19,7 @@ from typing import Any
 
 import prometheus_client
 import pytest
-from raftkv_operator.observe import interfaces, state
+from raftkv_operator.observe import admin_types, interfaces
 
 from tests.support.operator.fakes import FakeMembers
 from tests.support.operator.world import NAME, NAMESPACE, World
@@ -84,7 +84,9 @@ class _Across:
         resources = {one.plural: one for one in vars(interfaces).values() if isinstance(one, interfaces.Resource)}
 
         async def call(*given: Any) -> Any:
-            words = [resources[g.plural] if isinstance(g, then.Resource) else _translated(g, state) for g in given]
+            words = [
+                resources[g.plural] if isinstance(g, then.Resource) else _translated(g, admin_types) for g in given
+            ]
             try:
                 return _translated(await getattr(self._inner, name)(*words), then_views)
             except interfaces.KubeError as error:

@@ -14,8 +14,9 @@ from typing import Any
 
 from raftkv_operator.api import constants
 from raftkv_operator.api.types import Object
+from raftkv_operator.observe.admin_types import NodeIdentity
 from raftkv_operator.observe.interfaces import CLAIMS, NODES, PERSISTENT_VOLUMES, PODS, STATEFUL_SETS, Resource
-from raftkv_operator.observe.state import NodeIdentity, format_time, parse_time
+from raftkv_operator.observe.timestamps import format_time, parse_time
 
 HOSTS = tuple(f"n{number}" for number in range(1, 11))
 HOSTNAME = "kubernetes.io/hostname"

@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING
 from raftkv_node.config import parse_arguments
 from raftkv_operator.api import constants
 from raftkv_operator.api.types import Object
+from raftkv_operator.observe.admin_types import NodeIdentity
 from raftkv_operator.observe.interfaces import CLAIMS, PODS
-from raftkv_operator.observe.state import NodeIdentity
 
 from tests.support.operator.rules import NAME, ViolationError, given_up_by_a_person, is_saved
 

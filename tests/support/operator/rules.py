@@ -15,8 +15,8 @@ from raftkv_operator.api.quantities import quantity
 from raftkv_operator.api.template import Template
 from raftkv_operator.api.types import Object
 from raftkv_operator.decide.membership.evidence import ELECTION
+from raftkv_operator.observe.admin_types import Role, Settings
 from raftkv_operator.observe.interfaces import BACKUPS, CLAIMS, NODES, PODS
-from raftkv_operator.observe.state import Role, Settings
 from raftkv_operator.resources.member import template
 
 from tests.support.operator.hosts import Disk

@@ -22,10 +22,12 @@ from raftkv_operator.api.types import ClusterSpec, Object
 from raftkv_operator.api.versions import older
 from raftkv_operator.decide import Rest, Wait
 from raftkv_operator.loop import ClusterLoop, Pass
+from raftkv_operator.observe.admin_types import NodeIdentity, Role, Settings
 from raftkv_operator.observe.interfaces import CLAIMS, CLUSTERS, PODS, STATEFUL_SETS, Resource
+from raftkv_operator.observe.object_views import ClaimView
 from raftkv_operator.observe.reader import read_latch
 from raftkv_operator.observe.replication import FollowPhase
-from raftkv_operator.observe.state import ClaimView, NodeIdentity, Role, Settings, format_time
+from raftkv_operator.observe.timestamps import format_time
 from raftkv_operator.observe.zones import LABEL_ZONE
 
 from tests.support.operator.accounts import FakeAccounts

@@ -12,10 +12,11 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from raftkv_operator.api.preparation import Preparation, changes_disk
-from raftkv_operator.decide.actions import Answer, RestartMember, Stall, Wait
+from raftkv_operator.decide.actions.objects import RestartMember
 from raftkv_operator.decide.bootstrap.from_backup import founding
 from raftkv_operator.decide.bootstrap.restore_placement import passed_over, placement, unschedulable
 from raftkv_operator.decide.cluster_view import Picture
+from raftkv_operator.decide.decisions import Answer, Stall, Wait
 from raftkv_operator.decide.member_view import MemberView
 from raftkv_operator.decide.recovery.quorum_loss import refounding
 

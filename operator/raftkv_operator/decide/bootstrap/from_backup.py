@@ -17,11 +17,12 @@ from raftkv_operator.api import constants
 from raftkv_operator.api.preparation import Preparation, changes_disk
 from raftkv_operator.api.restore import Restore
 from raftkv_operator.api.types import ClusterIdentity, ClusterSpec
-from raftkv_operator.decide.actions import Action, Stall, Wait, WriteLatch
+from raftkv_operator.decide.actions.identity import WriteLatch
 from raftkv_operator.decide.cluster_view import Picture
+from raftkv_operator.decide.decisions import Action, Stall, Wait
 from raftkv_operator.decide.member_view import MemberView
 from raftkv_operator.decide.recovery.restore_in_place import source
-from raftkv_operator.observe.state import NodeIdentity, Settings
+from raftkv_operator.observe.admin_types import NodeIdentity, Settings
 
 REVISION_STEP: Final = 1_000_000_000_000
 """Amount by which the revision is raised when a cluster replaces another one.

@@ -31,9 +31,11 @@ from collections.abc import Iterable
 
 from raftkv_operator.api.bootstrap_requests import superseded_id
 from raftkv_operator.api.types import ClusterIdentity, ClusterSpec, MemberIdentity, hex_id
-from raftkv_operator.decide.actions import Action, Stall, WriteLatch
+from raftkv_operator.decide.actions.identity import WriteLatch
 from raftkv_operator.decide.bootstrap import repeated_requests
-from raftkv_operator.observe.state import ClaimView, Observed
+from raftkv_operator.decide.decisions import Action, Stall
+from raftkv_operator.observe.object_views import ClaimView
+from raftkv_operator.observe.state import Observed
 
 IDENTITY_CONFLICT = "IdentityConflict"
 _WAY_OUT = (
@@ -57,7 +59,8 @@ def conflict(seen: Observed) -> Stall | None:
         return None
     return Stall(
         IDENTITY_CONFLICT,
-        f"{_first(foreign)}, and this cluster is {hex_id(cluster_identity.cluster_id)}: delete what is no longer needed, or give "
+        f"{_first(foreign)}, and this cluster is {hex_id(cluster_identity.cluster_id)}: delete what is no "
+        "longer needed, or give "
         f"this cluster another name",
     )
 

@@ -7,13 +7,17 @@ from dataclasses import replace
 from raftkv_operator.api import constants
 from raftkv_operator.api.quantities import quantity
 from raftkv_operator.api.types import MemberIdentity, hex_id
-from raftkv_operator.decide.actions import Action, Bootstrap, Stall, StampClaim, Wait, WriteLatch
+from raftkv_operator.decide.actions.admin import Bootstrap
+from raftkv_operator.decide.actions.identity import WriteLatch
+from raftkv_operator.decide.actions.objects import StampClaim
 from raftkv_operator.decide.bootstrap.from_backup import awaited, first_settings, founding
 from raftkv_operator.decide.bootstrap.restore_placement import member_limit
 from raftkv_operator.decide.cluster_view import Picture
+from raftkv_operator.decide.decisions import Action, Stall, Wait
 from raftkv_operator.decide.member_view import MemberView
 from raftkv_operator.decide.membership.evidence import host_lost
-from raftkv_operator.observe.state import ClaimView, NodePhase
+from raftkv_operator.observe.admin_types import NodePhase
+from raftkv_operator.observe.object_views import ClaimView
 
 
 def numbers(picture: Picture) -> Action | Stall | None:
@@ -149,7 +153,8 @@ def bootstrap(picture: Picture) -> Action | Wait | Stall | None:
             again = f"set spec.recovery.clusterID to {hex_id(cluster_identity.cluster_id)}"
         return Stall(
             "BootstrapFailed",
-            f"the first member, {first_member.name}, was lost before the cluster was opened; no write was ever accepted: "
+            f"the first member, {first_member.name}, was lost before the cluster was opened; no write was ever "
+            "accepted: "
             f"{again}",
         )
     if any(m.carries_identity for m in picture.present):

@@ -15,9 +15,11 @@ from collections.abc import Collection
 from raftkv_operator.api import constants
 from raftkv_operator.api.bootstrap_requests import MAX_REQUESTS, NEW, adopt_key, restore_key
 from raftkv_operator.api.types import ClusterSpec, hex_id
-from raftkv_operator.decide.actions import Action, RecordBootstrapRequests
+from raftkv_operator.decide.actions.objects import RecordBootstrapRequests
 from raftkv_operator.decide.cluster_view import Picture
-from raftkv_operator.observe.state import ClaimView, Observed
+from raftkv_operator.decide.decisions import Action
+from raftkv_operator.observe.object_views import ClaimView
+from raftkv_operator.observe.state import Observed
 
 
 def record(picture: Picture) -> Action | None:

@@ -12,8 +12,8 @@ from dataclasses import dataclass
 from typing import Final
 
 from raftkv_operator.api.follow import FollowerPlan
-from raftkv_operator.decide.actions import Action, Answer, Stall, Wait
 from raftkv_operator.decide.cluster_view import Picture
+from raftkv_operator.decide.decisions import Action, Answer, Stall, Wait
 from raftkv_operator.observe.replication import TRIES, FollowerView, Following, FollowPhase, stage
 
 FOLLOWING: Final = "Following"

@@ -18,11 +18,12 @@ from typing import Final
 
 from raftkv_operator.api.location import BackupLocation
 from raftkv_operator.api.preparation import Preparation
-from raftkv_operator.decide.actions import Action, Wait, WriteLatch
+from raftkv_operator.decide.actions.identity import WriteLatch
 from raftkv_operator.decide.cluster_view import Picture
+from raftkv_operator.decide.decisions import Action, Wait
 from raftkv_operator.decide.member_view import MemberView
 from raftkv_operator.decide.recovery.restore_in_place import source
-from raftkv_operator.observe.state import PodView
+from raftkv_operator.observe.object_views import PodView
 
 MAX_EXTRA_MEMBERS: Final = 2
 """Maximum number of members beyond ``spec.replicas`` that are created to get a disk on the backup's host."""

@@ -11,22 +11,14 @@ from datetime import timedelta
 from typing import Final
 
 from raftkv_operator.api.types import MemberIdentity, hex_id
-from raftkv_operator.decide.actions import (
-    Action,
-    AddMember,
-    DeleteClaim,
-    DeleteStatefulSet,
-    Join,
-    MoveLeader,
-    RemoveMember,
-    Retire,
-    SetSettings,
-    Wait,
-    WriteLatch,
-)
+from raftkv_operator.decide.actions.admin import AddMember, Join, MoveLeader, RemoveMember, Retire, SetSettings
+from raftkv_operator.decide.actions.identity import WriteLatch
+from raftkv_operator.decide.actions.objects import DeleteClaim, DeleteStatefulSet
 from raftkv_operator.decide.cluster_view import Picture
+from raftkv_operator.decide.decisions import Action, Wait
 from raftkv_operator.decide.member_view import MemberView, may_lead, votes
-from raftkv_operator.observe.state import Configuration, NodePhase, Observed, Retirement, Role
+from raftkv_operator.observe.admin_types import Configuration, NodePhase, Retirement, Role
+from raftkv_operator.observe.state import Observed
 
 RETIRE_PATIENCE: Final = timedelta(seconds=60)
 """Maximum time to wait for a removed member to wipe itself.

@@ -15,12 +15,12 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from raftkv_operator.api import constants
-from raftkv_operator.decide.actions import Wait
 from raftkv_operator.decide.cluster_view import Picture
+from raftkv_operator.decide.decisions import Wait
 from raftkv_operator.decide.member_view import MemberView
 from raftkv_operator.decide.membership.stop_safety import RESTART_TIMEOUT
 from raftkv_operator.decide.recovery.quorum_loss import refounding
-from raftkv_operator.observe.state import StatefulSetView
+from raftkv_operator.observe.object_views import StatefulSetView
 
 
 def is_to_move(picture: Picture, member: MemberView) -> bool:

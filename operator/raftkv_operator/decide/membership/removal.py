@@ -6,7 +6,7 @@ from collections.abc import Collection, Sequence
 
 from raftkv_operator.api.types import ClusterSpec
 from raftkv_operator.decide.member_view import MemberView, votes
-from raftkv_operator.observe.state import Configuration
+from raftkv_operator.observe.admin_types import Configuration
 
 
 def surplus(

@@ -16,8 +16,9 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Final
 
-from raftkv_operator.decide.actions import Action, Wait, WriteLatch
+from raftkv_operator.decide.actions.identity import WriteLatch
 from raftkv_operator.decide.cluster_view import Picture
+from raftkv_operator.decide.decisions import Action, Wait
 from raftkv_operator.decide.member_view import MemberView, votes
 from raftkv_operator.decide.membership.evidence import Ground, ground, named
 from raftkv_operator.decide.membership.stop_safety import objection

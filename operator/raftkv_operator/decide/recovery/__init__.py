@@ -1,0 +1,1 @@
+"""Rules for ``spec.recovery``: recovery from a lost quorum, and restore in place."""

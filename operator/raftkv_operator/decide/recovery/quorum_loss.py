@@ -23,8 +23,8 @@ may be changed to name another member of the abandoned cluster.
 A recovery from a backup bootstraps like any other restore (`founding`), but opens to clients as soon as its first
 member is the leader.
 
-A healthy cluster is abandoned with a separate field, ``spec.recovery.backTo``. In that case `restoring_in_place` replaces step
-1.
+A healthy cluster is abandoned with a separate field, ``spec.recovery.backTo``. In that case `restoring_in_place`
+replaces step 1.
 
 A disk that was copied under another cluster name also counts as a member of a lost cluster, because the member refuses
 to start under the new name.
@@ -40,15 +40,17 @@ from raftkv_operator.api import constants
 from raftkv_operator.api.preparation import Preparation
 from raftkv_operator.api.recovery import Recovery
 from raftkv_operator.api.types import MemberIdentity, hex_id
-from raftkv_operator.decide.actions import Action, Answer, NoteRecovery, Stall, UpdateStatefulSet, Wait, WriteLatch
+from raftkv_operator.decide.actions.identity import WriteLatch
+from raftkv_operator.decide.actions.objects import NoteRecovery, UpdateStatefulSet
 from raftkv_operator.decide.bootstrap.from_backup import next_steps
 from raftkv_operator.decide.bootstrap.new_cluster import stamp_claim
 from raftkv_operator.decide.cluster_view import Picture
+from raftkv_operator.decide.decisions import Action, Answer, Stall, Wait
 from raftkv_operator.decide.member_view import MemberView
 from raftkv_operator.decide.membership.evidence import ELECTION
 from raftkv_operator.decide.recovery import restore_in_place
 from raftkv_operator.decide.recovery.stuck_pods import hangs, is_off, way_on
-from raftkv_operator.observe.state import ClaimView, PodView
+from raftkv_operator.observe.object_views import ClaimView, PodView
 
 _OTHER_PLACE: Final = "the data folder belongs to cluster "
 """Text in the exit message of a member whose disk was copied under another cluster name."""
@@ -294,7 +296,8 @@ def _begin(picture: Picture) -> Iterator[Answer]:
     )
     data = f"what {wish.member} has" if chosen is not None else restore.title if restore is not None else "nothing"
     words = (
-        f"giving up cluster {hex_id(cluster_identity.cluster_id)}: {hex_id(cluster_id)} goes on with {data}, and all other disks "
+        f"giving up cluster {hex_id(cluster_identity.cluster_id)}: {hex_id(cluster_id)} goes on with {data}, "
+        "and all other disks "
         "are kept"
     )
     if anew.last_backup:

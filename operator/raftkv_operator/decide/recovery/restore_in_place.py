@@ -6,9 +6,9 @@ The restore discards all later writes, so they are saved first:
    Nothing else happens until both have succeeded.
 2. An alarm stops writes. The revision of a member that reports the alarm no longer changes, so a backup at that
    revision is complete. If clients have written since the backup, another backup is taken, which is then complete.
-3. ``ClusterIdentity.restoring_in_place`` and the revision are recorded in the cluster identity. The remaining steps are those of a
-   recovery from quorum loss (`recovery`). Every member is stopped and observed to be gone, and a new cluster is
-   bootstrapped from the restore target.
+3. ``ClusterIdentity.restoring_in_place`` and the revision are recorded in the cluster identity. The remaining steps are
+   those of a recovery from quorum loss (`recovery`). Every member is stopped and observed to be gone, and a new cluster
+   is bootstrapped from the restore target.
 
 Until the cluster is abandoned in step 3, removing the request cancels the restore. The members then start again and
 accept writes. The restore is also canceled automatically if it could not finish without user action, because the backup
@@ -29,11 +29,14 @@ from raftkv_operator.api.location import BackupLocation
 from raftkv_operator.api.recovery import Recovery
 from raftkv_operator.api.restore import Restore
 from raftkv_operator.api.types import ClusterIdentity, hex_id
-from raftkv_operator.decide.actions import Action, Answer, LetWrite, MakeLastBackup, Stall, StopWrites, Wait, WriteLatch
+from raftkv_operator.decide.actions.admin import LetWrite, StopWrites
+from raftkv_operator.decide.actions.identity import WriteLatch
+from raftkv_operator.decide.actions.objects import MakeLastBackup
 from raftkv_operator.decide.cluster_view import Picture
+from raftkv_operator.decide.decisions import Action, Answer, Stall, Wait
 from raftkv_operator.decide.member_view import MemberView
 from raftkv_operator.decide.recovery.stuck_pods import held
-from raftkv_operator.observe.state import parse_time
+from raftkv_operator.observe.timestamps import parse_time
 
 MAX_BACKUPS: Final = 10
 """Maximum number of last backups of one cluster. Repeats are needed only if someone re-enables writes in between."""

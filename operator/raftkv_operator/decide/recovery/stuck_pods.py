@@ -10,7 +10,7 @@ from typing import Final
 
 from raftkv_operator.api.recovery import Recovery
 from raftkv_operator.decide.cluster_view import Picture
-from raftkv_operator.observe.state import PodView
+from raftkv_operator.observe.object_views import PodView
 
 LATE: Final = timedelta(minutes=1)
 """Time after its termination grace period at which a pod counts as stuck, if the state of its host is unknown."""

@@ -1,0 +1,1 @@
+"""Rules for rolling restarts, version changes and the PodDisruptionBudget."""

@@ -13,8 +13,9 @@ from collections.abc import Iterator
 from datetime import timedelta
 from typing import Final
 
-from raftkv_operator.decide.actions import Action, AllowEvictions, Answer, UpdateStatefulSet
+from raftkv_operator.decide.actions.objects import AllowEvictions, UpdateStatefulSet
 from raftkv_operator.decide.cluster_view import Picture
+from raftkv_operator.decide.decisions import Action, Answer
 from raftkv_operator.decide.member_view import MemberView
 from raftkv_operator.decide.membership.evidence import vanishing
 

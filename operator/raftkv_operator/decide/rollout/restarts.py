@@ -7,13 +7,15 @@ from typing import Final
 
 from raftkv_operator.api import constants
 from raftkv_operator.api.template import Template
-from raftkv_operator.decide.actions import Action, Answer, MoveLeader, RestartMember, Stall, TicketWish, Wait
+from raftkv_operator.decide.actions.admin import MoveLeader
+from raftkv_operator.decide.actions.objects import RestartMember, TicketWish
 from raftkv_operator.decide.cluster_view import Picture
+from raftkv_operator.decide.decisions import Action, Answer, Stall, Wait
 from raftkv_operator.decide.member_view import MemberView, may_lead, votes
 from raftkv_operator.decide.membership.relocation import is_to_move
 from raftkv_operator.decide.membership.stop_safety import objection
 from raftkv_operator.decide.rollout.versions import refusal
-from raftkv_operator.observe.state import PodView
+from raftkv_operator.observe.object_views import PodView
 
 KEPT_OUT: Final = "existing pods anti-affinity"
 """Text in the scheduler's message for a host on which an existing pod's anti-affinity excludes the new pod."""

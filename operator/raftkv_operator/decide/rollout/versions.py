@@ -15,8 +15,8 @@ from raftkv_operator.api import constants
 from raftkv_operator.api.options import NodeOptions
 from raftkv_operator.api.types import ClusterSpec
 from raftkv_operator.api.versions import latest
-from raftkv_operator.decide.actions import Stall
 from raftkv_operator.decide.cluster_view import Picture
+from raftkv_operator.decide.decisions import Stall
 from raftkv_operator.observe.state import Observed
 
 

@@ -1,0 +1,1 @@
+"""Rules for TLS, users and roles, credential Secrets and the NetworkPolicy."""

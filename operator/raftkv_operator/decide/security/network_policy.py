@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from raftkv_operator.decide.actions import Action
 from raftkv_operator.decide.cluster_view import Picture
+from raftkv_operator.decide.decisions import Action
 
 
 @dataclass(frozen=True, slots=True)

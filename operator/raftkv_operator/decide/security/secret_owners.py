@@ -10,8 +10,9 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
-from raftkv_operator.decide.actions import Action, SetSecretOwners
+from raftkv_operator.decide.actions.objects import SetSecretOwners
 from raftkv_operator.decide.cluster_view import Picture
+from raftkv_operator.decide.decisions import Action
 from raftkv_operator.observe.state import Observed
 
 

@@ -18,8 +18,9 @@ from typing import Final
 from raftkv_operator.api.tls import Mode, Stage
 from raftkv_operator.api.types import ClusterSpec
 from raftkv_operator.api.versions import older
-from raftkv_operator.decide.actions import Answer, AskForCertificate, Stall, Wait, WriteCertificate
+from raftkv_operator.decide.actions.objects import AskForCertificate, WriteCertificate
 from raftkv_operator.decide.cluster_view import Picture
+from raftkv_operator.decide.decisions import Answer, Stall, Wait
 from raftkv_operator.observe.state import Observed
 
 FIRST_VERSION: Final = "0.2.0"

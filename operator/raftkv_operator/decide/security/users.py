@@ -10,8 +10,8 @@ from dataclasses import dataclass, field
 from typing import Final
 
 from raftkv_operator.api.auth import ROOT, Auth, Permission, Step, StepKind
-from raftkv_operator.decide.actions import Action, Wait
 from raftkv_operator.decide.cluster_view import Picture
+from raftkv_operator.decide.decisions import Action, Wait
 
 MARK: Final = "declared-by-operator"
 """Marker role, without permissions, that is granted to every user declared in ``spec.auth``.

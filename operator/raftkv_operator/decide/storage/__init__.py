@@ -1,0 +1,1 @@
+"""Rules for the members' claims: access mode, protection from pruning, and resizing."""

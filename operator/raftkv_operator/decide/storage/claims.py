@@ -13,8 +13,8 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 
 from raftkv_operator.api.types import ClusterSpec
-from raftkv_operator.decide.actions import Action, MemberAction
 from raftkv_operator.decide.cluster_view import Picture
+from raftkv_operator.decide.decisions import Action, MemberAction
 from raftkv_operator.observe.state import Observed
 
 

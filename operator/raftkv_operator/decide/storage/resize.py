@@ -11,9 +11,11 @@ from dataclasses import replace
 
 from raftkv_operator.api.quantities import quantity
 from raftkv_operator.api.types import ClusterSpec
-from raftkv_operator.decide.actions import GrowDisk, Stall, Wait
+from raftkv_operator.decide.actions.objects import GrowDisk
 from raftkv_operator.decide.cluster_view import Picture
-from raftkv_operator.observe.state import ClaimView, Observed
+from raftkv_operator.decide.decisions import Stall, Wait
+from raftkv_operator.observe.object_views import ClaimView
+from raftkv_operator.observe.state import Observed
 
 
 def kept_size(spec: ClusterSpec, seen: Observed) -> tuple[ClusterSpec, str]:

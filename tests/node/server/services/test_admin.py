@@ -16,7 +16,7 @@ from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2, rpc_pb2_grpc
 from raftkv_node.releases import FEATURE_LEVEL, FIRST_RELEASE
 from raftkv_node.server.datadir import identity as identities
 from raftkv_operator.clients.members import Channels
-from raftkv_operator.observe.state import NodeView
+from raftkv_operator.observe.admin_types import NodeView
 
 from tests.support.server.processes import START_SECONDS, NodeProcess, channel, free_ports, wait_until
 from tests.support.server.users import Client, enable, refusal

@@ -9,7 +9,7 @@ import pytest
 from raftkv_operator.api import constants
 from raftkv_operator.api.types import hex_id
 from raftkv_operator.observe.interfaces import CLAIMS, PODS, STATEFUL_SETS
-from raftkv_operator.observe.state import ClaimView, NotedConfiguration
+from raftkv_operator.observe.object_views import ClaimView, NotedConfiguration
 
 from tests.support.operator.world import NAME, ViolationError, World, sample, settled
 

@@ -15,8 +15,8 @@ from raftkv_operator.clients import members
 from raftkv_operator.decide import Stall
 from raftkv_operator.decide.bootstrap.from_backup import bootstrap_request
 from raftkv_operator.loop import ClusterLoop
+from raftkv_operator.observe.admin_types import NodeIdentity, Settings
 from raftkv_operator.observe.interfaces import BACKUPS, PODS, STATEFUL_SETS, KubeError
-from raftkv_operator.observe.state import NodeIdentity, Settings
 
 from tests.support.operator.world import NAME, OperatorCrash, World, sample
 

@@ -11,7 +11,9 @@ from typing import Any
 import pytest
 from raftkv_operator.api import constants
 from raftkv_operator.api.types import MemberIdentity, Names
-from raftkv_operator.decide import actions, cluster_view
+from raftkv_operator.decide import cluster_view
+from raftkv_operator.decide.actions.objects import RestartMember
+from raftkv_operator.decide.decisions import Action
 from raftkv_operator.decide.member_view import MemberView
 from raftkv_operator.decide.membership import evidence, removal, replacement, stop_safety
 from raftkv_operator.decide.membership.evidence import Ground
@@ -131,9 +133,9 @@ def no_word_of_the_node(right: Any) -> Any:
     return deaf
 
 
-def eager_restart(_: object, old: list[MemberView]) -> actions.Action | None:
+def eager_restart(_: object, old: list[MemberView]) -> Action | None:
     pods = [m for m in old if m.pod is not None]
-    return actions.RestartMember(pods[0].number, pods[0].name, pods[0].pod.uid, "it blocks", pauses=True)
+    return RestartMember(pods[0].number, pods[0].name, pods[0].pod.uid, "it blocks", pauses=True)
 
 
 Plant = tuple[object, str, object]

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from raftkv_operator.api.last_backup import OPENS
 from raftkv_operator.api.types import hex_id
 from raftkv_operator.decide import Rest, Stall
-from raftkv_operator.decide.actions import WriteLatch
+from raftkv_operator.decide.actions.identity import WriteLatch
 from raftkv_operator.decide.recovery import restore_in_place
 from raftkv_operator.loop import ClusterLoop
 from raftkv_operator.observe.interfaces import BACKUPS, CLAIMS, STATEFUL_SETS

@@ -7,9 +7,9 @@ import asyncio
 import pytest
 from raftkv_operator.act.executor import Executor, NotNowError
 from raftkv_operator.decide import rules
-from raftkv_operator.decide.actions import RestartMember
+from raftkv_operator.decide.actions.objects import RestartMember
+from raftkv_operator.observe.admin_types import RestartTicket
 from raftkv_operator.observe.interfaces import CLAIMS, PODS, KubeError
-from raftkv_operator.observe.state import RestartTicket
 
 from tests.support.operator.fakes import FakeKube, FakeMembers
 from tests.support.operator.world import NAME, ViolationError, World, sample, settled

@@ -11,7 +11,7 @@ from raftkv_operator.api.tls import Stage
 from raftkv_operator.api.types import Object
 from raftkv_operator.loop import ClusterLoop, Rest
 from raftkv_operator.observe.interfaces import CLAIMS, CLUSTERS, PODS, STATEFUL_SETS
-from raftkv_operator.observe.state import controller_uid
+from raftkv_operator.observe.object_views import controller_uid
 
 from tests.support.operator.world import NAME, OperatorCrash, World, sample, settled
 

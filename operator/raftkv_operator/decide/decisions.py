@@ -1,0 +1,106 @@
+"""The decisions that the operator can make, as immutable values.
+
+A decision is one of:
+
+- ``Action``: perform exactly one side effect.
+- ``Wait``: wait for something that the operator cannot cause itself.
+- ``Stall``: a user must intervene.
+- ``Rest``: the cluster matches its spec.
+
+``describe()`` returns the text for the log, the Event and ``status.currentOperation``. ``event`` is the reason of the
+Event that is recorded when the action succeeds. It is empty for minor steps, which record no Event.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import ClassVar
+
+
+@dataclass(frozen=True, slots=True)
+class Rest:
+    """The decision that the cluster matches its spec and nothing needs to be done."""
+
+
+@dataclass(frozen=True, slots=True)
+class Wait:
+    """The decision to do nothing until the observed state changes.
+
+    ``kind`` names the awaited event in one word, ``member`` names the member concerned, if any, and ``text`` explains
+    the wait in one sentence.
+    """
+
+    kind: str
+    text: str
+    member: str = ""
+
+    def describe(self) -> str:
+        """Returns the explanation of the wait."""
+        return self.text
+
+
+@dataclass(frozen=True, slots=True)
+class Stall:
+    """The decision that no progress is possible until a user intervenes.
+
+    ``reason`` becomes the reason of the ``Stalled`` condition.
+    """
+
+    reason: str
+    text: str
+
+    def describe(self) -> str:
+        """Returns the explanation of the stall."""
+        return self.text
+
+
+@dataclass(frozen=True, slots=True)
+class Action:
+    """Base class of the decisions that perform exactly one side effect."""
+
+    event: ClassVar[str] = ""
+    warning: ClassVar[bool] = False
+    founding: ClassVar[bool] = False
+    """Whether later steps depend on this action's write.
+
+    While such an action fails, no action after it in rule order runs. Any other failing action backs off and lets the
+    following actions run.
+    """
+
+    @property
+    def kind(self) -> str:
+        """The action's name in metrics and in ``status.currentOperation.type``."""
+        return type(self).__name__
+
+    @property
+    def task(self) -> str:
+        """The key under which failures are tracked. Every retry of the same action has the same key."""
+        return f"{self.kind} {self.subject}".rstrip()
+
+    @property
+    def subject(self) -> str:
+        """The name of the member that the action concerns, or an empty string."""
+        return ""
+
+    def describe(self) -> str:
+        """Returns the description for logs, Events and the status: one sentence without a full stop."""
+        raise NotImplementedError
+
+
+@dataclass(frozen=True, slots=True)
+class MemberAction(Action):
+    """Base class of the actions that concern one member."""
+
+    number: int
+    member: str
+
+    @property
+    def subject(self) -> str:
+        """The member's name."""
+        return self.member
+
+
+Answer = Action | Wait | Stall
+"""The results that a rule can produce."""
+
+Decision = Rest | Answer

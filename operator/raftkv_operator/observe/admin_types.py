@@ -1,0 +1,170 @@
+"""The messages of the members' admin API as immutable values, independent of protobuf."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from enum import Enum
+
+
+class NodePhase(Enum):
+    """Lifecycle phase of a member process (``raftkv.admin.v1.Phase``)."""
+
+    WAITING = 1
+    LATCHED = 2
+    OPENED = 3
+    RETIRED = 4
+
+
+class Role(Enum):
+    """A member's role in the configuration (``raftkv.admin.v1.Role``)."""
+
+    VOTER = 1
+    LEARNER = 2
+    STANDBY = 3
+
+
+@dataclass(frozen=True, slots=True)
+class NodeIdentity:
+    """A member's identity, as represented in the admin API."""
+
+    cluster_id: int
+    member_id: int
+    number: int
+    disk_uuid: str
+    name: str
+    peer_url: str
+    client_urls: tuple[str, ...]
+    zone: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Settings:
+    """Replicated cluster settings, which the operator sets and the leader applies (M7)."""
+
+    replicas: int
+    max_voters: int
+    promote_after_milliseconds: int
+    leaving: tuple[int, ...] = ()
+    opened: bool = False
+    leader_preference: tuple[str, ...] = ()
+    zones: tuple[tuple[int, str], ...] = ()
+    """Sorted pairs of member ID and zone."""
+    finalize_after_seconds: int = 0
+    """How long every member must have supported a higher feature level before the level is raised. If 0, it is never
+    raised. Release 0.1.0 drops this setting."""
+
+    def zone(self, member_id: int) -> str:
+        """Returns the zone in which a member was last known to run, or an empty string if it is unknown."""
+        return dict(self.zones).get(member_id, "")
+
+
+@dataclass(frozen=True, slots=True)
+class Retirement:
+    """A request that a member wipe its data (M10).
+
+    It identifies the member and gives the justification: the configuration index as of which the member is removed, or
+    the deletion of its cluster.
+    """
+
+    cluster_id: int
+    member_id: int
+    disk_uuid: str
+    configuration_index: int = 0
+    cluster_deleted: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class RestartTicket:
+    """The leader's response to a request to restart a member (M11)."""
+
+    granted: bool
+    reason: str = ""
+    """Why the request was denied, in one sentence."""
+    valid_seconds: float = 0.0
+    """The restart must start within this many seconds after the request was sent."""
+    sole_voter: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class NodeView:
+    """The state that a member reports about itself (Describe). It is local and proves nothing about the cluster."""
+
+    phase: NodePhase
+    number: int
+    disk_uuid: str
+    cluster_id: int = 0
+    member_id: int = 0
+    leader_id: int = 0
+    term: int = 0
+    role: Role | None = None
+    version: str = ""
+    durability: str = ""
+    medium: str = ""
+    host: str = ""
+    voters: frozenset[int] = frozenset()
+    """IDs of the voters according to the member's own log. Empty if it does not report them."""
+    highest_feature_level: int = 0
+    """The highest feature level that the member's release supports."""
+    last_index: int = 0
+    """Index of the member's last log entry, whose term is ``last_term``. Releases before 0.3 report 0 for both."""
+    last_term: int = 0
+    revision: int = 0
+    writes_stopped: bool = False
+    """Whether the operator's write-blocking alarm is active on this member. If so, its revision no longer changes."""
+    alarms: frozenset[tuple[str, int]] = frozenset()
+    """The active alarms that the member knows of, as (alarm name, ID of the affected member)."""
+    oldest_release: str = ""
+    """The oldest release that can still start in the cluster, according to the member's log. 0.1.0 does not report
+    it."""
+
+
+@dataclass(frozen=True, slots=True)
+class MemberState:
+    """A member in the committed configuration, as the leader sees it."""
+
+    member_id: int
+    number: int
+    role: Role
+    disk_uuid: str = ""
+    match_index: int = 0
+    recent_active: bool = False
+    caught_up: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Configuration:
+    """The committed configuration, obtained from the leader by a linearizable read (GetConfiguration)."""
+
+    cluster_id: int
+    index: int
+    changing: bool
+    leader_id: int
+    term: int
+    members: tuple[MemberState, ...]
+    removed: frozenset[int]
+    settings: Settings
+    feature_level: int = 0
+    next_feature_level: int = 0
+    """The feature level that the cluster will move to. 0 if the leader supports no higher level or runs release
+    0.1.0."""
+    level_waits_for: str = ""
+    """Why the cluster has not reached ``next_feature_level`` yet, in one sentence."""
+
+    def member(self, member_id: int) -> MemberState | None:
+        """Returns the member with this ID, or None if it is not in the configuration."""
+        return next((m for m in self.members if m.member_id == member_id), None)
+
+    @property
+    def voters(self) -> tuple[MemberState, ...]:
+        """The voting members."""
+        return tuple(m for m in self.members if m.role is Role.VOTER)
+
+    @property
+    def quorum(self) -> int:
+        """The number of voters that form a majority."""
+        return len(self.voters) // 2 + 1
+
+    @property
+    def live_voters(self) -> int:
+        """The number of voters that responded to the leader within its last election timeout, including the leader."""
+        return sum(1 for m in self.voters if m.recent_active or m.member_id == self.leader_id)

@@ -1,0 +1,430 @@
+"""Typed views of a member's claim, StatefulSet and pod.
+
+The ``read`` constructors take plain Kubernetes objects and keep only the fields that decisions need.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
+from datetime import datetime
+from typing import Any, Self, TypeVar
+
+from raftkv_operator.api import constants
+from raftkv_operator.api.addresses import host_port
+from raftkv_operator.api.bootstrap_requests import decode_requests
+from raftkv_operator.api.claims import missing_protection
+from raftkv_operator.api.cluster_defaults import Defaults, read_defaults
+from raftkv_operator.api.quantities import quantity
+from raftkv_operator.api.template import Template
+from raftkv_operator.api.tls import Stage
+from raftkv_operator.api.types import Object, hex_id
+from raftkv_operator.observe.containers import (
+    MEMBER_CONTAINER,
+    MESSAGE_LIMIT_CHARACTERS,
+    OOM_KILLED,
+    container_spec,
+    container_status,
+    current_termination,
+    exit_message,
+)
+from raftkv_operator.observe.timestamps import parse_time
+
+V = TypeVar("V", "ClaimView", "StatefulSetView", "PodView")
+
+
+@dataclass(frozen=True, slots=True)
+class NotedConfiguration:
+    """The configuration that is recorded in an annotation on each of a cluster's claims (M3).
+
+    It lets the operator determine from the claims alone how many disks form a quorum and which member numbers have been
+    issued. The format is ``NEXT INDEX VOTERS OTHERS``, where the last two are comma-separated member IDs.
+    """
+
+    next_number: int
+    index: int
+    voters: frozenset[int]
+    members: frozenset[int]
+
+    def encode(self) -> str:
+        """Encodes the value of the annotation. An empty list of IDs is written as ``-``."""
+        groups = (self.voters, self.members - self.voters)
+        ids = (",".join(hex_id(one) for one in sorted(group)) or "-" for group in groups)
+        return " ".join([str(self.next_number), str(self.index), *ids])
+
+    @classmethod
+    def parse(cls, text: str) -> Self | None:
+        """Parses the output of ``encode``. Returns None for any other text, because the annotation can be edited."""
+        try:
+            number, index, voters, others = text.split(" ")
+            first = frozenset(int(one, 16) for one in voters.split(","))
+            second = frozenset(int(one, 16) for one in others.split(",")) if others != "-" else frozenset()
+            return cls(int(number), int(index), first, first | second)
+        except ValueError:
+            return None
+
+
+@dataclass(frozen=True, slots=True)
+class ClaimView:
+    """Observed state of a member's PersistentVolumeClaim."""
+
+    name: str
+    uid: str
+    number: int
+    cluster_id: int = 0
+    member_id: int = 0
+    disk_uuid: str = ""
+    issued_for: str = ""
+    """UID of the custom resource that created the claim or issued its identity."""
+    supersedes: frozenset[int] = frozenset()
+    """IDs of the clusters that this claim's cluster superseded."""
+    declined: str = ""
+    """A copy of ``ClusterIdentity.declined``: the data source of a ``spec.recovery`` that was declined."""
+    abandoned: bool = False
+    """Whether a user has abandoned the claim's cluster."""
+    bootstrap_requests: tuple[str, ...] | None = None
+    """The requests in ``spec.bootstrap`` that produced the claim's data. None if they were not recorded."""
+    configuration: NotedConfiguration | None = None
+    oldest_version: str = ""
+    """The oldest version that could start on this disk, as last recorded."""
+    clients: str = ""
+    """The cluster's client TLS mode (``Stage.clients``), as last recorded. Empty if it was not recorded."""
+    deleting: bool = False
+    """Whether the claim is being deleted. The claim and its disk disappear when the last pod that uses it stops
+    (J8)."""
+    volume: str = ""
+    """Name of the PersistentVolume that the claim is bound to."""
+    lost: bool = False
+    """Whether the bound volume has been deleted."""
+    size: str = ""
+    """The requested size."""
+    capacity: str = ""
+    """The actual size of the volume."""
+    storage_class: str = ""
+    class_named: bool = False
+    """Whether the spec named ``storage_class``, as opposed to Kubernetes filling in its default."""
+    fixed_at: str = ""
+    """A size that was requested for this claim and rejected. Empty if there is none."""
+    resize: str = ""
+    """The messages of the claim's conditions, which describe the progress of a resize."""
+    access_mode: str = ""
+    missing_protection: Mapping[str, str] = field(default_factory=dict)
+    """Annotations that the claim needs so that Argo CD does not prune it."""
+    resource_version: str = ""
+    defaults: Defaults = field(default_factory=dict)
+    created: datetime | None = None
+
+    @property
+    def stamped(self) -> bool:
+        """Whether the claim is annotated with a cluster identity (M3)."""
+        return self.cluster_id != 0
+
+    @property
+    def granted(self) -> str:
+        """The smaller of the requested size and the capacity, or an empty string if the claim has no volume.
+
+        A volume may be larger than requested, or may never reach the requested size.
+        """
+        return min(self.size, self.capacity, key=quantity) if self.size and self.capacity else ""
+
+    def must_ask_for(self, size: str) -> bool:
+        """Returns whether the claim's request must be changed for the disk to reach ``size``.
+
+        That is the case if ``granted`` is below ``size``, and the claim requests either less than ``size`` or a larger
+        size that may never be granted.
+        """
+        return quantity(self.granted or self.size) < quantity(size) != quantity(self.size)
+
+    def unused_by(self, uid: str) -> bool:
+        """Returns whether the claim was created for the custom resource ``uid`` and never had an identity.
+
+        Deleting such a claim loses no data. A claim without any annotations does not qualify. It may hold a member's
+        data, because tools that copy claims may drop annotations.
+        """
+        noted = self.cluster_id or self.member_id or self.disk_uuid or self.configuration is not None
+        return bool(uid) and self.issued_for == uid and not noted
+
+    @classmethod
+    def read(cls, raw: Object) -> Self | None:
+        """Builds the view from a PersistentVolumeClaim object. Returns None if it has no member number label."""
+        meta = raw["metadata"]
+        number = _number(meta)
+        if number is None:
+            return None
+        notes: Mapping[str, str] = meta.get("annotations") or {}
+        spec: Mapping[str, Any] = raw.get("spec") or {}
+        status: Mapping[str, Any] = raw.get("status") or {}
+        return cls(
+            name=meta["name"],
+            uid=meta["uid"],
+            number=number,
+            cluster_id=int(notes.get(constants.ANNOTATION_CLUSTER_ID, "0"), 16),
+            member_id=int(notes.get(constants.ANNOTATION_MEMBER_ID, "0"), 16),
+            disk_uuid=notes.get(constants.ANNOTATION_DISK_UUID, ""),
+            issued_for=notes.get(constants.ANNOTATION_ISSUED_FOR, ""),
+            supersedes=frozenset(
+                int(one, 16) for one in notes.get(constants.ANNOTATION_SUPERSEDES, "").split(",") if one
+            ),
+            declined=notes.get(constants.ANNOTATION_DECLINED, ""),
+            abandoned=notes.get(constants.ANNOTATION_ABANDONED, "") == notes.get(constants.ANNOTATION_CLUSTER_ID),
+            bootstrap_requests=decode_requests(notes.get(constants.ANNOTATION_BOOTSTRAP_REQUESTS)),
+            configuration=NotedConfiguration.parse(notes.get(constants.ANNOTATION_CONFIGURATION, "")),
+            oldest_version=notes.get(constants.ANNOTATION_OLDEST, ""),
+            clients=notes.get(constants.ANNOTATION_CLIENTS, ""),
+            deleting="deletionTimestamp" in meta,
+            volume=spec.get("volumeName") or "",
+            lost=status.get("phase") == "Lost",
+            size=str(((spec.get("resources") or {}).get("requests") or {}).get("storage", "")),
+            capacity=str((status.get("capacity") or {}).get("storage", "")),
+            storage_class=spec.get("storageClassName") or "",
+            class_named=constants.ANNOTATION_CLASS_NAMED in notes,
+            fixed_at=notes.get(constants.ANNOTATION_CANNOT_GROW, ""),
+            resize="; ".join(one["message"] for one in status.get("conditions") or () if one.get("message")),
+            access_mode=next(iter(spec.get("accessModes") or ()), ""),
+            missing_protection=missing_protection(notes),
+            resource_version=meta.get("resourceVersion", ""),
+            defaults=read_defaults(notes.get(constants.ANNOTATION_DEFAULTS, "")),
+            created=parse_time(meta.get("creationTimestamp")),
+        )
+
+
+@dataclass(frozen=True, slots=True)
+class StatefulSetView:
+    """Observed state of a member's StatefulSet."""
+
+    name: str
+    uid: str
+    number: int
+    owner_uid: str
+    replicas: int
+    cluster_id: int
+    template: Template
+    """The template from which the next pod will be created."""
+    version: str = ""
+    """The version that the next pod will run."""
+    resource_version: str = ""
+    host: str = ""
+    """The host that holds the member's log buffer."""
+    pinned_to: str = ""
+    """The only host on which the pod may run. Empty if the pod is not pinned."""
+    kept_off: frozenset[str] = frozenset()
+    """Hosts that the pod's node affinity excludes."""
+    halted: str = ""
+    preparation: str = ""
+    """``Preparation.title`` of the disk preparation that the next pod will run. Empty if there is none."""
+    heeded: bool = True
+    """Whether the StatefulSet controller has observed the current generation. Until then, it may still create a pod
+    that is no longer desired."""
+    deleting: bool = False
+
+    @classmethod
+    def read(cls, raw: Object) -> Self | None:
+        """Builds the view from a StatefulSet object. Returns None if it has no member number label."""
+        meta = raw["metadata"]
+        number = _number(meta)
+        if number is None:
+            return None
+        notes: Mapping[str, str] = meta.get("annotations") or {}
+        pod: Mapping[str, Any] = raw["spec"].get("template") or {}
+        # Release 0.1.0 preserves unknown annotations on a StatefulSet, but replaces those of its pod template.
+        made_from = {**((pod.get("metadata") or {}).get("annotations") or {})}
+        made_from[constants.ANNOTATION_TEMPLATE] = notes.get(constants.ANNOTATION_TEMPLATE, "")
+        return cls(
+            name=meta["name"],
+            uid=meta["uid"],
+            resource_version=meta.get("resourceVersion", ""),
+            number=number,
+            owner_uid=controller_uid(raw),
+            replicas=int(raw["spec"].get("replicas", 1)),
+            cluster_id=int((meta.get("labels") or {}).get(constants.LABEL_CLUSTER_ID, "0"), 16),
+            template=Template.read(made_from),
+            version=_version(pod.get("spec") or {}),
+            host=notes.get(constants.ANNOTATION_HOST, ""),
+            pinned_to=next(iter(_named_hosts(pod.get("spec") or {}, "In")), ""),
+            kept_off=_named_hosts(pod.get("spec") or {}, "NotIn"),
+            halted=notes.get(constants.ANNOTATION_HALTED, ""),
+            preparation=made_from.get(constants.ANNOTATION_PREPARATION, ""),
+            heeded=(raw.get("status") or {}).get("observedGeneration", 0) >= meta.get("generation", 1),
+            deleting="deletionTimestamp" in meta,
+        )
+
+
+@dataclass(frozen=True, slots=True)
+class PodView:
+    """Observed state of a member's pod."""
+
+    name: str
+    uid: str
+    number: int
+    host: str = ""
+    pinned_to: str = ""
+    """The only host on which the pod may run. Empty if the pod is not pinned."""
+    kept_off: frozenset[str] = frozenset()
+    """Hosts that the pod's node affinity excludes."""
+    keeps_apart: bool = True
+    """Whether the pod's anti-affinity forbids another member on the same host."""
+    ip: str = ""
+    ready: bool = False
+    running: bool = False
+    created: datetime | None = None
+    started: datetime | None = None
+    """Start time of the member's container, if it is running."""
+    deleting: bool = False
+    gone_by: datetime | None = None
+    """The deletion timestamp, by which a terminating pod should have stopped."""
+    template: Template = field(default_factory=Template)
+    version: str = ""
+    restarts: int = 0
+    exit_code: int | None = None
+    """Exit code of the member's container, while that exit is the reason why the member is down."""
+    exit_message: str = ""
+    oom_killed: bool = False
+    held_up: str = ""
+    """Why the pod cannot run, as reported by the scheduler or the kubelet: for example, no suitable host, a failed
+    image pull, or rejection by the host. Empty if no cause is reported, and for a member that ran and exited (see
+    ``exit_code``)."""
+    preparation: str = ""
+    """``Preparation.title`` of the disk preparation that runs before the member starts. Empty if there is none."""
+    preparing: bool = False
+    """Whether the pod has a preparation init container that has not succeeded yet or is running again."""
+    borrows: bool = False
+    """Whether the pod has a claim in addition to the member's own, for example for a preparation."""
+    unprepared: str = ""
+    """The error message of a failed preparation. Empty if the preparation has not failed."""
+    resource_version: str = ""
+
+    @property
+    def client_address(self) -> str:
+        """``IP:PORT`` of the client port, prefixed with ``https://`` if it accepts TLS. Empty if the pod has no IP."""
+        scheme = "" if Stage.read(self.template.settings).clients == "Off" else "https://"
+        return f"{scheme}{host_port(self.ip, constants.CLIENT_PORT)}" if self.ip else ""
+
+    @classmethod
+    def read(cls, raw: Object) -> Self | None:
+        """Builds the view from a Pod object. Returns None if it has no member number label."""
+        meta, status = raw["metadata"], raw.get("status") or {}
+        number = _number(meta)
+        if number is None:
+            return None
+        container = container_status(raw, MEMBER_CONTAINER)
+        state: Mapping[str, Any] = container.get("state") or {}
+        ready = any(c.get("type") == "Ready" and c.get("status") == "True" for c in status.get("conditions") or ())
+        ended = {} if ready else current_termination(container)
+        oom_killed = ended.get("reason") == OOM_KILLED
+        remedy = ". Raise the memory in spec.resources" if oom_killed else ""
+        return cls(
+            name=meta["name"],
+            uid=meta["uid"],
+            number=number,
+            host=(raw.get("spec") or {}).get("nodeName") or "",
+            pinned_to=next(iter(_named_hosts(raw.get("spec") or {}, "In")), ""),
+            kept_off=_named_hosts(raw.get("spec") or {}, "NotIn"),
+            keeps_apart=_keeps_apart(raw.get("spec") or {}),
+            ip=status.get("podIP") or "",
+            ready=ready,
+            running="running" in state,
+            created=parse_time(meta.get("creationTimestamp")),
+            started=parse_time((state.get("running") or {}).get("startedAt")),
+            deleting="deletionTimestamp" in meta,
+            gone_by=parse_time(meta.get("deletionTimestamp")),
+            template=Template.read(meta.get("annotations") or {}),
+            version=_version(raw.get("spec") or {}),
+            restarts=int(container.get("restartCount", 0)),
+            exit_code=ended.get("exitCode"),
+            exit_message=exit_message(raw, MEMBER_CONTAINER, ended) + remedy,
+            oom_killed=oom_killed,
+            held_up="" if ready else held_up(status),
+            preparation=(meta.get("annotations") or {}).get(constants.ANNOTATION_PREPARATION, ""),
+            preparing=_is_preparing(raw),
+            borrows=_claims(raw) > 1,
+            unprepared=_unprepared(raw),
+            resource_version=meta.get("resourceVersion", ""),
+        )
+
+
+def by_number(views: Iterable[V | None]) -> dict[int, V]:
+    """Indexes views by member number, skipping None entries."""
+    return {view.number: view for view in views if view is not None}
+
+
+def controller_uid(raw: Object) -> str:
+    """Returns the UID of the object's controller, or an empty string if it has none."""
+    for owner in raw["metadata"].get("ownerReferences") or ():
+        if owner.get("controller"):
+            return str(owner.get("uid", ""))
+    return ""
+
+
+def _version(pod: Mapping[str, Any]) -> str:
+    """Returns the tag of the member's image in a pod spec."""
+    return str(container_spec(pod, MEMBER_CONTAINER).get("image", "")).partition("@")[0].rpartition(":")[2]
+
+
+def _named_hosts(pod: Mapping[str, Any], operator: str) -> frozenset[str]:
+    """Returns the hosts that a pod's required node affinity lists in ``matchFields`` with this match ``operator``."""
+    affinity: Mapping[str, Any] = (pod.get("affinity") or {}).get("nodeAffinity") or {}
+    required = affinity.get("requiredDuringSchedulingIgnoredDuringExecution") or {}
+    return frozenset(
+        str(host)
+        for term in required.get("nodeSelectorTerms") or ()
+        for one in term.get("matchFields") or ()
+        if one.get("operator", "In") == operator
+        for host in one.get("values") or ()
+    )
+
+
+def _keeps_apart(pod: Mapping[str, Any]) -> bool:
+    anti_affinity = (pod.get("affinity") or {}).get("podAntiAffinity") or {}
+    return bool(anti_affinity.get("requiredDuringSchedulingIgnoredDuringExecution"))
+
+
+_ON_ITS_WAY = ("", "ContainerCreating", "PodInitializing", "CrashLoopBackOff")
+"""Waiting reasons that do not indicate a blocked start: normal startup, or a backoff after an earlier exit."""
+
+
+def held_up(status: Mapping[str, Any]) -> str:
+    """Returns why a pod cannot run according to its status, or an empty string if nothing blocks it."""
+    for condition in status.get("conditions") or ():
+        if condition.get("type") == "PodScheduled" and condition.get("status") == "False":
+            return one_line(condition.get("message") or condition.get("reason") or "no host was found for it")
+    for container in (*(status.get("initContainerStatuses") or ()), *(status.get("containerStatuses") or ())):
+        waiting = (container.get("state") or {}).get("waiting") or {}
+        reason, message = waiting.get("reason") or "", waiting.get("message") or ""
+        if reason not in _ON_ITS_WAY:
+            # The kubelet alternates between the error and "Back-off ...: the same error". Both yield the same message
+            # here.
+            said = f"{reason}: {message}" if message else reason
+            return one_line(said[max(0, said.find("ErrImagePull: ")) :])
+    if status.get("phase") in ("Pending", "Failed"):
+        # The kubelet has rejected or evicted the whole pod, for example because of resources, a taint or a volume.
+        return one_line(status.get("message") or "")
+    return ""
+
+
+def _claims(pod: Object) -> int:
+    return sum("persistentVolumeClaim" in volume for volume in (pod.get("spec") or {}).get("volumes") or ())
+
+
+def _is_preparing(pod: Object) -> bool:
+    wished = bool(container_spec(pod.get("spec") or {}, constants.PREPARE))
+    ended = (container_status(pod, constants.PREPARE).get("state") or {}).get("terminated") or {}
+    return wished and ended.get("exitCode") != 0
+
+
+def _unprepared(pod: Object) -> str:
+    """Returns the error of a failed preparation, or an empty string. The last error is kept during a retry."""
+    container = container_status(pod, constants.PREPARE)
+    ended = (container.get("state") or {}).get("terminated") or (container.get("lastState") or {}).get("terminated")
+    if not ended or not ended.get("exitCode"):
+        return ""
+    return exit_message(pod, constants.PREPARE, ended) or f"it ended with code {ended['exitCode']}"
+
+
+def one_line(text: str) -> str:
+    """Collapses a message to one line and truncates it to ``MESSAGE_LIMIT_CHARACTERS``."""
+    return " ".join(text.split())[:MESSAGE_LIMIT_CHARACTERS]
+
+
+def _number(meta: Object) -> int | None:
+    text = (meta.get("labels") or {}).get(constants.LABEL_NUMBER, "")
+    return int(text) if text.isdigit() else None
