@@ -1,0 +1,1 @@
+"""Benchmarks. docs/internals/performance.md lists their commands and results."""

@@ -1,6 +1,7 @@
-"""Tests that cannot run on compiled modules say so; `make test-compiled` leaves them out.
+"""Settings for all tests: the Hypothesis profile, the test order, and the choice of compiled or interpreted modules.
 
-The compiled classes cannot be patched or subclassed, and take no stand-ins for each other.
+Compiled classes cannot be patched, subclassed or replaced by fakes. A test that needs any of these is marked
+`interpreted`, and `make test-compiled` skips it.
 """
 
 from __future__ import annotations
@@ -11,55 +12,49 @@ import pytest
 from hypothesis import HealthCheck, settings
 from raftkv_node import compiled
 
+from tests.support.run_policy import LONGEST
+
 CORE = compiled("raftkv_node.raft.core")
 TESTED_COMPILED = tuple(os.environ.get("TESTED_COMPILED", "").split())
-"""Folders whose tests also run on the compiled modules, by another command: here only those that cannot run there."""
-LONGEST = (
-    "tests/image/",
-    "tests/chaos/",
-    "tests/benchmarks/test_instructions.py",
-    "tests/e2e/test_disk_retention.py",
-    "tests/node/server/membership/test_large_cluster.py",
-    "tests/simulation/test_member_simulation.py",
-    "tests/simulation/test_lease_simulation.py",
-)
-"""Files that take minutes: begun first, they leave no worker alone at the end (with `--no-loadscope-reorder`)."""
+"""Paths whose tests another command runs on the compiled modules. Only their `interpreted` tests run here."""
 
-# The same cases in every run, so that what landed stays green; FRESH=1 looks for new ones.
+# Every run uses the same examples, so a failure repeats. FRESH=1 draws new ones.
 settings.register_profile(
-    "house",
+    "raftkv",
     derandomize=not os.environ.get("FRESH"),
     deadline=None,
     suppress_health_check=[HealthCheck.too_slow],
     print_blob=True,
 )
-settings.load_profile("house")
+settings.load_profile("raftkv")
 
 
 def pytest_configure() -> None:
-    """What is asked for is what is tested: without compiled modules the sources would be, and nobody would notice."""
+    """Fails if the imported modules are not the requested kind, so that the wrong build is never tested silently."""
     wanted = os.environ.get("TEST_COMPILED", "")
     found = "all" if compiled() else "core" if CORE else ""
     if wanted != found:
-        raise pytest.UsageError(f"TEST_COMPILED is {wanted!r}, but what would be tested is {found!r}")
+        raise pytest.UsageError(
+            f"TEST_COMPILED is {wanted!r}, but the compiled modules on the import path are {found!r}"
+        )
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
-    """Leave out what cannot run or runs elsewhere, and begin with what takes longest."""
-    elsewhere = [one for one in items if one.nodeid.startswith(TESTED_COMPILED) and not needs_sources(one)]
+    """Deselects tests that another command runs, skips tests that cannot run, and starts the longest tests first."""
+    elsewhere = [item for item in items if item.nodeid.startswith(TESTED_COMPILED) and not needs_sources(item)]
     if elsewhere:
         config.hook.pytest_deselected(items=elsewhere)
         left_out = set(elsewhere)
-        items[:] = [one for one in items if one not in left_out]
-    items.sort(key=place)
+        items[:] = [item for item in items if item not in left_out]
+    items.sort(key=start_order)
     for item in items if CORE else ():
         if mark := needs_sources(item):
             item.add_marker(pytest.mark.skip(reason=f"needs interpreted modules: {mark.args[0]}"))
 
 
-def place(item: pytest.Item) -> int:
-    """Among the longest, or behind them."""
-    return next((at for at, name in enumerate(LONGEST) if item.nodeid.startswith(name)), len(LONGEST))
+def start_order(item: pytest.Item) -> int:
+    """The position of the test in `LONGEST`. All other tests come after those."""
+    return next((index for index, name in enumerate(LONGEST) if item.nodeid.startswith(name)), len(LONGEST))
 
 
 def needs_sources(item: pytest.Item) -> pytest.Mark | None:

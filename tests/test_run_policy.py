@@ -1,6 +1,7 @@
 """CI cannot pass by skipping tests or by retrying a data-safety check (`tests/support/run_policy.py`)."""
 
 import os
+import re
 import subprocess
 import sys
 from fnmatch import fnmatchcase
@@ -8,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.cluster import suite as cluster_suite
 from tests.support import fixed_seeds, run_policy
 from tools import suites
 
@@ -76,7 +78,20 @@ def test_the_timing_list_names_existing_files_outside_the_safety_suites():
     for pattern in run_policy.TIMING_TESTS:
         matched = [file for file in files if fnmatchcase(file, pattern.partition("::")[0])]
         assert matched, pattern
-        assert not [file for file in matched if file.split("/")[1] in safety], pattern
+        assert not [file for file in matched if file.replace("/node/", "/").split("/")[1] in safety], pattern
+
+
+@pytest.mark.parametrize("pattern", run_policy.TIMING_TESTS)
+def test_each_timing_pattern_matches_a_test(pattern):
+    files, _, name = pattern.partition("::")
+    sources = "".join(path.read_text() for path in ROOT.glob(files) if path.suffix == ".py")
+    assert any(fnmatchcase(test, name) for test in re.findall(r"def (test_\w+)", sources))
+
+
+def test_the_lists_that_order_and_select_tests_name_existing_files():
+    playground_only = [f"tests/e2e/{name.partition('::')[0]}" for name in cluster_suite.PLAYGROUND_ONLY]
+    paths = [*run_policy.LONGEST, *cluster_suite.DISRUPTIVE, *playground_only]
+    assert [path for path in paths if not (ROOT / path).exists()] == []
 
 
 def test_seeds_change_only_with_fresh(monkeypatch):

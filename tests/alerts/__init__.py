@@ -1,0 +1,1 @@
+"""`make alerts`: triggers each alert under a real Prometheus."""

@@ -1,0 +1,1 @@
+"""Tests of the benchmarks, and instruction counts that guard against performance regressions."""

@@ -1,0 +1,1 @@
+"""`make chaos`: fault injection into real members under load."""

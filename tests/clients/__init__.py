@@ -1,0 +1,1 @@
+"""`make clients`: the test suites of third-party etcd clients."""

@@ -1,0 +1,1 @@
+"""`make cluster` and `make e2e-cluster`: real Kubernetes in containers."""

@@ -1,0 +1,1 @@
+"""Compatibility with the data and the public interface of earlier releases."""

@@ -1,0 +1,1 @@
+"""`make test-dax`: power cuts in a virtual machine with a DAX file system."""

@@ -1,0 +1,1 @@
+"""End-to-end scenarios with the operator and real members."""

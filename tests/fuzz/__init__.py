@@ -1,0 +1,1 @@
+"""`make fuzz`: fuzz targets for the parsers and the engine."""

@@ -1,0 +1,1 @@
+"""`make kubernetes`: a real Kubernetes control plane that stores its data in RaftKV."""

@@ -1,0 +1,1 @@
+"""Live migrations between etcd and RaftKV."""

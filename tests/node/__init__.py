@@ -1,0 +1,1 @@
+"""Tests of `raftkv_node`. The layout mirrors the package."""

@@ -1,0 +1,1 @@
+"""Tests of `raftkv_operator`. The layout mirrors the package."""

@@ -64,6 +64,17 @@ TIMING_TESTS = (
 """Tests that measure rates, scheduling or memory, or that wait for other processes under a deadline. A busy machine
 disturbs them. Never add a test whose subject is durability or consistency: a retry would hide a real violation."""
 
+LONGEST = (
+    "tests/image/",
+    "tests/chaos/",
+    "tests/benchmarks/test_instructions.py",
+    "tests/e2e/test_disk_retention.py",
+    "tests/node/server/membership/test_large_cluster.py",
+    "tests/simulation/test_member_simulation.py",
+    "tests/simulation/test_lease_simulation.py",
+)
+"""Tests that take minutes. They start first, so that no worker is left running alone (`--no-loadscope-reorder`)."""
+
 NEVER_RETRIED = ("Contradiction", "Violation", "ViolationError", "LostWritesError")
 """The exceptions of the durability and consistency checkers. They are final even in a timing test."""
 

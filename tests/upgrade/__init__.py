@@ -1,0 +1,1 @@
+"""`make test-upgrade`: upgrades and rollbacks of released versions."""

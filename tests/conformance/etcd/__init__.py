@@ -1,0 +1,1 @@
+"""Compares RaftKV's responses with etcd's."""

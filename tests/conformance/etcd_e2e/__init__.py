@@ -1,0 +1,1 @@
+"""`make etcd-e2e`: etcd's own end-to-end tests."""

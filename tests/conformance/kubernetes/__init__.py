@@ -1,0 +1,1 @@
+"""Compares the playground's API server with a recording of a real one."""
