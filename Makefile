@@ -132,7 +132,8 @@ test-unit: venv
 	$(PYTEST) -n 2 --dist worksteal -m 'not slow' $(UNIT)
 
 # These tests run on the compiled modules, as wheels and images ship them. With ONCE=1, test-sources leaves them out.
-ON_COMPILED := tests/node/raft/ tests/node/store/ tests/node/server/ tests/histories/ tests/chaos/ tests/benchmarks/test_instructions.py
+ON_COMPILED := tests/node/raft/ tests/node/store/ tests/node/server/ tests/node/bench/ tests/node/cli/ tests/node/config/ \
+	tests/histories/ tests/chaos/ tests/benchmarks/test_instructions.py
 test-sources: venv
 	$(if $(ONCE),TESTED_COMPILED="$(ON_COMPILED) tests/simulation/") $(PYTEST) -n 2 --dist loadfile --no-loadscope-reorder
 

@@ -1,7 +1,7 @@
 """The subprocess in which a member writes a snapshot for a client.
 
-It is started as `python -m raftkv_node.backup.snapshot_process BACKEND FILE`. It runs at a reduced CPU priority, and is killed
-when the member exits.
+It is started as `python -m raftkv_node.backup.snapshot_process BACKEND FILE`. It runs at a reduced CPU priority,
+and is killed when the member exits.
 """
 
 from __future__ import annotations

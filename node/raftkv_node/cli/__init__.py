@@ -230,7 +230,3 @@ def _unknown(name: str) -> int:
     near = nearest(name, known) or f"; see {_program()} --help"
     tell(f"{_program()}: {name!r} is not a {'flag' if is_flag else 'command'}{near}")
     return EXIT_USAGE
-
-
-if __name__ == "__main__":
-    sys.exit(main())

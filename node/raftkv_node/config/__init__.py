@@ -10,6 +10,8 @@ settings is implemented, accepted without effect and logged, or refused. A secur
 `sources`, `file`     read the command line, the environment and the configuration file
 `loading`, `checks`   build the `NodeConfig` and check combinations of settings
 `reference`           renders the table for ``--help`` and the manual
+`auth_token`          parses ``--auth-token``
+`found_anew`          parses ``--found-anew``
 ====================  ==================================================================
 """
 

@@ -2,8 +2,8 @@
 
 No write is lost, because the source is *fenced* (`remote/fence.py`) before its final revision is read. Keep-alives
 still succeed on the source, so a client there still considers its lock valid. No lease may therefore expire in the
-replica cluster until the source is stopped (`closure`). A failure before the takeover request lifts the fence. After
-that request, the fence stays.
+replica cluster until the source is stopped (`source_shutdown`). A failure before the takeover request lifts the fence.
+After that request, the fence stays.
 
 Several cutover commands may run at once, and earlier ones may have been killed. Each command *claims* the replica
 cluster before it raises a fence, and the fence's ID contains the claim's number. The cluster takes over only for the

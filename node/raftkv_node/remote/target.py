@@ -1,4 +1,4 @@
-"""The server under test: its endpoints, TLS settings, authentication and leader lookup."""
+"""A cluster's endpoints, TLS settings, login and leader lookup, for ``raftkv bench`` and ``raftkv archive``."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ class Endpoint:
 
 @dataclass(frozen=True)
 class Target:
-    """The endpoints of the server under test and the settings for connecting to them."""
+    """The endpoints of a cluster and the settings for connecting to them."""
 
     endpoints: tuple[Endpoint, ...]
     secure: bool = False

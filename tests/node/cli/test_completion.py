@@ -103,7 +103,7 @@ def test_kubectl_itself_asks_for_it(tmp_path: Path) -> None:
 def test_every_command_is_completed() -> None:
     project = tomllib.loads((Path(__file__).parents[3] / "pyproject.toml").read_text())["project"]
     assert completion.PARSERS.keys() >= project["entry-points"]["raftkv.commands"].keys()
-    assert project["scripts"]["kubectl_complete-raftkv"] == "raftkv_node.cli.completion:for_kubectl"
+    assert project["scripts"]["kubectl_complete-raftkv"] == "raftkv_node.completion:for_kubectl"
     assert {path.partition(" ")[0] for path in completion.PARSERS} >= OWN_COMMANDS.keys() - {"node", "version"}
     assert completion.PARSERS.keys() >= {f"snapshot {name}" for name in COMMANDS}
 
