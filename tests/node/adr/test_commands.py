@@ -273,7 +273,7 @@ def test_inspect_shows_what_is_there(real: Member, cli: Cli) -> None:
         assert code == 0
         assert secret not in text, "the secret is nobody's business"
         assert "manifest state: dirty" in lines
-        assert f"ring {real.rings()[0].path}: the manifest's, " in text
+        assert f"ring {real.rings()[0].path}: current, " in text
         assert text.count("  header sequence ") == 2
         assert "2 records (256 bytes) up to LSN" in text
         assert f"segment {real.segments()[0].name}: " in text and "generation 1, LSN 0 to " in text
@@ -286,7 +286,7 @@ def test_inspect_gives_json(real: Member, cli: Cli) -> None:
     assert code == 0
     assert found["manifest"]["generation"] == 1 and "secret" not in found["manifest"]
     (ring,) = found["rings"]
-    assert ring["is"] == "the manifest's" and ring["undrained_records"] == 2 and ring["damage"] is None
+    assert ring["is"] == "current" and ring["undrained_records"] == 2 and ring["damage"] is None
     assert 0 < ring["fill"] < 0.1
     assert [header["sequence"] for header in ring["headers"]] == [2, 1]
     assert found["segments"][0]["valid"] and found["segments"][0]["start_lsn"] == 0
@@ -297,7 +297,7 @@ def test_inspect_tells_strangers_old_rings_and_damage(real: Member, cli: Cli) ->
     ring = real.rings()[0]
     (real.ring_directory / ("00" * 16 + ".ring")).write_bytes(bytes(DATA_OFFSET_BYTES))
     code, lines = cli("inspect", real.data)
-    assert code == 0 and any("no ring (no valid header)" in line for line in lines)
+    assert code == 0 and any("not a log buffer (no valid header)" in line for line in lines)
     real.rewrite_manifest(generation=ring.header.generation + 1)
     assert any(": older, " in line for line in cli("inspect", real.data)[1])
     real.rewrite_manifest(generation=ring.header.generation - 1)
@@ -305,7 +305,7 @@ def test_inspect_tells_strangers_old_rings_and_damage(real: Member, cli: Cli) ->
     real.rewrite_manifest(member_id="ff" * 8)
     assert any(f"of member {0xA1:016x} of cluster {CLUSTER:016x}" in line for line in cli("inspect", real.data)[1])
     code, lines = cli("inspect", real.folder / "nowhere")
-    assert code == EXIT_UNUSABLE and "there is no such folder" in lines[0]
+    assert code == EXIT_UNUSABLE and "no such directory" in lines[0]
     assert read_headers(ring.path) and NUMBER == 3
 
 
@@ -342,12 +342,12 @@ class Found(Environment):
 @pytest.mark.parametrize(
     "found, because",
     [
-        (Probe(Level.PROCESS, Medium.FILE, "tmpfs", "t"), "gone at a reboot"),
-        (Probe(Level.PROCESS, Medium.FILE, "ext4", "u"), "not in DAX state"),
-        (Probe(Level.PROCESS, Medium.FILE, "virtiofs", "u", dax=True), "does not grant MAP_SYNC"),
-        (Probe(Level.PROCESS, Medium.PMEM, "ext4", "u", True, True, "memory_controller"), "cannot write cache lines"),
-        (Probe(Level.KERNEL, Medium.PMEM, "ext4", "u", True, True), "no region names a persistence domain"),
-        (Probe(Level.POWER, Medium.PMEM, "ext4", "u", True, True, "cpu_cache", "none"), "saves it at power loss"),
+        (Probe(Level.PROCESS, Medium.FILE, "tmpfs", "t"), "loses its contents at a reboot"),
+        (Probe(Level.PROCESS, Medium.FILE, "ext4", "u"), "do not use DAX"),
+        (Probe(Level.PROCESS, Medium.FILE, "virtiofs", "u", dax=True), "does not support MAP_SYNC"),
+        (Probe(Level.PROCESS, Medium.PMEM, "ext4", "u", True, True, "memory_controller"), "cannot flush cache lines"),
+        (Probe(Level.KERNEL, Medium.PMEM, "ext4", "u", True, True), "no region reports a persistence domain"),
+        (Probe(Level.POWER, Medium.PMEM, "ext4", "u", True, True, "cpu_cache", "none"), "preserves at power loss"),
     ],
 )
 def test_d12_probe_says_why_a_level_is_what_it_is(found: Probe, because: str) -> None:

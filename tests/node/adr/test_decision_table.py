@@ -176,7 +176,7 @@ def test_row_6_one_generation_with_two_uuids_is_two_histories(member: Member) ->
         shutil.move(member.rings()[0].path, kept)
     used(member, clean=True)
     shutil.move(kept, member.ring_directory / "kept.ring")
-    refused(member, 6, Refusal.MISMATCH, "two histories")
+    refused(member, 6, Refusal.MISMATCH, "histories differ")
 
 
 def test_row_7_a_prepared_disk_beside_a_ring_in_use_is_older(member: Member) -> None:
@@ -461,7 +461,7 @@ def test_segments_that_are_not_mounted_yet_are_absent_and_not_lost(either: Membe
     below = either.folder / "below the mount"
     drain.rename(below)
     drain.mkdir()
-    refused(either, 0, Refusal.ABSENT, "mount what belongs there")
+    refused(either, 0, Refusal.ABSENT, "mount their volume there")
     drain.rmdir()
     refused(either, 0, Refusal.ABSENT)
     below.rename(drain)

@@ -16,8 +16,8 @@ from raftkv_node.cli import main
 
 from tests.support.adr.harness import Machine, Member
 
-FDATASYNC = "as far as the device keeps what it acknowledges"
-UNSEEN = "cannot be seen from here"
+FDATASYNC = "assuming that the device makes acknowledged writes durable"
+UNSEEN = "is not visible to this process"
 MOUNTS = {
     "/": "8:1 ext4 /dev/sda1 rw",
     "/memory": "0:30 tmpfs tmpfs rw,size=1024k",
@@ -106,32 +106,32 @@ def disks(tmp_path: Path) -> FakeDisks:
     [
         ("/data", Level.POWER, FDATASYNC),
         ("/xfs", Level.POWER, FDATASYNC),
-        ("/memory/data", Level.PROCESS, "tmpfs is gone at a reboot"),
+        ("/memory/data", Level.PROCESS, "tmpfs loses its contents at a reboot"),
         ("/over-disk", Level.POWER, f"upper layer in /xfs/upper: fdatasync, {FDATASYNC}"),
-        ("/over-memory", Level.PROCESS, "upper layer in /memory/an upper,: tmpfs is gone"),
-        ("/over-volatile", Level.PROCESS, "mounted with volatile: it syncs nothing"),
+        ("/over-memory", Level.PROCESS, "upper layer in /memory/an upper,: tmpfs loses"),
+        ("/over-volatile", Level.PROCESS, "mounted with volatile, which disables syncs"),
         ("/over-fsync-volatile", Level.PROCESS, "mounted with fsync=volatile"),
         ("/over-unseen", Level.POWER, UNSEEN),
         ("/over-itself", Level.POWER, UNSEEN),
         ("/over-nothing", Level.POWER, UNSEEN),
-        ("/over-over", Level.PROCESS, "tmpfs is gone"),
+        ("/over-over", Level.PROCESS, "tmpfs loses"),
         ("/ext4-nobarrier", Level.KERNEL, "mounted with nobarrier"),
         ("/ext4-barrier-0", Level.KERNEL, "mounted with barrier=0"),
         ("/ext4-barrier-1", Level.POWER, FDATASYNC),
         ("/xfs-nobarrier", Level.KERNEL, "xfs is mounted with nobarrier"),
         ("/over-nobarrier", Level.KERNEL, "mounted with nobarrier"),
-        ("/loop-in-memory", Level.PROCESS, "loop0 lies in /memory/image: tmpfs is gone"),
-        ("/loop-on-disk", Level.POWER, f"loop1 lies in /xfs/image: fdatasync, {FDATASYNC}"),
-        ("/loop-in-memory-nobarrier", Level.PROCESS, "tmpfs is gone"),
+        ("/loop-in-memory", Level.PROCESS, "loop0 is backed by /memory/image: tmpfs loses"),
+        ("/loop-on-disk", Level.POWER, f"loop1 is backed by /xfs/image: fdatasync, {FDATASYNC}"),
+        ("/loop-in-memory-nobarrier", Level.PROCESS, "tmpfs loses"),
         ("/loop-deleted", Level.POWER, UNSEEN),
-        ("/loop-partition", Level.PROCESS, "tmpfs is gone"),
-        ("/mapped-loop", Level.PROCESS, "loop0 lies in /memory/image"),
-        ("/btrfs-loop", Level.PROCESS, "loop0 lies in /memory/image"),
+        ("/loop-partition", Level.PROCESS, "tmpfs loses"),
+        ("/mapped-loop", Level.PROCESS, "loop0 is backed by /memory/image"),
+        ("/btrfs-loop", Level.PROCESS, "loop0 is backed by /memory/image"),
         ("/ram", Level.PROCESS, "ram0 is memory"),
         ("/zram", Level.PROCESS, "zram0 is memory"),
-        ("/nfs", Level.POWER, "as far as what is behind it"),
-        ("/fuse", Level.POWER, "as far as what is behind it"),
-        ("/unshown", Level.POWER, "mountinfo does not show the mount"),
+        ("/nfs", Level.POWER, "assuming that its server"),
+        ("/fuse", Level.POWER, "assuming that its server"),
+        ("/unshown", Level.POWER, "mountinfo does not list the mount"),
     ],
 )
 def test_d12_a_disk_is_worth_what_lies_beneath_it(disks: FakeDisks, folder: str, level: Level, because: str) -> None:
@@ -146,7 +146,7 @@ def test_d12_layers_without_an_end_are_given_up(disks: FakeDisks, tmp_path: Path
         "/over-unseen": "0:44 overlay overlay rw,upperdir=/over-over/u",
     }
     (tmp_path / "mountinfo").write_text(mountinfo(one))
-    assert "so many layers" in disks.durability(Path("/over-over")).because
+    assert "nested too deeply" in disks.durability(Path("/over-over")).because
 
 
 @pytest.mark.parametrize(
@@ -185,7 +185,7 @@ def test_d12_a_refusal_says_why_a_disk_is_weaker(folder: Path) -> None:
 
     member = Member(folder, Overlay(), ring=False).make()
     with pytest.raises(
-        DurabilityTooLow, match=r"\(ext4, ext4 is mounted with nobarrier\) gives durability level kernel"
+        DurabilityTooLow, match=r"\(ext4, ext4 is mounted with nobarrier\) provides durability level kernel"
     ):
         member.open()
     member.open(minimum_durability=Level.KERNEL)[0].close()

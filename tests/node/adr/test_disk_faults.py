@@ -369,7 +369,7 @@ def test_errors_of_the_drain_are_an_alarm_until_it_succeeds(member: Member) -> N
     with pytest.raises(OSError) as caught:
         log.drain()
     log._drain_error(caught.value)
-    assert "tried on a new file" in log.alarms()[ALARM_FAILING]
+    assert "retrying with a new segment file" in log.alarms()[ALARM_FAILING]
     log.drain()
     assert log.alarms() == {}
     log.close()

@@ -132,7 +132,7 @@ def test_a_release_holds_at_once_and_after_a_crash(options: dict[str, Any]) -> N
     with DurableLog.open(**options) as log:
         assert (log.first, log.last) == (61, 100)
         assert [position for position, _ in log.replay()] == list(range(61, 101))
-        with pytest.raises(ValueError, match="only what was appended"):
+        with pytest.raises(ValueError, match="positions that were not appended"):
             log.release(102)
         log.release(101)
         assert list(log.replay()) == []
@@ -213,7 +213,7 @@ def test_a_full_ring_makes_an_append_wait_for_the_drain(room: Path, monkeypatch:
 
     monkeypatch.setattr(RingLog, "drain", held)
     log = DurableLog.open(room / "log", ring=room / "ring", size_bytes=4 * MIB, minimum_durability="process")
-    with pytest.raises(TimeoutError, match="no room within"):
+    with pytest.raises(TimeoutError, match="still full after"):
         while True:
             log.append(b"x" * 500_000, timeout_seconds=0.05)
     full = log.last
@@ -265,7 +265,7 @@ def test_a_close_ends_what_waits_for_room_on_a_full_disk(
     for thread in (waiting, closing):
         thread.join(CLOSE_SECONDS)
         assert not thread.is_alive(), "close waits for room"
-    assert len(ended) == 1 and "closed while it had no room: nothing was appended" in str(ended[0])
+    assert len(ended) == 1 and "closed while the append was waiting for space: nothing was appended" in str(ended[0])
     with pytest.raises(LogFailed):
         log.append(b"too late")
     full.clear()

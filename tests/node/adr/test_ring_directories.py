@@ -298,7 +298,7 @@ def test_a_damaged_ring_that_was_set_aside_may_be_moved_away(member: Member) -> 
     with pytest.raises(Refused, match="is damaged"):
         member.open()
     files = Small(member.pmem, 0)
-    with pytest.raises(Unusable, match=r"move the 1 damaged ones \(\*\.damaged\) elsewhere"):
+    with pytest.raises(Unusable, match=r"move the 1 damaged log buffers \(\*\.damaged\) elsewhere"):
         member.open(files=files, accept_loss=True)
     aside = ring.with_name(ring.name + ".damaged")
     assert aside.stat().st_size == 9000
@@ -659,6 +659,6 @@ def test_d11_members_that_begin_at_once_never_share_a_log_buffer(
         return begin(*found)
 
     monkeypatch.setattr(startup, "_start_log", begin_second)
-    with pytest.raises(Owned, match="give each member of a host an --adr-path of its own"):
+    with pytest.raises(Owned, match="give each member on a host its own --adr-path"):
         member.open()
     assert len(rings_in(member.pmem)) == 1

@@ -132,7 +132,7 @@ def test_m5_a_restarted_member_waits_for_a_dead_one_only_as_long_as_it_was_told(
             one.start()
         wait_until("healthy members", lambda: restarted.healthy() and other.healthy())
         assert get(restarted, b"k") == b"1"
-        assert "members are missing" in restarted.log_text()
+        assert "timed out waiting for unreachable voters" in restarted.log_text()
 
 
 def test_m5_without_patience_a_restarted_member_waits_for_a_quorum_of_the_others(tmp_path: Path) -> None:
@@ -144,7 +144,9 @@ def test_m5_without_patience_a_restarted_member_waits_for_a_quorum_of_the_others
         for one in (restarted, other):
             one.start()
         wait_until("linked members", lambda: restarted.log_text().count("peer link is up") > 2)
-        assert all(one.log_text().count("takes part") == 1 for one in (restarted, other)), "only at their first start"
+        assert all(one.log_text().count("member is participating in consensus") == 1 for one in (restarted, other)), (
+            "only at their first start"
+        )
         dead.start()
         under_test.wait_healthy()
         assert get(restarted, b"k") == b"1"

@@ -78,7 +78,7 @@ def test_m15_the_tools_know_of_a_noted_loss(node: NodeProcess) -> None:
     manifest(node, boot_id=same)
     said: list[str] = []
     assert verify(node.data_dir, output=said.append) == EXIT_PROVEN_LOST
-    assert any(line.startswith("whole up to LSN") for line in said)
+    assert any(line.startswith("intact up to LSN") for line in said)
     assert "proven lost" in said[-1]
     assert verify(node.data_dir, output=said.append, as_json=True) == EXIT_PROVEN_LOST
     assert "proven lost" in json.loads(said[-1])["refused"]

@@ -44,7 +44,7 @@ def test_a_new_log_is_stored_there_and_found_by_a_release_that_ignores_the_setti
     node.arguments = [f"--wal-dir={wal}"]
     node.start()
     assert node.wait() == EXIT_ABSENT
-    assert "mount what belongs there" in node.log_text()
+    assert "mount their volume there" in node.log_text()
 
 
 def test_an_existing_member_ignores_it_and_discovery_until_its_log_is_moved(node, tmp_path):
