@@ -36,7 +36,7 @@ from tests.support.adr.invariants import DRAIN_NEVER_PASSES_DURABLE
 BACKEND = "data/backend"
 
 
-SNAPSHOTS = tuple(f"data/{name}" for name in (install.PARTIAL, install.WHOLE, install.REPLACED))
+SNAPSHOTS = tuple(f"data/{name}" for name in (install.PARTIAL, install.COMPLETE, install.REPLACED))
 
 
 def _is_backend(name: str) -> bool:

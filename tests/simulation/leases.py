@@ -21,7 +21,7 @@ from raftkv_node.server.leases import lessor as lessor_module
 from raftkv_node.server.peers.forwarded import PeerCall
 from raftkv_node.server.peers.links import ForwardedResponse
 from raftkv_node.store import EtcdError, commands
-from raftkv_node.store.lease.apply import DECIDED, LEASE_NUMBER, REMAINING
+from raftkv_node.store.lease.apply import CHECKPOINT, LEADER_STAMP, SIGNED_LEASE_ID
 
 from tests.simulation.clients import KEYS
 from tests.simulation.cluster import MemberWorld
@@ -80,13 +80,13 @@ class LeaseChecks(MemberChecks):
             return super()._model(kind, payload)
         if kind == commands.LEASE_GRANT:
             return self.model.apply(rpc_pb2.LeaseGrantRequest.FromString(payload))
-        decided_in, _ = DECIDED.unpack_from(payload)
-        rest = payload[DECIDED.size :]
-        if kind == commands.LEASE_REMAINING:
-            self.model.tell_remaining(dict(REMAINING.iter_unpack(rest)), decided_in, self._term)
+        decided_in, _ = LEADER_STAMP.unpack_from(payload)
+        rest = payload[LEADER_STAMP.size :]
+        if kind == commands.LEASE_CHECKPOINT:
+            self.model.checkpoint(dict(CHECKPOINT.iter_unpack(rest)), decided_in, self._term)
             self.count("leases told of")
             return None
-        (lease,) = LEASE_NUMBER.unpack(rest)
+        (lease,) = SIGNED_LEASE_ID.unpack(rest)
         try:
             answer = self.model.expire(lease, decided_in, self._term)
         except EtcdError as error:

@@ -71,7 +71,7 @@ def forgets_what_was_told(self: Lessor, leases: Sequence[int]) -> bool:
 def counts_in_any_term(kind: int, payload: bytes, term: int, *rest: Any) -> Any:
     """E3 is forgotten: what a leader has decided counts whenever it comes."""
     if kind == apply.commands.LEASE_EXPIRE:
-        payload = apply.DECIDED.pack(term, 1 << 62) + payload[apply.DECIDED.size :]
+        payload = apply.LEADER_STAMP.pack(term, 1 << 62) + payload[apply.LEADER_STAMP.size :]
     return _apply_lease(kind, payload, term, *rest)
 
 

@@ -11,21 +11,21 @@ from typing import Final
 
 from raftkv_node.api.methods import Method
 from raftkv_node.pb import rpc_pb2
-from raftkv_node.store.auth.checks import permit_root, permits_of
-from raftkv_node.store.auth.state import Accounts
+from raftkv_node.store.auth.checks import permissions_of, require_root
+from raftkv_node.store.auth.state import AuthState
 
 
 class Access(Enum):
     """The access level of an RPC: which callers may invoke it."""
 
-    ANYBODY = "without a login"
+    PUBLIC = "without a login"
     USERS = "whoever has logged in"
-    BY_RIGHTS = "depends on keys or names, and is decided where the call is answered or applied"
+    PER_RESOURCE = "depends on keys or names, and is decided where the call is answered or applied"
     ROOT = "the role root"
 
 
 ACCESS: Final[Mapping[int, Access]] = {
-    **dict.fromkeys((Method.HEALTH_CHECK, Method.HEALTH_WATCH, Method.AUTHENTICATE), Access.ANYBODY),
+    **dict.fromkeys((Method.HEALTH_CHECK, Method.HEALTH_WATCH, Method.AUTHENTICATE), Access.PUBLIC),
     **dict.fromkeys((Method.MEMBER_LIST, Method.STATUS, Method.ALARM), Access.USERS),
     **dict.fromkeys(
         (
@@ -35,13 +35,13 @@ ACCESS: Final[Mapping[int, Access]] = {
             *(Method.LOCK, Method.UNLOCK),
             *(Method.CAMPAIGN, Method.PROCLAIM, Method.LEADER, Method.OBSERVE, Method.RESIGN),
         ),
-        Access.BY_RIGHTS,
+        Access.PER_RESOURCE,
     ),
 }
 """The access level by method. Unlisted methods default to `Access.ROOT`."""
 
 
-FOR_KEYS: Final = frozenset(
+KEY_ACCESS_METHODS: Final = frozenset(
     (
         *(Method.RANGE, Method.RANGE_STREAM, Method.PUT, Method.DELETE_RANGE, Method.TXN, Method.WATCH),
         *(Method.LEASE_REVOKE, Method.LOCK, Method.UNLOCK),
@@ -51,17 +51,17 @@ FOR_KEYS: Final = frozenset(
 """RPCs that access keys. Their auth token must have been issued at the current auth revision."""
 
 
-def permit_call(method: int, message: bytes, accounts: Accounts, user: str) -> None:
+def authorize_call(method: int, message: bytes, accounts: AuthState, user: str) -> None:
     """Raises `EtcdError` if `user` (empty if unauthenticated) lacks the access level that `method` requires.
 
     Permissions that depend on keys or names are checked later, when the call is served or applied.
     """
     access = ACCESS.get(method, Access.ROOT)
-    if access in (Access.ANYBODY, Access.BY_RIGHTS):
+    if access in (Access.PUBLIC, Access.PER_RESOURCE):
         return
-    permits = permits_of(accounts, user)
+    permissions = permissions_of(accounts, user)
     if access == Access.ROOT or (method == Method.ALARM and _changes_alarms(message)):
-        permit_root(permits)
+        require_root(permissions)
 
 
 def _changes_alarms(message: bytes) -> bool:

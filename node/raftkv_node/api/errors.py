@@ -47,7 +47,7 @@ UNHEALTHY = _error(UNAVAILABLE, "unhealthy cluster")
 _LEARNER_UNAVAILABLE = _error(UNAVAILABLE, "rpc not supported for learner")
 
 
-def learner_refusal(client_api_version: bytes | None) -> EtcdError:
+def learner_error(client_api_version: bytes | None) -> EtcdError:
     """Returns the "not supported for learner" error that makes this client version try its next endpoint.
 
     etcd 3.6 changed the status code of this error, and clients compare the code.

@@ -14,7 +14,7 @@ from google.protobuf.descriptor_pb2 import FileDescriptorSet
 from raftkv_node.api.methods import AUTH, CLUSTER, ELECTION, KV, LEASE, LOCKS, MAINTENANCE, WATCH, Method
 
 _ROOTS: Final = ("/v3/", "/v3beta/")
-_FOLDERS: Final[Mapping[str, tuple[str, Mapping[str, str]]]] = {
+_ROUTES: Final[Mapping[str, tuple[str, Mapping[str, str]]]] = {
     "kv/": (
         KV,
         {"range": "Range", "put": "Put", "deleterange": "DeleteRange", "txn": "Txn", "compaction": "Compact"},
@@ -99,9 +99,9 @@ _FOLDERS: Final[Mapping[str, tuple[str, Mapping[str, str]]]] = {
 def routes() -> list[tuple[str, str]]:
     """Returns (HTTP path, gRPC method path) for every gateway route."""
     return [
-        (f"{root}{folder}{name}", f"/{service}/{rpc}")
+        (f"{root}{prefix}{name}", f"/{service}/{rpc}")
         for root in _ROOTS
-        for folder, (service, names) in _FOLDERS.items()
+        for prefix, (service, names) in _ROUTES.items()
         for name, rpc in names.items()
     ]
 

@@ -14,7 +14,7 @@ from mypy_extensions import mypyc_attr
 
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.store import commands
-from raftkv_node.store.apply.compare_and_put import read_swap
+from raftkv_node.store.apply.compare_and_put import match_compare_and_put
 from raftkv_node.store.encoding import simple_put
 from raftkv_node.store.errors import MALFORMED_REQUEST, NO_SPACE, REQUEST_TOO_LARGE, EtcdError
 from raftkv_node.store.validate import (
@@ -87,9 +87,9 @@ def _is_plain(payload: bytes, limit_bytes: int) -> bool:
     return simple_put(payload) > 0 and len(payload) <= limit_bytes
 
 
-def _is_swap(payload: bytes, limit_bytes: int) -> bool:
-    """Returns whether a transaction is a simple compare-and-put (`Swap`), and is within the size limit."""
-    return len(payload) <= limit_bytes and read_swap(payload) is not None
+def _is_compare_and_put(payload: bytes, limit_bytes: int) -> bool:
+    """Returns whether a transaction is a simple compare-and-put (`CompareAndPut`), and is within the size limit."""
+    return len(payload) <= limit_bytes and match_compare_and_put(payload) is not None
 
 
 def admit_puts(call_ids: list[int], payloads: list[bytes], limit_bytes: int) -> Admitted:
@@ -144,11 +144,11 @@ def within_quota(kind: int, admitted: Admitted, room_bytes: int = 0) -> Admitted
     return kept
 
 
-def sort_txns(call_ids: list[int], payloads: list[bytes], limit_bytes: int, max_txn_ops: int) -> Txns:
+def admit_txns(call_ids: list[int], payloads: list[bytes], limit_bytes: int, max_txn_ops: int) -> Txns:
     """Validates a batch of Txn requests and splits them into writes and reads. Compare-and-puts are not parsed."""
     txns = Txns(Admitted([], [], []), [], [])
     for call_id, payload in zip(call_ids, payloads, strict=True):
-        if max_txn_ops > 0 and _is_swap(payload, limit_bytes):
+        if max_txn_ops > 0 and _is_compare_and_put(payload, limit_bytes):
             txns.writes.call_ids.append(call_id)
             txns.writes.payloads.append(payload)
             continue
@@ -166,7 +166,7 @@ def sort_txns(call_ids: list[int], payloads: list[bytes], limit_bytes: int, max_
     return txns
 
 
-def sort_ranges(call_ids: list[int], payloads: list[bytes], limit_bytes: int) -> Ranges:
+def admit_ranges(call_ids: list[int], payloads: list[bytes], limit_bytes: int) -> Ranges:
     """Validates a batch of Range requests and splits them into serializable and linearizable reads."""
     ranges = Ranges([], [], [])
     for call_id, payload in zip(call_ids, payloads, strict=True):

@@ -13,28 +13,28 @@ from raftkv_node.store.lease.apply import MAX_TTL_SECONDS
 
 
 def admit_grants(
-    call_ids: Sequence[int], payloads: Sequence[bytes], least_ttl_seconds: int, new_id: Callable[[], int]
+    call_ids: Sequence[int], payloads: Sequence[bytes], min_ttl_seconds: int, new_id: Callable[[], int]
 ) -> tuple[Admitted, Admitted]:
-    """Validates a batch of LeaseGrant requests and raises each TTL to at least `least_ttl_seconds`.
+    """Validates a batch of LeaseGrant requests and raises each TTL to at least `min_ttl_seconds`.
 
     Returns two groups: grants whose id was generated here, and grants whose id the client chose. All errors are in the
     first group.
     """
-    made, chosen = Admitted([], [], []), Admitted([], [], [])
+    generated, chosen = Admitted([], [], []), Admitted([], [], [])
     for call_id, payload in zip(call_ids, payloads, strict=True):
         try:
             request = rpc_pb2.LeaseGrantRequest.FromString(payload)
         except DecodeError:
-            made.errors.append((call_id, MALFORMED_REQUEST))
+            generated.errors.append((call_id, MALFORMED_REQUEST))
             continue
         if request.TTL > MAX_TTL_SECONDS:
-            made.errors.append((call_id, LEASE_TTL_TOO_LARGE))
+            generated.errors.append((call_id, LEASE_TTL_TOO_LARGE))
             continue
-        admitted = chosen if request.ID else made
-        granted = rpc_pb2.LeaseGrantRequest(ID=request.ID or new_id(), TTL=max(request.TTL, least_ttl_seconds))
+        admitted = chosen if request.ID else generated
+        granted = rpc_pb2.LeaseGrantRequest(ID=request.ID or new_id(), TTL=max(request.TTL, min_ttl_seconds))
         admitted.call_ids.append(call_id)
         admitted.payloads.append(granted.SerializeToString())
-    return made, chosen
+    return generated, chosen
 
 
 def admit_revocations(call_ids: Sequence[int], payloads: Sequence[bytes]) -> Admitted:

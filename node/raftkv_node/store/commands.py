@@ -32,14 +32,14 @@ MEMBER_ATTRIBUTES: Final = 5
 
 LEASE_GRANT: Final = 16
 """Payload: a LeaseGrantRequest with a generated id that was never used before, and the final TTL."""
-LEASE_GRANT_CHOSEN: Final = 17
+LEASE_GRANT_WITH_ID: Final = 17
 """Like LEASE_GRANT, but the client chose the id, so an earlier lease may have had the same id."""
 LEASE_REVOKE: Final = 18
 LEASE_EXPIRE: Final = 19
-"""Payload: `leasing.DECIDED`, followed by the lease id."""
-LEASE_REMAINING: Final = 20
-"""A checkpoint of remaining TTLs. Payload: `leasing.DECIDED`, followed by any number of `leasing.REMAINING`."""
-LEASE_KINDS: Final = frozenset((LEASE_GRANT, LEASE_GRANT_CHOSEN, LEASE_REVOKE, LEASE_EXPIRE, LEASE_REMAINING))
+"""Payload: `leasing.LEADER_STAMP`, followed by the lease id."""
+LEASE_CHECKPOINT: Final = 20
+"""A checkpoint of remaining TTLs. Payload: `leasing.LEADER_STAMP`, followed by any number of `leasing.CHECKPOINT`."""
+LEASE_KINDS: Final = frozenset((LEASE_GRANT, LEASE_GRANT_WITH_ID, LEASE_REVOKE, LEASE_EXPIRE, LEASE_CHECKPOINT))
 
 USER_ADD: Final = 36
 """Payload: an AuthUserAddRequest with the password's bcrypt hash, as text, in place of the password."""
@@ -56,37 +56,39 @@ AUTH_ENABLE: Final = 45
 AUTH_DISABLE: Final = 46
 LOG_IN: Final = 47
 """Payload: `account_changes.encode_login`."""
-ACCOUNT_KINDS: Final = frozenset(range(USER_ADD, LOG_IN + 1))
+AUTH_KINDS: Final = frozenset(range(USER_ADD, LOG_IN + 1))
 
 CALLER: Final = 48
 """Sets the caller for the following requests in the batch, up to the next CALLER. Payload: `permissions.encode_caller`,
 or empty for an unauthenticated caller."""
 ALARM: Final = 64
 """Payload: a client's AlarmRequest that raises or disarms an alarm."""
-ALARM_BY_ITSELF: Final = 65
+AUTOMATIC_ALARM: Final = 65
 """Like ALARM, but issued automatically by a member. It does not affect alarms that a client raised."""
-ALARM_KINDS: Final = frozenset((ALARM, ALARM_BY_ITSELF))
+ALARM_KINDS: Final = frozenset((ALARM, AUTOMATIC_ALARM))
 
 FOLLOW: Final = 80
 """Payload: an `admin.FollowStep`."""
 TIME: Final = 90
-"""A timestamp. Payload: `MOMENT`. All earlier entries were in the log by that time, according to the clock of the
+"""A timestamp. Payload: `TIMESTAMP`. All earlier entries were in the log by that time, according to the clock of the
 leader that appended it. Timestamps increase along the log."""
-MOMENT: Final = struct.Struct(">Q")
+TIMESTAMP: Final = struct.Struct(">Q")
 """A Unix time in milliseconds."""
 
-OF_MEMBERS: Final = frozenset((MEMBER_ATTRIBUTES, LEASE_EXPIRE, LEASE_REMAINING, LOG_IN, ALARM_BY_ITSELF, FOLLOW, TIME))
+INTERNAL_KINDS: Final = frozenset(
+    (MEMBER_ATTRIBUTES, LEASE_EXPIRE, LEASE_CHECKPOINT, LOG_IN, AUTOMATIC_ALARM, FOLLOW, TIME)
+)
 """Kinds that need no permission check when applied. Members either issue them on their own, or check the permission
 before proposing."""
 
-IN_THE_LOG: Final = "a command in the log"
+LOG_COMMAND_DESCRIPTION: Final = "a command in the log"
 """The description of the unsupported item in an `UnknownCommand` error."""
 
 # Reserved kind numbers: up to 31 for leases, 32 to 63 for authentication, 64 to 79 for alarms and versions, 80 to 89
 # for replica clusters, 90 to 95 for time.
 LEVELS: Final[Mapping[int, int]] = {
     **dict.fromkeys((PUT, DELETE_RANGE, TXN, COMPACT, MEMBER_ATTRIBUTES), 0),
-    **dict.fromkeys(LEASE_KINDS | ACCOUNT_KINDS | ALARM_KINDS | {CALLER, FOLLOW, TIME}, 1),
+    **dict.fromkeys(LEASE_KINDS | AUTH_KINDS | ALARM_KINDS | {CALLER, FOLLOW, TIME}, 1),
 }
 """The minimum feature level at which each kind may be proposed (L5). A member stops at a kind that it does not know."""
 HIGHEST_LEVEL: Final = max(LEVELS.values())
@@ -139,19 +141,19 @@ def encode_batch(origin: int, first_seq: int, kinds: bytes | Sequence[int], payl
 def origin_of(data: bytes) -> tuple[int, int]:
     """Returns a batch's (origin, first sequence) without decoding it. Raises `CommandError` for a bad header."""
     if len(data) < _HEADER_BYTES or data[0] != VERSION:
-        raise _no_batch(data)
+        raise _invalid_batch(data)
     header = _HEADER.unpack_from(data)
     return header[1], header[2]
 
 
-def _no_batch(data: bytes) -> CommandError:
+def _invalid_batch(data: bytes) -> CommandError:
     """Returns the error for data that is not a batch of the supported version."""
     if data and data[0] > VERSION:
-        return UnknownCommand(IN_THE_LOG, f"a batch of version {data[0]}")
+        return UnknownCommand(LOG_COMMAND_DESCRIPTION, f"a batch of version {data[0]}")
     return CommandError(f"a command batch of {len(data)} bytes that begins with {data[:1].hex()}")
 
 
-def tables_of(data: bytes) -> tuple[int, int]:
+def kinds_table(data: bytes) -> tuple[int, int]:
     """Returns the offset of a batch's kinds table and the request count, or (0, 0) if `data` is not a batch.
 
     The lengths and payloads follow the kinds.
@@ -163,8 +165,8 @@ def tables_of(data: bytes) -> tuple[int, int]:
 
 def holds(data: bytes, kind: int) -> bool:
     """Returns whether an encoded batch contains a request of `kind`, without decoding the batch."""
-    at, count = tables_of(data)
-    return data.find(kind, at, at + count) >= 0
+    offset, count = kinds_table(data)
+    return data.find(kind, offset, offset + count) >= 0
 
 
 def decode_batch(data: bytes) -> Batch:
@@ -173,7 +175,7 @@ def decode_batch(data: bytes) -> Batch:
     Raises `CommandError` unless `data` is exactly one valid batch, and `UnknownCommand` if its version is too new.
     """
     if len(data) < _HEADER_BYTES or data[0] != VERSION:
-        raise _no_batch(data)
+        raise _invalid_batch(data)
     header = _HEADER.unpack_from(data)
     count: int = header[3]
     end = _HEADER_BYTES + count * 5
@@ -204,4 +206,4 @@ def check_known(kinds: bytes) -> None:
     """Raises `UnknownCommand` if any kind is from a newer release. Call it before the batch has any effect."""
     unknown = kinds.translate(None, _KNOWN)
     if unknown:
-        raise UnknownCommand(IN_THE_LOG, f"kind {unknown[0]}")
+        raise UnknownCommand(LOG_COMMAND_DESCRIPTION, f"kind {unknown[0]}")

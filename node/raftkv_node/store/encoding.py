@@ -85,19 +85,19 @@ def tombstone_records(keys: Sequence[bytes], mod: int) -> list[bytes]:
     return [heads[len(key)] + key + end if len(key) < 128 else b"\x0a" + varint(len(key)) + key + end for key in keys]
 
 
-def read_varint(data: bytes, at: int) -> tuple[int, int]:
-    """Returns the varint at offset `at` and the offset after it. Raises `IndexError` if the data is truncated."""
-    byte = data[at]
-    at += 1
+def read_varint(data: bytes, offset: int) -> tuple[int, int]:
+    """Returns the varint at offset `offset` and the offset after it. Raises `IndexError` if the data is truncated."""
+    byte = data[offset]
+    offset += 1
     if byte < 128:
-        return byte, at
+        return byte, offset
     number, shift = byte & 127, 7
     while True:
-        byte = data[at]
-        at += 1
+        byte = data[offset]
+        offset += 1
         number |= (byte & 127) << shift
         if byte < 128:
-            return number, at
+            return number, offset
         shift += 7
 
 
@@ -106,8 +106,8 @@ def record_key(data: bytes) -> bytes:
     length = data[1]
     if length < 128:
         return data[2 : 2 + length]
-    length, at = read_varint(data, 1)
-    return data[at : at + length]
+    length, offset = read_varint(data, 1)
+    return data[offset : offset + length]
 
 
 def record_numbers(data: bytes) -> tuple[bytes, int, int, int]:
@@ -118,18 +118,18 @@ def record_numbers(data: bytes) -> tuple[bytes, int, int, int]:
     try:
         if data[0] != 0x0A:
             raise ValueError("no key")
-        length, at = read_varint(data, 1)
-        key = data[at : at + length]
-        at += length
-        if data[at] != 0x10:
+        length, offset = read_varint(data, 1)
+        key = data[offset : offset + length]
+        offset += length
+        if data[offset] != 0x10:
             raise ValueError("no create revision")
-        create, at = read_varint(data, at + 1)
-        if data[at] != 0x18:
+        create, offset = read_varint(data, offset + 1)
+        if data[offset] != 0x18:
             raise ValueError("no modification revision")
-        mod, at = read_varint(data, at + 1)
-        if data[at] != 0x20:
+        mod, offset = read_varint(data, offset + 1)
+        if data[offset] != 0x20:
             raise ValueError("no version")
-        version, at = read_varint(data, at + 1)
+        version, offset = read_varint(data, offset + 1)
     except IndexError:
         raise ValueError("cut short") from None
     return key, create, mod, version
@@ -137,16 +137,16 @@ def record_numbers(data: bytes) -> tuple[bytes, int, int, int]:
 
 def record_lease(data: bytes) -> int:
     """Returns the lease id (the last field) of a stored record that is not a tombstone, or 0 if it has none."""
-    length, at = read_varint(data, 1)
-    at += length
+    length, offset = read_varint(data, 1)
+    offset += length
     for _ in range(3):
-        _, at = read_varint(data, at + 1)
-    if at < len(data) and data[at] == 0x2A:
-        length, at = read_varint(data, at + 1)
-        at += length
-    if at >= len(data):
+        _, offset = read_varint(data, offset + 1)
+    if offset < len(data) and data[offset] == 0x2A:
+        length, offset = read_varint(data, offset + 1)
+        offset += length
+    if offset >= len(data):
         return 0
-    lease, _ = read_varint(data, at + 1)
+    lease, _ = read_varint(data, offset + 1)
     return signed(lease)
 
 

@@ -105,10 +105,10 @@ TOO_MANY_REQUESTS = _error(RESOURCE_EXHAUSTED, "too many requests")
 CORRUPT = _error(DATA_LOSS, "corrupt cluster")
 
 # Replica clusters.
-FOLLOWS = EtcdError(
+REPLICA_READ_ONLY = EtcdError(
     FAILED_PRECONDITION, "raftkv: this cluster follows another one, and takes no writes until it is opened"
 )
-IS_LOADING = EtcdError(UNAVAILABLE, "raftkv: this cluster takes in a snapshot of the one that it follows")
+REPLICA_LOADING = EtcdError(UNAVAILABLE, "raftkv: this cluster takes in a snapshot of the one that it follows")
 
 # Leases.
 LEASE_NOT_FOUND = _error(NOT_FOUND, "requested lease not found")

@@ -10,7 +10,7 @@ Interval = tuple[bytes, bytes | None]
 
 
 @final
-class KeyRanges:
+class IntervalSet:
     """A union of half-open key intervals, stored merged and sorted. An end of `None` is unbounded."""
 
     __slots__ = ("_ends", "_starts")
@@ -19,7 +19,7 @@ class KeyRanges:
         """Merges `intervals`. Empty intervals, whose end is not after their start, are ignored."""
         self._starts: Final[list[bytes]] = []
         self._ends: Final[list[bytes | None]] = []
-        for start, end in sorted(intervals, key=lambda one: one[0]):
+        for start, end in sorted(intervals, key=lambda interval: interval[0]):
             if end is not None and end <= start:
                 continue
             last = self._ends[-1] if self._ends else b""
@@ -30,16 +30,16 @@ class KeyRanges:
                 self._ends[-1] = end
 
     def __contains__(self, key: bytes) -> bool:
-        at = bisect_right(self._starts, key) - 1
-        if at < 0:
+        i = bisect_right(self._starts, key) - 1
+        if i < 0:
             return False
-        end = self._ends[at]
+        end = self._ends[i]
         return end is None or key < end
 
     def covers(self, start: bytes, end: bytes | None) -> bool:
         """Returns whether the union contains every key in [start, end)."""
-        at = bisect_right(self._starts, start) - 1
-        if at < 0:
+        i = bisect_right(self._starts, start) - 1
+        if i < 0:
             return False
-        last = self._ends[at]
+        last = self._ends[i]
         return last is None or (end is not None and start < last and end <= last)

@@ -33,18 +33,18 @@ def interval_end(range_end: bytes, key: bytes) -> bytes | None:
     return None if range_end == b"\0" else range_end
 
 
-def resolve_revision(asked: int, current: int, compacted: int) -> int:
-    """Returns the revision to read at, which is `current` if `asked` is 0 or negative.
+def resolve_revision(requested: int, current: int, compacted: int) -> int:
+    """Returns the revision to read at, which is `current` if `requested` is 0 or negative.
 
     Raises `EtcdError` for a future or compacted revision. Reading at exactly the compact revision is allowed.
     """
-    if asked > current:
+    if requested > current:
         raise FUTURE_REVISION.fresh()
-    if asked <= 0:
+    if requested <= 0:
         return current
-    if asked < compacted:
+    if requested < compacted:
         raise COMPACTED.fresh()
-    return asked
+    return requested
 
 
 def has_filters(request: RangeRequest) -> bool:
@@ -69,14 +69,14 @@ def scan_limit(request: RangeRequest) -> int:
 
 def without_value(record: bytes) -> bytes:
     """Returns the encoded record without its value field."""
-    length, at = read_varint(record, 1)
-    at += length
+    length, offset = read_varint(record, 1)
+    offset += length
     for _ in range(3):
-        _, at = read_varint(record, at + 1)
-    if at >= len(record) or record[at] != 0x2A:
+        _, offset = read_varint(record, offset + 1)
+    if offset >= len(record) or record[offset] != 0x2A:
         return record
-    length, end = read_varint(record, at + 1)
-    return record[:at] + record[end + length :]
+    length, end = read_varint(record, offset + 1)
+    return record[:offset] + record[end + length :]
 
 
 def _filter(records: Sequence[bytes], request: RangeRequest) -> list[bytes]:

@@ -16,7 +16,7 @@ import lmdb
 from google.protobuf.message import DecodeError
 
 from raftkv_node.store.apply.alarms import Alarms
-from raftkv_node.store.apply.replica_cluster import FOLLOWING, Following
+from raftkv_node.store.apply.replica_cluster import FOLLOWING, ReplicaState
 from raftkv_node.store.backend.database import (
     ALARMS_KEY,
     APPLIED,
@@ -30,7 +30,7 @@ from raftkv_node.store.backend.database import (
     VERSION_KEY,
     Backend,
     check_version,
-    reading_failed,
+    read_error,
 )
 from raftkv_node.store.mvcc.state import Mvcc
 from raftkv_node.util.threads import nicely
@@ -55,7 +55,7 @@ class Recovered:
     configuration_index: int = 0
     members: dict[int, bytes] = field(default_factory=dict)
     alarms: Alarms = field(default_factory=Alarms)
-    following: Following = field(default_factory=Following)
+    following: ReplicaState = field(default_factory=ReplicaState)
 
 
 @dataclass(frozen=True, slots=True)
@@ -67,16 +67,16 @@ class Committed:
     configuration: bytes
 
 
-def committed(folder: Path) -> Committed | None:
+def committed(directory: Path) -> Committed | None:
     """Reads the last commit's metadata from a backend that is not open, without modifying it.
 
     Returns None if the backend is missing or unreadable. Raises `StoreNewer` if a newer release wrote it.
     """
     try:
-        with lmdb.open(str(folder), max_dbs=8, readonly=True, create=False, lock=False) as env, env.begin() as txn:
+        with lmdb.open(str(directory), max_dbs=8, readonly=True, create=False, lock=False) as env, env.begin() as txn:
             meta = env.open_db(b"meta", txn=txn, create=False)
             found = {key: txn.get(key, db=meta) for key in (VERSION_KEY, APPLIED_KEY, CONFIGURATION_KEY)}
-        check_version(folder, found[VERSION_KEY] or VERSION.pack(FIRST_VERSION))
+        check_version(directory, found[VERSION_KEY] or VERSION.pack(FIRST_VERSION))
         index, term = APPLIED.unpack(found[APPLIED_KEY] or bytes(APPLIED.size))
         return Committed(index, term, (found[CONFIGURATION_KEY] or b"")[_INDEX_BYTES:])
     except (lmdb.Error, struct.error, StoreCorrupt):
@@ -88,7 +88,7 @@ def recover(backend: Backend, mvcc: Mvcc) -> Recovered:
     try:
         return _recover(backend, mvcc)
     except lmdb.Error as error:
-        raise reading_failed(backend.path, error) from error
+        raise read_error(backend.path, error) from error
 
 
 def _recover(backend: Backend, mvcc: Mvcc) -> Recovered:
@@ -106,14 +106,14 @@ def _recover(backend: Backend, mvcc: Mvcc) -> Recovered:
             mvcc.revision, mvcc.compact_revision = REVISIONS.unpack(meta[REVISION_KEY])
         found.members = backend.load_members()
         found.alarms = Alarms(meta.get(ALARMS_KEY, b""))
-        found.following = Following(meta.get(FOLLOWING_KEY, b""))
+        found.following = ReplicaState(meta.get(FOLLOWING_KEY, b""))
         for key, value in backend.load_leases():
             mvcc.leases.restore(signed(LEASE_ID.unpack(key)[0]), *LEASE.unpack(value))
         for key, value in backend.load_accounts():
             mvcc.accounts.restore(key, value)
     except (struct.error, ValueError, DecodeError) as error:
         raise StoreCorrupt(f"the backend's meta data cannot be read: {error}") from error
-    collecting = gc.isenabled()
+    gc_was_enabled = gc.isenabled()
     gc.disable()  # Loading may create a million entries, and none of them is garbage.
     try:
         load = partial(_load_records, backend, mvcc, found.following)
@@ -121,16 +121,16 @@ def _recover(backend: Backend, mvcc: Mvcc) -> Recovered:
         at_start = threading.current_thread() is threading.main_thread()
         newest = nicely("store-opening", load) if at_start and backend.size_in_use_bytes >= LARGE_BYTES else load()
     finally:
-        if collecting:
+        if gc_was_enabled:
             gc.enable()
     if newest > mvcc.revision + found.following.active:
         raise StoreCorrupt(f"the backend holds revision {newest}, but its newest one should be {mvcc.revision}")
     return found
 
 
-def _load_records(backend: Backend, mvcc: Mvcc, following: Following) -> int:
+def _load_records(backend: Backend, mvcc: Mvcc, following: ReplicaState) -> int:
     """Rebuilds the index in one scan of the backend. Returns the highest main revision found, or 0."""
-    seen = record_id(mvcc.revision + 1) if following.phase == FOLLOWING else b"\xff"
+    first_staged = record_id(mvcc.revision + 1) if following.phase == FOLLOWING else b"\xff"
     index, restore, leases = mvcc.index, mvcc.restore, mvcc.leases
     lease_of: dict[bytes, int] = {}
     has_leases = bool(leases)
@@ -138,7 +138,7 @@ def _load_records(backend: Backend, mvcc: Mvcc, following: Following) -> int:
     try:
         with backend.all_records() as records:
             for rid, data in records:
-                if rid >= seen:
+                if rid >= first_staged:
                     following.staged.append((rid, data))
                     continue
                 entry = restore(rid, data)

@@ -14,7 +14,7 @@ applied index of the last synced transaction, and the log is replayed from there
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from pathlib import Path as FilePath
+from pathlib import Path as Path
 from typing import Any, Final
 
 from raftkv_node.adr import os_errors
@@ -22,9 +22,9 @@ from raftkv_node.pb import rpc_pb2
 from raftkv_node.store import commands
 from raftkv_node.store.apply import prefetch
 from raftkv_node.store.apply.state_machine import StateMachine
-from raftkv_node.store.auth.state import Accounts
+from raftkv_node.store.auth.state import AuthState
 from raftkv_node.store.backend.database import Backend
-from raftkv_node.store.backend.prefix_metrics import Listed
+from raftkv_node.store.backend.prefix_metrics import MonitoredPrefixes
 from raftkv_node.store.encoding import one_record_response
 from raftkv_node.store.errors import (
     StoreError,
@@ -37,7 +37,7 @@ from raftkv_node.store.ranges import (
     has_filters,
 )
 from raftkv_node.store.reads.cold_keys import ColdKeys
-from raftkv_node.store.reads.hash_kv import no_rest
+from raftkv_node.store.reads.hash_kv import no_pause
 from raftkv_node.store.reads.range_stream import RangeCursor
 from raftkv_node.store.reads.reader import Reader
 from raftkv_node.store.reads.views import ColdRead
@@ -57,7 +57,7 @@ class Store(StateMachine):
     def __init__(self, backend: Backend, value_cache_bytes: int, buffer_limit_bytes: int) -> None:
         super().__init__(backend, value_cache_bytes)
         self.buffer_limit_bytes = buffer_limit_bytes
-        self.listed: Listed | None = None
+        self.listed: MonitoredPrefixes | None = None
         """The key prefixes that have their own metrics."""
         self.ranges_total = 0
         self._reader = Reader(self.mvcc, self._pins)
@@ -67,7 +67,7 @@ class Store(StateMachine):
     @classmethod
     def open(
         cls,
-        path: FilePath | str,
+        path: Path | str,
         *,
         cluster_id: int = 0,
         member_id: int = 0,
@@ -77,7 +77,7 @@ class Store(StateMachine):
         commit_interval_seconds: float = 0.1,
         on_commit: Callable[[int], None] | None = None,
         start_thread: bool = True,
-        listed: Listed | None = None,
+        listed: MonitoredPrefixes | None = None,
     ) -> Store:
         """Opens or creates the store in the directory `path` and rebuilds its index.
 
@@ -88,13 +88,13 @@ class Store(StateMachine):
         Raises `StoreError` if the store cannot be used: `StoreUnusable` if the cause can be fixed, and `StoreCorrupt`
         if its files are inconsistent.
         """
-        folder = FilePath(path)
+        directory = Path(path)
         try:
-            folder.mkdir(mode=0o700, parents=True, exist_ok=True)
+            directory.mkdir(mode=0o700, parents=True, exist_ok=True)
         except OSError as error:
             raise StoreUnusable(f"the backend's folder cannot be made: {os_errors.describe_error(error)}") from error
         backend = Backend(
-            folder,
+            directory,
             quota_bytes=quota_backend_bytes,
             commit_interval_seconds=commit_interval_seconds,
             urgent_bytes=buffer_limit_bytes // 2,
@@ -144,7 +144,7 @@ class Store(StateMachine):
         self._view, self._pins, self._reader = other._view, other._pins, other._reader
         self._compactor = other._compactor
         self._compactor.inherit(compactor)
-        self._deletion, self._foreseen_index = None, 0
+        self._deletion, self._planned_index = None, 0
         self.set_term(other.applied_term)
         before.retire(compactor.sweep)
         if old.started:
@@ -193,7 +193,7 @@ class Store(StateMachine):
         return self.mvcc.leases
 
     @property
-    def accounts(self) -> Accounts:
+    def accounts(self) -> AuthState:
         """The auth state: users, roles and sessions."""
         return self.mvcc.accounts
 
@@ -295,20 +295,20 @@ class Store(StateMachine):
         """
         return self.mvcc.cache.evicted
 
-    def needs_of(self, batch: commands.Batch, want_results: bool) -> prefetch.Needs | None:
+    def needs_of(self, batch: commands.Batch, want_results: bool) -> prefetch.ReadSet | None:
         """Returns the keys and ranges that applying the batch may read, or None if there are none."""
         return prefetch.needs_of(batch, want_results, self.mvcc)
 
-    def cold_records(self, needs: prefetch.Needs, have: dict[bytes, bytes]) -> list[bytes]:
+    def cold_records(self, needs: prefetch.ReadSet, have: dict[bytes, bytes]) -> list[bytes]:
         """Returns the ids of the records to prefetch for `needs`, except those in `have`.
 
         Records in the commit queue are added to `have` instead. Together they are limited to
-        `ahead.AHEAD_ENTRY_RECORDS`.
+        `ahead.MAX_PREFETCH_RECORDS`.
         """
         return prefetch.cold_records(needs, self.mvcc, self._view, have)
 
     def read_records(self, ids: Sequence[bytes]) -> dict[bytes, bytes]:
-        """Prefetches records on a worker, stopping after the one that reaches `ahead.AHEAD_ENTRY_BYTES`."""
+        """Prefetches records on a worker, stopping after the one that reaches `ahead.MAX_PREFETCH_BYTES`."""
         return prefetch.read_records(self.mvcc, ids)
 
     # Background compaction.
@@ -390,7 +390,7 @@ class Store(StateMachine):
         self.txns_total += 1
         return self._reader.start_txn(request, self.header())
 
-    def start_hash(self, revision: int = 0, rest: Callable[[float], object] = no_rest) -> ColdRead:
+    def start_hash(self, revision: int = 0, rest: Callable[[float], object] = no_pause) -> ColdRead:
         """Returns a worker job that computes HashKV at `revision` (0 means the current revision).
 
         The job calls `rest` after each slice with its duration. Raises `EtcdError` for a future or compacted revision.

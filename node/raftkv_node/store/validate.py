@@ -22,7 +22,7 @@ from raftkv_node.store.errors import (
     VALUE_PROVIDED,
     EtcdError,
 )
-from raftkv_node.store.interval_set import Interval, KeyRanges
+from raftkv_node.store.interval_set import Interval, IntervalSet
 from raftkv_node.store.ranges import has_filters, interval_end
 
 DEFAULT_MAX_TXN_OPS: Final = 128
@@ -140,11 +140,11 @@ def _collect(ops: Iterable[rpc_pb2.RequestOp]) -> tuple[set[bytes], list[Interva
         then_puts, then_deletes = _collect(txn.success)
         else_puts, else_deletes = _collect(txn.failure)
         nested_puts = then_puts | else_puts
-        _check_apart(nested_puts, puts, deletes)
+        _check_disjoint(nested_puts, puts, deletes)
         puts |= nested_puts
         deletes += then_deletes
         deletes += else_deletes
-    _check_apart(own, puts, deletes)
+    _check_disjoint(own, puts, deletes)
     before = len(puts)
     puts.update(own)
     if len(puts) < before + len(own):
@@ -152,12 +152,12 @@ def _collect(ops: Iterable[rpc_pb2.RequestOp]) -> tuple[set[bytes], list[Interva
     return puts, deletes
 
 
-def _check_apart(keys: Collection[bytes], puts: set[bytes], deletes: list[Interval]) -> None:
+def _check_disjoint(keys: Collection[bytes], puts: set[bytes], deletes: list[Interval]) -> None:
     """Raises `_Duplicate` if any of `keys` is in `puts` or in a range of `deletes`."""
     if not puts.isdisjoint(keys):
         raise _Duplicate
     if keys and deletes:
-        deleted = KeyRanges(deletes)
+        deleted = IntervalSet(deletes)
         if any(key in deleted for key in keys):
             raise _Duplicate
 

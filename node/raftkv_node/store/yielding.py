@@ -7,8 +7,8 @@ this module. A call costs a few tens of nanoseconds if no other thread is waitin
 from typing import Final
 
 YIELD_EVERY: Final = 128
-"""Loop iterations, of a few microseconds each, between calls to `give_way`."""
+"""Loop iterations, of a few microseconds each, between calls to `yield_gil`."""
 
 
-def give_way() -> None:
+def yield_gil() -> None:
     """Lets another thread acquire the GIL. The body is empty because entering interpreted code is enough."""

@@ -32,7 +32,7 @@ def _delete(key: str) -> tuple[int, bytes]:
 
 
 def _time(milliseconds: int) -> tuple[int, bytes]:
-    return commands.TIME, commands.MOMENT.pack(milliseconds)
+    return commands.TIME, commands.TIMESTAMP.pack(milliseconds)
 
 
 def _compact(revision: int) -> tuple[int, bytes]:

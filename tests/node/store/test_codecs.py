@@ -16,7 +16,7 @@ from raftkv_node.store import CommandError, UnknownCommand, commands, validate
 from raftkv_node.store import encoding as enc
 from raftkv_node.store import errors as e
 from raftkv_node.store.mvcc import sorted_keys
-from raftkv_node.store.mvcc.sorted_keys import KeyOrder
+from raftkv_node.store.mvcc.sorted_keys import SortedKeys
 from raftkv_node.store.ranges import without_value
 
 from tests.support.store.strategies import any_txns, deletes, puts, ranges
@@ -165,7 +165,7 @@ def test_key_order_with_small_chunks(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def test_key_order_with_many_keys_at_random() -> None:
     """Chunks of their real size, read and changed while their ends are not sorted."""
-    chance, order, model = random.Random(1), KeyOrder(), set()
+    chance, order, model = random.Random(1), SortedKeys(), set()
     for _ in range(60):
         for key in {b"%06d" % chance.randrange(10**6) for _ in range(chance.choice((3, 40, 1500)))} - model:
             order.add(key)
@@ -189,7 +189,7 @@ def test_key_order_with_many_keys_at_random() -> None:
 )
 def test_who_reads_while_another_sorts_misses_no_key(count, monkeypatch: pytest.MonkeyPatch) -> None:
     """The turn reads without the store's lock, while a worker may be in the middle of a chunk."""
-    order, seen = KeyOrder(), []
+    order, seen = SortedKeys(), []
     order.build(b"%04d" % number for number in range(3000))
     order.add_run([b"0001+", b"0002+"])
     beside = threading.Thread(target=lambda: seen.append(count(order)))
@@ -207,7 +207,7 @@ def test_who_reads_while_another_sorts_misses_no_key(count, monkeypatch: pytest.
 
 
 def _check_order(steps: list[tuple[str, int]], reads: list[tuple[int, int, int]], merged_at: int) -> None:
-    order = KeyOrder()
+    order = SortedKeys()
     model: set[bytes] = set()
     for action, number in steps:
         key = b"%03d" % number
@@ -346,17 +346,17 @@ def test_read_only_transactions() -> None:
 def test_many_keys_are_put_in_order_in_small_parts(shape: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """One sort of millions of keys lets no other thread run for as long as it takes: a member that prepared a snapshot
     stood still."""
-    monkeypatch.setattr(sorted_keys, "SORTED_AT_ONCE_KEYS", 2000)
+    monkeypatch.setattr(sorted_keys, "MAX_SORT_KEYS", 2000)
     chosen = random.Random(1)
     keys = [b"%08d" % number for number in chosen.sample(range(10**8), 400 if shape == "few" else 20_000)]
     if shape == "one prefix":
         keys = [b"/registry/pods/" + key for key in keys] + [b"a", b"z"]
     if shape in ("ascending", "descending"):
         keys.sort(reverse=shape == "descending")
-    parts = sorted_keys.parts_in_order(keys)
+    parts = sorted_keys.partition_keys(keys)
     assert [key for part in parts for key in sorted(part)] == sorted(keys)
     assert max(map(len, parts)) <= 2000
-    order = KeyOrder()
+    order = SortedKeys()
     order.build(keys)
     assert order.slice(b"", None, 0) == sorted(keys)
     assert order.count(b"", None) == len(keys)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from hypothesis import given
 from hypothesis import strategies as st
-from raftkv_node.store.interval_set import Interval, KeyRanges
+from raftkv_node.store.interval_set import Interval, IntervalSet
 
 KEYS = [bytes((first, second)) for first in range(4) for second in range(4)]
 keys = st.sampled_from(KEYS)
@@ -18,4 +18,4 @@ def within(key: bytes, interval: Interval) -> bool:
 
 @given(st.lists(intervals, max_size=6), keys)
 def test_a_key_is_in_a_union_when_it_is_in_one_of_its_intervals(union: list[Interval], key: bytes) -> None:
-    assert (key in KeyRanges(union)) == any(within(key, one) for one in union)
+    assert (key in IntervalSet(union)) == any(within(key, one) for one in union)

@@ -63,7 +63,7 @@ class Pair:
             except EtcdError as error:
                 return error
         if isinstance(request, Remaining):
-            self.model.tell_remaining(*request[:2], TERM)
+            self.model.checkpoint(*request[:2], TERM)
             return b""
         return self.model.apply(request)
 
@@ -80,9 +80,9 @@ class Pair:
             driver.sweep()
         elif moment == "forget":
             cache = driver.store.mvcc.cache
-            cache.room_bytes, room = 0, cache.room_bytes
+            cache.capacity_bytes, room = 0, cache.capacity_bytes
             cache.evict()
-            cache.room_bytes = room
+            cache.capacity_bytes = room
             assert cache.records == cache.used_bytes == 0
             assert all(entry.record is None for entry in driver.store.mvcc.index.entries.values())
         elif moment == "crash":

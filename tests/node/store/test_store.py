@@ -339,7 +339,7 @@ def test_an_apply_that_breaks_off_is_the_end(driver: Driver, monkeypatch: pytest
     def fail() -> None:
         raise MemoryError
 
-    monkeypatch.setattr(driver.store.mvcc, "settle", fail)
+    monkeypatch.setattr(driver.store.mvcc, "finish_batch", fail)
     with pytest.raises(MemoryError):
         driver.put(b"a")
     monkeypatch.undo()
@@ -352,7 +352,7 @@ def test_an_apply_that_breaks_off_is_the_end(driver: Driver, monkeypatch: pytest
 def test_what_changes_outside_of_an_entry_is_the_end(driver: Driver) -> None:
     """It would be in no chunk, so that no commit had it."""
     driver.put(b"a")
-    driver.store.mvcc.put_alone(b"b", b"\x0a\x01b", b"\x01v")
+    driver.store.mvcc.put_as_revision(b"b", b"\x0a\x01b", b"\x01v")
     with pytest.raises(StoreError, match="outside of an entry"):
         driver.put(b"c")
 
@@ -426,8 +426,8 @@ def make_resting(make_driver: Callable[..., Driver], monkeypatch: pytest.MonkeyP
     """Makes stores whose thread commits at once, and rests for so long before each further slice."""
 
     def make(name: str, rest_seconds: float = 30.0, **options: int) -> Driver:
-        monkeypatch.setattr(backend, "REST_PER_WORK", 1e9)
-        monkeypatch.setattr(backend, "MAX_REST_SECONDS", rest_seconds)
+        monkeypatch.setattr(backend, "PAUSE_PER_WORK", 1e9)
+        monkeypatch.setattr(backend, "MAX_PAUSE_SECONDS", rest_seconds)
         return make_driver(name, start_thread=True, commit_interval_seconds=0.001, **options)
 
     return make
@@ -730,7 +730,7 @@ def test_a_list_in_pages_looks_at_each_key_once_while_they_are_written(
 
 
 def test_lists_that_nobody_goes_on_with_are_forgotten(driver: Driver, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(range_counts, "GENERATION_LISTS", 3)
+    monkeypatch.setattr(range_counts, "GENERATION_ENTRIES", 3)
     for n in range(40):
         driver.put(b"k%02d" % n)
     _pages(driver, 3, between=lambda: driver.put(b"k00"))

@@ -88,7 +88,7 @@ class Cluster:
             self.states[self.store.revision] = {**before, key: value}
 
     def mark_time(self):
-        self.propose(commands.TIME, commands.MOMENT.pack(int(time.time() * 1000)))
+        self.propose(commands.TIME, commands.TIMESTAMP.pack(int(time.time() * 1000)))
 
     def compact(self, revision):
         self.propose(commands.COMPACT, rpc_pb2.CompactionRequest(revision=revision).SerializeToString())

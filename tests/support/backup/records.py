@@ -86,7 +86,7 @@ def example(folder: Path, keys: int = 50, password: str = "secret") -> Content:
     try:
         apply(
             store,
-            (commands.LEASE_GRANT_CHOSEN, rpc_pb2.LeaseGrantRequest(ID=LEASE, TTL=LEASE_SECONDS).SerializeToString()),
+            (commands.LEASE_GRANT_WITH_ID, rpc_pb2.LeaseGrantRequest(ID=LEASE, TTL=LEASE_SECONDS).SerializeToString()),
         )
         for number in range(2 * keys):
             apply(store, put(b"k%05d" % (number % keys), b"v%d" % number))

@@ -13,7 +13,7 @@ from raftkv_node.pb import admin_pb2, auth_pb2, rpc_pb2
 from raftkv_node.store import Batch, ColdRead, EtcdError, PendingCompaction, Store, commands
 from raftkv_node.store.auth.apply import encode_login
 from raftkv_node.store.auth.sessions import hash_token
-from raftkv_node.store.lease.apply import DECIDED, LEASE_NUMBER, REMAINING
+from raftkv_node.store.lease.apply import CHECKPOINT, LEADER_STAMP, SIGNED_LEASE_ID
 from raftkv_node.store.mvcc.entry import Entry
 
 CLUSTER, MEMBER, TERM = 0xC1C2C3C4C5C6C7C8, 0xA1, 3
@@ -27,7 +27,7 @@ class Expiry(NamedTuple):
     known: int = 1 << 62
 
     def SerializeToString(self) -> bytes:
-        return DECIDED.pack(self.term, self.known) + LEASE_NUMBER.pack(self.lease)
+        return LEADER_STAMP.pack(self.term, self.known) + SIGNED_LEASE_ID.pack(self.lease)
 
 
 class Remaining(NamedTuple):
@@ -38,7 +38,9 @@ class Remaining(NamedTuple):
     known: int = 1 << 62
 
     def SerializeToString(self) -> bytes:
-        return DECIDED.pack(self.term, self.known) + b"".join(REMAINING.pack(*one) for one in self.seconds.items())
+        return LEADER_STAMP.pack(self.term, self.known) + b"".join(
+            CHECKPOINT.pack(*one) for one in self.seconds.items()
+        )
 
 
 class As(NamedTuple):
@@ -69,10 +71,10 @@ KINDS: dict[type[Request], tuple[int, type[Message] | None]] = {
     rpc_pb2.TxnRequest: (commands.TXN, rpc_pb2.TxnResponse),
     rpc_pb2.CompactionRequest: (commands.COMPACT, rpc_pb2.CompactionResponse),
     rpc_pb2.Member: (commands.MEMBER_ATTRIBUTES, None),
-    rpc_pb2.LeaseGrantRequest: (commands.LEASE_GRANT_CHOSEN, rpc_pb2.LeaseGrantResponse),
+    rpc_pb2.LeaseGrantRequest: (commands.LEASE_GRANT_WITH_ID, rpc_pb2.LeaseGrantResponse),
     rpc_pb2.LeaseRevokeRequest: (commands.LEASE_REVOKE, rpc_pb2.LeaseRevokeResponse),
     Expiry: (commands.LEASE_EXPIRE, rpc_pb2.LeaseRevokeResponse),
-    Remaining: (commands.LEASE_REMAINING, None),
+    Remaining: (commands.LEASE_CHECKPOINT, None),
     rpc_pb2.AlarmRequest: (commands.ALARM, rpc_pb2.AlarmResponse),
     admin_pb2.FollowStep: (commands.FOLLOW, admin_pb2.FollowState),
     As: (commands.CALLER, None),

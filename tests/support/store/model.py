@@ -138,7 +138,7 @@ class Model:
             raise e.LEASE_NOT_FOUND.fresh()
         return self.revoke(rpc_pb2.LeaseRevokeRequest(ID=lease))
 
-    def tell_remaining(self, seconds: dict[int, int], told_in: int, term: int) -> None:
+    def checkpoint(self, seconds: dict[int, int], told_in: int, term: int) -> None:
         if told_in != term:
             return
         self.remaining.update((lease, left) for lease, left in seconds.items() if lease in self.leases)

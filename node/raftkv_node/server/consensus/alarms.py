@@ -67,7 +67,7 @@ class ClusterAlarms:
             if (rpc_pb2.NOSPACE, self._own) in self._told - raised:
                 self._quota.disarmed()
             self._tell(raised)
-        if level < commands.LEVELS[commands.ALARM_BY_ITSELF]:
+        if level < commands.LEVELS[commands.AUTOMATIC_ALARM]:
             return
         silent = self._silent(now, connected) if leads else ()
         if now < self._again_at:
@@ -75,7 +75,7 @@ class ClusterAlarms:
         wanted = [one.SerializeToString() for one in self._wanted(silent)]
         if wanted:
             self._again_at = now + AGAIN_SECONDS
-            self._writes.accept(commands.ALARM_BY_ITSELF, [NOBODY] * len(wanted), wanted, now)
+            self._writes.accept(commands.AUTOMATIC_ALARM, [NOBODY] * len(wanted), wanted, now)
 
     def _tell(self, raised: Standing) -> None:
         for alarm, member in sorted(raised - self._told):

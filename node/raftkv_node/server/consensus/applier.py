@@ -28,7 +28,7 @@ METHOD_OF_KIND: Final = {
     commands.TXN: int(Method.TXN),
     commands.COMPACT: int(Method.COMPACT),
     commands.LEASE_GRANT: int(Method.LEASE_GRANT),
-    commands.LEASE_GRANT_CHOSEN: int(Method.LEASE_GRANT),
+    commands.LEASE_GRANT_WITH_ID: int(Method.LEASE_GRANT),
     commands.LEASE_REVOKE: int(Method.LEASE_REVOKE),
     commands.ALARM: int(Method.ALARM),
     commands.AUTH_ENABLE: int(Method.AUTH_ENABLE),

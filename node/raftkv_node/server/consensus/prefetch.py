@@ -21,7 +21,7 @@ from raftkv_node.raft import Entry, EntryType
 from raftkv_node.server.consensus.writes import Writes
 from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.store import commands
-from raftkv_node.store.apply.prefetch import Needs, is_plain
+from raftkv_node.store.apply.prefetch import ReadSet, is_plain
 from raftkv_node.store.errors import CommandError
 from raftkv_node.store.store import Store
 
@@ -30,7 +30,7 @@ MAX_ENTRIES_AHEAD: Final = 64
 next to be applied."""
 MAX_FETCHES: Final = 4
 """Maximum number of concurrent fetches, plus one for the next entry to apply. Each reads at most
-`AHEAD_ENTRY_BYTES`."""
+`MAX_PREFETCH_BYTES`."""
 MAX_HELD_BYTES: Final = 32 << 20
 """Limit on bytes that are prefetched but not applied. At the limit, only the next entry to apply is fetched for."""
 QUEUED_WAIT_SECONDS: Final = 0.1
@@ -57,7 +57,7 @@ class _Plan:
         "waiting_since",
     )
 
-    def __init__(self, term: int, prev: bool, needs: Needs | None) -> None:
+    def __init__(self, term: int, prev: bool, needs: ReadSet | None) -> None:
         self.term = term
         self.prev = prev
         self.needs = needs
@@ -131,7 +131,7 @@ class Ahead:
         plan = self._plans.get(entry.index)
         return plan.records if plan is not None and plan.term == entry.term else {}
 
-    def take(self, entry: Entry) -> tuple[Needs | None, dict[bytes, bytes] | None]:
+    def take(self, entry: Entry) -> tuple[ReadSet | None, dict[bytes, bytes] | None]:
         """Removes the plan of an entry that is being applied, and returns its needs and prefetched records.
 
         Returns (None, None) if the entry has no valid plan.
@@ -164,7 +164,7 @@ class Ahead:
         self._plans[entry.index] = plan
         return plan
 
-    def _needs(self, entry: Entry) -> Needs | None:
+    def _needs(self, entry: Entry) -> ReadSet | None:
         if entry.type == EntryType.CONFIG or not entry.data:
             return None
         try:

@@ -46,7 +46,7 @@ class TimeMarks:
         moment = unix_milliseconds()
         if moment <= max(self._said, store.newest_time):
             return  # the clock was set back, or an earlier leader's clock was ahead
-        payload = commands.MOMENT.pack(moment)
+        payload = commands.TIMESTAMP.pack(moment)
         try:
             ref = raft.propose(commands.encode_batch(NO_MEMBER, moment, (commands.TIME,), (payload,)))
         except ProposalError:

@@ -37,7 +37,7 @@ DISOWNED = (
     "this member's disk is older than one that it has shown, or a copy: was a volume restored? Replace the member"
 )
 _MEMBER_FILES = frozenset(
-    {MANIFEST_FILE, SEGMENT_FOLDER, install.BACKEND, install.REPLACED, install.WHOLE, install.PARTIAL}
+    {MANIFEST_FILE, SEGMENT_FOLDER, install.BACKEND, install.REPLACED, install.COMPLETE, install.PARTIAL}
 )
 """Entries in a data directory that show that it belongs to a member, even if the identity file is missing."""
 _HEAD = re.compile(rb"raftkv-identity (\d+) ([0-9a-f]{8})\n")

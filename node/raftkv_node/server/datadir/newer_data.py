@@ -24,7 +24,7 @@ _SUBJECT = "the cluster's configuration"
 
 def check_store(data_dir: Path) -> None:
     """Raises `Newer` if the backend, or a snapshot that will replace it, has a later format or feature level."""
-    for name in (install.BACKEND, install.WHOLE):
+    for name in (install.BACKEND, install.COMPLETE):
         backend = committed(data_dir / name)
         if backend is not None and backend.configuration:
             check_configuration(backend.configuration)

@@ -22,9 +22,9 @@ from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.leases.lessor import Lessor
 from raftkv_node.server.metrics.collector import Metrics
 from raftkv_node.server.runtime.calls import Call
-from raftkv_node.store.auth.checks import permit_lease, permits_of, user_of
+from raftkv_node.store.auth.checks import permissions_of, require_lease_write, user_of
 from raftkv_node.store.encoding import varint
-from raftkv_node.store.errors import FOLLOWS, MALFORMED_REQUEST, TOO_MANY_REQUESTS, EtcdError
+from raftkv_node.store.errors import MALFORMED_REQUEST, REPLICA_READ_ONLY, TOO_MANY_REQUESTS, EtcdError
 from raftkv_node.store.store import Store
 
 ASKED_AGAIN_SECONDS: Final = 0.5
@@ -153,7 +153,7 @@ class KeepAlives:
         """
         accounts = self._store.accounts
         try:
-            permit_lease(permits_of(accounts, user_of(accounts, stream.token)), self._store.leases, lease)
+            require_lease_write(permissions_of(accounts, user_of(accounts, stream.token)), self._store.leases, lease)
         except EtcdError as refusal:
             return refusal
         return None
@@ -211,7 +211,7 @@ class KeepAlives:
         """Asks the leader to renew the round's leases. If a round is sent more than once, the first response counts."""
         round_.asked_at = now
         if self._store.follows:
-            self._give_up(round_, FOLLOWS)
+            self._give_up(round_, REPLICA_READ_ONLY)
         elif self._lessor.leads(now):
             self._lessor.renew(round_.leases, now, partial(self._renewed, round_))
         else:

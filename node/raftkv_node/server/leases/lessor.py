@@ -29,7 +29,7 @@ from raftkv_node.server.leases.rules import Rule, RuleBroken
 from raftkv_node.server.runtime.responses import Answer, Answers
 from raftkv_node.store import commands
 from raftkv_node.store.errors import LEASE_NOT_FOUND, EtcdError
-from raftkv_node.store.lease.apply import DECIDED, LEASE_NUMBER, REMAINING
+from raftkv_node.store.lease.apply import CHECKPOINT, LEADER_STAMP, SIGNED_LEASE_ID
 from raftkv_node.store.store import Store
 
 SLOT_SECONDS: Final = 0.5
@@ -231,7 +231,7 @@ class Lessor:
 
     def tick(self, now: float) -> None:
         """Confirms the quorum, and proposes due expiries and checkpoints. Called once per heartbeat interval."""
-        held, self._held = self._held, self._store.following.holds_leases
+        held, self._held = self._held, self._store.following.suspends_lease_expiry
         if held and not self._held and self._term:
             self._resign()  # expiry is no longer suspended, so all leases restart with their full TTL
         if not self.leads(now):
@@ -276,7 +276,7 @@ class Lessor:
 
     def _decided(self) -> bytes:
         """Returns the prefix of a lease command: the term and the applied index at which it was decided."""
-        return DECIDED.pack(self._term, self._store.applied_index)
+        return LEADER_STAMP.pack(self._term, self._store.applied_index)
 
     def _follow(self, now: float) -> None:
         """Updates the slots for leases that were granted or deleted. A new lease's TTL is counted from `now`."""
@@ -344,7 +344,7 @@ class Lessor:
 
     def _end_some(self, now: float) -> None:
         """Proposes the expiry of overdue leases within the rate limits, the most recently overdue first."""
-        if self._store.alarms.stands(rpc_pb2.CORRUPT):
+        if self._store.alarms.is_active(rpc_pb2.CORRUPT):
             return  # the data must not change until an administrator has investigated
         leases = self._store.leases
         room, keys = min(self._ends_per_tick, MAX_ENDING - len(self._ending)), KEYS_PER_TICK
@@ -366,7 +366,9 @@ class Lessor:
         self._ending.update(some)
         decided = self._decided()
         for lease in some:
-            self._propose(commands.LEASE_EXPIRE, decided + LEASE_NUMBER.pack(lease), partial(self._ended, lease), now)
+            self._propose(
+                commands.LEASE_EXPIRE, decided + SIGNED_LEASE_ID.pack(lease), partial(self._ended, lease), now
+            )
 
     def _ended(self, lease: int) -> None:
         """Records that the expiry of a lease, which deletes its keys, has been applied."""
@@ -445,6 +447,6 @@ class Lessor:
 
     def _tell(self, left_seconds: dict[int, int], now: float) -> None:
         self._telling.update(left_seconds)
-        payload = self._decided() + b"".join([REMAINING.pack(*one) for one in left_seconds.items()])
+        payload = self._decided() + b"".join([CHECKPOINT.pack(*one) for one in left_seconds.items()])
         done = partial(self._telling.difference_update, left_seconds)
-        self._propose(commands.LEASE_REMAINING, payload, done, now)
+        self._propose(commands.LEASE_CHECKPOINT, payload, done, now)

@@ -88,9 +88,9 @@ from raftkv_node.store import commands
 from raftkv_node.store.auth.checks import encode_caller
 from raftkv_node.store.auth.state import ROOT
 from raftkv_node.store.backend import install
-from raftkv_node.store.backend.prefix_metrics import Listed
+from raftkv_node.store.backend.prefix_metrics import MonitoredPrefixes
 from raftkv_node.store.backend.snapshot import SnapshotSink, SnapshotSource
-from raftkv_node.store.errors import IS_LOADING, UNAVAILABLE, EtcdError
+from raftkv_node.store.errors import REPLICA_LOADING, UNAVAILABLE, EtcdError
 from raftkv_node.store.store import Store
 
 MAX_APPLY_GAP: Final = 5000
@@ -197,7 +197,7 @@ class Member:
         if settle_snapshot(self._files, config.data_dir, recovered):
             index = recovered.snapshot.index if recovered.snapshot is not None else 0
             self._logger.info("the installation of a snapshot is finished", index=index)
-        self._listed = Listed(config.metrics_prefixes) if config.metrics_prefixes else None
+        self._listed = MonitoredPrefixes(config.metrics_prefixes) if config.metrics_prefixes else None
         self.store = self._open_store(config.data_dir / install.BACKEND)
         self.quota = Quota(self.store, self._logger)
 
@@ -519,7 +519,7 @@ class Member:
         self.store.set_durable_index(self.raft.durable_index)
         more = bool(self.replica.committed) and self.applier.run(monotonic() + APPLY_BUDGET_SECONDS)
         if self.store.follows and self.store.following.loading:
-            self._abandon_streams(IS_LOADING)
+            self._abandon_streams(REPLICA_LOADING)
         if self.raft.has_ready():
             for ready in self.replica.advance():
                 self._take(ready, now)

@@ -19,7 +19,7 @@ from prometheus_client import CollectorRegistry
 
 from raftkv_node import _engine
 from raftkv_node.adr import Newer
-from raftkv_node.api.errors import NO_LEADER, STOPPED, learner_refusal
+from raftkv_node.api.errors import NO_LEADER, STOPPED, learner_error
 from raftkv_node.api.methods import ADMIN_METHODS, ALWAYS_SERVED, BY_NUMBER, HIGHEST_LEVEL, KEY_SPACE, Method
 from raftkv_node.config import NodeConfig
 from raftkv_node.pb import health_pb2, rpc_pb2
@@ -65,9 +65,9 @@ from raftkv_node.server.services.unary import UnaryService
 from raftkv_node.server.streams.multi_step_calls import ServerStream
 from raftkv_node.server.transport.certificates import Certificates
 from raftkv_node.store.errors import (
-    IS_LOADING,
     MALFORMED_REQUEST,
     NOT_FOUND,
+    REPLICA_LOADING,
     TOO_MANY_REQUESTS,
     UNAVAILABLE,
     EtcdError,
@@ -465,7 +465,7 @@ class Node:
     ) -> None:
         if method not in ALWAYS_SERVED:
             refusal = self._refusal()
-            if refusal is not None and not (refusal is IS_LOADING and method == Method.AUTHENTICATE):
+            if refusal is not None and not (refusal is REPLICA_LOADING and method == Method.AUTHENTICATE):
                 self._refuse(method, call_ids, refusal)
                 return
             member = self.member
@@ -583,7 +583,7 @@ class Node:
         if self.member.removed_from_cluster:
             return WAS_REMOVED
         if self.member.store.follows and self.member.store.following.loading:
-            return IS_LOADING
+            return REPLICA_LOADING
         if not self.corruption.serves:
             return NOT_COMPARED
         return None if self.member.opened else NOT_OPEN
@@ -779,7 +779,7 @@ def _without(
 
 
 def _learner_refusal(metadata: _engine.Metadata) -> EtcdError:
-    return learner_refusal(metadata[API_VERSION] if metadata is not None else None)
+    return learner_error(metadata[API_VERSION] if metadata is not None else None)
 
 
 def _wrong_health(message: bytes) -> EtcdError | None:

@@ -169,7 +169,7 @@ def look(config: NodeConfig, identity: Identity) -> Survey:
             # It is not yet known whether a snapshot was being installed, so the backend's state is a lower bound. The
             # exception is a missing backend. A snapshot is then partly moved into place, and the move must be finished
             # or the store would appear empty.
-            install.finish_begun(Files(), config.data_dir)
+            install.finish_interrupted_swap(Files(), config.data_dir)
             store = stack.enter_context(_opened_store(config, identity))
             known = Configuration.decode(store.configuration) if store.configuration else founding
             applied = store.applied_index

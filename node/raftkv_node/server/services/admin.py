@@ -108,8 +108,8 @@ class AdminService(UnaryService):
         if self.token.has(authorization):
             allowed = True
         elif member is not None and member.store.accounts.enabled:
-            permits = member.store.accounts.permits(call.user)
-            allowed = not self._host.config.operated and permits is not None and permits.everything
+            permissions = member.store.accounts.permissions(call.user)
+            allowed = not self._host.config.operated and permissions is not None and permissions.is_root
         else:
             allowed = not self.token.is_set
         if allowed:

@@ -26,7 +26,7 @@ from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.server.services.member_service import MemberService
 from raftkv_node.store import commands
 from raftkv_node.store.auth.apply import encode_login
-from raftkv_node.store.auth.checks import encode_caller, permits_of
+from raftkv_node.store.auth.checks import encode_caller, permissions_of
 from raftkv_node.store.auth.sessions import hash_token
 from raftkv_node.store.auth.state import ROOT
 from raftkv_node.store.encoding import field
@@ -223,10 +223,10 @@ class AuthService(MemberService):
         if not accounts.enabled:
             return None
         try:
-            permits = permits_of(accounts, user)
+            permissions = permissions_of(accounts, user)
         except EtcdError as denied:
             return denied
-        return None if permits.everything or is_own(accounts.users[user]) else PERMISSION
+        return None if permissions.is_root or is_own(accounts.users[user]) else PERMISSION
 
     def _user_get(self, call: ClientCall, request: rpc_pb2.AuthUserGetRequest, now: float) -> None:
         def build_response() -> Message | EtcdError:

@@ -14,11 +14,11 @@ from typing import TYPE_CHECKING, Final
 from google.protobuf.message import DecodeError
 
 from raftkv_node import _engine
-from raftkv_node.api.access import ACCESS, FOR_KEYS, Access, permit_call
+from raftkv_node.api.access import ACCESS, KEY_ACCESS_METHODS, Access, authorize_call
 from raftkv_node.api.methods import ADMIN_METHODS, Method
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.services.admin import TokenFile
-from raftkv_node.store.auth.checks import user_for_keys, user_of
+from raftkv_node.store.auth.checks import user_for_key_access, user_of
 from raftkv_node.store.auth.sessions import encode_proof, hash_token, revision_of
 from raftkv_node.store.auth.state import ROOT
 from raftkv_node.store.errors import AUTH_OLD_REVISION, INVALID_AUTH_TOKEN, MALFORMED_REQUEST, EtcdError
@@ -41,7 +41,7 @@ API_VERSION: Final = 5
 _BEARER: Final = b"Bearer "
 _PER_REQUEST_ERRORS: Final = (INVALID_AUTH_TOKEN, AUTH_OLD_REVISION)
 """Errors that are reported for each request on a stream, instead of rejecting the stream itself."""
-_PER_REQUEST_AUTH_METHODS: Final = {int(method) for method in ACCESS if ACCESS[method] == Access.BY_RIGHTS} - {
+_PER_REQUEST_AUTH_METHODS: Final = {int(method) for method in ACCESS if ACCESS[method] == Access.PER_RESOURCE} - {
     int(Method.OBSERVE)
 }
 """Methods whose streams authorize each request separately."""
@@ -120,7 +120,7 @@ class Door:
         """
         by_user: dict[str, Calls] = {}
         to_recheck = Calls(method)
-        same_for_all = ACCESS.get(method) == Access.BY_RIGHTS  # the result then does not depend on the message
+        same_for_all = ACCESS.get(method) == Access.PER_RESOURCE  # the result then does not depend on the message
         seen: dict[_engine.Metadata, str | EtcdError] = {}
         for position, call_id in enumerate(call_ids):
             message, values = messages[position], metadata[position] if metadata is not None else None
@@ -157,7 +157,7 @@ class Door:
         accounts, token = self._member.store.accounts, self._token(metadata)
         if revision_of(token) > accounts.revision and not self._is_up_to_date:
             raise INVALID_AUTH_TOKEN.fresh()  # the token is newer than this member's users and roles
-        return user_for_keys(accounts, token) if method in FOR_KEYS else user_of(accounts, token)
+        return user_for_key_access(accounts, token) if method in KEY_ACCESS_METHODS else user_of(accounts, token)
 
     def _user(self, method: int, message: bytes, metadata: _engine.Metadata) -> str | EtcdError:
         """Returns the call's user (empty if anonymous), or the error with which the call is rejected."""
@@ -165,8 +165,8 @@ class Door:
             return "" if method in ADMIN_METHODS else ROOT
         accounts = self._member.store.accounts
         try:
-            user = "" if ACCESS.get(method) == Access.ANYBODY else self._identify(method, metadata)
-            permit_call(method, message, accounts, user)
+            user = "" if ACCESS.get(method) == Access.PUBLIC else self._identify(method, metadata)
+            authorize_call(method, message, accounts, user)
         except EtcdError as denied:
             return denied
         except DecodeError:
@@ -203,7 +203,7 @@ class Door:
             accounts = self._member.store.accounts
             try:
                 if error is None and accounts.enabled:
-                    permit_call(method, message, accounts, user)
+                    authorize_call(method, message, accounts, user)
             except EtcdError as denied:
                 return denied
             except DecodeError:

@@ -15,8 +15,8 @@ from raftkv_node.api.kv import (
     admit_compactions,
     admit_deletes,
     admit_puts,
-    sort_ranges,
-    sort_txns,
+    admit_ranges,
+    admit_txns,
     within_quota,
 )
 from raftkv_node.api.leases import admit_grants, admit_revocations
@@ -30,14 +30,14 @@ from raftkv_node.server.runtime.responses import Answers
 from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.server.services.cold_reads import ColdKeyReads, cold_job
 from raftkv_node.store import commands
-from raftkv_node.store.auth.checks import encode_caller, permit_read
+from raftkv_node.store.auth.checks import authorize_read, encode_caller
 from raftkv_node.store.errors import TOO_MANY_REQUESTS, EtcdError
 from raftkv_node.store.mvcc.entry import Entry
 from raftkv_node.store.reads.views import ColdRead
 
 READS_PER_SLICE: Final = 64
 """Number of reads that are answered between two checks of the time budget."""
-_GROWING: Final = frozenset({commands.PUT, commands.TXN, commands.LEASE_GRANT, commands.LEASE_GRANT_CHOSEN})
+_GROWING: Final = frozenset({commands.PUT, commands.TXN, commands.LEASE_GRANT, commands.LEASE_GRANT_WITH_ID})
 """Write commands that can grow the backend. They are rejected when it reaches its quota."""
 
 Read = tuple[int, rpc_pb2.RangeRequest] | tuple[int, rpc_pb2.TxnRequest]
@@ -88,7 +88,7 @@ class KeySpace:
         elif method == Method.LEASE_GRANT:
             generated, chosen = admit_grants(call_ids, payloads, self._config.least_lease_seconds, self._new_lease_id)
             self._write(commands.LEASE_GRANT, method, generated, now, user)
-            self._write(commands.LEASE_GRANT_CHOSEN, method, chosen, now, user)
+            self._write(commands.LEASE_GRANT_WITH_ID, method, chosen, now, user)
         else:
             self._write(commands.LEASE_REVOKE, method, admit_revocations(call_ids, payloads), now, user)
 
@@ -115,7 +115,7 @@ class KeySpace:
     def _ranges(
         self, call_ids: list[int], payloads: list[bytes], now: float, user: str, user_now: UserNow | None
     ) -> None:
-        ranges = sort_ranges(call_ids, payloads, self._config.max_request_bytes)
+        ranges = admit_ranges(call_ids, payloads, self._config.max_request_bytes)
         self._reject(Method.RANGE, ranges.errors)
         if ranges.serializable:
             self._serve(Method.RANGE, ranges.serializable, user, None, None)
@@ -125,7 +125,7 @@ class KeySpace:
     def _txns(
         self, call_ids: list[int], payloads: list[bytes], now: float, user: str, user_now: UserNow | None
     ) -> None:
-        txns = sort_txns(call_ids, payloads, self._config.max_request_bytes, self._config.max_txn_ops)
+        txns = admit_txns(call_ids, payloads, self._config.max_request_bytes, self._config.max_txn_ops)
         self._write(commands.TXN, Method.TXN, txns.writes, now, user)
         if txns.serializable:
             self._serve(Method.TXN, txns.serializable, user, None, None)
@@ -172,7 +172,7 @@ class KeySpace:
                 if accounts.enabled:
                     if user_now is not None:
                         user = user_now(call_id)
-                    permit_read(accounts, store.leases, user, request)
+                    authorize_read(accounts, store.leases, user, request)
                 if isinstance(request, rpc_pb2.RangeRequest):
                     result = store.start_one_of_many(request)
                 else:

@@ -21,8 +21,8 @@ from raftkv_node.server.member.member import Member
 from raftkv_node.server.runtime.calls import Call
 from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.server.services.unary import UnaryService
-from raftkv_node.store.auth.checks import permit_reading_lease, permits_of
-from raftkv_node.store.auth.permissions import Permits
+from raftkv_node.store.auth.checks import permissions_of, require_lease_read
+from raftkv_node.store.auth.permissions import UserPermissions
 from raftkv_node.store.encoding import field, varint
 from raftkv_node.store.errors import PERMISSION, TOO_MANY_REQUESTS, EtcdError
 
@@ -89,9 +89,9 @@ class LeaseService(UnaryService):
     def _time_to_live(self, call: Call, request: rpc_pb2.LeaseTimeToLiveRequest, now: float) -> None:
         leases, lease = self._member.store.leases, request.ID
         try:
-            permits = self._permits(call)
-            if permits is not None and request.keys:
-                permit_reading_lease(permits, leases, lease)
+            permissions = self._permits(call)
+            if permissions is not None and request.keys:
+                require_lease_read(permissions, leases, lease)
         except EtcdError as denied:
             call.error(denied)
             return
@@ -103,35 +103,35 @@ class LeaseService(UnaryService):
                 response.keys.extend(leases.keys(lease))
         self._ok(call, response.SerializeToString())
 
-    def _permits(self, call: Call) -> Permits | None:
+    def _permits(self, call: Call) -> UserPermissions | None:
         """Returns the caller's permissions, or None if it is unrestricted. Raises `EtcdError` if it is not logged
         in."""
         accounts = self._member.store.accounts
         if not accounts.enabled:
             return None
-        permits = permits_of(accounts, call.user)
-        return None if permits.everything else permits
+        permissions = permissions_of(accounts, call.user)
+        return None if permissions.is_root else permissions
 
     def _lease_leases(self, call: Call, request: rpc_pb2.LeaseLeasesRequest, now: float) -> None:
         self._submit(_Query(call, request, self._leases, now + self._config.request_timeout_seconds), now)
 
     def _leases(self, call: Call, _request: rpc_pb2.LeaseLeasesRequest, now: float) -> None:
         try:
-            permits = self._permits(call)
+            permissions = self._permits(call)
         except EtcdError as denied:
             call.error(denied)
             return
         leases = self._member.lessor.by_end(now)
-        keys = [] if permits is None else list(self._member.store.leases.lease_of)
+        keys = [] if permissions is None else list(self._member.store.leases.lease_of)
         if len(leases) + len(keys) <= MAX_INLINE_ITEMS:
-            if _may_read_all(permits, keys):
+            if _may_read_all(permissions, keys):
                 self._ok(call, _encode_leases(leases))
             else:
                 call.error(PERMISSION)
             return
 
         def work() -> None:
-            if _may_read_all(permits, keys):
+            if _may_read_all(permissions, keys):
                 response = _encode_leases(leases)
                 self._workers.done.append(lambda: self._ok(call, response))
             else:
@@ -143,14 +143,14 @@ class LeaseService(UnaryService):
             call.error(TOO_MANY_REQUESTS)
 
 
-def _may_read_all(permits: Permits | None, keys: Sequence[bytes]) -> bool:
+def _may_read_all(permissions: UserPermissions | None, keys: Sequence[bytes]) -> bool:
     """Returns True if the caller may read all `keys`. etcd lists leases only for users who may read all their keys."""
-    if permits is None:
+    if permissions is None:
         return True
     for position, key in enumerate(keys):
         if not position % MAX_INLINE_ITEMS:
             sleep(0)
-        if key not in permits.reads:
+        if key not in permissions.reads:
             return False
     return True
 

@@ -16,7 +16,7 @@ from raftkv_node.server.metrics.collector import ETCD_BUCKETS, Gauges, Histogram
 from raftkv_node.server.runtime import versions
 from raftkv_node.server.services.admin import own_role, ring_bytes
 from raftkv_node.server.services.host import Host
-from raftkv_node.store.backend.prefix_metrics import Holding
+from raftkv_node.store.backend.prefix_metrics import PrefixStats
 from raftkv_node.util.key_text import key_text
 
 _ROLES = {"voter": admin_pb2.ROLE_VOTER, "learner": admin_pb2.ROLE_LEARNER, "standby": admin_pb2.ROLE_STANDBY}
@@ -210,7 +210,7 @@ def _store(result: Gauges, member: Member) -> None:
         }
     )
     if store.listed is not None:
-        _prefixes(result, store.listed.holdings(store.mvcc))
+        _prefixes(result, store.listed.stats(store.mvcc))
     result.values["raftkv_follows"] = float(store.follows)
     behind = max(0, store.following.source_revision - store.revision) if store.follows else 0
     result.values["raftkv_follows_revisions_behind"] = float(behind)
@@ -230,7 +230,7 @@ def _store(result: Gauges, member: Member) -> None:
     result.counters["raftkv_apply_fetched_records"] = float(member.ahead.fetched_total)
 
 
-def _prefixes(result: Gauges, holdings: dict[bytes, Holding]) -> None:
+def _prefixes(result: Gauges, stats: dict[bytes, PrefixStats]) -> None:
     for families, figure in (
         (result.labelled, "keys"),
         (result.labelled, "bytes"),
@@ -239,7 +239,7 @@ def _prefixes(result: Gauges, holdings: dict[bytes, Holding]) -> None:
         (result.labelled_counters, "written_bytes"),
     ):
         values: dict[tuple[str, ...], float] = {
-            (key_text(prefix),): float(getattr(one, figure)) for prefix, one in holdings.items()
+            (key_text(prefix),): float(getattr(one, figure)) for prefix, one in stats.items()
         }
         families[f"raftkv_prefix_{figure}"] = (("prefix",), values)
 

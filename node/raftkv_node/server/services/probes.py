@@ -23,7 +23,7 @@ from raftkv_node.server.consensus import quota
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.runtime import versions
 from raftkv_node.server.services.host import Host
-from raftkv_node.store.errors import IS_LOADING, EtcdError
+from raftkv_node.store.errors import REPLICA_LOADING, EtcdError
 
 BUSY = HttpReply(503, "text/plain; charset=utf-8", b"too many requests\n")
 
@@ -146,7 +146,7 @@ class Probes:
             if not member.opened:
                 return "the cluster is not open to clients yet"
             if member.store.follows and member.store.following.loading:
-                return IS_LOADING.message
+                return REPLICA_LOADING.message
             return "" if member.leader_id else "etcdserver: no leader"
         if check == "non_learner" and member.is_learner:
             return "the member is a learner"

@@ -19,7 +19,7 @@ def committed_index(data_dir: Path) -> int:
     else is deleted.
     """
     shutil.rmtree(data_dir / install.PARTIAL, ignore_errors=True)
-    if (data_dir / install.WHOLE).exists():
+    if (data_dir / install.COMPLETE).exists():
         return 0
     backend = data_dir / install.BACKEND
     state = committed(backend)

@@ -12,7 +12,7 @@ from raftkv_node.pb import admin_pb2
 from raftkv_node.raft.types import CONFIG
 from raftkv_node.store import commands
 from raftkv_node.store.auth.checks import decode_caller
-from raftkv_node.store.reads.usage import prefix_of, shares
+from raftkv_node.store.reads.usage import prefix_of, usage_by_prefix
 from raftkv_node.store.store import Store
 
 LOG_BYTES: Final = 64 << 20
@@ -40,7 +40,7 @@ def fill(
     It pauses for as long as it works, because the member is serving clients at the same time.
     """
     depth, latest = min(request.depth or DEFAULT_DEPTH, MAX_DEPTH), request.latest or DEFAULT_LATEST_REVISIONS
-    for prefix, share in shares(store.mvcc, response.revision, depth, latest, pause).by_prefix.items():
+    for prefix, share in usage_by_prefix(store.mvcc, response.revision, depth, latest, pause).by_prefix.items():
         response.prefixes.add(
             prefix=prefix,
             keys=share.keys,
@@ -86,5 +86,5 @@ def _writes(payload: bytes) -> Iterator[tuple[tuple[str, int], int]]:
         if kind == commands.CALLER:
             caller = decode_caller(request)
             user = caller.user if caller is not None else ""
-        elif kind not in commands.OF_MEMBERS:
+        elif kind not in commands.INTERNAL_KINDS:
             yield (user, batch.origin), len(request)

@@ -22,7 +22,7 @@ from raftkv_node.server.runtime.faults import faults_told
 from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.server.streams.range_streams import PIECES_BYTES, RangeStreams, Stream
 from raftkv_node.server.streams.watches import MAX_MESSAGE_BYTES, StreamTransport
-from raftkv_node.store.auth.checks import permit_read
+from raftkv_node.store.auth.checks import authorize_read
 from raftkv_node.store.errors import RESOURCE_EXHAUSTED, TOO_MANY_REQUESTS, EtcdError
 from raftkv_node.store.reads.range_stream import RangeCursor
 from raftkv_node.store.reads.views import ColdRead
@@ -110,7 +110,7 @@ class RangeAnswers(RangeStreams):
         store = self._store
         try:
             if store.accounts.enabled:  # check again, because this reads a newer state than the original check saw
-                permit_read(store.accounts, store.leases, user, request)
+                authorize_read(store.accounts, store.leases, user, request)
             cursor = store.open_range(request, answer=True)
         except EtcdError as failure:
             self._reject(call_id, failure)

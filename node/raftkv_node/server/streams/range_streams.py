@@ -24,7 +24,7 @@ from raftkv_node.server.metrics.collector import Metrics
 from raftkv_node.server.runtime.faults import faults_told
 from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.server.streams.watches import STREAM_QUEUE_HIGH_BYTES, StreamTransport
-from raftkv_node.store.auth.checks import permit_read, user_for_keys
+from raftkv_node.store.auth.checks import authorize_read, user_for_key_access
 from raftkv_node.store.errors import MALFORMED_REQUEST, TOO_MANY_REQUESTS, EtcdError
 from raftkv_node.store.reads.range_stream import RangeCursor
 from raftkv_node.store.store import Store
@@ -184,8 +184,8 @@ class RangeStreams:
         store = self._store
         try:
             if store.accounts.enabled:
-                user = user_for_keys(store.accounts, stream.token)
-                permit_read(store.accounts, store.leases, user, request)
+                user = user_for_key_access(store.accounts, stream.token)
+                authorize_read(store.accounts, store.leases, user, request)
             stream.cursor = store.open_range(request)
         except EtcdError as failure:
             self.end(call_id, failure)

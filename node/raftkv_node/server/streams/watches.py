@@ -20,7 +20,7 @@ from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.metrics.collector import GRPC_CODES, Metrics
 from raftkv_node.server.runtime.faults import INTERNAL_FAULT, REQUEST_FAULTS, RequestFault
 from raftkv_node.server.runtime.workers import Workers
-from raftkv_node.store.auth.checks import permit_reading, permits_of, user_for_keys
+from raftkv_node.store.auth.checks import permissions_of, require_read, user_for_key_access
 from raftkv_node.store.errors import (
     HISTORY_COMPACTED,
     MALFORMED_REQUEST,
@@ -33,7 +33,7 @@ from raftkv_node.store.mvcc.state import RevisionEvents
 from raftkv_node.store.store import Store
 from raftkv_node.store.watch.codec import FRAGMENT_OVERHEAD_BYTES
 from raftkv_node.store.watch.hub import DEFAULT_PROGRESS_SECONDS, WatchHub, WatchStream
-from raftkv_node.store.watch.large_revision import HistoryGone, PieceJob
+from raftkv_node.store.watch.large_revision import HistoryCompacted, PieceJob
 
 STREAM_QUEUE_HIGH_BYTES = 1 << 20
 """High-water mark of a stream's queue. The engine reports when a queue that exceeded it has drained to half of it."""
@@ -114,7 +114,7 @@ class Watches:
 
     def notify(self, events: Sequence[RevisionEvents]) -> None:
         """Publishes applied events to the watchers, after rechecking permissions if they have changed."""
-        if self._store.accounts.permits_known is not self._checked_permissions:
+        if self._store.accounts.permissions_cache is not self._checked_permissions:
             self._recheck_permissions()
         self.hub.publish(events)
 
@@ -151,8 +151,8 @@ class Watches:
         """Returns the error if the stream's user may not watch the requested keys. Otherwise records the user."""
         accounts = self._store.accounts
         try:
-            user = user_for_keys(accounts, self._tokens.get(stream, b""))
-            permit_reading(permits_of(accounts, user), create.key or b"\0", create.range_end)
+            user = user_for_key_access(accounts, self._tokens.get(stream, b""))
+            require_read(permissions_of(accounts, user), create.key or b"\0", create.range_end)
         except EtcdError as denied:
             return denied
         self._users[stream] = user
@@ -162,7 +162,7 @@ class Watches:
         """Rechecks all watches after users or roles have changed, so that none reports keys that its user may not
         read."""
         accounts = self._store.accounts
-        self._checked_permissions = accounts.permits_known
+        self._checked_permissions = accounts.permissions_cache
         if not accounts.enabled:
             return
         for call_id, stream in list(self._streams.items()):
@@ -175,10 +175,10 @@ class Watches:
 
     def _cancel_forbidden(self, stream: WatchStream) -> None:
         """Cancels the stream's watches on keys that its user may not read."""
-        permits = self._store.accounts.permits(self._users.get(stream, ""))
+        permissions = self._store.accounts.permissions(self._users.get(stream, ""))
         for watcher in list(stream.watchers.values()):
-            if permits is None or not permits.may_watch(watcher.key, watcher.end):
-                self.hub.withdraw(watcher, cancel_reason(PERMISSION))
+            if permissions is None or not permissions.may_watch(watcher.key, watcher.end):
+                self.hub.cancel_with_reason(watcher, cancel_reason(PERMISSION))
 
     def drained(self, call_id: int) -> None:
         """Lets a stream receive events again after the engine has sent most of its queue."""
@@ -265,11 +265,11 @@ class Watches:
         Returns True if an internal listener was notified, which may create more work.
         """
         hub = self.hub
-        if self._store.accounts.permits_known is not self._checked_permissions:
+        if self._store.accounts.permissions_cache is not self._checked_permissions:
             self._recheck_permissions()
         if hub.unsynced:
             self._catch_up()
-        if hub.speaking or hub.output.crowded:
+        if hub.with_output or hub.output.congested:
             self._send()
         if hub.output.sending:
             self._send_chunks()
@@ -291,7 +291,7 @@ class Watches:
         self._metrics.method(Method.WATCH).sent += len(messages)
         for stream, last in last_messages:
             stream.set_queued(_flow_control_bytes(queued[last]))
-        self.hub.output.set_crowded(self._transport.streams_queued_bytes() >= MAX_QUEUED_BYTES)
+        self.hub.output.set_congested(self._transport.streams_queued_bytes() >= MAX_QUEUED_BYTES)
 
     def _catch_up(self) -> None:
         job = self.hub.start_resync()
@@ -310,7 +310,7 @@ class Watches:
 
     def _send_chunks(self) -> None:
         """Starts worker jobs that read the next chunks of large revisions and pass them to the engine."""
-        for stream, chunk in self.hub.parcels.start():
+        for stream, chunk in self.hub.large_revisions.start():
             if stream in self._listeners:
                 self._listener_responses.append((stream, b""))
                 continue
@@ -323,7 +323,7 @@ class Watches:
         """Reads one chunk of a large revision and passes it to the engine. Normally runs on a worker thread."""
         try:
             message_bytes, part = chunk.run()
-        except HistoryGone:
+        except HistoryCompacted:
             self._workers.done.append(partial(self._chunk_compacted, stream, call_id))
         except REQUEST_FAULTS as error:  # not raised, because this may run on the event loop thread
             self._workers.failures.append(RequestFault(Method.WATCH, error))
@@ -337,10 +337,10 @@ class Watches:
 
     def _chunk_sent(self, stream: WatchStream, queued_bytes: int, starts_message: bool) -> None:
         self._metrics.method(Method.WATCH).sent += starts_message
-        self.hub.parcels.sent(stream, _flow_control_bytes(queued_bytes))
+        self.hub.large_revisions.sent(stream, _flow_control_bytes(queued_bytes))
 
     def _chunk_compacted(self, stream: WatchStream, call_id: int) -> None:
-        if self.hub.parcels.lost(stream):
+        if self.hub.large_revisions.lost(stream):
             self.end(call_id, HISTORY_COMPACTED)
 
 

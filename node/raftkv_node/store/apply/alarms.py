@@ -27,9 +27,9 @@ FENCE: Final = 0x5241_4654_4B56
 it."""
 OPERATOR_FENCE: Final = FENCE + 1
 """The operator's equivalent of `FENCE`. The ids differ so that each party clears only its own alarm."""
-MAX_RAISED: Final = 1000
+MAX_ACTIVE_ALARMS: Final = 1000
 """Maximum number of active alarms. Further ones are rejected. As in etcd, an alarm may name any member id."""
-_GROWING: Final = frozenset({commands.PUT, commands.LEASE_GRANT, commands.LEASE_GRANT_CHOSEN})
+_GROWING: Final = frozenset({commands.PUT, commands.LEASE_GRANT, commands.LEASE_GRANT_WITH_ID})
 _CHANGING: Final = _GROWING | {
     commands.DELETE_RANGE,
     commands.TXN,
@@ -53,11 +53,11 @@ class Alarms:
     def __init__(self, stored: bytes = b"") -> None:
         """Loads the alarms from their stored form. Raises `struct.error` if `stored` is malformed."""
         self.raised: Final[dict[tuple[int, int], bool]] = {
-            (alarm, member): bool(by_itself) for member, alarm, by_itself in _RECORD.iter_unpack(stored)
+            (alarm, member): bool(automatic) for member, alarm, automatic in _RECORD.iter_unpack(stored)
         }
         """Maps (alarm type, member id) to whether the alarm was raised automatically."""
 
-    def stands(self, alarm: int) -> bool:
+    def is_active(self, alarm: int) -> bool:
         """Returns whether an alarm of this type is active for any member."""
         return any(one == alarm for one, _ in self.raised)
 
@@ -69,11 +69,11 @@ class Alarms:
         """
         return (rpc_pb2.CORRUPT, OPERATOR_FENCE) in self.raised
 
-    def refusal(self, kind: int, payload: bytes) -> EtcdError | None:
+    def rejection(self, kind: int, payload: bytes) -> EtcdError | None:
         """Returns the error with which an active alarm rejects this command, or None if the command is allowed."""
-        if kind in _CHANGING and self.stands(rpc_pb2.CORRUPT):
+        if kind in _CHANGING and self.is_active(rpc_pb2.CORRUPT):
             return CORRUPT
-        if not self.stands(rpc_pb2.NOSPACE):
+        if not self.is_active(rpc_pb2.NOSPACE):
             return None
         grows = kind in _GROWING or (kind == commands.TXN and _puts(payload))
         return NO_SPACE if grows or (kind == commands.FOLLOW and _has_records(payload)) else None
@@ -84,33 +84,33 @@ class Alarms:
         Raises `EtcdError` if the command is rejected, and `DecodeError` if the payload is malformed.
         """
         request = rpc_pb2.AlarmRequest.FromString(payload)
-        named, by_itself = (int(request.alarm), request.memberID), kind == commands.ALARM_BY_ITSELF
+        alarm_key, automatic = (int(request.alarm), request.memberID), kind == commands.AUTOMATIC_ALARM
         if request.alarm not in _KNOWN:
             return b""
-        before = self.raised.get(named)
+        before = self.raised.get(alarm_key)
         if request.action == rpc_pb2.AlarmRequest.ACTIVATE:
-            if before is None and len(self.raised) >= MAX_RAISED:
+            if before is None and len(self.raised) >= MAX_ACTIVE_ALARMS:
                 raise TOO_MANY_REQUESTS.fresh()
-            self.raised[named] = by_itself and before is not False
-        elif request.action != rpc_pb2.AlarmRequest.DEACTIVATE or before is None or (by_itself and not before):
+            self.raised[alarm_key] = automatic and before is not False
+        elif request.action != rpc_pb2.AlarmRequest.DEACTIVATE or before is None or (automatic and not before):
             return b""
         else:
-            del self.raised[named]
-        if self.raised.get(named) != before:
-            self._store(chunk)
-        return alarm_response((named,)).SerializeToString()
+            del self.raised[alarm_key]
+        if self.raised.get(alarm_key) != before:
+            self._persist(chunk)
+        return alarm_response((alarm_key,)).SerializeToString()
 
     def forget(self, members: Collection[int], chunk: Chunk) -> None:
         """Deletes the alarms of permanently removed members."""
-        gone = [one for one in self.raised if one[1] in members]
-        for one in gone:
+        removed = [one for one in self.raised if one[1] in members]
+        for one in removed:
             del self.raised[one]
-        if gone:
-            self._store(chunk)
+        if removed:
+            self._persist(chunk)
 
-    def _store(self, chunk: Chunk) -> None:
+    def _persist(self, chunk: Chunk) -> None:
         chunk.alarms = b"".join(
-            _RECORD.pack(member, alarm, by_itself) for (alarm, member), by_itself in sorted(self.raised.items())
+            _RECORD.pack(member, alarm, automatic) for (alarm, member), automatic in sorted(self.raised.items())
         )
 
 

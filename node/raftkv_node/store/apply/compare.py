@@ -21,7 +21,7 @@ def compare_holds(compare: Compare, view: View) -> bool:
     """
     target = compare.target
     if not compare.range_end and target in (Compare.VERSION, Compare.CREATE, Compare.MOD):
-        create, mod, version = view.numbers(compare.key) or (0, 0, 0)
+        create, mod, version = view.key_metadata(compare.key) or (0, 0, 0)
         if target == Compare.VERSION:
             return _holds(compare.result, version, compare.version)
         if target == Compare.CREATE:
@@ -49,12 +49,12 @@ def _compare_kv(compare: Compare, kv: KeyValue) -> bool:
     return _holds(compare.result, 0, 0)
 
 
-def _holds(result: int, found: bytes | int, given: bytes | int) -> bool:
+def _holds(result: int, found: bytes | int, expected: bytes | int) -> bool:
     if result == Compare.EQUAL:
-        return found == given
+        return found == expected
     if result == Compare.NOT_EQUAL:
-        return found != given
-    if isinstance(found, bytes) and isinstance(given, bytes):
-        return found > given if result == Compare.GREATER else found < given if result == Compare.LESS else True
-    assert isinstance(found, int) and isinstance(given, int)
-    return found > given if result == Compare.GREATER else found < given if result == Compare.LESS else True
+        return found != expected
+    if isinstance(found, bytes) and isinstance(expected, bytes):
+        return found > expected if result == Compare.GREATER else found < expected if result == Compare.LESS else True
+    assert isinstance(found, int) and isinstance(expected, int)
+    return found > expected if result == Compare.GREATER else found < expected if result == Compare.LESS else True

@@ -19,14 +19,14 @@ if TYPE_CHECKING:
     from raftkv_node.store.mvcc.state import Mvcc
 
 _SHORTEST_BYTES: Final = 20
-_SWAPPED: Final = [bytes((0x10, 1, 0x1A, 5 + n, 0x12, 3 + n, 0x0A, 1 + n, 0x18)) for n in range(11)]
+_SUCCESS_INFIX: Final = [bytes((0x10, 1, 0x1A, 5 + n, 0x12, 3 + n, 0x0A, 1 + n, 0x18)) for n in range(11)]
 """The bytes between the header and the put's revision in a successful response, indexed by the revision's encoded
 length."""
 
 
 @final
 @mypyc_attr(acyclic=True)
-class Swap:
+class CompareAndPut:
     """A compare-and-put transaction, described by its decoded numbers and by offsets into its encoded payload."""
 
     __slots__ = (
@@ -75,158 +75,158 @@ class Swap:
         return self.payload[self.read_at :] if self.read_at else b""
 
 
-def _length(data: bytes, at: i64) -> tuple[i64, i64]:
+def _length(data: bytes, offset: i64) -> tuple[i64, i64]:
     """Decodes a varint length below 2 MiB, and returns it with the offset after it.
 
     The returned length is 0 if it is too large or not minimally encoded.
     """
-    low: i64 = data[at]
+    low: i64 = data[offset]
     if low < 128:
-        return low, at + 1
-    middle: i64 = data[at + 1]
+        return low, offset + 1
+    middle: i64 = data[offset + 1]
     if middle < 128:
-        return (low & 127 | middle << 7 if middle else 0), at + 2
-    top: i64 = data[at + 2]
-    return (low & 127 | (middle & 127) << 7 | top << 14 if 0 < top < 128 else 0), at + 3
+        return (low & 127 | middle << 7 if middle else 0), offset + 2
+    top: i64 = data[offset + 2]
+    return (low & 127 | (middle & 127) << 7 | top << 14 if 0 < top < 128 else 0), offset + 3
 
 
-def _number(data: bytes, at: i64) -> tuple[i64, i64]:
+def _number(data: bytes, offset: i64) -> tuple[i64, i64]:
     """Decodes a varint of up to 63 bits, and returns it with the offset after it.
 
     The returned number is -1 if it has more bits. Non-minimal encodings are accepted.
     """
-    byte: i64 = data[at]
+    byte: i64 = data[offset]
     number: i64 = byte & 127
     shift: i64 = 7
     while byte >= 128:
-        at += 1
-        byte = data[at]
+        offset += 1
+        byte = data[offset]
         if shift == 63:
-            return (-1 if byte else number), at + 1
+            return (-1 if byte else number), offset + 1
         number |= (byte & 127) << shift
         shift += 7
-    return number, at + 1
+    return number, offset + 1
 
 
-def read_swap(payload: bytes) -> Swap | None:
-    """Returns the `Swap` if the encoded TxnRequest is a simple compare-and-put, otherwise None.
+def match_compare_and_put(payload: bytes) -> CompareAndPut | None:
+    """Returns the `CompareAndPut` if the encoded TxnRequest is a simple compare-and-put, otherwise None.
 
     A match implies that the request passes the static checks. The result depends only on the payload, so every member
     decides the same way.
     """
-    swap = Swap(payload)
-    return swap if read_swap_within(swap, 0, len(payload)) else None
+    cas = CompareAndPut(payload)
+    return cas if match_compare_and_put_at(cas, 0, len(payload)) else None
 
 
-def read_swap_within(swap: Swap, start: i64, end: i64) -> bool:
-    """Returns whether `swap.payload[start:end]` is a compare-and-put, and fills in the fields of `swap`."""
+def match_compare_and_put_at(cas: CompareAndPut, start: i64, end: i64) -> bool:
+    """Returns whether `swap.payload[start:end]` is a compare-and-put, and fills in the fields of `cas`."""
     try:
-        if end - start < _SHORTEST_BYTES or swap.payload[start] != 0x0A:
+        if end - start < _SHORTEST_BYTES or cas.payload[start] != 0x0A:
             return False
-        at = _read_put(swap, _read_compare(swap, start))
-        return at > 0 and _read_key(swap, at, end)
+        offset = _read_put(cas, _read_compare(cas, start))
+        return offset > 0 and _read_key(cas, offset, end)
     except IndexError:
         return False
 
 
-def _read_compare(swap: Swap, start: i64) -> i64:
+def _read_compare(cas: CompareAndPut, start: i64) -> i64:
     """Matches the comparison "mod revision of a key equals N". Returns the offset after it, or 0 on a mismatch.
 
     The target MOD is encoded as 2. The result EQUAL is 0 and therefore omitted.
     """
-    payload = swap.payload
-    length, at = _length(payload, start + 1)
-    end = at + length
-    if payload[at] != 0x10 or payload[at + 1] != 2 or payload[at + 2] != 0x1A:
+    payload = cas.payload
+    length, offset = _length(payload, start + 1)
+    end = offset + length
+    if payload[offset] != 0x10 or payload[offset + 1] != 2 or payload[offset + 2] != 0x1A:
         return 0
-    length, at = _length(payload, at + 3)
-    swap.compared_at = at
-    at += length
-    swap.compared_end = at
-    if not length or payload[at] != 0x30:
+    length, offset = _length(payload, offset + 3)
+    cas.compared_at = offset
+    offset += length
+    cas.compared_end = offset
+    if not length or payload[offset] != 0x30:
         return 0
-    swap.revision, at = _number(payload, at + 1)
-    return at if swap.revision >= 0 and at == end else 0
+    cas.revision, offset = _number(payload, offset + 1)
+    return offset if cas.revision >= 0 and offset == end else 0
 
 
-def _read_put(swap: Swap, at: i64) -> i64:
+def _read_put(cas: CompareAndPut, offset: i64) -> i64:
     """Matches the success branch: one put with a key, a value and an optional lease.
 
     Returns the offset after it, or 0 on a mismatch.
     """
-    payload = swap.payload
-    if not at or payload[at] != 0x12:
+    payload = cas.payload
+    if not offset or payload[offset] != 0x12:
         return 0
-    length, at = _length(payload, at + 1)
-    end = at + length
-    if payload[at] != 0x12:
+    length, offset = _length(payload, offset + 1)
+    end = offset + length
+    if payload[offset] != 0x12:
         return 0
-    length, at = _length(payload, at + 1)
-    if at + length != end or payload[at] != 0x0A:
+    length, offset = _length(payload, offset + 1)
+    if offset + length != end or payload[offset] != 0x0A:
         return 0
-    swap.put_at = at
-    length, at = _length(payload, at + 1)
-    swap.key_at = at
-    at += length
-    swap.key_end = at
-    if not length or payload[at] != 0x12:
+    cas.put_at = offset
+    length, offset = _length(payload, offset + 1)
+    cas.key_at = offset
+    offset += length
+    cas.key_end = offset
+    if not length or payload[offset] != 0x12:
         return 0
-    length, at = _length(payload, at + 1)
-    at += length
-    swap.value_end = at
-    if not length or at >= end:
-        return at if length and at == end else 0
-    if payload[at] != 0x18:
+    length, offset = _length(payload, offset + 1)
+    offset += length
+    cas.value_end = offset
+    if not length or offset >= end:
+        return offset if length and offset == end else 0
+    if payload[offset] != 0x18:
         return 0
-    swap.lease, at = _number(payload, at + 1)
-    return at if swap.lease >= 0 and at == end else 0
+    cas.lease, offset = _number(payload, offset + 1)
+    return offset if cas.lease >= 0 and offset == end else 0
 
 
-def _read_key(swap: Swap, at: i64, size: i64) -> bool:
+def _read_key(cas: CompareAndPut, offset: i64, size: i64) -> bool:
     """Returns whether the rest of the request is empty, or is a failure branch with one plain single-key read."""
-    payload = swap.payload
-    if at == size:
+    payload = cas.payload
+    if offset == size:
         return True
-    if payload[at] != 0x1A:
+    if payload[offset] != 0x1A:
         return False
-    length, at = _length(payload, at + 1)
-    if at + length != size or payload[at] != 0x0A:
+    length, offset = _length(payload, offset + 1)
+    if offset + length != size or payload[offset] != 0x0A:
         return False
-    length, at = _length(payload, at + 1)
-    if at + length != size or payload[at] != 0x0A:
+    length, offset = _length(payload, offset + 1)
+    if offset + length != size or payload[offset] != 0x0A:
         return False
-    length, at = _length(payload, at + 1)
-    swap.read_at = at
-    return length > 0 and at + length == size
+    length, offset = _length(payload, offset + 1)
+    cas.read_at = offset
+    return length > 0 and offset + length == size
 
 
-def is_unchanged(swap: Swap, mvcc: Mvcc) -> bool:
+def is_unchanged(cas: CompareAndPut, mvcc: Mvcc) -> bool:
     """Returns whether the compared key has the mod revision that the compare-and-put expects."""
-    entry = mvcc.index.entries.get(swap.compared)
-    return swap.revision == (0 if entry is None or not entry.version else entry.main)
+    entry = mvcc.index.entries.get(cas.compared)
+    return cas.revision == (0 if entry is None or not entry.version else entry.main)
 
 
-def apply_swap(swap: Swap, mvcc: Mvcc, header: HeaderEncoder, want: bool) -> bytes:
+def apply_compare_and_put(cas: CompareAndPut, mvcc: Mvcc, header: HeaderEncoder, want_results: bool) -> bytes:
     """Applies a compare-and-put: writes a new revision if the comparison succeeds, and otherwise does the read.
 
-    Returns the encoded TxnResponse, or b"" if `want` is false. Raises `EtcdError` if the put's lease does not exist.
+    Returns the encoded TxnResponse, or b"" if `want_results` is false. Raises `EtcdError` if the put's lease does not exist.
     """
-    if is_unchanged(swap, mvcc):
-        if swap.lease and swap.lease not in mvcc.leases.ttls:
+    if is_unchanged(cas, mvcc):
+        if cas.lease and cas.lease not in mvcc.leases.ttls:
             raise LEASE_NOT_FOUND.fresh()
-        payload, end = swap.payload, swap.key_end
-        encoded = mvcc.put_alone(swap.key, payload[swap.put_at : end], payload[end + 1 : swap.value_end], swap.lease)
-        if not want:
+        payload, end = cas.payload, cas.key_end
+        encoded = mvcc.put_as_revision(cas.key, payload[cas.put_at : end], payload[end + 1 : cas.value_end], cas.lease)
+        if not want_results:
             return b""
         size = len(encoded)
-        return b"".join((header.field_heads[size], encoded, header.field_suffix, _SWAPPED[size], encoded))
-    if not want:
+        return b"".join((header.field_heads[size], encoded, header.field_suffix, _SUCCESS_INFIX[size], encoded))
+    if not want_results:
         return b""
-    answer = header.field(mvcc.revision)
-    if not swap.read_at:
-        return answer
+    response = header.field(mvcc.revision)
+    if not cas.read_at:
+        return response
     found = inner_header(mvcc.revision)
-    record = mvcc.newest(swap.read)
+    record = mvcc.newest(cas.read)
     if record is not None:
         found = one_record_response(found, record)
-    return answer + field(b"\x1a", field(b"\x0a", found))
+    return response + field(b"\x1a", field(b"\x0a", found))

@@ -27,7 +27,7 @@ from raftkv_node.store.encoding import (
     tombstone_records,
 )
 from raftkv_node.store.errors import CommandError, StoreError
-from raftkv_node.store.mvcc.entry import Entry, History, longer
+from raftkv_node.store.mvcc.entry import Entry, History, appended
 from raftkv_node.store.mvcc.state import Event, Mvcc
 from raftkv_node.store.ranges import interval_end
 
@@ -87,7 +87,7 @@ class Deletion:
         """Whether the store still collects the same watch data (events, previous records) as when this was created."""
         return self._collects == (self._mvcc.collect_events, self._mvcc.collect_prev)
 
-    def fits(self, want_prev: bool) -> bool:
+    def is_applicable(self, want_prev: bool) -> bool:
         """Returns whether the deletion is fully prepared and can be applied as it is in the open revision."""
         mvcc = self._mvcc
         return (
@@ -97,7 +97,7 @@ class Deletion:
             and (self._want_prev or not want_prev)
         )
 
-    def work(self) -> bool:
+    def prepare_slice(self) -> bool:
         """Prepares one slice of keys. Returns whether preparation is complete.
 
         The caller must hold the store's lock. The records leave the cache at this point, so reads in the meantime get
@@ -107,7 +107,7 @@ class Deletion:
         first = self._sub + len(self.keys)
         keys = self._next_keys()
         records = tombstone_records(keys, main)
-        ids = [RECORD_ID.pack(main, at << 1 | TOMBSTONE) for at in range(first, first + len(keys))]
+        ids = [RECORD_ID.pack(main, i << 1 | TOMBSTONE) for i in range(first, first + len(keys))]
         self._records.update(zip(ids, records, strict=True))
         self._record_bytes += sum(map(len, records))
         collects, collects_prev = self._collects
@@ -126,7 +126,7 @@ class Deletion:
         for entry in entries:
             self._histories.append(_copied_history(entry))
             # Slightly early, but harmless: no sweep runs before the deletion is applied.
-            mvcc.index.await_compaction(entry)
+            mvcc.index.queue_for_compaction(entry)
             mvcc.cache.forget(entry)
         self._entries += entries
         return self._next is None
@@ -142,19 +142,19 @@ class Deletion:
             raise StoreError("more changes in one revision than the format can number")
         return keys
 
-    def show(self) -> None:
+    def apply(self) -> None:
         """Applies the prepared deletion in the open revision, which makes it visible."""
         mvcc, index = self._mvcc, self._mvcc.index
-        if not self.fits(self._want_prev):
+        if not self.is_applicable(self._want_prev):
             raise StoreError(f"a deletion that was worked out for revision {self._main} does not fit")
         if not self.keys:
             return
         mvcc.sub += len(self.keys)
         mvcc.deletes_total += len(self.keys)
-        for at, entry in enumerate(self._entries):
-            history = self._histories[at]
-            entry.history = longer(entry.history, entry.rid) if history is None else history
-            entry.main, entry.sub, entry.create, entry.version = self._main, self._sub + at, 0, 0
+        for i, entry in enumerate(self._entries):
+            history = self._histories[i]
+            entry.history = appended(entry.history, entry.rid) if history is None else history
+            entry.main, entry.sub, entry.create, entry.version = self._main, self._sub + i, 0, 0
             mvcc.cache.forget(entry)  # A read may have cached the record again since it was prepared.
         index.live.remove_run(self.keys)
         index.dead.add_run(self.keys)
@@ -174,10 +174,10 @@ def _copied_history(entry: Entry) -> History:
     history = entry.history
     if history is None:
         return entry.rid
-    return longer(bytes(history), entry.rid) if len(history) <= COPIED_HISTORY_BYTES else None
+    return appended(bytes(history), entry.rid) if len(history) <= COPIED_HISTORY_BYTES else None
 
 
-def foreseen(mvcc: Mvcc, data: bytes, want_results: bool) -> Deletion | None:
+def plan_deletion(mvcc: Mvcc, data: bytes, want_results: bool) -> Deletion | None:
     """Returns a `Deletion` to prepare for the first DeleteRange in the next entry, or None if it does not qualify.
 
     It qualifies if it covers at least `PREPARED_KEYS` keys and its revision is predictable. That is the case if it is
@@ -185,8 +185,8 @@ def foreseen(mvcc: Mvcc, data: bytes, want_results: bool) -> Deletion | None:
     """
     try:
         batch = commands.decode_batch(data)
-        at = batch.kinds.find(commands.DELETE_RANGE)
-        request = rpc_pb2.DeleteRangeRequest.FromString(batch.payloads[at]) if at >= 0 else None
+        i = batch.kinds.find(commands.DELETE_RANGE)
+        request = rpc_pb2.DeleteRangeRequest.FromString(batch.payloads[i]) if i >= 0 else None
     except (CommandError, DecodeError):
         return None  # The error is reported when the entry is applied.
     if request is None or not request.range_end:
@@ -195,7 +195,7 @@ def foreseen(mvcc: Mvcc, data: bytes, want_results: bool) -> Deletion | None:
     if mvcc.index.live.count(key, end) < PREPARED_KEYS:
         return None
     caller, puts = None, 0
-    for payload, kind in zip(batch.payloads[:at], batch.kinds, strict=False):
+    for payload, kind in zip(batch.payloads[:i], batch.kinds, strict=False):
         if kind == commands.CALLER:
             caller = decode_caller(payload)
             continue

@@ -24,18 +24,23 @@ from mypy_extensions import i64
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.store import commands
 from raftkv_node.store.apply.compare import compare_holds
-from raftkv_node.store.apply.compare_and_put import Swap, is_unchanged, read_swap, read_swap_within
+from raftkv_node.store.apply.compare_and_put import (
+    CompareAndPut,
+    is_unchanged,
+    match_compare_and_put,
+    match_compare_and_put_at,
+)
 from raftkv_node.store.backend.database import find
 from raftkv_node.store.commands import Batch
 from raftkv_node.store.encoding import simple_put
-from raftkv_node.store.lease.apply import EXPIRY_BYTES, lease_that_expires
+from raftkv_node.store.lease.apply import EXPIRY_BYTES, expiring_lease_id
 from raftkv_node.store.mvcc.state import Mvcc
 from raftkv_node.store.mvcc.view import View
 from raftkv_node.store.ranges import interval_end, scan_limit
 
-AHEAD_ENTRY_RECORDS = 10_000
+MAX_PREFETCH_RECORDS = 10_000
 """Maximum records prefetched for one entry. Any others are read synchronously and counted as cache misses."""
-AHEAD_ENTRY_BYTES = 16 << 20
+MAX_PREFETCH_BYTES = 16 << 20
 """A prefetch stops after the record that reaches this many bytes. The remaining records are read synchronously."""
 _SLICE_RECORDS = 64
 """Records that a worker reads in one batch before it yields to other threads."""
@@ -44,16 +49,16 @@ _PUT_FLAGS = (b"\x20\x01", b"\x28\x01", b"\x30\x01")
 that protobuf libraries use. Any other put is assumed to be plain. At worst, its value is then read synchronously."""
 
 _Compare = rpc_pb2.Compare
-_BY_NUMBERS = frozenset({_Compare.VERSION, _Compare.CREATE, _Compare.MOD})
+_INDEX_TARGETS = frozenset({_Compare.VERSION, _Compare.CREATE, _Compare.MOD})
 
 
-class Needs:
+class ReadSet:
     """The requests of one entry that may read records."""
 
-    __slots__ = ("decoded", "keys", "leases", "prev", "spans", "txns", "want")
+    __slots__ = ("decoded", "keys", "leases", "prev", "spans", "txns", "want_results")
 
-    def __init__(self, want: bool, prev: bool) -> None:
-        self.want = want
+    def __init__(self, want_results: bool, prev: bool) -> None:
+        self.want_results = want_results
         """Whether a client of this member is waiting for the results."""
         self.prev = prev
         """Whether any watcher requested the previous record of each change."""
@@ -72,18 +77,18 @@ def is_plain(data: bytes) -> bool:
     Such an entry reads records only for `prev_kv` watchers and for the client of a failed compare-and-put. The check
     avoids decoding the entry, which would add a tenth to the cost of applying it.
     """
-    kinds_at, count = commands.tables_of(data)
+    kinds_at, count = commands.kinds_table(data)
     kind_at: i64 = kinds_at
     length_at: i64 = kinds_at + count
     start: i64 = kinds_at + 5 * count
-    kinds_end, swap = length_at, Swap(data)
+    kinds_end, cas = length_at, CompareAndPut(data)
     try:
         while kind_at < kinds_end:
             end = start + _length_at(data, length_at)
             if data[kind_at] == commands.PUT:
                 if _ends_in_flag(data, start, end):
                     return False
-            elif data[kind_at] != commands.TXN or not read_swap_within(swap, start, end):
+            elif data[kind_at] != commands.TXN or not match_compare_and_put_at(cas, start, end):
                 return False
             kind_at, length_at, start = kind_at + 1, length_at + 4, end
     except IndexError:
@@ -95,16 +100,16 @@ def _length_at(data: bytes, at: i64) -> i64:
     return i64(data[at]) << 24 | i64(data[at + 1]) << 16 | i64(data[at + 2]) << 8 | i64(data[at + 3])
 
 
-def needs_of(batch: Batch, want: bool, mvcc: Mvcc) -> Needs | None:
+def needs_of(batch: Batch, want_results: bool, mvcc: Mvcc) -> ReadSet | None:
     """Returns the keys, ranges, transactions and leases that the batch may read, or None if there are none."""
     payloads, kinds = batch.payloads, batch.kinds
     prev = mvcc.collect_prev
-    needs = Needs(want, prev)
+    needs = ReadSet(want_results, prev)
     for at, payload in enumerate(payloads):
         if not prev and kinds[at] == commands.PUT and not _ends_in_flag(payload, 0, len(payload)):
             continue
         try:
-            request = _look(needs, kinds[at], payload, mvcc)
+            request = _add_request(needs, kinds[at], payload, mvcc)
         except DecodeError:
             continue
         if request is not None:
@@ -118,7 +123,7 @@ def _ends_in_flag(data: bytes, start: i64, end: i64) -> bool:
     return end - start > 1 and data[end - 1] == 1 and data[end - 2 : end] in _PUT_FLAGS
 
 
-def _look(needs: Needs, kind: int, payload: bytes, mvcc: Mvcc) -> Message | None:
+def _add_request(needs: ReadSet, kind: int, payload: bytes, mvcc: Mvcc) -> Message | None:
     """Adds the potential reads of one request to `needs`. Returns the request if it had to be parsed."""
     if kind == commands.PUT:
         end = simple_put(payload)
@@ -127,22 +132,22 @@ def _look(needs: Needs, kind: int, payload: bytes, mvcc: Mvcc) -> Message | None
                 needs.keys.append(payload[2:end])
             return None
         put = rpc_pb2.PutRequest.FromString(payload)
-        if needs.prev or (needs.want and put.prev_kv) or put.ignore_value or put.ignore_lease:
+        if needs.prev or (needs.want_results and put.prev_kv) or put.ignore_value or put.ignore_lease:
             needs.keys.append(put.key)
         return put
     if kind == commands.DELETE_RANGE:
         delete = rpc_pb2.DeleteRangeRequest.FromString(payload)
-        if needs.prev or (needs.want and delete.prev_kv):
+        if needs.prev or (needs.want_results and delete.prev_kv):
             needs.spans.append((delete.key, interval_end(delete.range_end, delete.key)))
         return delete
     if kind == commands.TXN:
-        swap = read_swap(payload)
-        if swap is not None:
+        cas = match_compare_and_put(payload)
+        if cas is not None:
             # If the key changes before this is applied, that write leaves its newest record in memory.
-            if needs.want and swap.read_at and not is_unchanged(swap, mvcc):
-                needs.keys.append(swap.read)
+            if needs.want_results and cas.read_at and not is_unchanged(cas, mvcc):
+                needs.keys.append(cas.read)
             elif needs.prev:
-                needs.keys.append(swap.key)
+                needs.keys.append(cas.key)
             return None
         txn = rpc_pb2.TxnRequest.FromString(payload)
         needs.txns.append(txn)
@@ -150,12 +155,12 @@ def _look(needs: Needs, kind: int, payload: bytes, mvcc: Mvcc) -> Message | None
     if needs.prev and kind == commands.LEASE_REVOKE:
         needs.leases.append(rpc_pb2.LeaseRevokeRequest.FromString(payload).ID)
     elif needs.prev and kind == commands.LEASE_EXPIRE and len(payload) >= EXPIRY_BYTES:
-        needs.leases.append(lease_that_expires(payload))
+        needs.leases.append(expiring_lease_id(payload))
     return None
 
 
-class _Cold:
-    """Collects the ids of records that are not in memory, up to `AHEAD_ENTRY_RECORDS`."""
+class _UncachedIds:
+    """Collects the ids of records that are not in memory, up to `MAX_PREFETCH_RECORDS`."""
 
     __slots__ = ("_have", "_mvcc", "ids")
 
@@ -165,12 +170,12 @@ class _Cold:
         self.ids: dict[bytes, None] = {}
 
     @property
-    def room(self) -> int:
-        return AHEAD_ENTRY_RECORDS - len(self.ids) - len(self._have)
+    def remaining(self) -> int:
+        return MAX_PREFETCH_RECORDS - len(self.ids) - len(self._have)
 
     def add(self, rid: bytes) -> None:
         """Adds one uncached record. If it is still in the commit queue, it is copied to `have` instead."""
-        if rid in self._have or rid in self.ids or self.room <= 0:
+        if rid in self._have or rid in self.ids or self.remaining <= 0:
             return
         queued = find(self._mvcc.backend.chunks, rid)
         if queued is not None:
@@ -190,81 +195,81 @@ class _Cold:
             self.key(key)
             return
         # Cached keys also count towards the bound, to limit the time spent searching for uncached ones.
-        bound = max(1, min(limit or AHEAD_ENTRY_RECORDS, self.room))
-        for one in self._mvcc.index.live.slice(key, end, bound):
-            self.key(one)
+        bound = max(1, min(limit or MAX_PREFETCH_RECORDS, self.remaining))
+        for found_key in self._mvcc.index.live.slice(key, end, bound):
+            self.key(found_key)
 
-    def past(self, key: bytes, end: bytes | None, revision: int, limit: int) -> None:
+    def span_at(self, key: bytes, end: bytes | None, revision: int, limit: int) -> None:
         """Adds the uncached records of [key, end) at an earlier revision."""
         mvcc = self._mvcc
-        bound = max(1, self.room)
+        bound = max(1, self.remaining)
         keys = [key] if end == key + b"\0" else mvcc.index.candidates(key, end, bound)
-        rows = mvcc.index.select([one for one in keys if one in mvcc.index.entries], revision)
-        for one, rid in rows[: limit or None]:
-            if mvcc.hot(one, rid) is None:
+        rows = mvcc.index.select([found_key for found_key in keys if found_key in mvcc.index.entries], revision)
+        for found_key, rid in rows[: limit or None]:
+            if mvcc.cached_record(found_key, rid) is None:
                 self.add(rid)
 
 
-def cold_records(needs: Needs, mvcc: Mvcc, view: View, have: dict[bytes, bytes]) -> list[bytes]:
+def cold_records(needs: ReadSet, mvcc: Mvcc, view: View, have: dict[bytes, bytes]) -> list[bytes]:
     """Returns the ids of the records that the batch would read from LMDB if applied now, except those in `have`.
 
     Records in the commit queue are added to `have`, because they may have left memory by the time the batch is applied.
     Must be called on the apply thread.
     """
-    cold = _Cold(mvcc, have)
+    cold = _UncachedIds(mvcc, have)
     with mvcc.lock:
         for key in needs.keys:
             cold.key(key)
         for start, end in needs.spans:
             cold.span(start, end)
         for txn in needs.txns:
-            _txn(txn, needs, cold, mvcc, view)
+            _add_txn(txn, needs, cold, mvcc, view)
         for lease in needs.leases:
             for key in mvcc.leases.keys(lease):
                 cold.key(key)
     return list(cold.ids)
 
 
-def _txn(txn: rpc_pb2.TxnRequest, needs: Needs, cold: _Cold, mvcc: Mvcc, view: View) -> None:
-    by_numbers = True
+def _add_txn(txn: rpc_pb2.TxnRequest, needs: ReadSet, cold: _UncachedIds, mvcc: Mvcc, view: View) -> None:
+    index_only = True
     for compare in txn.compare:
-        if compare.range_end or compare.target not in _BY_NUMBERS:
-            by_numbers = False
+        if compare.range_end or compare.target not in _INDEX_TARGETS:
+            index_only = False
             cold.span(compare.key, interval_end(compare.range_end, compare.key))
-    succeeds = by_numbers and all(compare_holds(compare, view) for compare in txn.compare)
-    if succeeds or not by_numbers:
+    succeeds = index_only and all(compare_holds(compare, view) for compare in txn.compare)
+    if succeeds or not index_only:
         for op in txn.success:
-            _op(op, needs, cold, mvcc, view)
+            _add_op(op, needs, cold, mvcc, view)
     if not succeeds:
         for op in txn.failure:
-            _op(op, needs, cold, mvcc, view)
+            _add_op(op, needs, cold, mvcc, view)
 
 
-def _op(op: rpc_pb2.RequestOp, needs: Needs, cold: _Cold, mvcc: Mvcc, view: View) -> None:
+def _add_op(op: rpc_pb2.RequestOp, needs: ReadSet, cold: _UncachedIds, mvcc: Mvcc, view: View) -> None:
     kind = op.WhichOneof("request")
     if kind == "request_put":
         put = op.request_put
-        if needs.prev or (needs.want and put.prev_kv) or put.ignore_value or put.ignore_lease:
+        if needs.prev or (needs.want_results and put.prev_kv) or put.ignore_value or put.ignore_lease:
             cold.key(put.key)
     elif kind == "request_delete_range":
         delete = op.request_delete_range
-        if needs.prev or (needs.want and delete.prev_kv):
+        if needs.prev or (needs.want_results and delete.prev_kv):
             cold.span(delete.key, interval_end(delete.range_end, delete.key))
-    elif kind == "request_range" and needs.want:
-        asked = op.request_range
-        end = interval_end(asked.range_end, asked.key)
-        if asked.count_only:
+    elif kind == "request_range" and needs.want_results:
+        range_request = op.request_range
+        end = interval_end(range_request.range_end, range_request.key)
+        if range_request.count_only:
             return
-        if asked.revision in {0, mvcc.revision}:
-            cold.span(asked.key, end, scan_limit(asked))
-        elif mvcc.compact_revision <= asked.revision < mvcc.revision and asked.revision > 0:
-            cold.past(asked.key, end, asked.revision, scan_limit(asked))
+        if range_request.revision in {0, mvcc.revision}:
+            cold.span(range_request.key, end, scan_limit(range_request))
+        elif mvcc.compact_revision <= range_request.revision < mvcc.revision and range_request.revision > 0:
+            cold.span_at(range_request.key, end, range_request.revision, scan_limit(range_request))
     elif kind == "request_txn":
-        _txn(op.request_txn, needs, cold, mvcc, view)
+        _add_txn(op.request_txn, needs, cold, mvcc, view)
 
 
 def read_records(mvcc: Mvcc, ids: Sequence[bytes]) -> dict[bytes, bytes]:
-    """Reads records by id on a worker, up to `AHEAD_ENTRY_BYTES`. Records removed by compaction are skipped."""
+    """Reads records by id on a worker, up to `MAX_PREFETCH_BYTES`. Records removed by compaction are skipped."""
     found: dict[bytes, bytes] = {}
     size = 0
     for at in range(0, len(ids), _SLICE_RECORDS):
@@ -273,7 +278,7 @@ def read_records(mvcc: Mvcc, ids: Sequence[bytes]) -> dict[bytes, bytes]:
             if record is not None:
                 found[rid] = record
                 size += len(record)
-                if size >= AHEAD_ENTRY_BYTES:
+                if size >= MAX_PREFETCH_BYTES:
                     return found
         time.sleep(0)
     return found

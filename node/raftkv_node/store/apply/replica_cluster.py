@@ -24,11 +24,17 @@ from google.protobuf.message import DecodeError
 
 from raftkv_node.pb import admin_pb2
 from raftkv_node.store import commands
-from raftkv_node.store.auth.state import Accounts
+from raftkv_node.store.auth.state import AuthState
 from raftkv_node.store.encoding import RECORD_ID_BYTES, is_tombstone, main_of, record_key, record_numbers
-from raftkv_node.store.errors import FAILED_PRECONDITION, FOLLOWS, INVALID_ARGUMENT, MALFORMED_REQUEST, EtcdError
+from raftkv_node.store.errors import (
+    FAILED_PRECONDITION,
+    INVALID_ARGUMENT,
+    MALFORMED_REQUEST,
+    REPLICA_READ_ONLY,
+    EtcdError,
+)
 from raftkv_node.store.mvcc.state import Mvcc
-from raftkv_node.store.yielding import YIELD_EVERY, give_way
+from raftkv_node.store.yielding import YIELD_EVERY, yield_gil
 
 _STORED: Final = Struct(">BQ12sqQ")
 """The stored state: the phase, the source's cluster id, the id of the last imported record, the source's newest known
@@ -50,11 +56,11 @@ _ALLOWED: Final = frozenset(
 Record = tuple[bytes, bytes]
 
 
-def _refused(text: str) -> EtcdError:
+def _precondition_failed(text: str) -> EtcdError:
     return EtcdError(FAILED_PRECONDITION, f"raftkv: {text}")
 
 
-class Following:
+class ReplicaState:
     """The replication state of a replica cluster, and the logic that applies steps. Only the apply thread modifies
     it."""
 
@@ -77,7 +83,7 @@ class Following:
         return self.phase in (LOADING, FOLLOWING)
 
     @property
-    def holds_leases(self) -> bool:
+    def suspends_lease_expiry(self) -> bool:
         """Whether lease expiry is suspended, because clients may still be renewing their leases at the source.
 
         Leases can still be granted and renewed.
@@ -89,9 +95,9 @@ class Following:
         """Whether a snapshot is partly loaded, so that the data does not match any state of the source."""
         return self.phase == LOADING
 
-    def refusal(self, kind: int) -> EtcdError | None:
+    def rejection(self, kind: int) -> EtcdError | None:
         """Returns the error with which a replica cluster rejects this kind of command, or None if it is allowed."""
-        return FOLLOWS if self.active and kind not in _ALLOWED else None
+        return REPLICA_READ_ONLY if self.active and kind not in _ALLOWED else None
 
     def state(self, mvcc: Mvcc, taken: bool) -> bytes:
         """Returns the encoded `FollowState` response to a step. `taken` reports whether the step was applied."""
@@ -114,18 +120,18 @@ class Following:
         rejected step raises `EtcdError` or `DecodeError` before anything has changed.
         """
         step = admin_pb2.FollowStep.FromString(payload)
-        if not step.source_cluster_id or self._has_happened(step):
+        if not step.source_cluster_id or self._is_stale(step):
             return self.state(mvcc, False), 0, []
         self.heard_at = monotonic()
         records = list(_records(step))
         self._check(step, records, mvcc)
-        accounts = _accounts(step.accounts) if step.HasField("accounts") else None
+        accounts = _decode_auth_state(step.accounts) if step.HasField("accounts") else None
         if step.phase in (OPENED, TAKING_OVER):
-            ids = self._open(mvcc)
+            ids = self._promote(mvcc)
         else:
-            ids = self._take(step, records, mvcc)
+            ids = self._import_step(step, records, mvcc)
         if accounts is not None:
-            _replace_accounts(step.accounts, accounts, mvcc)
+            _replace_auth_state(step.accounts, accounts, mvcc)
         self.phase, self.source = step.phase, step.source_cluster_id
         self.source_revision = max(self.source_revision, step.source_revision, mvcc.revision)
         self.claim += step.claims
@@ -136,7 +142,7 @@ class Following:
 
     # -- what is refused ----------------------------------------------------------------------------------------------
 
-    def _has_happened(self, step: admin_pb2.FollowStep) -> bool:
+    def _is_stale(self, step: admin_pb2.FollowStep) -> bool:
         """Returns whether a step from the current source is stale or a duplicate, and must be ignored."""
         if step.source_cluster_id != self.source or self.phase == NONE:
             return False
@@ -146,49 +152,51 @@ class Following:
 
     def _check(self, step: admin_pb2.FollowStep, records: list[Record], mvcc: Mvcc) -> None:
         if self.phase == OPENED or (self.phase == TAKING_OVER and step.phase != OPENED):
-            raise _refused("this cluster has been opened, and has writes of its own")
+            raise _precondition_failed("this cluster has been opened, and has writes of its own")
         if self.phase == NONE:
             is_empty = not mvcc.index.entries and mvcc.revision == 1 and not mvcc.leases.ttls
             if not is_empty or mvcc.accounts.users or mvcc.accounts.roles:
-                raise _refused("only an empty cluster can follow another one")
+                raise _precondition_failed("only an empty cluster can follow another one")
             if step.phase != LOADING or records or step.after != self.position:
                 raise MALFORMED_REQUEST.fresh()
         elif step.source_cluster_id != self.source:
-            raise _refused(f"this cluster follows the cluster {self.source:x}")
-        opens = step.phase in (OPENED, TAKING_OVER)
-        if not (opens or step.phase in (LOADING, FOLLOWING)) or (opens and records):
+            raise _precondition_failed(f"this cluster follows the cluster {self.source:x}")
+        promotes = step.phase in (OPENED, TAKING_OVER)
+        if not (promotes or step.phase in (LOADING, FOLLOWING)) or (promotes and records):
             raise MALFORMED_REQUEST.fresh()
-        if opens and self.phase == LOADING:
-            raise _refused("this cluster has only a part of a snapshot: let `raftkv follow` take in the rest")
+        if promotes and self.phase == LOADING:
+            raise _precondition_failed(
+                "this cluster has only a part of a snapshot: let `raftkv follow` take in the rest"
+            )
         if step.phase == TAKING_OVER and step.claim != self.claim:
-            raise _refused("another command has claimed this cluster since")
+            raise _precondition_failed("another command has claimed this cluster since")
         if (step.gone and step.phase != LOADING) or (step.claims and step.phase != FOLLOWING):
             raise MALFORMED_REQUEST.fresh()
         newest = main_of(records[-1][0]) if records else 0
         if self.phase == FOLLOWING == step.phase:
-            self._check_follows(step.revision, records, mvcc.revision)
+            self._check_contiguous(step.revision, records, mvcc.revision)
         elif step.revision and step.revision < max(newest, main_of(self.position), mvcc.revision):
-            raise _refused(f"the source is at revision {step.revision}, and this cluster beyond it")
+            raise _precondition_failed(f"the source is at revision {step.revision}, and this cluster beyond it")
 
-    def _check_follows(self, revision: int, records: list[Record], present: int) -> None:
-        """Raises `EtcdError` unless the records continue from revision `present` without a gap and end at `revision`.
+    def _check_contiguous(self, revision: int, records: list[Record], current: int) -> None:
+        """Raises `EtcdError` unless the records continue from revision `current` without a gap and end at `revision`.
 
         Every revision has at least one record, so a gap means missing data. If `revision` is 0, the records may belong
         only to the next revision.
         """
-        found = present
+        found = current
         for rid, _ in (*self.staged[:1], *records):
             if main_of(rid) not in (found, found + 1):
-                raise _refused(f"revision {main_of(rid)} does not follow revision {found}")
+                raise _precondition_failed(f"revision {main_of(rid)} does not follow revision {found}")
             found = main_of(rid)
         if revision and revision != found:
-            raise _refused(f"a step to revision {revision} ends with revision {found}")
-        if not revision and found > present + 1:
-            raise _refused(f"revision {present + 1} is whole, and not said to be")
+            raise _precondition_failed(f"a step to revision {revision} ends with revision {found}")
+        if not revision and found > current + 1:
+            raise _precondition_failed(f"revision {current + 1} is whole, and not said to be")
 
     # -- what happens -------------------------------------------------------------------------------------------------
 
-    def _take(self, step: admin_pb2.FollowStep, records: list[Record], mvcc: Mvcc) -> list[bytes]:
+    def _import_step(self, step: admin_pb2.FollowStep, records: list[Record], mvcc: Mvcc) -> list[bytes]:
         """Imports the records and leases of a step. Returns the ids of records to delete."""
         chunk = mvcc.chunk
         chunk.records.update(records)
@@ -197,14 +205,14 @@ class Following:
         for key in step.gone:
             ids += mvcc.drop(key)
         for lease in step.leases:
-            mvcc.leases.take(lease.id, lease.granted_seconds, chunk)
+            mvcc.leases.replicate(lease.id, lease.granted_seconds, chunk)
         self.staged += records
         if records:
             self.position = records[-1][0]
         if LOADING in (step.phase, self.phase):
             self._load(mvcc, step.revision if step.phase == FOLLOWING else 0)
         elif step.revision:
-            self._show(mvcc)
+            self._index_staged(mvcc)
         for one in step.ended_leases:
             if one in mvcc.leases.ttls and not mvcc.leases.count_keys(one):
                 mvcc.leases.end(one, chunk)
@@ -218,28 +226,28 @@ class Following:
         """
         before, collects = mvcc.revision, mvcc.collect_events
         mvcc.collect_events = False
-        self._show(mvcc)
+        self._index_staged(mvcc)
         mvcc.collect_events = collects
         mvcc.revision = revision or max(before, main_of(self.position) - 1)
 
-    def _show(self, mvcc: Mvcc) -> None:
+    def _index_staged(self, mvcc: Mvcc) -> None:
         """Indexes the staged records, which makes them visible, one revision at a time."""
         staged, self.staged = self.staged, []
         mvcc.sub = 0
-        for at, (rid, data) in enumerate(staged):
-            if not at % YIELD_EVERY:
-                give_way()
+        for i, (rid, data) in enumerate(staged):
+            if not i % YIELD_EVERY:
+                yield_gil()
             if main_of(rid) != mvcc.main or not mvcc.sub:
                 mvcc.end()
                 mvcc.main, mvcc.sub = main_of(rid), 0
-            lease = mvcc.take(rid, data)
+            lease = mvcc.replicate(rid, data)
             if lease:
                 if lease not in mvcc.leases.ttls:
-                    mvcc.leases.take(lease, UNKNOWN_LEASE_SECONDS, mvcc.chunk)
+                    mvcc.leases.replicate(lease, UNKNOWN_LEASE_SECONDS, mvcc.chunk)
                 mvcc.leases.attach(record_key(data), lease)
         mvcc.end()
 
-    def _open(self, mvcc: Mvcc) -> list[bytes]:
+    def _promote(self, mvcc: Mvcc) -> list[bytes]:
         """Ends replication and discards an incomplete revision. Returns the ids of its records, which must be deleted.
 
         The discarded revision number is not reused, because its records may still be in the backend when the next ones
@@ -258,8 +266,8 @@ def _records(step: admin_pb2.FollowStep) -> Iterator[Record]:
     before = step.after
     if len(step.ids) != len(step.records) * RECORD_ID_BYTES or len(before) != RECORD_ID_BYTES:
         raise MALFORMED_REQUEST.fresh()
-    for at, data in enumerate(step.records):
-        rid = step.ids[at * RECORD_ID_BYTES : (at + 1) * RECORD_ID_BYTES]
+    for i, data in enumerate(step.records):
+        rid = step.ids[i * RECORD_ID_BYTES : (i + 1) * RECORD_ID_BYTES]
         try:
             key, _, main, version = (
                 (record_key(data), 0, main_of(rid), 1) if is_tombstone(rid) else record_numbers(data)
@@ -272,23 +280,23 @@ def _records(step: admin_pb2.FollowStep) -> Iterator[Record]:
         before = rid
 
 
-def _accounts(told: admin_pb2.FollowedAccounts) -> Accounts:
+def _decode_auth_state(source: admin_pb2.FollowedAccounts) -> AuthState:
     """Decodes the source's users and roles. Raises `EtcdError` if they are malformed."""
-    accounts = Accounts()
+    accounts = AuthState()
     try:
-        for one in told.records:
+        for one in source.records:
             accounts.restore(one.key, one.value)
     except (ValueError, StructError, DecodeError) as error:
         raise MALFORMED_REQUEST.fresh() from error
     return accounts
 
 
-def _replace_accounts(told: admin_pb2.FollowedAccounts, now: Accounts, mvcc: Mvcc) -> None:
+def _replace_auth_state(source: admin_pb2.FollowedAccounts, replacement: AuthState, mvcc: Mvcc) -> None:
     """Replaces all users and roles with the source's. Sessions survive if their user's password is unchanged."""
     before, chunk = mvcc.accounts, mvcc.chunk
     stored: dict[bytes, bytes | None] = dict.fromkeys(before.stored_keys())
-    stored.update((one.key, one.value) for one in told.records)
-    now.keep_sessions(before)
-    mvcc.accounts = now
+    stored.update((one.key, one.value) for one in source.records)
+    replacement.keep_sessions(before)
+    mvcc.accounts = replacement
     chunk.accounts = {**(chunk.accounts or {}), **stored}
     chunk.record_bytes += sum(len(key) + len(value or b"") for key, value in stored.items())

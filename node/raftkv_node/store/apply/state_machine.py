@@ -16,11 +16,11 @@ from mypy_extensions import mypyc_attr
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.store import commands
 from raftkv_node.store.apply.alarms import Alarms
-from raftkv_node.store.apply.compare_and_put import apply_swap, read_swap
-from raftkv_node.store.apply.delete_range import Deletion, foreseen
-from raftkv_node.store.apply.replica_cluster import Following
+from raftkv_node.store.apply.compare_and_put import apply_compare_and_put, match_compare_and_put
+from raftkv_node.store.apply.delete_range import Deletion, plan_deletion
+from raftkv_node.store.apply.replica_cluster import ReplicaState
 from raftkv_node.store.apply.txn import (
-    Path,
+    TxnPath,
     apply_path,
     check_puts,
     check_ranges,
@@ -29,8 +29,8 @@ from raftkv_node.store.apply.txn import (
     put_in_revision,
     txn_response,
 )
-from raftkv_node.store.auth.apply import apply_account
-from raftkv_node.store.auth.checks import Caller, decode_caller, may_put, permit_command
+from raftkv_node.store.auth.apply import apply_auth
+from raftkv_node.store.auth.checks import Caller, authorize_command, decode_caller, may_put
 from raftkv_node.store.backend.chunk import Chunk
 from raftkv_node.store.backend.database import Backend
 from raftkv_node.store.encoding import HeaderEncoder, simple_put
@@ -50,7 +50,7 @@ from raftkv_node.store.mvcc.compaction import Compactor, PendingCompaction
 from raftkv_node.store.mvcc.pins import Pins
 from raftkv_node.store.mvcc.state import Mvcc, RevisionEvents
 from raftkv_node.store.mvcc.view import ApplyView
-from raftkv_node.store.yielding import YIELD_EVERY, give_way
+from raftkv_node.store.yielding import YIELD_EVERY, yield_gil
 
 _REQUEST_TYPES: dict[int, Callable[[bytes], Message]] = {
     commands.PUT: rpc_pb2.PutRequest.FromString,
@@ -97,7 +97,7 @@ class StateMachine:
         self.members: dict[int, bytes] = {}
         """Members' attributes (encoded `etcdserverpb.Member`) by id."""
         self.alarms = Alarms()
-        self.following = Following()
+        self.following = ReplicaState()
         self.follows = False
         """Whether this is a replica cluster, which rejects client writes."""
         self.newest_time = 0
@@ -113,17 +113,17 @@ class StateMachine:
         self._compactor = Compactor(self.mvcc, self._pins)
         self._deletion: Deletion | None = None
         """The large deletion that is being prepared for the next entry."""
-        self._foreseen_index = 0
-        self._foreseen_anew = False
-        """Whether the deletion for entry `_foreseen_index`, the last one that `prepare` examined, was already restarted
+        self._planned_index = 0
+        self._replanned = False
+        """Whether the deletion for entry `_planned_index`, the last one that `prepare` examined, was already restarted
         once."""
-        self._broken: BaseException | None = None
+        self._apply_error: BaseException | None = None
 
     @property
     def failed(self) -> BaseException | None:
         """The error that failed a commit or aborted an apply, or None. It is never retried, and the member must
         stop."""
-        return self._broken or self.backend.failure
+        return self._apply_error or self.backend.failure
 
     def set_identity(self, cluster_id: int, member_id: int) -> None:
         """Sets the cluster id and member id for response headers."""
@@ -145,17 +145,17 @@ class StateMachine:
         """
         mvcc = self.mvcc
         with mvcc.lock:
-            if index != self._foreseen_index:
-                self._foreseen_index, self._foreseen_anew = index, False
-                self._deletion = foreseen(mvcc, data, want_results)
+            if index != self._planned_index:
+                self._planned_index, self._replanned = index, False
+                self._deletion = plan_deletion(mvcc, data, want_results)
             elif self._deletion is not None and not self._deletion.is_current:
                 # Watchers may keep changing which events are needed. Restart only once, then delete in a single turn.
-                self._deletion = None if self._foreseen_anew else foreseen(mvcc, data, want_results)
-                self._foreseen_anew = True
+                self._deletion = None if self._replanned else plan_deletion(mvcc, data, want_results)
+                self._replanned = True
             if self._deletion is None:
                 return True
             mvcc.fetched = fetched or {}
-            done = self._deletion.work()
+            done = self._deletion.prepare_slice()
             mvcc.fetched = {}
             return done
 
@@ -185,11 +185,11 @@ class StateMachine:
             try:
                 results = self._apply_batch(batch, decoded, want_results)
                 self._deletion = None
-                mvcc.settle()
+                mvcc.finish_batch()
                 self._close_chunk()
             except BaseException as error:
                 # The batch may be partly applied in memory and will never be committed, so the store must stop.
-                self._broken = error
+                self._apply_error = error
                 raise
             if fetched:
                 mvcc.fetched = {}
@@ -224,12 +224,12 @@ class StateMachine:
         self.configuration = configuration
         self.configuration_index = chunk.index
         chunk.configuration = chunk.index.to_bytes(8, "big") + configuration
-        gone: dict[int, bytes | None] = {}
+        removed: dict[int, bytes | None] = {}
         for member in removed_members:
             if self.members.pop(member, None) is not None:
-                gone[member] = None
-        if gone:
-            chunk.members = gone
+                removed[member] = None
+        if removed:
+            chunk.members = removed
         self.alarms.forget(removed_members, chunk)
 
     def apply_empty(self, index: int, term: int) -> None:
@@ -272,7 +272,7 @@ class StateMachine:
         self, batch: commands.Batch, decoded: Sequence[Message | None] | None, want_results: bool
     ) -> list[Result]:
         results: list[Result] = []
-        put_alone = self.mvcc.put_alone
+        put_as_revision = self.mvcc.put_as_revision
         header = self._header
         heads, suffix = header.field_heads, header.field_suffix
         payloads = batch.payloads
@@ -280,36 +280,40 @@ class StateMachine:
         accounts = self.mvcc.accounts
         # Equivalent to None. With a literal None, the compiler would treat the attribute as constant.
         self._caller = decode_caller(b"")
-        for at, kind in enumerate(batch.kinds):
-            if not at % YIELD_EVERY:
-                give_way()
-            payload = payloads[at]
+        for i, kind in enumerate(batch.kinds):
+            if not i % YIELD_EVERY:
+                yield_gil()
+            payload = payloads[i]
             if guarded:
-                refused = self.following.refusal(kind) or self.alarms.refusal(kind, payload)
-                if refused is not None:
-                    self._forget_deletion(kind)
+                rejection_error = self.following.rejection(kind) or self.alarms.rejection(kind, payload)
+                if rejection_error is not None:
+                    self._discard_deletion(kind)
                     if want_results:
-                        results.append(refused)
+                        results.append(rejection_error)
                     continue
             if kind == commands.PUT:
                 end = simple_put(payload)
                 if end and (not accounts.enabled or may_put(accounts, self._caller, payload[2:end])):
-                    encoded = put_alone(payload[2:end], payload[:end], payload[end + 1 :])
+                    encoded = put_as_revision(payload[2:end], payload[:end], payload[end + 1 :])
                     if want_results:
                         results.append(heads[len(encoded)] + encoded + suffix)
                     continue
-            request = decoded[at] if decoded is not None else None
-            swap = read_swap(payload) if kind == commands.TXN and request is None and not accounts.enabled else None
+            request = decoded[i] if decoded is not None else None
+            cas = (
+                match_compare_and_put(payload)
+                if kind == commands.TXN and request is None and not accounts.enabled
+                else None
+            )
             result: Result
             try:
-                if swap is not None:
+                if cas is not None:
                     self.txns_total += 1
-                    result = apply_swap(swap, self.mvcc, self._header, want_results)
+                    result = apply_compare_and_put(cas, self.mvcc, self._header, want_results)
                 else:
-                    result = self._apply_any(kind, payload, request, want_results)
+                    result = self._apply_command(kind, payload, request, want_results)
             except EtcdError as error:
                 result = error
-                self._forget_deletion(kind)
+                self._discard_deletion(kind)
             except DecodeError:
                 result = MALFORMED_REQUEST
             guarded = self.follows or len(self.alarms.raised) > 0
@@ -318,13 +322,13 @@ class StateMachine:
                 results.append(result)
         return results
 
-    def _forget_deletion(self, kind: int) -> None:
+    def _discard_deletion(self, kind: int) -> None:
         """Discards the prepared deletion if the rejected command is a DeleteRange, so that a later one cannot use
         it."""
         if kind == commands.DELETE_RANGE:
             self._deletion = None
 
-    def _apply_any(self, kind: int, payload: bytes, request: Message | None, want: bool) -> Result:
+    def _apply_command(self, kind: int, payload: bytes, request: Message | None, want_response: bool) -> Result:
         """Checks the caller's permissions and applies one command of any kind.
 
         Raises `EtcdError` as the response for the client, or `DecodeError` if the payload is malformed.
@@ -334,76 +338,76 @@ class StateMachine:
             self._caller = decode_caller(payload)
             return b""
         if kind == commands.TIME:
-            if len(payload) == commands.MOMENT.size:
+            if len(payload) == commands.TIMESTAMP.size:
                 self.newest_time = max(self.newest_time, int.from_bytes(payload, "big"))
             return b""
         if request is None and kind in _REQUEST_TYPES:
             request = _REQUEST_TYPES[kind](payload)
         if mvcc.accounts.enabled:
-            permit_command(kind, request, payload, self._caller, mvcc.accounts, mvcc.leases)
+            authorize_command(kind, request, payload, self._caller, mvcc.accounts, mvcc.leases)
         if kind in commands.LEASE_KINDS:
             return apply_lease(kind, payload, self.applied_term, mvcc, self._header)
-        if kind in commands.ACCOUNT_KINDS:
-            return apply_account(kind, payload, mvcc.accounts, mvcc.chunk) or self._header.field(mvcc.revision)
+        if kind in commands.AUTH_KINDS:
+            return apply_auth(kind, payload, mvcc.accounts, mvcc.chunk) or self._header.field(mvcc.revision)
         if kind in commands.ALARM_KINDS:
             return self._header.field(mvcc.revision) + self.alarms.apply(kind, payload, mvcc.chunk)
         if kind == commands.FOLLOW:
             return self._apply_follow(payload)
         assert request is not None
-        return self._apply_one(kind, request, want)
+        return self._apply_request(kind, request, want_response)
 
-    def _apply_one(self, kind: int, request: Message, want: bool) -> Result:
+    def _apply_request(self, kind: int, request: Message, want_response: bool) -> Result:
         if isinstance(request, rpc_pb2.PutRequest):
-            return self._apply_put(request, want)
+            return self._apply_put(request, want_response)
         if isinstance(request, rpc_pb2.TxnRequest):
-            return self._apply_txn(request, want)
+            return self._apply_txn(request, want_response)
         if isinstance(request, rpc_pb2.DeleteRangeRequest):
-            return self._apply_delete(request, want)
+            return self._apply_delete(request, want_response)
         if isinstance(request, rpc_pb2.CompactionRequest):
-            return self._apply_compact(request, want)
+            return self._apply_compact(request, want_response)
         if isinstance(request, rpc_pb2.Member):
             return self._apply_member(request)
         raise CommandError(f"a {type(request).__name__} was handed in for a command of kind {kind}")
 
-    def _apply_put(self, request: rpc_pb2.PutRequest, want: bool) -> bytes:
+    def _apply_put(self, request: rpc_pb2.PutRequest, want_response: bool) -> bytes:
         mvcc = self.mvcc
         if request.lease and request.lease not in mvcc.leases.ttls:
             raise LEASE_NOT_FOUND.fresh()
-        if (request.ignore_value or request.ignore_lease) and self._view.numbers(request.key) is None:
+        if (request.ignore_value or request.ignore_lease) and self._view.key_metadata(request.key) is None:
             raise KEY_NOT_FOUND.fresh()
-        prev = mvcc.newest(request.key) if want and request.prev_kv else None
+        prev = mvcc.newest(request.key) if want_response and request.prev_kv else None
         mvcc.begin()
         put_in_revision(mvcc, request)
         header = self._header.field(mvcc.end())
         return header if prev is None else header + encode_field(b"\x12", prev)
 
-    def _apply_delete(self, request: rpc_pb2.DeleteRangeRequest, want: bool) -> bytes:
+    def _apply_delete(self, request: rpc_pb2.DeleteRangeRequest, want_response: bool) -> bytes:
         mvcc = self.mvcc
         mvcc.begin()
-        want_prev = want and request.prev_kv
+        want_prev = want_response and request.prev_kv
         # The prepared deletion belongs to the entry's first DeleteRange. Always clear it, or it might fit a later one
         # and delete the wrong keys.
         prepared, self._deletion = self._deletion, None
-        if prepared is not None and prepared.fits(want_prev):
+        if prepared is not None and prepared.is_applicable(want_prev):
             mvcc.delete_ranges_total += 1
-            prepared.show()
+            prepared.apply()
             deleted, prev = len(prepared.keys), prepared.prev
         else:
             deleted, prev = delete_in_revision(mvcc, request, want_prev)
         return delete_response(self._header.field(mvcc.end()), deleted, prev)
 
-    def _apply_txn(self, request: rpc_pb2.TxnRequest, want: bool) -> bytes:
+    def _apply_txn(self, request: rpc_pb2.TxnRequest, want_response: bool) -> bytes:
         mvcc, view = self.mvcc, self._view
         self.txns_total += 1
-        path = Path(request, view)
+        path = TxnPath(request, view)
         check_puts(path, view, mvcc.leases.ttls)
         check_ranges(path, mvcc.revision, mvcc.compact_revision)
         mvcc.begin()
-        responses = apply_path(path, mvcc, view, want)
+        responses = apply_path(path, mvcc, view, want_response)
         revision = mvcc.end()
-        return txn_response(self._header.field(revision), path.succeeded, responses) if want else b""
+        return txn_response(self._header.field(revision), path.succeeded, responses) if want_response else b""
 
-    def _apply_compact(self, request: rpc_pb2.CompactionRequest, want: bool) -> Result:
+    def _apply_compact(self, request: rpc_pb2.CompactionRequest, want_response: bool) -> Result:
         mvcc = self.mvcc
         if request.revision <= mvcc.compact_revision:
             raise COMPACTED.fresh()
@@ -411,19 +415,19 @@ class StateMachine:
             raise FUTURE_REVISION.fresh()
         self._compactor.compact(request.revision)
         response = self._header.field(mvcc.revision)
-        if not (request.physical and want):
+        if not (request.physical and want_response):
             return response
         return self._compactor.add_pending(request.revision, response)
 
     def _apply_follow(self, payload: bytes) -> bytes:
         mvcc = self.mvcc
-        answer, compact, gone = self.following.apply(payload, mvcc)
+        response, compact, removed = self.following.apply(payload, mvcc)
         self.follows = self.following.active
         if compact:
             self._compactor.compact(compact)
-        if gone:
-            self._compactor.delete_records(gone, self.follows)
-        return answer
+        if removed:
+            self._compactor.delete_records(removed, self.follows)
+        return response
 
     def _apply_member(self, request: rpc_pb2.Member) -> bytes:
         attributes = request.SerializeToString(deterministic=True)

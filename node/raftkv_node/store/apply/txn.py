@@ -22,10 +22,10 @@ from raftkv_node.store.errors import COMPACTED, FUTURE_REVISION, KEY_NOT_FOUND, 
 from raftkv_node.store.mvcc.state import Mvcc
 from raftkv_node.store.mvcc.view import View
 from raftkv_node.store.ranges import count_response, interval_end, range_response, resolve_revision, scan_limit
-from raftkv_node.store.yielding import give_way
+from raftkv_node.store.yielding import yield_gil
 
 
-class Path:
+class TxnPath:
     """A transaction with its comparisons evaluated: the chosen branch, and the paths of its nested transactions."""
 
     __slots__ = ("nested", "ops", "succeeded")
@@ -34,41 +34,41 @@ class Path:
         self.succeeded = all(compare_holds(compare, view) for compare in request.compare)
         self.ops: Sequence[rpc_pb2.RequestOp] = request.success if self.succeeded else request.failure
         self.nested = {
-            at: Path(op.request_txn, view)
-            for at, op in enumerate(self.ops)
+            i: TxnPath(op.request_txn, view)
+            for i, op in enumerate(self.ops)
             if op.WhichOneof("request") == "request_txn"
         }
 
 
-def check_puts(path: Path, view: View, leases: Container[int]) -> None:
+def check_puts(path: TxnPath, view: View, leases: Container[int]) -> None:
     """Raises `EtcdError` if a put on the path refers to a missing lease, or uses `ignore_*` on a missing key."""
-    for at, op in enumerate(path.ops):
+    for i, op in enumerate(path.ops):
         kind = op.WhichOneof("request")
         if kind == "request_put":
             put = op.request_put
-            if (put.ignore_value or put.ignore_lease) and view.numbers(put.key) is None:
+            if (put.ignore_value or put.ignore_lease) and view.key_metadata(put.key) is None:
                 raise KEY_NOT_FOUND.fresh()
             if put.lease and put.lease not in leases:
                 raise LEASE_NOT_FOUND.fresh()
         elif kind == "request_txn":
-            check_puts(path.nested[at], view, leases)
+            check_puts(path.nested[i], view, leases)
 
 
-def check_ranges(path: Path, revision: int, compacted: int) -> None:
+def check_ranges(path: TxnPath, revision: int, compacted: int) -> None:
     """Raises `EtcdError` if a range on the path requests a future or compacted revision.
 
     Unlike in a standalone range, only 0 means the current revision here. A negative revision counts as compacted.
     """
-    for at, op in enumerate(path.ops):
+    for i, op in enumerate(path.ops):
         kind = op.WhichOneof("request")
         if kind == "request_range":
-            asked = op.request_range.revision
-            if asked > revision:
+            requested = op.request_range.revision
+            if requested > revision:
                 raise FUTURE_REVISION.fresh()
-            if asked and (asked < compacted or asked < 0):
+            if requested and (requested < compacted or requested < 0):
                 raise COMPACTED.fresh()
         elif kind == "request_txn":
-            check_ranges(path.nested[at], revision, compacted)
+            check_ranges(path.nested[i], revision, compacted)
 
 
 def range_body(request: rpc_pb2.RangeRequest, header: bytes, view: View, compacted: int) -> bytes:
@@ -105,9 +105,9 @@ def delete_in_revision(mvcc: Mvcc, delete: rpc_pb2.DeleteRangeRequest, want_prev
     key = delete.key
     if delete.range_end:
         deletion = Deletion(mvcc, (key, interval_end(delete.range_end, key)), mvcc.main, mvcc.sub, want_prev)
-        while not deletion.work():
-            give_way()
-        deletion.show()
+        while not deletion.prepare_slice():
+            yield_gil()
+        deletion.apply()
         return len(deletion.keys), deletion.prev
     entry = mvcc.index.entries.get(key)
     if entry is None or not entry.version:
@@ -135,10 +135,10 @@ def txn_response(header: bytes, succeeded: bool, responses: Sequence[bytes]) -> 
     return b"".join(parts)
 
 
-def apply_path(path: Path, mvcc: Mvcc, view: View, want_results: bool) -> list[bytes]:
+def apply_path(path: TxnPath, mvcc: Mvcc, view: View, want_results: bool) -> list[bytes]:
     """Executes the chosen path in the open revision. Returns the encoded ResponseOps if `want_results` is set."""
     responses = []
-    for at, op in enumerate(path.ops):
+    for i, op in enumerate(path.ops):
         kind = op.WhichOneof("request")
         if kind == "request_put":
             put = op.request_put
@@ -156,7 +156,7 @@ def apply_path(path: Path, mvcc: Mvcc, view: View, want_results: bool) -> list[b
             if want_results:
                 responses.append(field(b"\x0a", range_in_path(op.request_range, view, mvcc.compact_revision)))
         elif kind == "request_txn":
-            nested = path.nested[at]
+            nested = path.nested[i]
             inner = apply_path(nested, mvcc, view, want_results)
             if want_results:
                 responses.append(field(b"\x22", txn_response(b"\x0a\x00", nested.succeeded, inner)))

@@ -14,7 +14,7 @@ from google.protobuf.message import DecodeError
 
 from raftkv_node.pb import auth_pb2, rpc_pb2
 from raftkv_node.store import commands
-from raftkv_node.store.auth.state import ROOT, Accounts
+from raftkv_node.store.auth.state import ROOT, AuthState
 from raftkv_node.store.backend.chunk import Chunk
 from raftkv_node.store.errors import (
     AUTH_FAILED,
@@ -39,10 +39,10 @@ MAX_NAME_BYTES: Final = 255
 """Maximum length of a user or role name. Names are stored in LMDB keys, which are limited to 511 bytes."""
 HASH_BYTES: Final = 32
 
-Change = Callable[[Any, Accounts, Chunk], EtcdError | None]
+Change = Callable[[Any, AuthState, Chunk], EtcdError | None]
 
 
-def apply_account(kind: int, payload: bytes, accounts: Accounts, chunk: Chunk) -> EtcdError | None:
+def apply_auth(kind: int, payload: bytes, accounts: AuthState, chunk: Chunk) -> EtcdError | None:
     """Applies one user, role or login command. Returns the error for the client, or None on success.
 
     Raises `DecodeError` if the payload is not a valid request of that kind.
@@ -54,7 +54,7 @@ def apply_account(kind: int, payload: bytes, accounts: Accounts, chunk: Chunk) -
 # Authentication.
 
 
-def _enable(_request: rpc_pb2.AuthEnableRequest, accounts: Accounts, chunk: Chunk) -> EtcdError | None:
+def _enable(_request: rpc_pb2.AuthEnableRequest, accounts: AuthState, chunk: Chunk) -> EtcdError | None:
     if accounts.enabled:
         return None
     root = accounts.users.get(ROOT)
@@ -66,7 +66,7 @@ def _enable(_request: rpc_pb2.AuthEnableRequest, accounts: Accounts, chunk: Chun
     return None
 
 
-def _disable(_request: rpc_pb2.AuthDisableRequest, accounts: Accounts, chunk: Chunk) -> EtcdError | None:
+def _disable(_request: rpc_pb2.AuthDisableRequest, accounts: AuthState, chunk: Chunk) -> EtcdError | None:
     if accounts.enabled:
         accounts.enable(False, chunk)
         accounts.bump(chunk)
@@ -94,7 +94,7 @@ def _parse_login(payload: bytes) -> Login:
     return Login(payload[:HASH_BYTES], payload[HASH_BYTES : 2 * HASH_BYTES], name)
 
 
-def _log_in(login: Login, accounts: Accounts, _chunk: Chunk) -> EtcdError | None:
+def _log_in(login: Login, accounts: AuthState, _chunk: Chunk) -> EtcdError | None:
     if not accounts.enabled:
         return AUTH_NOT_ENABLED
     user = accounts.users.get(login.name)
@@ -107,7 +107,7 @@ def _log_in(login: Login, accounts: Accounts, _chunk: Chunk) -> EtcdError | None
 # Users.
 
 
-def _add_user(request: rpc_pb2.AuthUserAddRequest, accounts: Accounts, chunk: Chunk) -> EtcdError | None:
+def _add_user(request: rpc_pb2.AuthUserAddRequest, accounts: AuthState, chunk: Chunk) -> EtcdError | None:
     if not request.name:
         return USER_EMPTY
     if len(request.name.encode()) > MAX_NAME_BYTES:
@@ -122,7 +122,7 @@ def _add_user(request: rpc_pb2.AuthUserAddRequest, accounts: Accounts, chunk: Ch
     return None
 
 
-def _delete_user(request: rpc_pb2.AuthUserDeleteRequest, accounts: Accounts, chunk: Chunk) -> EtcdError | None:
+def _delete_user(request: rpc_pb2.AuthUserDeleteRequest, accounts: AuthState, chunk: Chunk) -> EtcdError | None:
     if accounts.enabled and request.name == ROOT:
         return INVALID_AUTH_MANAGEMENT
     if request.name not in accounts.users:
@@ -134,31 +134,31 @@ def _delete_user(request: rpc_pb2.AuthUserDeleteRequest, accounts: Accounts, chu
 
 
 def _change_password(
-    request: rpc_pb2.AuthUserChangePasswordRequest, accounts: Accounts, chunk: Chunk
+    request: rpc_pb2.AuthUserChangePasswordRequest, accounts: AuthState, chunk: Chunk
 ) -> EtcdError | None:
     user = accounts.users.get(request.name)
     if user is None:
         return USER_NOT_FOUND
     hashed = b"" if user.options.no_password else request.hashedPassword.encode()
-    accounts.put_user(_other_user(user, user.roles, hashed), chunk)
+    accounts.put_user(_updated_user(user, user.roles, hashed), chunk)
     accounts.sessions.end(request.name)
     accounts.bump(chunk)
     return None
 
 
-def _grant_role(request: rpc_pb2.AuthUserGrantRoleRequest, accounts: Accounts, chunk: Chunk) -> EtcdError | None:
+def _grant_role(request: rpc_pb2.AuthUserGrantRoleRequest, accounts: AuthState, chunk: Chunk) -> EtcdError | None:
     user = accounts.users.get(request.user)
     if user is None:
         return USER_NOT_FOUND
     if request.role != ROOT and request.role not in accounts.roles:
         return ROLE_NOT_FOUND
     if request.role not in user.roles:
-        accounts.put_user(_other_user(user, sorted((*user.roles, request.role)), user.password), chunk)
+        accounts.put_user(_updated_user(user, sorted((*user.roles, request.role)), user.password), chunk)
         accounts.bump(chunk)
     return None
 
 
-def _revoke_role(request: rpc_pb2.AuthUserRevokeRoleRequest, accounts: Accounts, chunk: Chunk) -> EtcdError | None:
+def _revoke_role(request: rpc_pb2.AuthUserRevokeRoleRequest, accounts: AuthState, chunk: Chunk) -> EtcdError | None:
     if accounts.enabled and request.name == request.role == ROOT:
         return INVALID_AUTH_MANAGEMENT
     user = accounts.users.get(request.name)
@@ -166,23 +166,23 @@ def _revoke_role(request: rpc_pb2.AuthUserRevokeRoleRequest, accounts: Accounts,
         return USER_NOT_FOUND
     if request.role not in user.roles:
         return ROLE_NOT_GRANTED
-    _take_role(request.role, user, accounts, chunk)
+    _remove_role(request.role, user, accounts, chunk)
     accounts.bump(chunk)
     return None
 
 
-def _take_role(role: str, user: auth_pb2.User, accounts: Accounts, chunk: Chunk) -> None:
-    accounts.put_user(_other_user(user, (one for one in user.roles if one != role), user.password), chunk)
+def _remove_role(role: str, user: auth_pb2.User, accounts: AuthState, chunk: Chunk) -> None:
+    accounts.put_user(_updated_user(user, (one for one in user.roles if one != role), user.password), chunk)
 
 
-def _other_user(user: auth_pb2.User, roles: Iterable[str], hashed: bytes) -> auth_pb2.User:
+def _updated_user(user: auth_pb2.User, roles: Iterable[str], hashed: bytes) -> auth_pb2.User:
     return auth_pb2.User(name=user.name, password=hashed, roles=roles, options=user.options)
 
 
 # Roles.
 
 
-def _add_role(request: rpc_pb2.AuthRoleAddRequest, accounts: Accounts, chunk: Chunk) -> EtcdError | None:
+def _add_role(request: rpc_pb2.AuthRoleAddRequest, accounts: AuthState, chunk: Chunk) -> EtcdError | None:
     if not request.name:
         return ROLE_EMPTY
     if len(request.name.encode()) > MAX_NAME_BYTES:
@@ -194,20 +194,20 @@ def _add_role(request: rpc_pb2.AuthRoleAddRequest, accounts: Accounts, chunk: Ch
     return None
 
 
-def _delete_role(request: rpc_pb2.AuthRoleDeleteRequest, accounts: Accounts, chunk: Chunk) -> EtcdError | None:
+def _delete_role(request: rpc_pb2.AuthRoleDeleteRequest, accounts: AuthState, chunk: Chunk) -> EtcdError | None:
     if accounts.enabled and request.role == ROOT:
         return INVALID_AUTH_MANAGEMENT
     if request.role not in accounts.roles:
         return ROLE_NOT_FOUND
     accounts.delete_role(request.role, chunk)
     for user in [one for one in accounts.users.values() if request.role in one.roles]:
-        _take_role(request.role, user, accounts, chunk)
+        _remove_role(request.role, user, accounts, chunk)
     accounts.bump(chunk)
     return None
 
 
 def _grant_permission(
-    request: rpc_pb2.AuthRoleGrantPermissionRequest, accounts: Accounts, chunk: Chunk
+    request: rpc_pb2.AuthRoleGrantPermissionRequest, accounts: AuthState, chunk: Chunk
 ) -> EtcdError | None:
     if not request.HasField("perm"):
         return PERMISSION_NOT_GIVEN
@@ -218,9 +218,9 @@ def _grant_permission(
     if role is None:
         return ROLE_NOT_FOUND
     permissions = list(role.keyPermission)
-    for at, one in enumerate(permissions):
+    for i, one in enumerate(permissions):
         if (one.key, one.range_end) == (granted.key, granted.range_end):
-            permissions[at] = granted
+            permissions[i] = granted
             break
     else:
         permissions.append(granted)
@@ -231,7 +231,7 @@ def _grant_permission(
 
 
 def _revoke_permission(
-    request: rpc_pb2.AuthRoleRevokePermissionRequest, accounts: Accounts, chunk: Chunk
+    request: rpc_pb2.AuthRoleRevokePermissionRequest, accounts: AuthState, chunk: Chunk
 ) -> EtcdError | None:
     role = accounts.roles.get(request.role)
     if role is None:

@@ -18,14 +18,14 @@ from google.protobuf.message import Message
 
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.store import commands
-from raftkv_node.store.auth.permissions import Permits
+from raftkv_node.store.auth.permissions import UserPermissions
 from raftkv_node.store.auth.sessions import revision_of
-from raftkv_node.store.auth.state import Accounts
+from raftkv_node.store.auth.state import AuthState
 from raftkv_node.store.errors import AUTH_OLD_REVISION, INVALID_AUTH_TOKEN, PERMISSION, USER_EMPTY
 from raftkv_node.store.lease.state import Leases
 
 _REVISION: Final = Struct(">Q")
-_BOUND_TO_THEIR_REVISION: Final = frozenset((commands.PUT, commands.DELETE_RANGE, commands.TXN))
+_NEED_CURRENT_AUTH_REVISION: Final = frozenset((commands.PUT, commands.DELETE_RANGE, commands.TXN))
 
 
 @final
@@ -39,7 +39,7 @@ class Caller:
         self.revision: Final = revision
 
 
-def encode_caller(accounts: Accounts, user: str) -> bytes:
+def encode_caller(accounts: AuthState, user: str) -> bytes:
     """Encodes the payload of a CALLER command. It is empty if there is no user or authentication is disabled."""
     return _REVISION.pack(accounts.revision) + user.encode() if user and accounts.enabled else b""
 
@@ -52,7 +52,7 @@ def decode_caller(payload: bytes) -> Caller | None:
     return Caller(payload[_REVISION.size :].decode(errors="replace"), revision)
 
 
-def user_of(accounts: Accounts, token_hash: bytes) -> str:
+def user_of(accounts: AuthState, token_hash: bytes) -> str:
     """Returns the user of a request's token, or "" if it has no token. Raises `EtcdError` for an invalid token."""
     if not token_hash:
         return ""
@@ -62,7 +62,7 @@ def user_of(accounts: Accounts, token_hash: bytes) -> str:
     return user
 
 
-def user_for_keys(accounts: Accounts, token_hash: bytes) -> str:
+def user_for_key_access(accounts: AuthState, token_hash: bytes) -> str:
     """Returns the user of a token, like `user_of`, for a request that accesses keys.
 
     Also raises `EtcdError` if the token carries an outdated auth revision, so that the client logs in again.
@@ -73,133 +73,133 @@ def user_for_keys(accounts: Accounts, token_hash: bytes) -> str:
     return user
 
 
-def permits_of(accounts: Accounts, user: str) -> Permits:
+def permissions_of(accounts: AuthState, user: str) -> UserPermissions:
     """Returns the permissions of `user`. Raises `EtcdError` if the name is empty or the user does not exist."""
     if not user:
         raise USER_EMPTY.fresh()
-    permits = accounts.permits(user)
-    if permits is None:
+    permissions = accounts.permissions(user)
+    if permissions is None:
         raise PERMISSION.fresh()
-    return permits
+    return permissions
 
 
-def permit_root(permits: Permits) -> None:
+def require_root(permissions: UserPermissions) -> None:
     """Requires the `root` role. Raises `EtcdError` otherwise."""
-    if not permits.everything:
+    if not permissions.is_root:
         raise PERMISSION.fresh()
 
 
-def permit_reading(permits: Permits, key: bytes, range_end: bytes) -> None:
+def require_read(permissions: UserPermissions, key: bytes, range_end: bytes) -> None:
     """Requires read permission on a key range, as for a range, a comparison or `prev_kv`. Raises `EtcdError`."""
-    if not permits.may_read(key, range_end):
+    if not permissions.may_read(key, range_end):
         raise PERMISSION.fresh()
 
 
-def _permit_writing(permits: Permits, key: bytes, range_end: bytes) -> None:
-    if not permits.may_write(key, range_end):
+def _require_write(permissions: UserPermissions, key: bytes, range_end: bytes) -> None:
+    if not permissions.may_write(key, range_end):
         raise PERMISSION.fresh()
 
 
-def permit_lease(permits: Permits, leases: Leases, lease: int) -> None:
+def require_lease_write(permissions: UserPermissions, leases: Leases, lease: int) -> None:
     """Requires write permission on all keys of a lease. Raises `EtcdError` otherwise.
 
     Revoking a lease, renewing it and attaching a key to it all need this permission.
     """
-    if not permits.everything and lease:
+    if not permissions.is_root and lease:
         for key in leases.keys(lease):
-            _permit_writing(permits, key, b"")
+            _require_write(permissions, key, b"")
 
 
-def permit_reading_lease(permits: Permits, leases: Leases, lease: int) -> None:
+def require_lease_read(permissions: UserPermissions, leases: Leases, lease: int) -> None:
     """Requires read permission on all keys of a lease, in order to list them. Raises `EtcdError` otherwise."""
-    if not permits.everything:
+    if not permissions.is_root:
         for key in leases.keys(lease):
-            permit_reading(permits, key, b"")
+            require_read(permissions, key, b"")
 
 
-def _permit_put(permits: Permits, leases: Leases, put: rpc_pb2.PutRequest) -> None:
-    _permit_writing(permits, put.key, b"")
-    permit_lease(permits, leases, put.lease)
+def _authorize_put(permissions: UserPermissions, leases: Leases, put: rpc_pb2.PutRequest) -> None:
+    _require_write(permissions, put.key, b"")
+    require_lease_write(permissions, leases, put.lease)
     if put.prev_kv:
-        permit_reading(permits, put.key, b"")
+        require_read(permissions, put.key, b"")
 
 
-def _permit_delete(permits: Permits, delete: rpc_pb2.DeleteRangeRequest) -> None:
-    _permit_writing(permits, delete.key, delete.range_end)
+def _authorize_delete(permissions: UserPermissions, delete: rpc_pb2.DeleteRangeRequest) -> None:
+    _require_write(permissions, delete.key, delete.range_end)
     if delete.prev_kv:
-        permit_reading(permits, delete.key, delete.range_end)
+        require_read(permissions, delete.key, delete.range_end)
 
 
-def permit_txn(permits: Permits, leases: Leases, txn: rpc_pb2.TxnRequest) -> None:
+def authorize_txn(permissions: UserPermissions, leases: Leases, txn: rpc_pb2.TxnRequest) -> None:
     """Requires permission for all comparisons and both branches of a transaction, recursively. Raises `EtcdError`."""
-    if permits.everything:
+    if permissions.is_root:
         return
     for compare in txn.compare:
-        permit_reading(permits, compare.key, compare.range_end)
-    _permit_operations(permits, leases, txn.success)
-    _permit_operations(permits, leases, txn.failure)
+        require_read(permissions, compare.key, compare.range_end)
+    _authorize_operations(permissions, leases, txn.success)
+    _authorize_operations(permissions, leases, txn.failure)
 
 
-def _permit_operations(permits: Permits, leases: Leases, ops: Iterable[rpc_pb2.RequestOp]) -> None:
+def _authorize_operations(permissions: UserPermissions, leases: Leases, ops: Iterable[rpc_pb2.RequestOp]) -> None:
     for op in ops:
         kind = op.WhichOneof("request")
         if kind == "request_range":
-            permit_reading(permits, op.request_range.key, op.request_range.range_end)
+            require_read(permissions, op.request_range.key, op.request_range.range_end)
         elif kind == "request_put":
-            _permit_put(permits, leases, op.request_put)
+            _authorize_put(permissions, leases, op.request_put)
         elif kind == "request_delete_range":
-            _permit_delete(permits, op.request_delete_range)
+            _authorize_delete(permissions, op.request_delete_range)
         elif kind == "request_txn":
-            permit_txn(permits, leases, op.request_txn)
+            authorize_txn(permissions, leases, op.request_txn)
 
 
-def permit_read(
-    accounts: Accounts, leases: Leases, user: str, request: rpc_pb2.RangeRequest | rpc_pb2.TxnRequest
+def authorize_read(
+    accounts: AuthState, leases: Leases, user: str, request: rpc_pb2.RangeRequest | rpc_pb2.TxnRequest
 ) -> None:
     """Raises `EtcdError` unless `user` may run this range or read-only transaction, which bypasses the log."""
-    permits = permits_of(accounts, user)
+    permissions = permissions_of(accounts, user)
     if isinstance(request, rpc_pb2.RangeRequest):
-        permit_reading(permits, request.key, request.range_end)
+        require_read(permissions, request.key, request.range_end)
     else:
-        permit_txn(permits, leases, request)
+        authorize_txn(permissions, leases, request)
 
 
-def may_put(accounts: Accounts, caller: Caller | None, key: bytes) -> bool:
+def may_put(accounts: AuthState, caller: Caller | None, key: bytes) -> bool:
     """Returns whether `caller` may put `key` with only a value, and has the current auth revision."""
     if caller is None or caller.revision < accounts.revision:
         return False
-    permits = accounts.permits(caller.user)
-    return permits is not None and (permits.everything or key in permits.writes)
+    permissions = accounts.permissions(caller.user)
+    return permissions is not None and (permissions.is_root or key in permissions.writes)
 
 
-def may_delete(accounts: Accounts, caller: Caller | None, delete: rpc_pb2.DeleteRangeRequest) -> bool:
+def may_delete(accounts: AuthState, caller: Caller | None, delete: rpc_pb2.DeleteRangeRequest) -> bool:
     """Returns whether `caller` may write the range. This only decides whether to prepare the deletion in advance."""
-    permits = accounts.permits(caller.user) if caller is not None else None
-    return permits is not None and permits.may_write(delete.key, delete.range_end)
+    permissions = accounts.permissions(caller.user) if caller is not None else None
+    return permissions is not None and permissions.may_write(delete.key, delete.range_end)
 
 
-def permit_command(
-    kind: int, request: Message | None, payload: bytes, caller: Caller | None, accounts: Accounts, leases: Leases
+def authorize_command(
+    kind: int, request: Message | None, payload: bytes, caller: Caller | None, accounts: AuthState, leases: Leases
 ) -> None:
     """Raises `EtcdError` unless `caller` may run this log command.
 
     `request` is the parsed payload of a command that accesses keys. A command without a specific rule requires the
     `root` role.
     """
-    if kind in commands.OF_MEMBERS:
+    if kind in commands.INTERNAL_KINDS:
         return
     if caller is None:
         raise USER_EMPTY.fresh()
-    if caller.revision < accounts.revision and kind in _BOUND_TO_THEIR_REVISION:
+    if caller.revision < accounts.revision and kind in _NEED_CURRENT_AUTH_REVISION:
         raise AUTH_OLD_REVISION.fresh()
-    permits = permits_of(accounts, caller.user)
+    permissions = permissions_of(accounts, caller.user)
     if isinstance(request, rpc_pb2.PutRequest):
-        _permit_put(permits, leases, request)
+        _authorize_put(permissions, leases, request)
     elif isinstance(request, rpc_pb2.DeleteRangeRequest):
-        _permit_delete(permits, request)
+        _authorize_delete(permissions, request)
     elif isinstance(request, rpc_pb2.TxnRequest):
-        permit_txn(permits, leases, request)
+        authorize_txn(permissions, leases, request)
     elif kind == commands.LEASE_REVOKE:
-        permit_lease(permits, leases, rpc_pb2.LeaseRevokeRequest.FromString(payload).ID)
-    elif kind not in (commands.LEASE_GRANT, commands.LEASE_GRANT_CHOSEN):
-        permit_root(permits)
+        require_lease_write(permissions, leases, rpc_pb2.LeaseRevokeRequest.FromString(payload).ID)
+    elif kind not in (commands.LEASE_GRANT, commands.LEASE_GRANT_WITH_ID):
+        require_root(permissions)

@@ -28,11 +28,11 @@ the two cannot be confused."""
 class Session:
     """One login session: its user and the time of its last use."""
 
-    __slots__ = ("used", "user")
+    __slots__ = ("last_used", "user")
 
-    def __init__(self, user: str, used: float) -> None:
+    def __init__(self, user: str, last_used: float) -> None:
         self.user: Final = user
-        self.used = used
+        self.last_used = last_used
 
 
 def hash_token(token: bytes) -> bytes:
@@ -40,12 +40,12 @@ def hash_token(token: bytes) -> bytes:
     return sha256(token).digest()
 
 
-def encode_proof(user: str, revision: int = 0, until: float = inf) -> bytes:
+def encode_proof(user: str, revision: int = 0, expires_at: float = inf) -> bytes:
     """Encodes an already verified user identity, for use in place of a token hash.
 
-    A `revision` of 0 is valid at any auth revision. `until` is the expiry time on the clock of `Sessions.tick`.
+    A `revision` of 0 is valid at any auth revision. `expires_at` is the expiry time on the clock of `Sessions.tick`.
     """
-    return _PROOF.pack(revision, until) + user.encode()
+    return _PROOF.pack(revision, expires_at) + user.encode()
 
 
 def revision_of(proof: bytes) -> int:
@@ -80,18 +80,18 @@ class Sessions:
         """Returns the user of a token hash or proof, or "" if it is invalid. Resets the session's idle time."""
         session = self._by_hash.pop(hashed, None)
         if session is None:
-            return self._proven(hashed) if len(hashed) > _PROOF.size else ""
-        session.used = self._now
+            return self._verified_user(hashed) if len(hashed) > _PROOF.size else ""
+        session.last_used = self._now
         self._by_hash[hashed] = session
         return session.user
 
-    def _proven(self, proof: bytes) -> str:
-        until: float = _PROOF.unpack_from(proof)[1]
-        return proof[_PROOF.size :].decode(errors="replace") if until > self._now else ""
+    def _verified_user(self, proof: bytes) -> str:
+        expires_at: float = _PROOF.unpack_from(proof)[1]
+        return proof[_PROOF.size :].decode(errors="replace") if expires_at > self._now else ""
 
     def end(self, user: str) -> None:
         """Invalidates all sessions of `user`."""
-        for hashed in [one for one, session in self._by_hash.items() if session.user == user]:
+        for hashed in [token_hash for token_hash, session in self._by_hash.items() if session.user == user]:
             del self._by_hash[hashed]
 
     def clear(self) -> None:
@@ -107,10 +107,10 @@ class Sessions:
         """Sets the current time, and expires sessions that have been idle for `idle_seconds`."""
         if not self._now:
             for session in self._by_hash.values():
-                session.used = now
+                session.last_used = now
         self._now = now
         while self._by_hash:
             hashed = next(iter(self._by_hash))
-            if now - self._by_hash[hashed].used < idle_seconds:
+            if now - self._by_hash[hashed].last_used < idle_seconds:
                 break
             del self._by_hash[hashed]

@@ -10,7 +10,7 @@ from struct import Struct
 from typing import Final, final
 
 from raftkv_node.pb import auth_pb2
-from raftkv_node.store.auth.permissions import Permits
+from raftkv_node.store.auth.permissions import UserPermissions
 from raftkv_node.store.auth.sessions import Sessions
 from raftkv_node.store.backend.chunk import Chunk
 
@@ -28,10 +28,10 @@ STATE: Final = Struct(">Q")
 
 
 @final
-class Accounts:
+class AuthState:
     """All users, roles and login sessions. Only the apply thread modifies them."""
 
-    __slots__ = ("enabled", "permits_known", "revision", "roles", "sessions", "users")
+    __slots__ = ("enabled", "permissions_cache", "revision", "roles", "sessions", "users")
 
     def __init__(self) -> None:
         self.revision = 1
@@ -42,57 +42,57 @@ class Accounts:
         self.enabled = False
         """Whether authentication is enabled, so that users must log in and permissions are enforced."""
         self.sessions: Final = Sessions()
-        self.permits_known: dict[str, Permits] = {}
+        self.permissions_cache: dict[str, UserPermissions] = {}
         """Cache of permissions by user name. Every change replaces the dict, so a holder can detect that it is
         stale."""
 
-    def permits(self, name: str) -> Permits | None:
+    def permissions(self, name: str) -> UserPermissions | None:
         """Returns the combined permissions of a user's roles, or None if the user does not exist."""
-        known = self.permits_known.get(name)
-        if known is not None:
-            return known
+        cached = self.permissions_cache.get(name)
+        if cached is not None:
+            return cached
         user = self.users.get(name)
         if user is None:
             return None
         roles = [self.roles[role] for role in user.roles if role in self.roles]
-        permissions = [one for role in roles for one in role.keyPermission]
-        known = self.permits_known[name] = Permits(ROOT in user.roles, permissions)
-        return known
+        granted = [permission for role in roles for permission in role.keyPermission]
+        cached = self.permissions_cache[name] = UserPermissions(ROOT in user.roles, granted)
+        return cached
 
     # Mutations. Each is recorded in the chunk. The command then calls `bump` once to advance the auth revision.
 
     def put_user(self, user: auth_pb2.User, chunk: Chunk) -> None:
         """Creates or replaces a user."""
         self.users[user.name.decode()] = user
-        _store(USER_TAG + user.name, user.SerializeToString(deterministic=True), chunk)
+        _persist(USER_TAG + user.name, user.SerializeToString(deterministic=True), chunk)
 
     def delete_user(self, name: str, chunk: Chunk) -> None:
         """Deletes an existing user."""
         del self.users[name]
-        _store(USER_TAG + name.encode(), None, chunk)
+        _persist(USER_TAG + name.encode(), None, chunk)
 
     def put_role(self, role: auth_pb2.Role, chunk: Chunk) -> None:
         """Creates or replaces a role."""
         self.roles[role.name.decode()] = role
-        _store(ROLE_TAG + role.name, role.SerializeToString(deterministic=True), chunk)
+        _persist(ROLE_TAG + role.name, role.SerializeToString(deterministic=True), chunk)
 
     def delete_role(self, name: str, chunk: Chunk) -> None:
         """Deletes an existing role."""
         del self.roles[name]
-        _store(ROLE_TAG + name.encode(), None, chunk)
+        _persist(ROLE_TAG + name.encode(), None, chunk)
 
     def enable(self, enabled: bool, chunk: Chunk) -> None:
         """Enables or disables authentication, and clears all login sessions."""
         self.enabled = enabled
-        self.permits_known = {}
+        self.permissions_cache = {}
         self.sessions.clear()
-        _store(ENABLED_KEY, b"\1" if enabled else None, chunk)
+        _persist(ENABLED_KEY, b"\1" if enabled else None, chunk)
 
     def bump(self, chunk: Chunk) -> None:
         """Increments the auth revision and invalidates the cached permissions."""
-        self.permits_known = {}
+        self.permissions_cache = {}
         self.revision += 1
-        _store(STATE_KEY, STATE.pack(self.revision), chunk)
+        _persist(STATE_KEY, STATE.pack(self.revision), chunk)
 
     def stored_keys(self) -> list[bytes]:
         """Returns the backend keys of all auth records."""
@@ -114,19 +114,19 @@ class Accounts:
         else:
             raise ValueError("it is of neither a user nor a role")
 
-    def keep_sessions(self, before: Accounts) -> None:
-        """Copies login sessions from `before`, the auth state that this one replaces, for example after a snapshot.
+    def keep_sessions(self, previous: AuthState) -> None:
+        """Copies login sessions from `previous`, the auth state that this one replaces, for example after a snapshot.
 
         A session is kept if its user still exists with the same password.
         """
         if self.enabled:
-            for hashed, name in before.sessions.items():
+            for hashed, name in previous.sessions.items():
                 user = self.users.get(name)
-                if user is not None and user.password == before.users[name].password:
+                if user is not None and user.password == previous.users[name].password:
                     self.sessions.begin(hashed, name)
 
 
-def _store(key: bytes, value: bytes | None, chunk: Chunk) -> None:
+def _persist(key: bytes, value: bytes | None, chunk: Chunk) -> None:
     if chunk.accounts is None:
         chunk.accounts = {}
     chunk.accounts[key] = value

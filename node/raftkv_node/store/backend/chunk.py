@@ -57,7 +57,7 @@ class Chunk:
         self.alarms: bytes | None = None
         """All alarms in stored form, or None if unchanged."""
         self.following = b""
-        """The replica cluster state (`Following`) in stored form, or empty if unchanged."""
+        """The replica cluster state (`ReplicaState`) in stored form, or empty if unchanged."""
         self.held = False
         """Whether the commit is delayed because a read may still need records that this chunk deletes. The event loop
         may change this after the chunk is queued."""

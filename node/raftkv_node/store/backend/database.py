@@ -16,7 +16,7 @@ The sync runs without the GIL.
 
 **Pacing.** After a disk stall, all members have seconds of changes to commit at the same moment. To leave the CPU to
 the threads that serve clients, the backend thread runs at a lower priority, spreads a backlog over several seconds
-(`pace`), and pauses between the slices of a commit. A commit is urgent if the buffer is very full or the store is
+(`pacer`), and pauses between the slices of a commit. A commit is urgent if the buffer is very full or the store is
 closing. An urgent commit takes as much as it can and does not pause.
 
 **Failure.** A failed transaction or sync is not retried, because the state of the page cache is unknown after a failed
@@ -45,8 +45,8 @@ import lmdb
 
 from raftkv_node.adr import os_errors
 from raftkv_node.store.backend.chunk import Chunk
-from raftkv_node.store.backend.pacing import Pace
-from raftkv_node.store.backend.prefix_metrics import Listed, Room
+from raftkv_node.store.backend.pacing import Pacer
+from raftkv_node.store.backend.prefix_metrics import MonitoredPrefixes, PrefixUsage
 from raftkv_node.store.encoding import main_of, record_id
 from raftkv_node.store.errors import StoreCorrupt, StoreError, StoreNewer, StoreUnusable
 from raftkv_node.util.threads import be_nice, daemon
@@ -61,15 +61,15 @@ UNLIMITED_QUOTA_BYTES = 1 << 40
 """The effective quota when a negative value disables it. A bound is required because address space is reserved once."""
 SLICE_RECORDS = 1024
 SLICE_BYTES = 512 << 10
-REST_PER_WORK = 3.0
+PAUSE_PER_WORK = 3.0
 """The pause before a commit's next slice, as a multiple of the time that the previous slice took."""
-MAX_REST_SECONDS = 0.01
+MAX_PAUSE_SECONDS = 0.01
 """Maximum pause between slices. At this limit, about 40 MiB or 90,000 records per second are still committed."""
 TRANSACTION_BYTES = 16 << 20
 """No further chunk is added to a transaction once it has reached this size."""
 MAX_READERS = 512
 
-SCARCE_BYTES = 2 * TRANSACTION_BYTES
+LOW_DISK_BYTES = 2 * TRANSACTION_BYTES
 """If a commit fails with less free disk space than this, the error message reports the free space."""
 
 VERSION_KEY = b"version"
@@ -94,45 +94,45 @@ Chunks = list[Chunk]
 def find(chunks: Chunks, rid: bytes) -> bytes | None:
     """Returns the record with id `rid` from a queue of chunks, or None if it is not there."""
     main = main_of(rid)
-    at = bisect_right(chunks, main, key=_first) - 1
-    found = chunks[at].records.get(rid) if at >= 0 else None
-    while found is None and at > 0 and chunks[at].first == main:
-        at -= 1  # In a replica cluster, one revision may span several chunks.
-        found = chunks[at].records.get(rid)
+    i = bisect_right(chunks, main, key=_first) - 1
+    found = chunks[i].records.get(rid) if i >= 0 else None
+    while found is None and i > 0 and chunks[i].first == main:
+        i -= 1  # In a replica cluster, one revision may span several chunks.
+        found = chunks[i].records.get(rid)
     return found
 
 
-def opening_failed(folder: Path, error: Exception) -> StoreError:
+def open_error(directory: Path, error: Exception) -> StoreError:
     """Returns the error to raise when opening the environment failed for a reason other than corruption.
 
     The result is `StoreUnusable` if an administrator can fix the cause, and `StoreError` otherwise.
     """
     number = error.errno if isinstance(error, OSError) else getattr(error, "code", 0)
     if number not in os_errors.REPAIRABLE:
-        return StoreError(f"the backend in {folder} cannot be opened: {error}")
+        return StoreError(f"the backend in {directory} cannot be opened: {error}")
     # LMDB's error names only the directory, so find the file that is inaccessible.
-    files = (folder, folder / "data.mdb", folder / "lock.mdb")
-    path = next((path for path in files if path.exists() and not os_errors.has_access(path)), folder)
+    files = (directory, directory / "data.mdb", directory / "lock.mdb")
+    path = next((path for path in files if path.exists() and not os_errors.has_access(path)), directory)
     return StoreUnusable(os_errors.describe_error(OSError(number, os.strerror(number), str(path))))
 
 
-def reading_failed(folder: Path, error: lmdb.Error) -> StoreError:
+def read_error(directory: Path, error: lmdb.Error) -> StoreError:
     """Returns the error to raise for a failed read: `StoreCorrupt`, unless the cause is a fixable host problem."""
     if getattr(error, "code", 0) in os_errors.REPAIRABLE:
-        return opening_failed(folder, error)
-    return StoreCorrupt(f"the backend in {folder} cannot be read: {error}")
+        return open_error(directory, error)
+    return StoreCorrupt(f"the backend in {directory} cannot be read: {error}")
 
 
-def check_version(folder: Path, found: bytes) -> int:
+def check_version(directory: Path, found: bytes) -> int:
     """Decodes and returns a backend's stored format version.
 
     Raises `StoreNewer` if the version is too new, and `StoreCorrupt` if it is invalid.
     """
     version = VERSION.unpack(found)[0] if len(found) == VERSION.size else 0
     if version > FORMAT_VERSION:
-        raise StoreNewer(f"the backend in {folder}", f"format version {version}")
+        raise StoreNewer(f"the backend in {directory}", f"format version {version}")
     if version < FIRST_VERSION:
-        raise StoreCorrupt(f"the backend in {folder} has an unreadable format version")
+        raise StoreCorrupt(f"the backend in {directory} has an unreadable format version")
     return int(version)
 
 
@@ -147,7 +147,7 @@ class Backend:
         commit_interval_seconds: float = 0.1,
         urgent_bytes: int = 32 << 20,
         on_commit: Callable[[int], None] | None = None,
-        listed: Listed | None = None,
+        listed: MonitoredPrefixes | None = None,
     ) -> None:
         """Opens or creates the environment in the directory `path`. Call `start` after recovery has read it.
 
@@ -158,7 +158,7 @@ class Backend:
         self.path = path
         self.quota_bytes = UNLIMITED_QUOTA_BYTES if quota_bytes < 0 else quota_bytes or DEFAULT_QUOTA_BYTES
         self.on_commit = on_commit
-        self.room = None if listed is None else Room(listed)
+        self.prefix_usage = None if listed is None else PrefixUsage(listed)
         """Byte counts for the monitored key prefixes, or None if prefixes are not monitored."""
         self.failure: BaseException | None = None
         self.commit_seconds: list[float] = []
@@ -206,12 +206,12 @@ class Backend:
         except (lmdb.CorruptedError, lmdb.InvalidError, lmdb.VersionMismatchError, lmdb.PageNotFoundError) as error:
             raise StoreCorrupt(f"the backend in {path} is not an intact LMDB environment: {error}") from error
         except (lmdb.Error, OSError) as error:
-            raise opening_failed(path, error) from error
+            raise open_error(path, error) from error
         self._check_version()
         try:
             self._measure(0)
         except lmdb.Error as error:
-            raise reading_failed(path, error) from error
+            raise read_error(path, error) from error
 
     @property
     def map_bytes(self) -> int:
@@ -229,7 +229,7 @@ class Backend:
                 else:
                     self.version = check_version(self.path, found)
         except lmdb.Error as error:
-            raise reading_failed(self.path, error) from error
+            raise read_error(self.path, error) from error
 
     # Called on the event loop thread.
 
@@ -301,8 +301,8 @@ class Backend:
             get = txn.get
             return [find(chunks, rid) or get(rid) for rid in rids]
 
-    def read_some(self, rids: list[bytes], room_bytes: int = sys.maxsize) -> list[bytes]:
-        """Reads records in order until their total size reaches `room_bytes`, but at least one.
+    def read_some(self, rids: list[bytes], limit_bytes: int = sys.maxsize) -> list[bytes]:
+        """Reads records in order until their total size reaches `limit_bytes`, but at least one.
 
         Raises `StoreError` if a record is missing.
         """
@@ -316,8 +316,8 @@ class Backend:
                 if record is None:
                     raise StoreError("a record stands in the index but not in the backend")
                 found.append(record)
-                room_bytes -= len(record)
-                if room_bytes <= 0:
+                limit_bytes -= len(record)
+                if limit_bytes <= 0:
                     break
         return found
 
@@ -389,14 +389,14 @@ class Backend:
 
     def _run(self) -> None:
         be_nice()
-        pace, committed = Pace(time.monotonic()), True
+        pacer, committed = Pacer(time.monotonic()), True
         # Checked after `_wake` is cleared. `retire` sets `_wake` after `_stopping`, so a stop request is never missed.
         while not self._stopping:
             self._wake.wait()
-            self._wait(self._interval_seconds, although_urgent=not committed)
+            self._wait(self._interval_seconds, even_if_urgent=not committed)
             if self._stopping:
                 return
-            paced_bytes = pace.take_bytes(self._added_bytes, self._committed_bytes, time.monotonic())
+            paced_bytes = pacer.take_bytes(self._added_bytes, self._committed_bytes, time.monotonic())
             committed = self._commit_once(TRANSACTION_BYTES if self._is_urgent() else paced_bytes)
             if self.failure is not None:
                 return
@@ -407,13 +407,13 @@ class Backend:
     def _is_urgent(self) -> bool:
         return self.buffered_bytes >= self._urgent_bytes
 
-    def _wait(self, seconds: float, although_urgent: bool = False) -> None:
+    def _wait(self, seconds: float, even_if_urgent: bool = False) -> None:
         """Waits for `seconds`, or until a commit becomes urgent or the thread is stopped.
 
-        Returns immediately if a commit is already urgent, unless `although_urgent` is set.
+        Returns immediately if a commit is already urgent, unless `even_if_urgent` is set.
         """
         self._urgent.clear()  # Clear before checking, so that any later `set` ends this wait.
-        if not self._stopping and (although_urgent or not self._is_urgent()):
+        if not self._stopping and (even_if_urgent or not self._is_urgent()):
             self._urgent.wait(seconds)
 
     def _commit_once(self, limit_bytes: int = TRANSACTION_BYTES) -> bool:
@@ -436,7 +436,7 @@ class Backend:
             return False
         started = time.monotonic()
         try:
-            rested_seconds = self._write(taken)
+            paused_seconds = self._write(taken)
             self._measure(self._committed_bytes + size)
         except lmdb.MapFullError as error:
             self.failure = StoreError(
@@ -445,10 +445,10 @@ class Backend:
             self.failure.__cause__ = error
             return False
         except Exception as error:
-            self.failure = StoreError(f"the backend in {self.path} cannot commit: {error}{self._room()}")
+            self.failure = StoreError(f"the backend in {self.path} cannot commit: {error}{self._low_disk_note()}")
             self.failure.__cause__ = error
             return False
-        self.commit_seconds.append(time.monotonic() - started - rested_seconds)
+        self.commit_seconds.append(time.monotonic() - started - paused_seconds)
         self.commits_total += 1
         with self._lock:
             self._chunks = self._chunks[len(taken) :]
@@ -466,11 +466,11 @@ class Backend:
                 return False
         return True
 
-    def _room(self) -> str:
+    def _low_disk_note(self) -> str:
         """Returns a note on low disk space for an error message, or "". LMDB reports a full disk as an I/O error."""
         with contextlib.suppress(OSError):
             found = os.statvfs(self.path)
-            if found.f_bavail * found.f_frsize < SCARCE_BYTES:
+            if found.f_bavail * found.f_frsize < LOW_DISK_BYTES:
                 return f" (its disk has {found.f_bavail * found.f_frsize} bytes left)"
         return ""
 
@@ -483,13 +483,13 @@ class Backend:
         newest: Chunk | None = None
         with self.env.begin(write=True) as txn:
             cursor = txn.cursor(self.revisions)
-            worked_seconds = rested_seconds = 0.0
+            worked_seconds = paused_seconds = 0.0
             for piece in _slices(chunks):
-                rested_seconds += self._rest(worked_seconds)
+                paused_seconds += self._pause(worked_seconds)
                 began = time.monotonic()
                 _, added = cursor.putmulti(piece, append=True)
-                if self.room is not None:
-                    self.room.added(piece)
+                if self.prefix_usage is not None:
+                    self.prefix_usage.added(piece)
                 worked_seconds = time.monotonic() - began
                 if added != len(piece):  # `putmulti` silently skips records that are out of order.
                     raise StoreError(f"LMDB took {added} of {len(piece)} records")
@@ -508,15 +508,15 @@ class Backend:
                     leases.update(chunk.leases)
                 if chunk.accounts is not None:
                     accounts.update(chunk.accounts)
-                for at in range(0, len(chunk.deletes), SLICE_RECORDS):
-                    rested_seconds += self._rest(worked_seconds)
+                for i in range(0, len(chunk.deletes), SLICE_RECORDS):
+                    paused_seconds += self._pause(worked_seconds)
                     began = time.monotonic()
-                    self._delete(txn, chunk.deletes[at : at + SLICE_RECORDS])
+                    self._delete(txn, chunk.deletes[i : i + SLICE_RECORDS])
                     worked_seconds = time.monotonic() - began
             if newest is not None:
                 meta[REVISION_KEY] = REVISIONS.pack(newest.revision, newest.compact_revision)
             changed = (*leases.values(), *accounts.values())
-            if ALARMS_KEY in meta or FOLLOWING_KEY in meta or any(one is not None for one in changed):
+            if ALARMS_KEY in meta or FOLLOWING_KEY in meta or any(change is not None for change in changed):
                 self.version = FORMAT_VERSION
             meta[VERSION_KEY] = VERSION.pack(self.version)
             meta[APPLIED_KEY] = APPLIED.pack(chunks[-1].index, chunks[-1].term)
@@ -530,22 +530,22 @@ class Backend:
             for changes, db in ((leases, self.leases), (accounts, self.accounts)):
                 if changes:
                     _write_table(txn, changes, db)
-        return rested_seconds
+        return paused_seconds
 
     def _delete(self, txn: lmdb.Transaction, rids: Sequence[bytes]) -> None:
-        if self.room is None:
+        if self.prefix_usage is None:
             for rid in rids:
                 txn.delete(rid, db=self.revisions)
         else:
             taken = [(rid, txn.pop(rid, db=self.revisions)) for rid in rids]
-            self.room.dropped([(rid, bytes(data)) for rid, data in taken if data is not None])
+            self.prefix_usage.dropped([(rid, bytes(data)) for rid, data in taken if data is not None])
 
-    def _rest(self, worked_seconds: float) -> float:
+    def _pause(self, worked_seconds: float) -> float:
         """Pauses to leave the CPU to other threads, unless the commit is urgent. Returns the seconds paused."""
         if self._thread is None:
             return 0.0
         began = time.monotonic()
-        self._wait(min(REST_PER_WORK * worked_seconds, MAX_REST_SECONDS))
+        self._wait(min(PAUSE_PER_WORK * worked_seconds, MAX_PAUSE_SECONDS))
         return time.monotonic() - began
 
     def _measure(self, committed_bytes: int) -> None:
@@ -586,7 +586,7 @@ class Backend:
         """Provides an iterator over all committed records in revision order."""
         with self.env.begin(db=self.revisions) as txn:
             records = iter(txn.cursor())
-            yield records if self.room is None else self.room.loaded(records)
+            yield records if self.prefix_usage is None else self.prefix_usage.loaded(records)
 
 
 def _write_table(txn: lmdb.Transaction, changes: dict[bytes, bytes | None], db: lmdb._Database) -> None:
@@ -594,12 +594,12 @@ def _write_table(txn: lmdb.Transaction, changes: dict[bytes, bytes | None], db: 
 
     Thousands of leases can change per second, and key order groups the writes of neighboring records.
     """
-    for at, (key, value) in enumerate(sorted(changes.items())):
+    for i, (key, value) in enumerate(sorted(changes.items())):
         if value is None:
             txn.delete(key, db=db)
         else:
             txn.put(key, value, db=db)
-        if not at % SLICE_RECORDS:
+        if not i % SLICE_RECORDS:
             time.sleep(0)
 
 

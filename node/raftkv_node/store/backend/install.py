@@ -27,12 +27,12 @@ from pathlib import Path
 import lmdb
 
 from raftkv_node.adr.files import Files
-from raftkv_node.store.backend.database import APPLIED, SNAPSHOT_KEY, opening_failed
+from raftkv_node.store.backend.database import APPLIED, SNAPSHOT_KEY, open_error
 from raftkv_node.store.errors import StoreCorrupt, StoreUnusable
 
 BACKEND = "backend"
 PARTIAL = "snapshot.partial"
-WHOLE = "snapshot"
+COMPLETE = "snapshot"
 REPLACED = "backend.old"
 
 
@@ -40,9 +40,9 @@ def complete(files: Files, data_dir: Path) -> Path:
     """Durably renames the fully received `snapshot.partial` directory to `snapshot`, and returns the new path."""
     discard(files, data_dir)
     files.sync_folder(data_dir / PARTIAL)
-    files.rename(data_dir / PARTIAL, data_dir / WHOLE)
+    files.rename(data_dir / PARTIAL, data_dir / COMPLETE)
     files.sync_folder(data_dir)
-    return data_dir / WHOLE
+    return data_dir / COMPLETE
 
 
 def swap(files: Files, data_dir: Path) -> None:
@@ -50,17 +50,17 @@ def swap(files: Files, data_dir: Path) -> None:
     shutil.rmtree(data_dir / REPLACED, ignore_errors=True)
     if (data_dir / BACKEND).is_dir():
         files.rename(data_dir / BACKEND, data_dir / REPLACED)
-    files.rename(data_dir / WHOLE, data_dir / BACKEND)
+    files.rename(data_dir / COMPLETE, data_dir / BACKEND)
     files.sync_folder(data_dir)
     shutil.rmtree(data_dir / REPLACED, ignore_errors=True)
 
 
-def finish_begun(files: Files, data_dir: Path) -> bool:
+def finish_interrupted_swap(files: Files, data_dir: Path) -> bool:
     """Finishes a swap that a crash interrupted between its two renames. Returns whether there was one.
 
     Only then does `snapshot` exist without `backend`, because a member that receives a snapshot always has a backend.
     """
-    if (data_dir / BACKEND).is_dir() or not (data_dir / WHOLE).is_dir():
+    if (data_dir / BACKEND).is_dir() or not (data_dir / COMPLETE).is_dir():
         return False
     swap(files, data_dir)
     return True
@@ -71,24 +71,24 @@ def discard(files: Files, data_dir: Path) -> None:
 
     The directory is renamed first, because a partly deleted snapshot would look corrupt at the next start.
     """
-    if not (data_dir / WHOLE).is_dir():
+    if not (data_dir / COMPLETE).is_dir():
         return
     shutil.rmtree(data_dir / REPLACED, ignore_errors=True)
-    files.rename(data_dir / WHOLE, data_dir / REPLACED)
+    files.rename(data_dir / COMPLETE, data_dir / REPLACED)
     files.sync_folder(data_dir)
     shutil.rmtree(data_dir / REPLACED, ignore_errors=True)
 
 
-def settle(files: Files, data_dir: Path, mark: tuple[int, int] | None) -> bool:
+def settle(files: Files, data_dir: Path, marker: tuple[int, int] | None) -> bool:
     """Finishes or discards an interrupted snapshot installation at startup, before the store is opened.
 
-    `mark` is the (index, term) of the last snapshot that replaced the log, or None if the log has no such marker.
+    `marker` is the (index, term) of the last snapshot that replaced the log, or None if the log has no such marker.
     Returns whether a swap was finished.
     """
     shutil.rmtree(data_dir / PARTIAL, ignore_errors=True)
-    finished = finish_begun(files, data_dir)
-    if (data_dir / WHOLE).is_dir():
-        if mark is not None and snapshot_of(data_dir / WHOLE) == mark:
+    finished = finish_interrupted_swap(files, data_dir)
+    if (data_dir / COMPLETE).is_dir():
+        if marker is not None and snapshot_of(data_dir / COMPLETE) == marker:
             swap(files, data_dir)
             finished = True
         else:
@@ -98,20 +98,20 @@ def settle(files: Files, data_dir: Path, mark: tuple[int, int] | None) -> bool:
     return finished
 
 
-def snapshot_of(folder: Path) -> tuple[int, int] | None:
-    """Returns the (index, term) of the snapshot that the backend in `folder` was created from, or None."""
+def snapshot_of(directory: Path) -> tuple[int, int] | None:
+    """Returns the (index, term) of the snapshot that the backend in `directory` was created from, or None."""
     try:
-        env = lmdb.open(str(folder), max_dbs=8, create=False, mode=0o600)
+        env = lmdb.open(str(directory), max_dbs=8, create=False, mode=0o600)
     except lmdb.Error as error:
-        failure = opening_failed(folder, error)
+        failure = open_error(directory, error)
         if isinstance(failure, StoreUnusable):
             raise failure from error
-        raise StoreCorrupt(f"the snapshot in {folder} cannot be opened: {error}") from error
+        raise StoreCorrupt(f"the snapshot in {directory} cannot be opened: {error}") from error
     try:
         with env.begin() as txn:
             found = txn.get(SNAPSHOT_KEY, db=env.open_db(b"meta", txn=txn, create=False))
     except lmdb.Error as error:
-        raise StoreCorrupt(f"the snapshot in {folder} cannot be read: {error}") from error
+        raise StoreCorrupt(f"the snapshot in {directory} cannot be read: {error}") from error
     finally:
         env.close()
     return None if found is None else APPLIED.unpack(found)

@@ -15,21 +15,21 @@ pass to the next, and decays only slowly after short passes.
 from __future__ import annotations
 
 CATCH_UP_SECONDS = 4.0
-LEAST_BYTES = 512 << 10
+MIN_PASS_BYTES = 512 << 10
 """The minimum per pass. A small backlog is not worth splitting into several passes."""
-USUAL_SECONDS = 0.2
+NORMAL_PASS_SECONDS = 0.2
 """A pass of at most this duration is never treated as a stall."""
-FORGET = 0.95
+DECAY_PER_PASS = 0.95
 """The decay per pass of the normal pass duration. A fifth of it remains after 30 short passes."""
 
 
-class Pace:
+class Pacer:
     """The rate control state of one background thread."""
 
     def __init__(self, now_seconds: float) -> None:
         self._added_bytes = 0
         self._at_seconds = now_seconds
-        self._step_seconds = USUAL_SECONDS
+        self._step_seconds = NORMAL_PASS_SECONDS
 
     def take_bytes(self, added_bytes: int, done_bytes: int, now_seconds: float) -> int:
         """Returns the number of bytes that the pass starting now should process, which may exceed the pending bytes.
@@ -37,9 +37,9 @@ class Pace:
         `added_bytes` and `done_bytes` are cumulative totals. Their difference is pending.
         """
         elapsed = max(now_seconds - self._at_seconds, 1e-6)
-        step = min(elapsed, max(2 * self._step_seconds, USUAL_SECONDS))
-        self._step_seconds = max(step, FORGET * self._step_seconds)
-        came = added_bytes - max(self._added_bytes, done_bytes)
-        left = max(self._added_bytes - done_bytes, 0)
+        step = min(elapsed, max(2 * self._step_seconds, NORMAL_PASS_SECONDS))
+        self._step_seconds = max(step, DECAY_PER_PASS * self._step_seconds)
+        arrived = added_bytes - max(self._added_bytes, done_bytes)
+        backlog = max(self._added_bytes - done_bytes, 0)
         self._added_bytes, self._at_seconds = added_bytes, now_seconds
-        return max(int(came * step / elapsed + left * step / CATCH_UP_SECONDS), LEAST_BYTES)
+        return max(int(arrived * step / elapsed + backlog * step / CATCH_UP_SECONDS), MIN_PASS_BYTES)

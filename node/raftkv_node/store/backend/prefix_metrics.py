@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import TYPE_CHECKING, Final
 
-from raftkv_node.store.backend.prefix_matcher import Prefixes
+from raftkv_node.store.backend.prefix_matcher import PrefixMatcher
 
 if TYPE_CHECKING:
     from raftkv_node.store.mvcc.state import Mvcc
@@ -26,7 +26,7 @@ LOADED_RECORDS: Final = 256
 
 
 @dataclass(slots=True)
-class Holding:
+class PrefixStats:
     """The metrics of one prefix. Its records include current values, old values and tombstones, as stored."""
 
     keys: int = 0
@@ -39,65 +39,65 @@ class Holding:
     """The number of watches whose start key has the prefix."""
 
 
-class Listed:
+class MonitoredPrefixes:
     """The monitored prefixes, with the counters that last for the whole process even if the backend is replaced."""
 
     def __init__(self, prefixes: Iterable[bytes]) -> None:
-        self.prefixes: Final = Prefixes(prefixes)
-        number = len(self.prefixes.all)
+        self.prefixes: Final = PrefixMatcher(prefixes)
+        count = len(self.prefixes.all)
         self.lock: Final = threading.Lock()
         """Protects the counters, because an old backend may still be running when its replacement starts."""
-        self.writes: Final = [0] * number
-        self.written_bytes: Final = [0] * number
-        self._watches: Final = [0] * number
+        self.writes: Final = [0] * count
+        self.written_bytes: Final = [0] * count
+        self._watches: Final = [0] * count
 
-    def watched(self, key: bytes, change: int) -> None:
+    def count_watch(self, key: bytes, change: int) -> None:
         """Adds `change` to the watch count of the longest prefix of `key`. Called on the event loop thread."""
-        at = self.prefixes.longest(key)
-        if at >= 0:
-            self._watches[at] += change
+        i = self.prefixes.longest(key)
+        if i >= 0:
+            self._watches[i] += change
 
-    def holdings(self, mvcc: Mvcc) -> dict[bytes, Holding]:
+    def stats(self, mvcc: Mvcc) -> dict[bytes, PrefixStats]:
         """Returns the metrics of every prefix, each including the longer prefixes under it. Safe on any thread."""
-        room, prefixes = mvcc.backend.room, self.prefixes
-        assert room is not None
+        prefix_usage, prefixes = mvcc.backend.prefix_usage, self.prefixes
+        assert prefix_usage is not None
         with self.lock:
-            figures = list(zip(room.bytes, self.writes, self.written_bytes, self._watches, strict=True))
-        found = [Holding(0, *some) for some in figures]
-        for at in reversed(range(len(found))):
-            if (wider := prefixes.wider[at]) >= 0:
-                found[wider].bytes += found[at].bytes
-                found[wider].writes += found[at].writes
-                found[wider].written_bytes += found[at].written_bytes
-                found[wider].watches += found[at].watches
+            counters = list(zip(prefix_usage.bytes, self.writes, self.written_bytes, self._watches, strict=True))
+        found = [PrefixStats(0, *batch) for batch in counters]
+        for i in reversed(range(len(found))):
+            if (parent := prefixes.parent[i]) >= 0:
+                found[parent].bytes += found[i].bytes
+                found[parent].writes += found[i].writes
+                found[parent].written_bytes += found[i].written_bytes
+                found[parent].watches += found[i].watches
         with mvcc.lock:
-            for prefix, holding in zip(prefixes.all, found, strict=True):
-                holding.keys = mvcc.index.live.count(prefix, behind(prefix))
+            for prefix, prefix_stats in zip(prefixes.all, found, strict=True):
+                prefix_stats.keys = mvcc.index.live.count(prefix, prefix_end(prefix))
         return dict(zip(prefixes.all, found, strict=True))
 
 
-class Room:
+class PrefixUsage:
     """The stored bytes per monitored prefix in one backend."""
 
-    def __init__(self, listed: Listed) -> None:
+    def __init__(self, listed: MonitoredPrefixes) -> None:
         self._listed: Final = listed
         self._prefixes: Final = listed.prefixes
         self.bytes: Final = [0] * len(listed.prefixes.all)
 
     def loaded(self, records: Iterator[Record]) -> Iterator[Record]:
         """Yields the existing records unchanged, and counts them as they are read."""
-        while some := list(islice(records, LOADED_RECORDS)):
-            self._change(self._prefixes.sizes(some)[1], 1)
-            yield from some
+        while batch := list(islice(records, LOADED_RECORDS)):
+            self._change(self._prefixes.sizes(batch)[1], 1)
+            yield from batch
 
     def added(self, records: list[Record]) -> None:
         """Counts records that were written to the backend."""
-        listed, (numbers, sizes) = self._listed, self._prefixes.sizes(records)
+        listed, (counts, sizes) = self._listed, self._prefixes.sizes(records)
         with listed.lock:
             self._change(sizes, 1)
-            for at in range(len(self.bytes)):
-                listed.writes[at] += numbers[at]
-                listed.written_bytes[at] += sizes[at]
+            for i in range(len(self.bytes)):
+                listed.writes[i] += counts[i]
+                listed.written_bytes[i] += sizes[i]
 
     def dropped(self, records: list[Record]) -> None:
         """Subtracts records that compaction deleted from the backend."""
@@ -106,11 +106,11 @@ class Room:
             self._change(sizes, -1)
 
     def _change(self, sizes: list[int], sign: int) -> None:
-        for at in range(len(self.bytes)):
-            self.bytes[at] += sign * sizes[at]
+        for i in range(len(self.bytes)):
+            self.bytes[i] += sign * sizes[i]
 
 
-def behind(prefix: bytes) -> bytes | None:
+def prefix_end(prefix: bytes) -> bytes | None:
     """Returns the smallest key that is greater than all keys with `prefix`, or None if there is no such key."""
     kept = prefix.rstrip(b"\xff")
     return kept[:-1] + bytes((kept[-1] + 1,)) if kept else None

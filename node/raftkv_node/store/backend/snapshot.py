@@ -66,7 +66,7 @@ class SnapshotInvalid(StoreCorrupt):
     """The data is not a valid, complete snapshot of this format."""
 
 
-class SnapshotHead(NamedTuple):
+class SnapshotHeader(NamedTuple):
     """The decoded header of a snapshot stream."""
 
     cluster_id: int
@@ -81,8 +81,8 @@ class SnapshotSource:
     Close it promptly, because the open transaction prevents LMDB from reusing pages.
     """
 
-    def __init__(self, backend: Backend, cluster_id: int, founding: bytes) -> None:
-        """`founding` is the encoded bootstrap configuration, used if no configuration entry has been applied yet."""
+    def __init__(self, backend: Backend, cluster_id: int, bootstrap_configuration: bytes) -> None:
+        """`bootstrap_configuration` is the encoded bootstrap configuration, used if no configuration entry has been applied yet."""
         self.size_bytes = backend.size_in_use_bytes
         """The approximate size of the stream."""
         self._txn: lmdb.Transaction | None = backend.env.begin()
@@ -98,7 +98,7 @@ class SnapshotSource:
             meta = dict(self._txn.cursor(backend.meta))
             self.index, self.term = APPLIED.unpack(meta[APPLIED_KEY]) if APPLIED_KEY in meta else (0, 0)
             self.revision: int = REVISIONS.unpack(meta[REVISION_KEY])[0] if REVISION_KEY in meta else 1
-            stored = meta.get(CONFIGURATION_KEY, bytes(8) + founding)
+            stored = meta.get(CONFIGURATION_KEY, bytes(8) + bootstrap_configuration)
             head = HEADER.pack(
                 MAGIC,
                 FORMAT_VERSION,
@@ -172,10 +172,10 @@ def _pieces(head: bytes, cursors: Sequence[tuple[int, Any]]) -> Iterator[bytes]:
 class SnapshotSink:
     """Verifies a snapshot stream and writes it to a new LMDB environment. Use it from one thread at a time."""
 
-    def __init__(self, folder: Path, cluster_id: int, map_bytes: int) -> None:
-        """Creates `folder`, replacing any existing directory. `map_bytes` is the environment's map size."""
-        self.folder = folder
-        self.head: SnapshotHead | None = None
+    def __init__(self, directory: Path, cluster_id: int, map_bytes: int) -> None:
+        """Creates `directory`, replacing any existing directory. `map_bytes` is the environment's map size."""
+        self.directory = directory
+        self.head: SnapshotHeader | None = None
         self.complete = False
         """Whether the whole stream was received and its digest verified. It is durable only after `finish`."""
         self.bytes = 0
@@ -184,13 +184,13 @@ class SnapshotSink:
         self._digest = hashlib.sha256()
         self._buffer = bytearray()
         self._records = 0
-        self._held: dict[int, list[tuple[bytes, bytes]]] = {number: [] for number, _ in DATABASES}
-        self._held_bytes = 0
+        self._buffered: dict[int, list[tuple[bytes, bytes]]] = {number: [] for number, _ in DATABASES}
+        self._buffered_bytes = 0
         self._last = (0, b"")
-        shutil.rmtree(folder, ignore_errors=True)
-        folder.mkdir(mode=0o700)
+        shutil.rmtree(directory, ignore_errors=True)
+        directory.mkdir(mode=0o700)
         self._env: lmdb.Environment | None = lmdb.open(
-            str(folder), map_size=map_bytes, max_dbs=8, mode=0o600, readahead=False
+            str(directory), map_size=map_bytes, max_dbs=8, mode=0o600, readahead=False
         )
         self._databases = {number: self._env.open_db(name) for number, name in DATABASES}
 
@@ -206,23 +206,25 @@ class SnapshotSink:
         self._buffer += data
         offset = 0
         if self.head is None:
-            offset = self._take_head()
+            offset = self._parse_header()
             if self.head is None:
                 return
-        offset = self._take_records(offset)
+        offset = self._parse_records(offset)
         self._digest.update(memoryview(self._buffer)[:offset])
         del self._buffer[:offset]
         if self._buffer[:1] == b"\0" and len(self._buffer) >= END.size + DIGEST_BYTES:
-            self._take_end()
-        if self._held_bytes >= SINK_BYTES or self.complete:
+            self._parse_trailer()
+        if self._buffered_bytes >= SINK_BYTES or self.complete:
             self._write()
 
-    def _take_head(self) -> int:
+    def _parse_header(self) -> int:
         """Parses and validates the header. Returns its end offset, or 0 if it has not fully arrived yet."""
         buffer = self._buffer
         if len(buffer) < HEADER.size:
             return 0
-        magic, version, backend_version, cluster_id, index, term, at, length = HEADER.unpack_from(buffer)
+        magic, version, backend_version, cluster_id, index, term, configuration_index, length = HEADER.unpack_from(
+            buffer
+        )
         if magic != MAGIC:
             raise SnapshotInvalid("this is no snapshot")
         if length > MAX_CONFIGURATION_BYTES:
@@ -247,18 +249,20 @@ class SnapshotSink:
         except ConfigurationError as error:
             raise SnapshotInvalid(f"the snapshot's configuration: {error}") from error
         self._backend_version = backend_version
-        self.head = SnapshotHead(cluster_id, Snapshot(index, term, at, configuration), head[HEADER.size :])
+        self.head = SnapshotHeader(
+            cluster_id, Snapshot(index, term, configuration_index, configuration), head[HEADER.size :]
+        )
         return HEADER.size + int(length) + CHECK.size
 
-    def _take_records(self, offset: int) -> int:
+    def _parse_records(self, offset: int) -> int:
         """Parses all complete records from `offset` on. Returns the offset of the unparsed remainder."""
-        buffer, held = self._buffer, self._held
+        buffer, buffered = self._buffer, self._buffered
         unpack = RECORD.unpack_from
         end = len(buffer)
         last_number, last_key = self._last
         while end - offset >= RECORD.size and buffer[offset]:
             number, key_bytes, value_bytes = unpack(buffer, offset)
-            if number not in held or value_bytes > MAX_RECORD_BYTES:
+            if number not in buffered or value_bytes > MAX_RECORD_BYTES:
                 raise SnapshotInvalid(f"a record for database {number} with {value_bytes} bytes")
             key_at = offset + RECORD.size
             value_at = key_at + key_bytes
@@ -268,14 +272,14 @@ class SnapshotSink:
             if (number, key) <= (last_number, last_key):
                 raise SnapshotInvalid(f"record {key.hex()} is out of order")
             offset = value_at + value_bytes
-            held[number].append((key, bytes(buffer[value_at:offset])))
-            self._held_bytes += RECORD.size + key_bytes + value_bytes
+            buffered[number].append((key, bytes(buffer[value_at:offset])))
+            self._buffered_bytes += RECORD.size + key_bytes + value_bytes
             self._records += 1
             last_number, last_key = number, key
         self._last = last_number, last_key
         return offset
 
-    def _take_end(self) -> None:
+    def _parse_trailer(self) -> None:
         _, records = END.unpack_from(self._buffer)
         self._digest.update(self._buffer[: END.size])
         found = bytes(self._buffer[END.size : END.size + DIGEST_BYTES])
@@ -289,13 +293,13 @@ class SnapshotSink:
         """Writes the buffered records in one synced transaction (D13)."""
         assert self._env is not None
         with self._env.begin(write=True) as txn:
-            for number, items in self._held.items():
+            for number, items in self._buffered.items():
                 if items:
                     _, added = txn.cursor(self._databases[number]).putmulti(items, append=True)
                     if added != len(items):
                         raise SnapshotInvalid(f"LMDB took {added} of {len(items)} records")
                     items.clear()
-        self._held_bytes = 0
+        self._buffered_bytes = 0
 
     def finish(self) -> Snapshot:
         """Checks the received state against the header, adds the snapshot metadata, syncs, and closes the sink.

@@ -22,14 +22,14 @@ STORED_BYTES: Final = LEASE_ID.size + LEASE.size
 class Leases:
     """All leases with their TTLs, checkpoints and attached keys. Only the apply thread modifies them."""
 
-    __slots__ = ("_keys", "changed", "chosen", "ended_total", "granted_total", "lease_of", "remaining", "ttls")
+    __slots__ = ("_keys", "changed", "ended_total", "grant_index", "granted_total", "lease_of", "remaining", "ttls")
 
     def __init__(self) -> None:
         self.ttls: Final[dict[int, int]] = {}
         """The granted TTL in seconds of each existing lease, by lease id."""
         self.remaining: Final[dict[int, int]] = {}
         """The remaining seconds at the last checkpoint, for leases that have one (E6)."""
-        self.chosen: Final[dict[int, int]] = {}
+        self.grant_index: Final[dict[int, int]] = {}
         """For leases with a client-chosen id, the index of the entry that granted them. This distinguishes a lease from
         earlier ones with the same id (E3)."""
         self.lease_of: Final[dict[bytes, int]] = {}
@@ -47,64 +47,64 @@ class Leases:
     def __contains__(self, lease: object) -> bool:
         return lease in self.ttls
 
-    def grant(self, lease: int, ttl: int, is_chosen: bool, chunk: Chunk) -> None:
-        """Creates a lease, which must not exist yet. `is_chosen` is true if a client chose its id."""
+    def grant(self, lease: int, ttl: int, client_chose_id: bool, chunk: Chunk) -> None:
+        """Creates a lease, which must not exist yet. `client_chose_id` is true if a client chose its id."""
         self.ttls[lease] = ttl
         self.granted_total += 1
-        if is_chosen:
-            self.chosen[lease] = chunk.index
+        if client_chose_id:
+            self.grant_index[lease] = chunk.index
         if self.changed is not None:
             self.changed.append(lease)
-        self._store(lease, chunk)
+        self._persist(lease, chunk)
 
-    def take(self, lease: int, ttl: int, chunk: Chunk) -> None:
+    def replicate(self, lease: int, ttl: int, chunk: Chunk) -> None:
         """Creates a lease that is replicated from a source cluster, or updates its TTL."""
-        known = self.ttls.get(lease)
-        if known is None:
+        known_ttl = self.ttls.get(lease)
+        if known_ttl is None:
             self.grant(lease, ttl, True, chunk)
-        elif known != ttl:
+        elif known_ttl != ttl:
             self.ttls[lease] = ttl
-            self._store(lease, chunk)
+            self._persist(lease, chunk)
 
-    def tell_remaining(self, lease: int, seconds: int, chunk: Chunk) -> None:
+    def checkpoint(self, lease: int, seconds: int, chunk: Chunk) -> None:
         """Checkpoints the remaining TTL of an existing lease. 0 clears the checkpoint, restoring the full TTL."""
         if seconds:
             self.remaining[lease] = seconds
         else:
             self.remaining.pop(lease, None)
-        self._store(lease, chunk)
+        self._persist(lease, chunk)
 
-    def end(self, lease: int, chunk: Chunk) -> None:
+    def delete(self, lease: int, chunk: Chunk) -> None:
         """Deletes a lease, which must have no keys left."""
         del self.ttls[lease]
         self.ended_total += 1
         self.remaining.pop(lease, None)
-        self.chosen.pop(lease, None)
+        self.grant_index.pop(lease, None)
         if self.changed is not None:
             self.changed.append(lease)
-        self._store(lease, chunk)
+        self._persist(lease, chunk)
 
-    def _store(self, lease: int, chunk: Chunk) -> None:
+    def _persist(self, lease: int, chunk: Chunk) -> None:
         """Records the lease's current state, or its deletion, in `chunk` for the next backend commit."""
         ttl = self.ttls.get(lease)
         if chunk.leases is None:
             chunk.leases = {}
         chunk.leases[LEASE_ID.pack(lease & MASK64)] = (
-            None if ttl is None else LEASE.pack(ttl, self.remaining.get(lease, 0), self.chosen.get(lease, 0))
+            None if ttl is None else LEASE.pack(ttl, self.remaining.get(lease, 0), self.grant_index.get(lease, 0))
         )
         chunk.record_bytes += STORED_BYTES
 
-    def restore(self, lease: int, ttl: int, remaining: int, chosen: int) -> None:
+    def restore(self, lease: int, ttl: int, remaining: int, grant_index: int) -> None:
         """Loads a stored lease during recovery."""
         self.ttls[lease] = ttl
         if remaining:
             self.remaining[lease] = remaining
-        if chosen:
-            self.chosen[lease] = chosen
+        if grant_index:
+            self.grant_index[lease] = grant_index
 
-    def is_known(self, lease: int, index: int) -> bool:
+    def existed_at(self, lease: int, index: int) -> bool:
         """Returns whether the lease exists and is the same one that existed when entry `index` was applied (E3)."""
-        return lease in self.ttls and self.chosen.get(lease, 0) <= index
+        return lease in self.ttls and self.grant_index.get(lease, 0) <= index
 
     def attach(self, key: bytes, lease: int) -> None:
         """Attaches `key` to `lease`, detaching it from any previous lease."""

@@ -15,10 +15,10 @@ from raftkv_node.store.mvcc.entry import Entry
 
 RECORD_OVERHEAD_BYTES: Final = 50
 """Memory cost of a cached record beyond its data: the object header, alignment, and its queue slot."""
-FIRST_ROOM_BYTES: Final = 8 << 20
+INITIAL_CAPACITY_BYTES: Final = 8 << 20
 """The initial capacity, before any miss has grown the cache."""
-_SPARE_PLACES: Final = 1024
-_TIDIED_PER_NEW: Final = 4
+_SPARE_SLOTS: Final = 1024
+_SCANNED_PER_NEW: Final = 4
 
 
 @final
@@ -27,11 +27,11 @@ class ValueCache:
     """A FIFO cache of each key's newest record. Callers must hold `Mvcc.lock`. Only the apply thread removes
     records."""
 
-    __slots__ = ("_first", "_new", "evicted", "limit_bytes", "queue", "records", "room_bytes", "used_bytes")
+    __slots__ = ("_first", "_new", "capacity_bytes", "evicted", "limit_bytes", "queue", "records", "used_bytes")
 
     def __init__(self, limit_bytes: int) -> None:
         self.limit_bytes = limit_bytes
-        self.room_bytes = min(FIRST_ROOM_BYTES, limit_bytes)
+        self.capacity_bytes = min(INITIAL_CAPACITY_BYTES, limit_bytes)
         """The current capacity, which grows towards `limit_bytes`."""
         self.used_bytes = 0
         self.records = 0
@@ -69,13 +69,13 @@ class ValueCache:
         self.keep(entry, record)
 
     def _grow(self, record: bytes) -> None:
-        self.room_bytes = min(self.room_bytes + len(record) + RECORD_OVERHEAD_BYTES, self.limit_bytes)
+        self.capacity_bytes = min(self.capacity_bytes + len(record) + RECORD_OVERHEAD_BYTES, self.limit_bytes)
 
     def has_space(self, record: bytes) -> bool:
         """Returns whether `record` can be added without exceeding `limit_bytes`."""
         return self.used_bytes + len(record) + RECORD_OVERHEAD_BYTES <= self.limit_bytes
 
-    def bring_back(self, entry: Entry, record: bytes) -> None:
+    def refill(self, entry: Entry, record: bytes) -> None:
         """Handles a read miss on a live key: grows the cache and adds the record if it fits within the limit.
 
         The record never displaces another, because one large list request would otherwise evict all the records that
@@ -97,27 +97,27 @@ class ValueCache:
     def evict(self) -> None:
         """Evicts the oldest records until the cache fits its current capacity, and trims the queue."""
         queue = self.queue
-        while self.used_bytes > self.room_bytes:
+        while self.used_bytes > self.capacity_bytes:
             self.evicted = True
             entry = queue[self._first]
             self._first += 1
             entry.queued = False
             self.forget(entry)
-        if len(queue) - self._first > 2 * self.records + _SPARE_PLACES:
-            self._drop_forgotten(_SPARE_PLACES + _TIDIED_PER_NEW * self._new)
+        if len(queue) - self._first > 2 * self.records + _SPARE_SLOTS:
+            self._drop_forgotten(_SPARE_SLOTS + _SCANNED_PER_NEW * self._new)
         self._new = 0
-        if self._first > len(queue) // 16 + _SPARE_PLACES:
+        if self._first > len(queue) // 16 + _SPARE_SLOTS:
             # Trim often and in small steps, because releasing each entry causes a CPU cache miss.
             del queue[: self._first]
             self._first = 0
 
-    def _drop_forgotten(self, places: int) -> None:
-        """Drops entries without a cached record from the first `places` queue slots, and requeues the others.
+    def _drop_forgotten(self, slots: int) -> None:
+        """Drops entries without a cached record from the first `slots` queue slots, and requeues the others.
 
         Without this, the queue would keep the entries of all deleted keys alive.
         """
         queue = self.queue
-        for _ in range(min(places, len(queue) - self._first)):
+        for _ in range(min(slots, len(queue) - self._first)):
             entry = queue[self._first]
             self._first += 1
             if entry.record is None:

@@ -34,7 +34,7 @@ def visible(ids: bytes | bytearray, revision: int) -> int:
     return low
 
 
-def longer(history: History, old: bytes) -> bytes | bytearray:
+def appended(history: History, old: bytes) -> bytes | bytearray:
     """Returns `history` with the id `old` appended. A bytearray is extended in place."""
     if history is None:
         return old

@@ -10,7 +10,7 @@ import weakref
 from collections.abc import Sequence
 from typing import Any
 
-from raftkv_node.store.mvcc.sorted_keys import KeyOrder
+from raftkv_node.store.mvcc.sorted_keys import SortedKeys
 from raftkv_node.util.threads import daemon
 
 
@@ -21,19 +21,21 @@ class Lifetime:
 
 
 def free_after(
-    lifetime: Lifetime, tables: Sequence[dict[bytes, Any]], orders: Sequence[KeyOrder], lists: Sequence[list[Any]]
+    lifetime: Lifetime, tables: Sequence[dict[bytes, Any]], key_sets: Sequence[SortedKeys], lists: Sequence[list[Any]]
 ) -> None:
     """Empties the given containers on a separate thread once `lifetime` is finalized, except at process exit."""
-    weakref.finalize(lifetime, _free_slowly, tables, orders, lists).atexit = False
+    weakref.finalize(lifetime, _free_in_background, tables, key_sets, lists).atexit = False
 
 
-def _free_slowly(tables: Sequence[dict[bytes, Any]], orders: Sequence[KeyOrder], lists: Sequence[list[Any]]) -> None:
+def _free_in_background(
+    tables: Sequence[dict[bytes, Any]], key_sets: Sequence[SortedKeys], lists: Sequence[list[Any]]
+) -> None:
     def free() -> None:
-        for order in orders:
-            order.take_apart()
-        for one in lists:
-            while one:
-                one.pop()
+        for key_set in key_sets:
+            key_set.free_incrementally()
+        for items in lists:
+            while items:
+                items.pop()
         for table in tables:
             while table:
                 table.popitem()

@@ -13,8 +13,8 @@ from heapq import merge
 from typing import Final
 
 from raftkv_node.store.encoding import RECORD_ID_BYTES, is_tombstone, main_of, sub_of
-from raftkv_node.store.mvcc.entry import Entry, longer, visible
-from raftkv_node.store.mvcc.sorted_keys import KeyOrder
+from raftkv_node.store.mvcc.entry import Entry, appended, visible
+from raftkv_node.store.mvcc.sorted_keys import SortedKeys
 
 _N: Final = RECORD_ID_BYTES
 
@@ -26,8 +26,8 @@ class Index:
 
     def __init__(self) -> None:
         self.entries: dict[bytes, Entry] = {}
-        self.live = KeyOrder()
-        self.dead = KeyOrder()
+        self.live = SortedKeys()
+        self.dead = SortedKeys()
         self.versioned: list[Entry] = []
 
     def put(self, key: bytes, main: int, sub: int) -> Entry:
@@ -51,17 +51,17 @@ class Index:
         self.dead.add(entry.key)
 
     def _advance(self, entry: Entry, main: int, sub: int, create: int, version: int) -> None:
-        entry.history = longer(entry.history, entry.rid)
+        entry.history = appended(entry.history, entry.rid)
         entry.main, entry.sub, entry.create, entry.version = main, sub, create, version
-        self.await_compaction(entry)
+        self.queue_for_compaction(entry)
 
-    def await_compaction(self, entry: Entry) -> None:
+    def queue_for_compaction(self, entry: Entry) -> None:
         """Queues the entry for the next compaction sweep."""
         if not entry.versioned:
             entry.versioned = True
             self.versioned.append(entry)
 
-    def take(self, key: bytes, rid: bytes, create: int, version: int) -> Entry:
+    def replicate(self, key: bytes, rid: bytes, create: int, version: int) -> Entry:
         """Indexes a record that was replicated from a source cluster. Version 0 means a deletion."""
         entry = self.entries.get(key)
         if entry is None:
@@ -91,7 +91,7 @@ class Index:
             return entry
         entry = self.entries[key] = Entry(key, main_of(rid), sub_of(rid), create, version)
         if not version:
-            self.await_compaction(entry)
+            self.queue_for_compaction(entry)
         return entry
 
     def at(self, key: bytes, revision: int) -> bytes | None:
@@ -141,7 +141,7 @@ class Index:
 
         Returns the keys that exist, their records (None where not cached), and the ids of the uncached records.
         """
-        there: list[bytes] = []
+        existing: list[bytes] = []
         records: list[bytes | None] = []
         missing: list[bytes] = []
         for key in keys:
@@ -152,9 +152,9 @@ class Index:
                 if rid is None:
                     continue
                 missing.append(rid)
-            there.append(key)
+            existing.append(key)
             records.append(record)
-        return there, records, missing
+        return existing, records, missing
 
     def compact(self, entry: Entry, compact: int) -> bytes:
         """Removes the records of a queued entry that a compaction at `compact` makes unreachable.
@@ -185,5 +185,5 @@ class Index:
             rest = ids[kept * _N : -_N] if len(ids) == (kept + 2) * _N else bytearray(ids[kept * _N : -_N])
             entry.history = rest or None
             if rest or not entry.version:
-                self.await_compaction(entry)
+                self.queue_for_compaction(entry)
         return ids[: kept * _N]

@@ -34,9 +34,9 @@ class Pins:
     def _take_released(self) -> None:
         while self._released:
             revision = self._released.popleft()
-            left = self._counts[revision] - 1
-            if left:
-                self._counts[revision] = left
+            remaining = self._counts[revision] - 1
+            if remaining:
+                self._counts[revision] = remaining
             else:
                 del self._counts[revision]
 

@@ -26,7 +26,7 @@ _pack: Final = RECORD_ID.pack
 class Purge:
     """A priority queue of record ids to delete, ordered by revision. Used only on the event loop thread.
 
-    Ids are grouped in buckets (`place`) of 256 revisions. Nearly every record is a put with sub-revision 0, and such an
+    Ids are grouped in buckets (`bucket`) of 256 revisions. Nearly every record is a put with sub-revision 0, and such an
     id is stored as one byte. `add` must be fast, because no page is freed until all keys have been swept, and the file
     grows in the meantime.
     """
@@ -44,39 +44,39 @@ class Purge:
 
     def add(self, ids: bytes) -> None:
         """Queues the concatenated ids of all unreachable records of one key."""
-        at: i64 = 0
-        while at < len(ids):
-            place = _place(ids, at)
-            firsts = self._firsts.get(place)
+        offset: i64 = 0
+        while offset < len(ids):
+            bucket = _bucket_of(ids, offset)
+            firsts = self._firsts.get(bucket)
             if firsts is None:
-                firsts = self._firsts[place] = bytearray()
-                heappush(self._lowest, place)
-            if ids[at + 8] or ids[at + 9] or ids[at + 10] or ids[at + 11]:
-                self._others.setdefault(place, bytearray()).extend(ids[at : at + _N])
+                firsts = self._firsts[bucket] = bytearray()
+                heappush(self._lowest, bucket)
+            if ids[offset + 8] or ids[offset + 9] or ids[offset + 10] or ids[offset + 11]:
+                self._others.setdefault(bucket, bytearray()).extend(ids[offset : offset + _N])
             else:
-                firsts.append(ids[at + 7])
-            at += _N
+                firsts.append(ids[offset + 7])
+            offset += _N
         self.waiting += len(ids) // _N
 
-    def take(self, least: int) -> list[bytes]:
-        """Removes and returns the lowest ids in order, at least `least` of them if that many are queued."""
+    def take(self, min_count: int) -> list[bytes]:
+        """Removes and returns the lowest ids in order, at least `min_count` of them if that many are queued."""
         found: list[bytes] = []
-        while self._lowest and len(found) < least:
-            place = heappop(self._lowest)
-            ids = [_pack(place << 8 | last, 0) for last in sorted(self._firsts.pop(place))]
-            if place in self._others:
-                others = bytes(self._others.pop(place))
-                ids += [others[at : at + _N] for at in range(0, len(others), _N)]
+        while self._lowest and len(found) < min_count:
+            bucket = heappop(self._lowest)
+            ids = [_pack(bucket << 8 | last, 0) for last in sorted(self._firsts.pop(bucket))]
+            if bucket in self._others:
+                others = bytes(self._others.pop(bucket))
+                ids += [others[offset : offset + _N] for offset in range(0, len(others), _N)]
                 ids.sort()
             found += ids
         self.waiting -= len(found)
         return found
 
 
-def _place(ids: bytes, start: i64) -> int:
-    place: i64 = 0
-    at = start
-    while at < start + 7:
-        place = place << 8 | ids[at]
-        at += 1
-    return int(place)
+def _bucket_of(ids: bytes, start: i64) -> int:
+    bucket: i64 = 0
+    offset = start
+    while offset < start + 7:
+        bucket = bucket << 8 | ids[offset]
+        offset += 1
+    return int(bucket)

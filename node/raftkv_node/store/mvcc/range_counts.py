@@ -10,12 +10,12 @@ Never compiled (`docs/internals/map.md`): background threads also run this code.
 
 from __future__ import annotations
 
-GENERATION_LISTS = 1024
+GENERATION_ENTRIES = 1024
 """Entries per cache generation. A full generation replaces the previous one, so at least this many recent counts are
 kept. An evicted range is counted again."""
 
 
-class Totals:
+class RangeCounts:
     """Cached key counts by range and revision. Safe on any thread: at worst, a race loses a recent count."""
 
     __slots__ = ("_new", "_old")
@@ -24,14 +24,14 @@ class Totals:
         self._new: dict[tuple[bytes, bytes | None, int], int] = {}
         self._old: dict[tuple[bytes, bytes | None, int], int] = {}
 
-    def leave(self, key: bytes, end: bytes | None, revision: int, total: int) -> None:
+    def put(self, key: bytes, end: bytes | None, revision: int, total: int) -> None:
         """Records that [key, end) has `total` keys at `revision`, which must be closed."""
-        if len(self._new) >= GENERATION_LISTS:
+        if len(self._new) >= GENERATION_ENTRIES:
             self._old, self._new = self._new, {}
         self._new[key, end, revision] = total
 
-    def left(self, key: bytes, end: bytes | None, revision: int) -> int | None:
+    def get(self, key: bytes, end: bytes | None, revision: int) -> int | None:
         """Returns the cached number of keys in [key, end) at `revision`, or None if it is unknown."""
-        at = (key, end, revision)
-        found = self._new.get(at)
-        return self._old.get(at) if found is None else found
+        cache_key = (key, end, revision)
+        found = self._new.get(cache_key)
+        return self._old.get(cache_key) if found is None else found

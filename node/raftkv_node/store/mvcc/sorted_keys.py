@@ -27,25 +27,25 @@ UNSORTED_KEYS: Final = 512
 _BISECTED_SHARE: Final = 48
 """If fewer than one in this many keys of a chunk are unsorted, they are inserted individually. A full sort would touch
 every key."""
-SORTED_AT_ONCE_KEYS: Final = 20_000
+MAX_SORT_KEYS: Final = 20_000
 """Maximum keys to sort in one call. A sort holds the GIL throughout, and the index of an incoming snapshot is built
 while the event loop runs."""
 
 
-def parts_in_order(keys: Iterable[bytes]) -> list[list[bytes]]:
+def partition_keys(keys: Iterable[bytes]) -> list[list[bytes]]:
     """Partitions `keys` into unsorted parts, where each part's keys sort before the next part's.
 
     A small input is returned as one part. A large input is split so that each part can be sorted quickly.
     """
-    given = list(keys)
-    if len(given) <= SORTED_AT_ONCE_KEYS:
-        return [given]
+    all_keys = list(keys)
+    if len(all_keys) <= MAX_SORT_KEYS:
+        return [all_keys]
     # Sampled keys are the boundaries. The target size is half the maximum, to allow for sampling error.
-    sample = sorted(given[:: max(1, len(given) // SORTED_AT_ONCE_KEYS)])
-    borders = sample[:: max(1, len(sample) * SORTED_AT_ONCE_KEYS // (2 * len(given)))]
-    parts: list[list[bytes]] = [[] for _ in range(len(borders) + 1)]
-    for key in given:
-        parts[bisect_right(borders, key)].append(key)
+    sample = sorted(all_keys[:: max(1, len(all_keys) // MAX_SORT_KEYS)])
+    boundaries = sample[:: max(1, len(sample) * MAX_SORT_KEYS // (2 * len(all_keys)))]
+    parts: list[list[bytes]] = [[] for _ in range(len(boundaries) + 1)]
+    for key in all_keys:
+        parts[bisect_right(boundaries, key)].append(key)
     return parts
 
 
@@ -59,17 +59,17 @@ def _split(chunk: list[bytes]) -> list[list[bytes]]:
     Equal pieces avoid leaving a small extra chunk after every full one.
     """
     pieces = len(chunk) // CHUNK_KEYS
-    return [chunk[len(chunk) * at // pieces : len(chunk) * (at + 1) // pieces] for at in range(pieces)]
+    return [chunk[len(chunk) * i // pieces : len(chunk) * (i + 1) // pieces] for i in range(pieces)]
 
 
-class KeyOrder:
+class SortedKeys:
     """A set of keys in byte order. An end of `None` means unbounded.
 
     A writer needs exclusive access. Readers may run concurrently, even though reading sorts keys. An internal lock
     handles that, because the event loop reads without the store's lock while workers read with it.
     """
 
-    __slots__ = ("_chunks", "_firsts", "_ranks", "_reading", "_unsorted", "fresh")
+    __slots__ = ("_chunks", "_firsts", "_ranks", "_read_lock", "_unsorted", "fresh")
 
     def __init__(self) -> None:
         self._chunks: list[list[bytes]] = []
@@ -80,10 +80,10 @@ class KeyOrder:
         """New keys that await merging, in insertion order. They are often nearly sorted, which makes sorting fast. The
         hot path inserts here directly. The keys must not already be in the set."""
         self._ranks: list[int] | None = None
-        self._reading = threading.Lock()
+        self._read_lock = threading.Lock()
 
     def __len__(self) -> int:
-        with self._reading:
+        with self._read_lock:
             return self._totals()[-1] + len(self.fresh)
 
     def add(self, key: bytes) -> None:
@@ -95,17 +95,17 @@ class KeyOrder:
         if key in self.fresh:
             del self.fresh[key]
             return
-        at = bisect_right(self._firsts, key) - 1
-        chunk = self._sorted(at) if at >= 0 else []
+        i = bisect_right(self._firsts, key) - 1
+        chunk = self._sorted(i) if i >= 0 else []
         position = bisect_left(chunk, key)
         if position == len(chunk) or chunk[position] != key:
             raise KeyError(key)
         del chunk[position]
         self._ranks = None
         if not chunk:
-            self._replace(at, at + 1, [])
+            self._replace(i, i + 1, [])
         elif position == 0:
-            self._firsts[at] = chunk[0]
+            self._firsts[i] = chunk[0]
 
     def remove_run(self, keys: list[bytes]) -> None:
         """Removes a non-empty sorted list of keys that are consecutive in the set."""
@@ -113,14 +113,14 @@ class KeyOrder:
         begin = max(bisect_right(self._firsts, keys[0]) - 1, 0)
         end = bisect_right(self._firsts, keys[-1])
         first, last = self._sorted(begin), self._sorted(end - 1)
-        left = first[: bisect_left(first, keys[0])] + last[bisect_right(last, keys[-1]) :]
-        if sum(map(len, self._chunks[begin:end])) - len(left) != len(keys):
+        remaining = first[: bisect_left(first, keys[0])] + last[bisect_right(last, keys[-1]) :]
+        if sum(map(len, self._chunks[begin:end])) - len(remaining) != len(keys):
             raise KeyError(keys[0])
-        self._replace(begin, end, [left] if 0 < len(left) < 2 * CHUNK_KEYS else _chunked(iter(left)))
+        self._replace(begin, end, [remaining] if 0 < len(remaining) < 2 * CHUNK_KEYS else _chunked(iter(remaining)))
 
     def build(self, keys: Iterable[bytes]) -> None:
         """Replaces the whole set."""
-        self._replace(0, len(self._chunks), _chunked(chain.from_iterable(map(sorted, parts_in_order(keys)))))
+        self._replace(0, len(self._chunks), _chunked(chain.from_iterable(map(sorted, partition_keys(keys)))))
         self.fresh.clear()
 
     def _replace(self, begin: int, end: int, pieces: list[list[bytes]]) -> None:
@@ -130,11 +130,11 @@ class KeyOrder:
         self._unsorted[begin:end] = [0] * len(pieces)
         self._ranks = None
 
-    def _sorted(self, at: int) -> list[bytes]:
-        """Returns the chunk at position `at`, sorting it first if needed."""
-        chunk, unsorted = self._chunks[at], self._unsorted[at]
+    def _sorted(self, i: int) -> list[bytes]:
+        """Returns the chunk at position `i`, sorting it first if needed."""
+        chunk, unsorted = self._chunks[i], self._unsorted[i]
         if unsorted:
-            self._unsorted[at] = 0
+            self._unsorted[i] = 0
             if unsorted * _BISECTED_SHARE >= len(chunk):
                 chunk.sort()
             else:
@@ -144,7 +144,7 @@ class KeyOrder:
                     insort(chunk, key)
         return chunk
 
-    def take_apart(self) -> None:
+    def free_incrementally(self) -> None:
         """Frees the set one chunk at a time. The set must no longer be in use."""
         while self._chunks:
             self._chunks.pop()
@@ -167,27 +167,27 @@ class KeyOrder:
             return
         if keys and keys[0] < firsts[0]:
             firsts[0] = keys[0]
-        position, count, at = 0, len(keys), 0
+        position, count, i = 0, len(keys), 0
         while position < count:
-            at = bisect_right(firsts, keys[position], at) - 1
-            end = bisect_left(keys, firsts[at + 1], position) if at + 1 < len(firsts) else count
-            chunks[at] += keys[position:end]
-            unsorted[at] += end - position
-            if len(chunks[at]) >= 2 * CHUNK_KEYS:
-                self._replace(at, at + 1, _split(self._sorted(at)))
-            elif unsorted[at] >= UNSORTED_KEYS:
-                self._sorted(at)
+            i = bisect_right(firsts, keys[position], i) - 1
+            end = bisect_left(keys, firsts[i + 1], position) if i + 1 < len(firsts) else count
+            chunks[i] += keys[position:end]
+            unsorted[i] += end - position
+            if len(chunks[i]) >= 2 * CHUNK_KEYS:
+                self._replace(i, i + 1, _split(self._sorted(i)))
+            elif unsorted[i] >= UNSORTED_KEYS:
+                self._sorted(i)
             position = end
 
     def count(self, start: bytes, end: bytes | None) -> int:
         """Returns the number of keys in [start, end)."""
-        with self._reading:
+        with self._read_lock:
             self.merge()
             return max((self._totals()[-1] if end is None else self._rank(end)) - self._rank(start), 0)
 
     def slice(self, start: bytes, end: bytes | None, limit: int = 0) -> list[bytes]:
         """Returns the first `limit` keys (0 means all) in [start, end), in order."""
-        with self._reading:
+        with self._read_lock:
             self.merge()
             return self._slice(start, end, limit)
 
@@ -195,11 +195,11 @@ class KeyOrder:
         chunks = self._chunks
         if not chunks or (end is not None and end <= start):
             return []
-        at = max(bisect_right(self._firsts, start) - 1, 0)
-        low = bisect_left(self._sorted(at), start)
+        i = max(bisect_right(self._firsts, start) - 1, 0)
+        low = bisect_left(self._sorted(i), start)
         found: list[bytes] = []
-        while at < len(chunks):
-            chunk = self._sorted(at)
+        while i < len(chunks):
+            chunk = self._sorted(i)
             last = end is not None and chunk[-1] >= end
             high = bisect_left(chunk, end) if last and end is not None else len(chunk)
             if limit and len(found) + high - low >= limit:
@@ -208,15 +208,15 @@ class KeyOrder:
             found += chunk[low:high]
             if last:
                 break
-            at += 1
+            i += 1
             low = 0
         return found
 
     def _rank(self, key: bytes) -> int:
-        at = bisect_right(self._firsts, key) - 1
-        if at < 0:
+        i = bisect_right(self._firsts, key) - 1
+        if i < 0:
             return 0
-        return self._totals()[at] + bisect_left(self._sorted(at), key)
+        return self._totals()[i] + bisect_left(self._sorted(i), key)
 
     def _totals(self) -> list[int]:
         if self._ranks is None:

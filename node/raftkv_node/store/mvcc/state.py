@@ -12,7 +12,7 @@ from typing import Final, final
 
 from mypy_extensions import mypyc_attr
 
-from raftkv_node.store.auth.state import Accounts
+from raftkv_node.store.auth.state import AuthState
 from raftkv_node.store.backend.chunk import Chunk
 from raftkv_node.store.backend.database import Backend
 from raftkv_node.store.encoding import (
@@ -33,7 +33,7 @@ from raftkv_node.store.mvcc.cache import ValueCache
 from raftkv_node.store.mvcc.entry import Entry
 from raftkv_node.store.mvcc.incremental_free import Lifetime, free_after
 from raftkv_node.store.mvcc.index import Index
-from raftkv_node.store.mvcc.range_counts import Totals
+from raftkv_node.store.mvcc.range_counts import RangeCounts
 from raftkv_node.store.mvcc.sorted_keys import MERGE_THRESHOLD_KEYS
 
 _pack_id: Final = RECORD_ID.pack
@@ -55,11 +55,11 @@ class Event:
         self.prev: Final = prev
         """The previous record, or None if there was none or it was not requested (see `Mvcc.collect_prev`)."""
 
-    def _said(self) -> tuple[object, ...]:
+    def _fields(self) -> tuple[object, ...]:
         return self.key, self.record, self.deleted, self.created, self.prev
 
     def __eq__(self, other: object) -> bool:
-        return isinstance(other, Event) and self._said() == other._said()
+        return isinstance(other, Event) and self._fields() == other._fields()
 
     def __hash__(self) -> int:
         return hash(self.record)
@@ -68,7 +68,7 @@ class Event:
 RevisionEvents = tuple[int, list[Event]]
 
 
-SLOWLY_FREED_KEYS = 20_000
+INCREMENTAL_FREE_KEYS = 20_000
 """A replaced state with at least this many keys is freed incrementally."""
 
 
@@ -103,8 +103,8 @@ class Mvcc:
         """Records that were prefetched for the entry being applied, by id (see `ahead`)."""
         self.leases = Leases()
         self._lease_of = self.leases.lease_of
-        self.accounts = Accounts()
-        self.totals = Totals()
+        self.accounts = AuthState()
+        self.totals = RangeCounts()
         self._lifetime = Lifetime()
 
     def retire(self, sweep: list[Entry]) -> None:
@@ -114,7 +114,7 @@ class Mvcc:
         all threads. `sweep` holds the entries that a running compaction has not visited yet.
         """
         index = self.index
-        if len(index.entries) >= SLOWLY_FREED_KEYS:
+        if len(index.entries) >= INCREMENTAL_FREE_KEYS:
             tables = (index.entries, self._lease_of)
             free_after(self._lifetime, tables, (index.live, index.dead), (index.versioned, self.cache.queue, sweep))
 
@@ -151,7 +151,7 @@ class Mvcc:
         """Writes a key in the open revision."""
         entry = self.index.put(key, self.main, self._next_sub())
         data = record(key, entry.create, self.main, entry.version, value=value, lease=lease)
-        self._show(entry, data)
+        self._publish_put(entry, data)
         self._write(entry.rid, data)
         if lease:
             self.leases.attach(entry.key, lease)
@@ -159,7 +159,7 @@ class Mvcc:
             self.leases.detach(key)
         self.puts_total += 1
 
-    def put_alone(self, key: bytes, head: bytes, tail: bytes, lease: int = 0) -> bytes:
+    def put_as_revision(self, key: bytes, head: bytes, tail: bytes, lease: int = 0) -> bytes:
         """Writes one put as a complete revision, and returns the revision as a varint.
 
         This is a fast equivalent of `begin`, `put` and `end`, and nearly every write uses it. `head` is the key,
@@ -193,7 +193,7 @@ class Mvcc:
         chunk.records[rid] = data
         chunk.record_bytes += len(data)
 
-    def _show(self, entry: Entry, data: bytes) -> None:
+    def _publish_put(self, entry: Entry, data: bytes) -> None:
         """Caches `data` as the newest record of a live key, and adds its watch event to the open revision."""
         if self.collect_events:
             self._open_events.append(self._event(entry, data))
@@ -208,7 +208,7 @@ class Mvcc:
                 prev = self.read(bytes(history[-RECORD_ID_BYTES:]))
         return Event(entry.key, data, False, created, prev)
 
-    def take(self, rid: bytes, data: bytes) -> int:
+    def replicate(self, rid: bytes, data: bytes) -> int:
         """Applies a record from a source cluster in the open revision. The record must already be in a chunk.
 
         Detaches the key from its old lease and returns its new lease id, or 0 if it has none.
@@ -219,12 +219,12 @@ class Mvcc:
             if self.collect_events:
                 prev = self.newest(key) if self.collect_prev else None
                 self._open_events.append(Event(key, data, True, False, prev))
-            self.cache.forget(self.index.take(key, rid, 0, 0))
+            self.cache.forget(self.index.replicate(key, rid, 0, 0))
             self.leases.detach(key)
             self.deletes_total += 1
             return 0
         key, create, _, version = record_numbers(data)
-        self._show(self.index.take(key, rid, create, version), data)
+        self._publish_put(self.index.replicate(key, rid, create, version), data)
         self.leases.detach(key)
         self.puts_total += 1
         return record_lease(data)
@@ -256,12 +256,12 @@ class Mvcc:
         """Adds watch events to the open revision."""
         self._open_events += events
 
-    def settle(self) -> None:
+    def finish_batch(self) -> None:
         """Does housekeeping after a batch: evicts from the cache, and merges new keys if enough have accumulated."""
         self.cache.evict()
-        for order in (self.index.live, self.index.dead):
-            if len(order.fresh) >= MERGE_THRESHOLD_KEYS:
-                order.merge()
+        for key_set in (self.index.live, self.index.dead):
+            if len(key_set.fresh) >= MERGE_THRESHOLD_KEYS:
+                key_set.merge()
 
     def restore(self, rid: bytes, data: bytes) -> Entry:
         """Loads the next stored record during recovery. Raises `ValueError` or `IndexError` if it is malformed."""
@@ -285,7 +285,7 @@ class Mvcc:
         if entry is None or not entry.version:
             return None
         found = self.record_of(entry)
-        self.cache.bring_back(entry, found)
+        self.cache.refill(entry, found)
         return found
 
     def record_of(self, entry: Entry) -> bytes:
@@ -306,20 +306,20 @@ class Mvcc:
                 raise StoreError(f"record {rid.hex()} stands in the index but not in the backend")
         return found
 
-    def hot(self, key: bytes, rid: bytes) -> bytes | None:
+    def cached_record(self, key: bytes, rid: bytes) -> bytes | None:
         """Returns record `rid` if it is the newest of `key` and is cached, otherwise None. Workers must hold `lock`."""
         entry = self.index.entries.get(key)
         return None if entry is None or entry.record is None or not entry.is_newest(rid) else entry.record
 
-    def bring_back(self, rids: list[bytes], records: list[bytes]) -> None:
+    def refill(self, rids: list[bytes], records: list[bytes]) -> None:
         """Caches records that were read from the backend, if they are still the newest of their keys.
 
         The records must not be tombstones. Workers must hold `lock`.
         """
         cache, entries = self.cache, self.index.entries
-        for at, data in enumerate(records):
+        for i, data in enumerate(records):
             if not cache.has_space(data):
                 return
             entry = entries.get(record_key(data))
-            if entry is not None and entry.is_newest(rids[at]):
-                cache.bring_back(entry, data)
+            if entry is not None and entry.is_newest(rids[i]):
+                cache.refill(entry, data)

@@ -26,7 +26,7 @@ class View(Protocol):
         """Returns the number of keys in [key, end) at `revision`."""
         ...
 
-    def numbers(self, key: bytes) -> tuple[int, int, int] | None:
+    def key_metadata(self, key: bytes) -> tuple[int, int, int] | None:
         """Returns (create revision, mod revision, version) of `key` at `read_revision`, or None if it is absent."""
         ...
 
@@ -69,11 +69,11 @@ class ApplyView:
     def rows(self, key: bytes, end: bytes | None, revision: int, limit: int) -> tuple[list[bytes], int]:
         mvcc = self._mvcc
         pairs, total = rows_at(mvcc, key, end, revision, limit)
-        return [mvcc.hot(k, rid) or self._missed(rid) for k, rid in pairs], total
+        return [mvcc.cached_record(k, rid) or self._read_uncached(rid) for k, rid in pairs], total
 
-    def _missed(self, rid: bytes) -> bytes:
+    def _read_uncached(self, rid: bytes) -> bytes:
         record = self._mvcc.read(rid)
-        self._mvcc.bring_back([rid], [record])
+        self._mvcc.refill([rid], [record])
         return record
 
     def count(self, key: bytes, end: bytes | None, revision: int) -> int:
@@ -81,7 +81,7 @@ class ApplyView:
             return self._mvcc.index.live.count(key, end)
         return rows_at(self._mvcc, key, end, revision, 0)[1]
 
-    def numbers(self, key: bytes) -> tuple[int, int, int] | None:
+    def key_metadata(self, key: bytes) -> tuple[int, int, int] | None:
         entry = self._mvcc.index.entries.get(key)
         if entry is None or not entry.version:
             return None

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterator
 from typing import TYPE_CHECKING
 
 from raftkv_node.store.encoding import one_record_response
-from raftkv_node.store.reads.views import read_missed
+from raftkv_node.store.reads.views import read_uncached
 
 if TYPE_CHECKING:
     from raftkv_node.store.mvcc.state import Mvcc
@@ -38,6 +38,6 @@ class ColdKeys:
         """
         rids = self._rids
         while rids:
-            records = read_missed(self._mvcc, rids, PART_BYTES)
+            records = read_uncached(self._mvcc, rids, PART_BYTES)
             rids = rids[len(records) :]
             yield [one_record_response(self._header, record) for record in records]

@@ -22,17 +22,17 @@ if TYPE_CHECKING:
 SLICE_RECORDS = 500
 
 
-def no_rest(_seconds: float) -> None:
-    """Yields to other threads without pausing. This is the default `rest` callback."""
+def no_pause(_seconds: float) -> None:
+    """Yields to other threads without pausing. This is the default `pause` callback."""
     time.sleep(0)
 
 
 def hash_records(
-    mvcc: Mvcc, header: bytes, revision: int, compacted: int, rest: Callable[[float], object] = no_rest
+    mvcc: Mvcc, header: bytes, revision: int, compacted: int, pause: Callable[[float], object] = no_pause
 ) -> bytes:
     """Returns an encoded HashKVResponse for the records up to `revision` that a compaction at `compacted` keeps.
 
-    Runs on a worker while `compacted` is pinned. After each slice of `SLICE_RECORDS` records, `rest` is called with the
+    Runs on a worker while `compacted` is pinned. After each slice of `SLICE_RECORDS` records, `pause` is called with the
     slice's duration in seconds.
     """
     crc = 0
@@ -52,7 +52,7 @@ def hash_records(
                     if main_of(rid) > compacted or kept_at(record_key(data), compacted) == rid
                 ]
         crc = zlib.crc32(b"".join([part for item in records for part in item]), crc)
-        rest(time.monotonic() - began)
+        pause(time.monotonic() - began)
     parts = [header]
     if crc:
         parts.append(b"\x10" + varint(crc))

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING
 
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.store.ranges import interval_end, range_piece, stream_piece, without_value
-from raftkv_node.store.reads.views import SLICE_KEYS, PinnedView, look_up, read_missed
+from raftkv_node.store.reads.views import SLICE_KEYS, PinnedView, look_up, read_uncached
 
 if TYPE_CHECKING:
     from raftkv_node.store.mvcc.state import Mvcc
@@ -51,10 +51,15 @@ class RangeCursor:
     )
 
     def __init__(
-        self, request: rpc_pb2.RangeRequest, revision: int, header: bytes, total: int | None, answer: bool = False
+        self,
+        request: rpc_pb2.RangeRequest,
+        revision: int,
+        header: bytes,
+        total: int | None,
+        single_response: bool = False,
     ) -> None:
-        """With `answer`, the pieces concatenate to one RangeResponse instead of being separate stream messages."""
-        self._piece = range_piece if answer else stream_piece
+        """With `single_response`, the pieces concatenate to one RangeResponse instead of being separate stream messages."""
+        self._piece = range_piece if single_response else stream_piece
         self._start: bytes = request.key
         self._next = self._start
         self._end = interval_end(request.range_end, request.key)
@@ -86,8 +91,8 @@ class RangeCursor:
         size_bytes = read_bytes = 0
         first = not self._sent
         while True:
-            most = FIRST_KEYS if first else 0
-            taken, taken_bytes, exhausted = self._slice(mvcc, most, piece_bytes - size_bytes)
+            max_keys = FIRST_KEYS if first else 0
+            taken, taken_bytes, exhausted = self._slice(mvcc, max_keys, piece_bytes - size_bytes)
             read_bytes += taken_bytes
             if self._keys_only:
                 taken = list(map(without_value, taken))
@@ -101,25 +106,25 @@ class RangeCursor:
                 return self._piece(b"", records, more=False, total=0)
             time.sleep(0)  # Yield the GIL to other threads.
 
-    def _slice(self, mvcc: Mvcc, most: int, room_bytes: int) -> tuple[list[bytes], int, bool]:
-        """Reads the records of the next keys, up to `most` (0 means no limit) and until they reach `room_bytes`.
+    def _slice(self, mvcc: Mvcc, max_keys: int, limit_bytes: int) -> tuple[list[bytes], int, bool]:
+        """Reads the records of the next keys, up to `max_keys` (0 means no limit) and until they reach `limit_bytes`.
 
         One record is always allowed. Returns the records, their total size, and whether the range is exhausted.
         """
-        asked = self._slice_keys
+        requested = self._slice_keys
         with mvcc.lock:
-            rows = look_up(mvcc, self._next, self._end, self.revision, asked)
+            rows = look_up(mvcc, self._next, self._end, self.revision, requested)
         if self._limit:
-            most = min(most or self._limit, self._limit - self._sent)
-        if most:
-            rows = rows.cut(most)
-        records = rows.filled(read_missed(mvcc, rows.missing, room_bytes))
+            max_keys = min(max_keys or self._limit, self._limit - self._sent)
+        if max_keys:
+            rows = rows.cut(max_keys)
+        records = rows.filled(read_uncached(mvcc, rows.missing, limit_bytes))
         ends = list(accumulate(map(len, records)))
-        kept = min(bisect_left(ends, room_bytes) + 1, len(records))
+        kept = min(bisect_left(ends, limit_bytes) + 1, len(records))
         del records[kept:]
-        whole = kept == len(rows.keys)
-        self._slice_keys = min(2 * asked, SLICE_KEYS) if whole else max(FIRST_KEYS, min(asked, kept))
-        reached = rows.last if whole else rows.keys[kept - 1]
+        kept_all = kept == len(rows.keys)
+        self._slice_keys = min(2 * requested, SLICE_KEYS) if kept_all else max(FIRST_KEYS, min(requested, kept))
+        reached = rows.last if kept_all else rows.keys[kept - 1]
         if reached is not None:
             self._next = reached + b"\0"
         return records, ends[kept - 1] if kept else 0, reached is None
@@ -133,5 +138,5 @@ class RangeCursor:
             if not exhausted:
                 total += PinnedView(mvcc, self.revision).count(self._next, self._end, self.revision)
         if 0 < self._sent < total:
-            mvcc.totals.leave(self._next, self._end, self.revision, total - self._sent)
+            mvcc.totals.put(self._next, self._end, self.revision, total - self._sent)
         return self._piece(self._header, records, more=not self._count_only and self._sent < total, total=total)

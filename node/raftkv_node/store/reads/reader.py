@@ -57,14 +57,14 @@ class Reader:
                 records = []
                 size = 0
                 for k, rid in pairs:
-                    record = mvcc.hot(k, rid)
+                    record = mvcc.cached_record(k, rid)
                     if record is None or size > INLINE_BYTES:
                         break
                     size += len(record)
                     records.append(record)
                 else:
                     if limit and len(pairs) < total:
-                        mvcc.totals.leave(pairs[-1][0] + b"\0", end, revision, total - len(pairs))
+                        mvcc.totals.put(pairs[-1][0] + b"\0", end, revision, total - len(pairs))
                     return range_response(request, header, records, total)
         view = PinnedView(mvcc, current)
         if total is not None:
@@ -72,7 +72,7 @@ class Reader:
         compacted = mvcc.compact_revision
         return ColdRead(self._pins, revision, lambda: range_body(request, header, view, compacted))
 
-    def open_range(self, request: rpc_pb2.RangeRequest, header: bytes, answer: bool) -> RangeCursor:
+    def open_range(self, request: rpc_pb2.RangeRequest, header: bytes, single_response: bool) -> RangeCursor:
         """Returns a cursor at the start of the range. The key count is included if it is known without a scan."""
         mvcc = self._mvcc
         current = mvcc.revision
@@ -83,8 +83,8 @@ class Reader:
             with mvcc.lock:
                 total = mvcc.index.live.count(request.key, end)
         else:
-            total = mvcc.totals.left(request.key, end, revision)
-        return RangeCursor(request, revision, header, total, answer)
+            total = mvcc.totals.get(request.key, end, revision)
+        return RangeCursor(request, revision, header, total, single_response)
 
     def start_piece(self, cursor: RangeCursor, piece_bytes: int) -> ColdRead:
         """Returns the job that reads the cursor's next piece."""
@@ -96,18 +96,18 @@ class Reader:
         """Returns the job for a read-only transaction. It pins the oldest revision that any of its ranges reads."""
         mvcc = self._mvcc
         current, compacted = mvcc.revision, mvcc.compact_revision
-        asked = [op.request_range.revision for branch in (request.success, request.failure) for op in branch]
-        lowest = min((revision for revision in asked if compacted <= revision and revision > 0), default=current)
+        requested = [op.request_range.revision for branch in (request.success, request.failure) for op in branch]
+        lowest = min((revision for revision in requested if compacted <= revision and revision > 0), default=current)
         view = PinnedView(mvcc, current)
         return ColdRead(self._pins, min(lowest, current), lambda: read_only_txn(request, header, view, compacted))
 
-    def start_hash(self, revision: int, header: bytes, rest: Callable[[float], object]) -> ColdRead:
+    def start_hash(self, revision: int, header: bytes, pause: Callable[[float], object]) -> ColdRead:
         """Returns the job that computes HashKV. It pins the compact revision, because it reads all history."""
         mvcc = self._mvcc
         current, compacted = mvcc.revision, mvcc.compact_revision
         revision = resolve_revision(revision, current, compacted)
         pinned = max(compacted, 0)
-        return ColdRead(self._pins, pinned, lambda: hash_records(mvcc, header, revision, compacted, rest))
+        return ColdRead(self._pins, pinned, lambda: hash_records(mvcc, header, revision, compacted, pause))
 
     def pin(self, revision: int) -> Callable[[], None]:
         """Protects the records of `revision` from compaction until the returned function is called."""

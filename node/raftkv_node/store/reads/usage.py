@@ -16,7 +16,7 @@ from raftkv_node.store.reads.hash_kv import SLICE_RECORDS
 if TYPE_CHECKING:
     from raftkv_node.store.mvcc.state import Mvcc
 
-MOST_PREFIXES: Final = 5_000
+MAX_PREFIXES: Final = 5_000
 OTHERS: Final = b"(others)"
 
 
@@ -35,7 +35,7 @@ def prefix_of(key: bytes, depth: int) -> bytes:
 
 
 @dataclass(slots=True)
-class Share:
+class UsageCounters:
     """The usage of one prefix: live keys, historical records and recent writes, each as a count and in bytes."""
 
     keys: int = 0
@@ -47,29 +47,31 @@ class Share:
 
 
 @dataclass(slots=True)
-class Shares:
-    """Usage by prefix. Prefixes beyond the first `MOST_PREFIXES` are combined under `OTHERS`."""
+class UsageByPrefix:
+    """Usage by prefix. Prefixes beyond the first `MAX_PREFIXES` are combined under `OTHERS`."""
 
     depth: int
-    by_prefix: dict[bytes, Share] = field(default_factory=dict)
+    by_prefix: dict[bytes, UsageCounters] = field(default_factory=dict)
 
-    def of(self, key: bytes) -> Share:
+    def of(self, key: bytes) -> UsageCounters:
         """Returns the counters for the prefix of `key`, creating them if needed."""
         prefix = prefix_of(key, self.depth)
         found = self.by_prefix.get(prefix)
         if found is None:
-            if len(self.by_prefix) >= MOST_PREFIXES:
+            if len(self.by_prefix) >= MAX_PREFIXES:
                 prefix = OTHERS
-            found = self.by_prefix.setdefault(prefix, Share())
+            found = self.by_prefix.setdefault(prefix, UsageCounters())
         return found
 
 
-def shares(mvcc: Mvcc, revision: int, depth: int, latest: int, rest: Callable[[float], object]) -> Shares:
+def usage_by_prefix(
+    mvcc: Mvcc, revision: int, depth: int, recent_revisions: int, pause: Callable[[float], object]
+) -> UsageByPrefix:
     """Scans all records up to `revision` and returns the usage per prefix of `depth` segments.
 
-    The last `latest` revisions count as recent writes. `rest` is called after each slice with its duration in seconds.
+    The last `recent_revisions` revisions count as recent writes. `pause` is called after each slice with its duration in seconds.
     """
-    found = Shares(depth)
+    found = UsageByPrefix(depth)
     start, end = record_id(0), record_id(revision + 1)
     while True:
         began = time.monotonic()
@@ -77,23 +79,25 @@ def shares(mvcc: Mvcc, revision: int, depth: int, latest: int, rest: Callable[[f
         if not records:
             return found
         start = records[-1][0] + b"\0"
-        _count(found, mvcc, records, revision, latest)
-        rest(time.monotonic() - began)
+        _count(found, mvcc, records, revision, recent_revisions)
+        pause(time.monotonic() - began)
 
 
-def _count(found: Shares, mvcc: Mvcc, records: Iterable[tuple[bytes, bytes]], revision: int, latest: int) -> None:
+def _count(
+    found: UsageByPrefix, mvcc: Mvcc, records: Iterable[tuple[bytes, bytes]], revision: int, recent_revisions: int
+) -> None:
     keyed = [(rid, record_key(data), len(rid) + len(data)) for rid, data in records]
     with mvcc.lock:
         entries = mvcc.index.entries
         newest = [(entry := entries.get(key)) is not None and entry.rid == rid for rid, key, _ in keyed]
     for (rid, key, size), is_newest in zip(keyed, newest, strict=True):
-        share = found.of(key)
+        counters = found.of(key)
         if is_newest and not rid[11] & 1:
-            share.keys += 1
-            share.bytes += size
+            counters.keys += 1
+            counters.bytes += size
         else:
-            share.old_records += 1
-            share.old_bytes += size
-        if main_of(rid) > revision - latest:
-            share.writes += 1
-            share.written_bytes += size
+            counters.old_records += 1
+            counters.old_bytes += size
+        if main_of(rid) > revision - recent_revisions:
+            counters.writes += 1
+            counters.written_bytes += size

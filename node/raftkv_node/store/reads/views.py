@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, NamedTuple, cast
 
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.pb.kv_pb2 import KeyValue
-from raftkv_node.store.apply.txn import Path, check_ranges, range_in_path, txn_response
+from raftkv_node.store.apply.txn import TxnPath, check_ranges, range_in_path, txn_response
 from raftkv_node.store.encoding import field
 from raftkv_node.store.mvcc.pins import Pins
 
@@ -26,7 +26,7 @@ if TYPE_CHECKING:
 
 SLICE_KEYS = 2000
 """Maximum keys that a worker looks up per lock acquisition, which takes about half a millisecond."""
-FEWEST_KEYS = 100
+MIN_LOOKUP_KEYS = 100
 """Minimum keys per lookup, even if fewer are needed. Candidates may have been created after the revision being read."""
 INLINE_KEYS = 512
 INLINE_BYTES = 1 << 20
@@ -66,25 +66,25 @@ class Rows(NamedTuple):
         return records
 
 
-def look_up(mvcc: Mvcc, start: bytes, end: bytes | None, revision: int, keys_wanted: int) -> Rows:
-    """Examines the next `keys_wanted` candidate keys in [start, end) and returns those that exist at `revision`.
+def look_up(mvcc: Mvcc, start: bytes, end: bytes | None, revision: int, max_keys: int) -> Rows:
+    """Examines the next `max_keys` candidate keys in [start, end) and returns those that exist at `revision`.
 
     Workers must hold the store's lock.
     """
     index = mvcc.index
     # If nothing was written after `revision`, only live keys need to be examined.
-    among = index.live.slice if revision >= mvcc.read_revision else index.candidates
-    looked_at = among(start, end, keys_wanted)
-    keys, records, missing = index.rows(looked_at, revision)
-    return Rows(keys, records, missing, looked_at[-1] if len(looked_at) == keys_wanted else None)
+    lookup = index.live.slice if revision >= mvcc.read_revision else index.candidates
+    candidates_seen = lookup(start, end, max_keys)
+    keys, records, missing = index.rows(candidates_seen, revision)
+    return Rows(keys, records, missing, candidates_seen[-1] if len(candidates_seen) == max_keys else None)
 
 
-def read_missed(mvcc: Mvcc, rids: list[bytes], room_bytes: int = sys.maxsize) -> list[bytes]:
+def read_uncached(mvcc: Mvcc, rids: list[bytes], limit_bytes: int = sys.maxsize) -> list[bytes]:
     """Reads uncached records on a worker with `Backend.read_some`, and adds them to the cache if it has space."""
-    records = mvcc.backend.read_some(rids, room_bytes)
+    records = mvcc.backend.read_some(rids, limit_bytes)
     if records and mvcc.cache.has_space(records[0]):
         with mvcc.lock:
-            mvcc.bring_back(rids, records)
+            mvcc.refill(rids, records)
     return records
 
 
@@ -111,15 +111,15 @@ class PinnedView:
         if key + b"\0" == end:
             with mvcc.lock:
                 rid = mvcc.index.at(key, revision)
-                hot = mvcc.hot(key, rid) if rid is not None else None
-            return ([], 0) if rid is None else ([hot or read_missed(mvcc, [rid])[0]], 1)
+                cached_record = mvcc.cached_record(key, rid) if rid is not None else None
+            return ([], 0) if rid is None else ([cached_record or read_uncached(mvcc, [rid])[0]], 1)
         known = self._known(key, end, revision)
         records: list[bytes] = []
         total = 0
         start: bytes | None = key
         after: bytes | None = None
         while start is not None and not (after is not None and known is not None):
-            wanted = max(limit - len(records), FEWEST_KEYS) if limit and known is not None else SLICE_KEYS
+            wanted = max(limit - len(records), MIN_LOOKUP_KEYS) if limit and known is not None else SLICE_KEYS
             with mvcc.lock:
                 rows = look_up(mvcc, start, end, revision, min(wanted, SLICE_KEYS))
             total += len(rows.keys)
@@ -127,14 +127,14 @@ class PinnedView:
             if after is None:  # Once the limit is reached, the remaining keys are only counted.
                 if limit:
                     rows = rows.cut(limit - len(records))
-                records += rows.filled(read_missed(mvcc, rows.missing))
+                records += rows.filled(read_uncached(mvcc, rows.missing))
                 if limit and len(records) == limit:
                     after = rows.keys[-1] + b"\0"
             time.sleep(0)
         if known is not None:
             total = known
         if after is not None and len(records) < total:
-            mvcc.totals.leave(after, end, revision, total - len(records))
+            mvcc.totals.put(after, end, revision, total - len(records))
         return records, total
 
     def count(self, key: bytes, end: bytes | None, revision: int) -> int:
@@ -154,9 +154,9 @@ class PinnedView:
 
     def _known(self, key: bytes, end: bytes | None, revision: int) -> int | None:
         known = self._totals.get((key, end)) if revision == self._revision else None
-        return self._mvcc.totals.left(key, end, revision) if known is None else known
+        return self._mvcc.totals.get(key, end, revision) if known is None else known
 
-    def numbers(self, key: bytes) -> tuple[int, int, int] | None:
+    def key_metadata(self, key: bytes) -> tuple[int, int, int] | None:
         records, _ = self.rows(key, key + b"\0", self._revision, 1)
         if not records:
             return None
@@ -198,7 +198,7 @@ class ColdRead:
 
 def read_only_txn(request: rpc_pb2.TxnRequest, header: bytes, view: PinnedView, compacted: int) -> bytes:
     """Evaluates a transaction that contains only ranges, and returns the encoded TxnResponse."""
-    path = Path(request, view)
+    path = TxnPath(request, view)
     check_ranges(path, view.read_revision, compacted)
     responses = [field(b"\x0a", range_in_path(op.request_range, view, compacted)) for op in path.ops]
     return txn_response(header, path.succeeded, responses)

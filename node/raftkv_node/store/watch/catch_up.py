@@ -14,14 +14,14 @@ from typing import Final
 from raftkv_node.store.errors import StoreError
 from raftkv_node.store.mvcc.state import RevisionEvents
 from raftkv_node.store.store import Store
-from raftkv_node.store.watch.codec import Encoded, Plan, plan_responses
-from raftkv_node.store.watch.large_revision_sender import Parcels
-from raftkv_node.store.watch.resync_job import JOB_RECORDS, Matcher, ResyncJob, Sizes, Want
-from raftkv_node.store.watch.watchers import Output, Synced, Watcher
+from raftkv_node.store.watch.codec import Encoded, ResponsePlan, plan_responses
+from raftkv_node.store.watch.large_revision_sender import LargeRevisionSender
+from raftkv_node.store.watch.resync_job import JOB_RECORDS, Matcher, ResyncJob, SizeLimits, WatchSpec
+from raftkv_node.store.watch.watchers import Output, SyncedWatchers, Watcher
 
 RESYNC_WATCHERS: Final = 512
 """Maximum number of watchers served by one resync job."""
-RESYNC_LOOKED_AT: Final = 2048
+RESYNC_CANDIDATES: Final = 2048
 RETAINED_EVENTS: Final = 20_000
 RETAINED_BYTES: Final = 8 << 20
 """Limits on the events that are retained while a slice is read. They bridge the gap between the end of the slice and
@@ -34,17 +34,17 @@ class CatchUp:
     def __init__(
         self,
         store: Store,
-        common: Output,
-        synced: Synced,
-        sizes: Sizes,
+        shared: Output,
+        synced: SyncedWatchers,
+        sizes: SizeLimits,
         compacted: Callable[[Watcher, int], None],
     ) -> None:
         """`compacted` is called with each watcher whose next revision was compacted, and the compact revision."""
         self.unsynced: dict[Watcher, None] = {}
         """All unsynced watchers, as an ordered set."""
-        self.parcels = Parcels(store, common)
+        self.large_revisions = LargeRevisionSender(store, shared)
         self._store = store
-        self._common = common
+        self._shared = shared
         self._synced = synced
         self._sizes = sizes
         self._compacted = compacted
@@ -58,12 +58,12 @@ class CatchUp:
     def add(self, watcher: Watcher) -> None:
         """Registers a watcher as unsynced. It needs all events from its `next_revision` on."""
         self.unsynced[watcher] = None
-        self._common.ready[watcher] = None
+        self._shared.ready[watcher] = None
 
     def remove(self, watcher: Watcher) -> None:
         """Removes a watcher that was cancelled or has caught up."""
         self.unsynced.pop(watcher, None)
-        self._common.ready.pop(watcher, None)
+        self._shared.ready.pop(watcher, None)
         watcher.stream.waiting.pop(watcher, None)
 
     def void(self) -> None:
@@ -90,14 +90,14 @@ class CatchUp:
 
         Returns None if a job is already running, or if no unsynced watcher has a stream with capacity.
         """
-        if self._job is not None or not self._common.ready:
+        if self._job is not None or not self._shared.ready:
             return None
         revision = self._store.revision
         chosen = self._choose(revision)
         if not chosen:
             return None
         self._in_job = chosen
-        self._job = ResyncJob(self._store, _wants(chosen), revision, self._sizes)
+        self._job = ResyncJob(self._store, _specs(chosen), revision, self._sizes)
         self._retained, self._retained_events, self._retained_bytes = [], 0, 0
         return self._job
 
@@ -108,11 +108,11 @@ class CatchUp:
         far behind and those that are nearly up to date, so that the latter do not wait for the former.
         """
         compacted = self._store.compact_revision
-        ready = self._common.ready
+        ready = self._shared.ready
         near: list[Watcher] = []
         far: list[Watcher] = []
-        for watcher in list(islice(ready, RESYNC_LOOKED_AT)):
-            if not watcher.stream.has_room:
+        for watcher in list(islice(ready, RESYNC_CANDIDATES)):
+            if not watcher.stream.has_capacity:
                 del ready[watcher]
                 watcher.stream.waiting[watcher] = None
             elif watcher.next_revision < compacted:
@@ -145,64 +145,64 @@ class CatchUp:
             raise StoreError(f"history could not be read for a watch: {job.failed}") from job.failed
         # Some watchers may have been cancelled meanwhile. Nothing else changes an unsynced watcher during a job.
         waiting = [watcher for watcher in waiting if watcher in self.unsynced]
-        self._give([watcher for watcher in waiting if watcher not in job.long], job.found, job.through)
+        self._deliver([watcher for watcher in waiting if watcher not in job.large], job.found, job.through)
         for watcher in waiting:
-            if watcher in job.long:
-                self.parcels.add(watcher, job.long[watcher])
+            if watcher in job.large:
+                self.large_revisions.add(watcher, job.large[watcher])
         if retained is None or job.through < job.target:
             return
         bridged = [watcher for watcher in waiting if watcher in self.unsynced and watcher.next_revision > job.through]
-        matcher = Matcher(_wants(bridged))
+        matcher = Matcher(_specs(bridged))
         for revision, events in retained:
             for event in events:
                 matcher.add(revision, event, matcher.intervals(event.key))
         if retained:
-            self._give(bridged, matcher.found(), retained[-1][0])
+            self._deliver(bridged, matcher.found(), retained[-1][0])
 
-    def _give(self, watchers: Iterable[Watcher], found: dict[Hashable, Encoded], through: int) -> None:
+    def _deliver(self, watchers: Iterable[Watcher], found: dict[Hashable, Encoded], through: int) -> None:
         """Sends each watcher its events up to revision `through`, or requeues it if there is no capacity.
 
         The first delivery ignores the hub's shared output budget, so that catching up always makes progress.
         """
-        common = self._common
-        plans: dict[int, Plan] = {}
-        given = False
+        shared = self._shared
+        plans: dict[int, ResponsePlan] = {}
+        delivered = False
         for watcher in watchers:
-            mine = found.get(watcher)
-            if mine:
+            selected = found.get(watcher)
+            if selected:
                 if watcher.stream.full:
-                    self._to_end_of_line(watcher)
+                    self._requeue(watcher)
                     continue
-                plan = plans.get(id(mine))
+                plan = plans.get(id(selected))
                 if plan is None:
                     fragment, limit = watcher.variant.fragment, self._sizes.response_bytes
-                    plan = plan_responses(self._store.header, mine, through, fragment=fragment, limit=limit)
-                    plans[id(mine)] = plan
-                if common.room_bytes < plan.events_bytes and not common.crowded:
-                    common.make_room()
-                if given and common.room_bytes < plan.events_bytes:
-                    self._to_end_of_line(watcher)
+                    plan = plan_responses(self._store.header, selected, through, fragment=fragment, limit=limit)
+                    plans[id(selected)] = plan
+                if shared.budget_bytes < plan.events_bytes and not shared.congested:
+                    shared.flush()
+                if delivered and shared.budget_bytes < plan.events_bytes:
+                    self._requeue(watcher)
                     continue
-                given = True
+                delivered = True
                 watcher.stream.send(plan.responses(watcher.head))
                 watcher.quiet = False
-                common.room_bytes -= plan.events_bytes
-                common.events_total += plan.events
+                shared.budget_bytes -= plan.events_bytes
+                shared.events_total += plan.events
             watcher.next_revision = max(watcher.next_revision, through + 1)
             if watcher.next_revision > self._store.revision:
                 self._caught_up(watcher)
             else:
-                self._to_end_of_line(watcher)
+                self._requeue(watcher)
 
     def _caught_up(self, watcher: Watcher) -> None:
         self.remove(watcher)
         self._synced.join(watcher)
 
-    def _to_end_of_line(self, watcher: Watcher) -> None:
-        ready = self._common.ready
+    def _requeue(self, watcher: Watcher) -> None:
+        ready = self._shared.ready
         ready.pop(watcher, None)
         ready[watcher] = None
 
 
-def _wants(watchers: Iterable[Watcher]) -> list[Want]:
-    return [Want(w, w.key, w.end, w.next_revision, w.variant) for w in watchers]
+def _specs(watchers: Iterable[Watcher]) -> list[WatchSpec]:
+    return [WatchSpec(w, w.key, w.end, w.next_revision, w.variant) for w in watchers]

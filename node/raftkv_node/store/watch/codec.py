@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from raftkv_node.store.encoding import varint
 from raftkv_node.store.mvcc.state import Event, RevisionEvents
-from raftkv_node.store.yielding import YIELD_EVERY, give_way
+from raftkv_node.store.yielding import YIELD_EVERY, yield_gil
 
 FRAGMENT_OVERHEAD_BYTES = 512 << 10
 """A fragment may exceed the request size limit by this much, as in etcd."""
@@ -54,9 +54,9 @@ def select(batch: Sequence[RevisionEvents], variant: Variant, memo: Memo) -> Enc
     """Returns the encoded events of `batch` that pass the filters of `variant`. Empty revisions are omitted."""
     selected = []
     prev, no_put, no_delete, _ = variant
-    for at, (revision, events) in enumerate(batch):
-        if not at % YIELD_EVERY:
-            give_way()
+    for i, (revision, events) in enumerate(batch):
+        if not i % YIELD_EVERY:
+            yield_gil()
         parts = []
         for event in events:
             if no_delete if event.deleted else no_put:
@@ -66,13 +66,13 @@ def select(batch: Sequence[RevisionEvents], variant: Variant, memo: Memo) -> Enc
                 encoded = memo[id(event), prev] = encode_event(event, prev)
             parts.append(encoded)
             if not len(parts) % YIELD_EVERY:
-                give_way()
+                yield_gil()
         if parts:
             selected.append((revision, parts))
     return selected
 
 
-class Plan(NamedTuple):
+class ResponsePlan(NamedTuple):
     """Encoded responses shared between watchers. Each has two parts, and the watch id is inserted between them."""
 
     parts: list[tuple[bytes, bytes]]
@@ -82,12 +82,12 @@ class Plan(NamedTuple):
 
     def responses(self, head: bytes) -> list[bytes]:
         """Returns the complete responses for the watcher whose encoded id field is `head`."""
-        return [b"".join((front, head, back)) for front, back in self.parts]
+        return [b"".join((prefix, head, suffix)) for prefix, suffix in self.parts]
 
 
 def plan_responses(
     header: Callable[[int], bytes], selected: Encoded, through: int, *, fragment: bool, limit: int
-) -> Plan:
+) -> ResponsePlan:
     """Builds the responses that carry `selected`, for use by any number of watchers.
 
     The last response's header has revision `through`, up to which the watchers then have all events. A response above
@@ -97,9 +97,9 @@ def plan_responses(
     pending: list[bytes] = []
     size = 0
     last = 0
-    for at, (revision, parts) in enumerate(selected):
-        if not at % YIELD_EVERY:
-            give_way()
+    for i, (revision, parts) in enumerate(selected):
+        if not i % YIELD_EVERY:
+            yield_gil()
         length = sum(map(len, parts))
         if pending and size + length > limit:
             planned.append((header(last), b"".join(pending)))
@@ -116,6 +116,6 @@ def plan_responses(
             size += length
         last = revision
     rest = b"".join(pending)
-    size = len(rest) + (sum([len(back) for _, back in planned]) if planned else 0)
+    size = len(rest) + (sum([len(suffix) for _, suffix in planned]) if planned else 0)
     planned.append((header(through), rest))
-    return Plan(planned, sum([len(parts) for _, parts in selected]), size)
+    return ResponsePlan(planned, sum([len(parts) for _, parts in selected]), size)

@@ -10,7 +10,7 @@ A watcher is *synced* if it has received all published events. It then gets new 
 revision, or if its client did not keep up. A stream that has more than `stream_limit_bytes` queued receives no further
 events, and neither does it receive a new batch above that size. The events remain available in the store's history.
 Unsynced watchers catch up from slices of history that a worker reads when their stream has capacity (`catchup`). A
-revision that is too large to buffer is read and sent in pieces (`parcels`).
+revision that is too large to buffer is read and sent in pieces (`large_revisions`).
 
 Every watcher has these guarantees, regardless of its speed:
 
@@ -33,16 +33,24 @@ from raftkv_node.store.mvcc.state import RevisionEvents
 from raftkv_node.store.ranges import interval_end
 from raftkv_node.store.store import Store
 from raftkv_node.store.watch.catch_up import CatchUp
-from raftkv_node.store.watch.codec import DEFAULT_RESPONSE_BYTES, Encoded, Memo, Plan, Variant, plan_responses, select
-from raftkv_node.store.watch.large_revision_sender import Parcels
-from raftkv_node.store.watch.resync_job import ResyncJob, Sizes
-from raftkv_node.store.watch.watchers import Group, Output, Synced, Watcher, WatchStream, have_more_than
+from raftkv_node.store.watch.codec import (
+    DEFAULT_RESPONSE_BYTES,
+    Encoded,
+    Memo,
+    ResponsePlan,
+    Variant,
+    plan_responses,
+    select,
+)
+from raftkv_node.store.watch.large_revision_sender import LargeRevisionSender
+from raftkv_node.store.watch.resync_job import ResyncJob, SizeLimits
+from raftkv_node.store.watch.watchers import Group, Output, SyncedWatchers, Watcher, WatchStream, events_exceed
 
 __all__ = ["DEFAULT_PROGRESS_SECONDS", "Group", "WatchHub", "WatchStream", "Watcher"]
 
 DEFAULT_PROGRESS_SECONDS = 600.0
 DEFAULT_STREAM_LIMIT_BYTES = 8 << 20
-DEFAULT_LONG_REVISION_BYTES = 4 << 20
+DEFAULT_LARGE_REVISION_BYTES = 4 << 20
 ALL_WATCHERS = -1
 """The watch id of responses that do not belong to a single watcher."""
 
@@ -60,19 +68,19 @@ class WatchHub:
         progress_seconds: float = DEFAULT_PROGRESS_SECONDS,
         stream_limit_bytes: int = DEFAULT_STREAM_LIMIT_BYTES,
         response_bytes: int = DEFAULT_RESPONSE_BYTES,
-        long_revision_bytes: int = DEFAULT_LONG_REVISION_BYTES,
+        large_revision_bytes: int = DEFAULT_LARGE_REVISION_BYTES,
     ) -> None:
-        """`response_bytes` and `long_revision_bytes` are the size limits described in `Sizes`."""
+        """`response_bytes` and `large_revision_bytes` are the size limits described in `SizeLimits`."""
         self.store = store
         self.progress_seconds = progress_seconds
         self.response_bytes = response_bytes
-        self.long_revision_bytes = long_revision_bytes
+        self.large_revision_bytes = large_revision_bytes
         self.output = Output(stream_limit_bytes)
         self.streams: dict[WatchStream, None] = {}
         self.watchers_total = 0
-        self._synced = Synced()
-        sizes = Sizes(response_bytes, long_revision_bytes)
-        self._behind = CatchUp(store, self.output, self._synced, sizes, self._cancel_compacted)
+        self._synced = SyncedWatchers()
+        sizes = SizeLimits(response_bytes, large_revision_bytes)
+        self._catch_up = CatchUp(store, self.output, self._synced, sizes, self._cancel_compacted)
         self._with_prev = 0
         self._streams_opened = 0
 
@@ -82,9 +90,9 @@ class WatchHub:
         return self.output.stream_limit_bytes
 
     @property
-    def speaking(self) -> dict[WatchStream, None]:
+    def with_output(self) -> dict[WatchStream, None]:
         """The streams that have responses ready for the transport."""
-        return self.output.speaking
+        return self.output.with_output
 
     @property
     def events_total(self) -> int:
@@ -94,17 +102,17 @@ class WatchHub:
     @property
     def unsynced(self) -> dict[Watcher, None]:
         """The watchers that are not up to date."""
-        return self._behind.unsynced
+        return self._catch_up.unsynced
 
     @property
     def slow_watchers(self) -> int:
         """The number of unsynced watchers."""
-        return len(self._behind.unsynced)
+        return len(self._catch_up.unsynced)
 
     @property
-    def parcels(self) -> Parcels:
+    def large_revisions(self) -> LargeRevisionSender:
         """The scheduler of large revisions that are sent in pieces."""
-        return self._behind.parcels
+        return self._catch_up.large_revisions
 
     # Streams and requests.
 
@@ -125,7 +133,7 @@ class WatchHub:
         for watcher in list(stream.watchers.values()):
             self._drop(watcher)
         self.streams.pop(stream)
-        self.output.speaking.pop(stream, None)
+        self.output.with_output.pop(stream, None)
         self.output.sending.pop(stream, None)
 
     def _receive(self, stream: WatchStream, request: _Request) -> None:
@@ -165,14 +173,14 @@ class WatchHub:
         if start > revision:
             self._synced.join(watcher)
         else:
-            self._behind.add(watcher)
+            self._catch_up.add(watcher)
 
     def refuse(self, stream: WatchStream, reason: str) -> None:
         """Rejects a create request with a response that is marked both created and canceled."""
         response = rpc_pb2.WatchResponse(watch_id=ALL_WATCHERS, created=True, canceled=True, cancel_reason=reason)
         stream.send([self.store.header() + response.SerializeToString()])
 
-    def withdraw(self, watcher: Watcher, reason: str) -> None:
+    def cancel_with_reason(self, watcher: Watcher, reason: str) -> None:
         """Cancels a watch from the server side, and sends the client `reason`."""
         self._drop(watcher)
         response = rpc_pb2.WatchResponse(watch_id=watcher.id, canceled=True, cancel_reason=reason)
@@ -196,7 +204,7 @@ class WatchHub:
 
     @staticmethod
     def _current(watcher: Watcher, revision: int) -> bool:
-        return watcher.group is not None and watcher.future <= revision
+        return watcher.group is not None and watcher.requested_revision <= revision
 
     def tick(self, now: float) -> None:
         """Sends the progress notifications that are due."""
@@ -217,19 +225,19 @@ class WatchHub:
         The bytes then count as queued in the transport, which reports its progress through `set_queued`.
         """
         taken = []
-        speaking = self.output.speaking
-        for stream in speaking:
+        with_output = self.output.with_output
+        for stream in with_output:
             taken.append((stream, stream.output))
             stream.queued_bytes += stream.output_bytes
             stream.output = []
             stream.output_bytes = 0
-        speaking.clear()
-        self.output.set_crowded(self.output.crowded)
+        with_output.clear()
+        self.output.set_congested(self.output.congested)
         return taken
 
     def _drop(self, watcher: Watcher) -> None:
         self._synced.leave(watcher)
-        self._behind.remove(watcher)
+        self._catch_up.remove(watcher)
         del watcher.stream.watchers[watcher.id]
         self.watchers_total -= 1
         self._count(watcher.key, -1)
@@ -238,7 +246,7 @@ class WatchHub:
 
     def _count(self, key: bytes, change: int) -> None:
         if self.store.listed is not None:
-            self.store.listed.watched(key, change)
+            self.store.listed.count_watch(key, change)
 
     def _cancel_compacted(self, watcher: Watcher, compacted: int) -> None:
         self._drop(watcher)
@@ -254,89 +262,91 @@ class WatchHub:
         """
         if not events:
             return
-        self._behind.retain(events)
+        self._catch_up.retain(events)
         touched = self._synced.match(events)
-        any_long = len(touched) > 0 and self._first_long(events) is not None
+        any_large = len(touched) > 0 and self._first_large(events) is not None
         memo: Memo = {}
         for group, batch in touched.items():
-            cut = self._first_long(batch) if any_long else None
+            cut = self._first_large(batch) if any_large else None
             if cut is None:
                 self._publish_group(group, batch, events[-1][0], memo)
                 continue
             before = [item for item in batch if item[0] < cut]
             if before:
                 self._publish_group(group, before, cut - 1, memo)
-            self._fall_behind(group, cut)
+            self._mark_unsynced(group, cut)
 
     def _publish_group(self, group: Group, batch: list[RevisionEvents], through: int, memo: Memo) -> None:
-        encoded: dict[Variant, tuple[Encoded, Plan | None]] = {}
+        encoded: dict[Variant, tuple[Encoded, ResponsePlan | None]] = {}
         slow = []
         output = self.output
-        limit, room, told = output.stream_limit_bytes, output.room_bytes, 0
+        limit, budget, events_sent = output.stream_limit_bytes, output.budget_bytes, 0
         for watcher in group.watchers:
             if batch[-1][0] < watcher.next_revision:
                 continue
             variant = watcher.variant
             shared = encoded.get(variant)
             if shared is None:
-                mine = select(batch, variant, memo)
-                shared = encoded[variant] = mine, self._plan(mine, variant, through) if mine else None
-            mine, plan = shared
+                selected = select(batch, variant, memo)
+                shared = encoded[variant] = selected, self._plan(selected, variant, through) if selected else None
+            selected, plan = shared
             if plan is None:
                 continue
-            if watcher.next_revision > mine[0][0]:
-                mine = [(revision, parts) for revision, parts in mine if revision >= watcher.next_revision]
-                if not mine:
+            if watcher.next_revision > selected[0][0]:
+                selected = [(revision, parts) for revision, parts in selected if revision >= watcher.next_revision]
+                if not selected:
                     continue
-                plan = self._plan(mine, variant, through)
+                plan = self._plan(selected, variant, through)
             stream, size = watcher.stream, plan.events_bytes
-            if size > room and size <= limit and not output.crowded:
-                room = output.make_room()
-            if size > room or size > limit or stream.queued_bytes + stream.output_bytes > limit:
-                watcher.next_revision = mine[0][0]
+            if size > budget and size <= limit and not output.congested:
+                budget = output.flush()
+            if size > budget or size > limit or stream.queued_bytes + stream.output_bytes > limit:
+                watcher.next_revision = selected[0][0]
                 slow.append(watcher)
                 continue
             stream.send(plan.responses(watcher.head))
             watcher.quiet = False
             watcher.next_revision = through + 1
-            room -= size
-            told += plan.events
-        output.room_bytes = room
-        output.events_total += told
+            budget -= size
+            events_sent += plan.events
+        output.budget_bytes = budget
+        output.events_total += events_sent
         for watcher in slow:
             self._synced.leave(watcher)
-            self._behind.add(watcher)
+            self._catch_up.add(watcher)
 
-    def _first_long(self, batch: Sequence[RevisionEvents]) -> int | None:
-        """Returns the first revision in `batch` that has several events and exceeds `long_revision_bytes`, or None."""
+    def _first_large(self, batch: Sequence[RevisionEvents]) -> int | None:
+        """Returns the first revision in `batch` that has several events and exceeds `large_revision_bytes`, or None."""
         for revision, changes in batch:
-            if len(changes) > 1 and have_more_than(self.long_revision_bytes, changes):
+            if len(changes) > 1 and events_exceed(self.large_revision_bytes, changes):
                 return revision
         return None
 
-    def _fall_behind(self, group: Group, revision: int) -> None:
+    def _mark_unsynced(self, group: Group, revision: int) -> None:
         """Marks all watchers of a group as unsynced, so that they read events from `revision` on from history."""
         for watcher in list(group.watchers):
             watcher.next_revision = max(watcher.next_revision, revision)
             self._synced.leave(watcher)
-            self._behind.add(watcher)
+            self._catch_up.add(watcher)
 
-    def _plan(self, mine: Encoded, variant: Variant, through: int) -> Plan:
-        return plan_responses(self.store.header, mine, through, fragment=variant.fragment, limit=self.response_bytes)
+    def _plan(self, selected: Encoded, variant: Variant, through: int) -> ResponsePlan:
+        return plan_responses(
+            self.store.header, selected, through, fragment=variant.fragment, limit=self.response_bytes
+        )
 
     def restored(self, revision: int) -> None:
         """Handles a jump of the store past `revision`, the last one published, as after installing a snapshot.
 
         Affected watchers become unsynced. They read the missing events from history, or are cancelled as compacted.
         """
-        self._behind.void()
+        self._catch_up.void()
         newest = self.store.revision
         for group in self._synced.groups():
             for watcher in list(group.watchers):
                 watcher.next_revision = max(watcher.next_revision, revision + 1)
                 if watcher.next_revision <= newest:
                     self._synced.leave(watcher)
-                    self._behind.add(watcher)
+                    self._catch_up.add(watcher)
 
     # Catching up.
 
@@ -345,8 +355,8 @@ class WatchHub:
 
         Run the job on a worker, then pass it to `finish_resync`.
         """
-        return self._behind.start()
+        return self._catch_up.start()
 
     def finish_resync(self, job: ResyncJob) -> None:
         """Delivers a resync job's events, on the apply thread. Raises `StoreError` if history could not be read."""
-        self._behind.finish(job)
+        self._catch_up.finish(job)

@@ -18,15 +18,15 @@ V = TypeVar("V", bound=Hashable)
 
 _End = tuple[bool, bytes]
 
-PIECES_PER_INTERVAL = 8
-"""The segment table is abandoned if its size exceeds both this many entries per interval and `PIECES_AT_LEAST`."""
-PIECES_AT_LEAST = 1000
+SEGMENTS_PER_INTERVAL = 8
+"""The segment table is abandoned if its size exceeds both this many entries per interval and `MIN_SEGMENT_TABLE_SIZE`."""
+MIN_SEGMENT_TABLE_SIZE = 1000
 
 
 class IntervalMap(Generic[V]):
     """A map from half-open key intervals to distinct values. An end of `None` is unbounded."""
 
-    __slots__ = ("_ends", "_items", "_max_ends", "_pieces", "_points", "_starts", "_values")
+    __slots__ = ("_ends", "_items", "_max_ends", "_points", "_segments", "_starts", "_values")
 
     def __init__(self) -> None:
         self._items: dict[tuple[bytes, bytes | None], V] = {}
@@ -35,7 +35,7 @@ class IntervalMap(Generic[V]):
         self._max_ends: list[_End] = []
         self._values: list[V] = []
         self._points: list[bytes] = []
-        self._pieces: list[tuple[V, ...]] | None = None
+        self._segments: list[tuple[V, ...]] | None = None
         """The values that cover the segment from each point to the next, or None if the tree is used."""
 
     def __len__(self) -> int:
@@ -63,9 +63,9 @@ class IntervalMap(Generic[V]):
         """Returns the values of all intervals that contain `key`, in no particular order."""
         if self._starts is None:
             self._build()
-        if self._pieces is not None:
-            at = bisect_right(self._points, key)
-            return list(self._pieces[at - 1]) if at else []
+        if self._segments is not None:
+            i = bisect_right(self._points, key)
+            return list(self._segments[i - 1]) if i else []
         starts = self._starts
         assert starts is not None
         ends, max_ends, values = self._ends, self._max_ends, self._values
@@ -91,13 +91,13 @@ class IntervalMap(Generic[V]):
         self._starts = [interval[0] for interval, _ in ordered]
         self._ends = [(end is None, end or b"") for (_, end), _ in ordered]
         self._values = [value for _, value in ordered]
-        self._pieces = self._cut()
-        if self._pieces is not None:
+        self._segments = self._build_segments()
+        if self._segments is not None:
             return
         self._max_ends = list(self._ends)
-        self._raise_ends(0, len(ordered))
+        self._compute_max_ends(0, len(ordered))
 
-    def _cut(self) -> list[tuple[V, ...]] | None:
+    def _build_segments(self) -> list[tuple[V, ...]] | None:
         """Builds the segment table, or returns None if it would be too large."""
         opening: dict[bytes, list[V]] = {}
         closing: dict[bytes, list[V]] = {}
@@ -107,25 +107,27 @@ class IntervalMap(Generic[V]):
                 if end is not None:
                     closing.setdefault(end, []).append(value)
         self._points = sorted(opening.keys() | closing.keys())
-        most = max(PIECES_AT_LEAST, PIECES_PER_INTERVAL * len(self._items))
+        max_size = max(MIN_SEGMENT_TABLE_SIZE, SEGMENTS_PER_INTERVAL * len(self._items))
         open_values: dict[V, None] = {}
-        pieces: list[tuple[V, ...]] = []
+        segments: list[tuple[V, ...]] = []
         total = 0
         for point in self._points:
             for value in closing.get(point, ()):
                 del open_values[value]
             open_values.update(dict.fromkeys(opening.get(point, ())))
             total += len(open_values)
-            if total > most:
+            if total > max_size:
                 return None
-            pieces.append(tuple(open_values))
-        return pieces
+            segments.append(tuple(open_values))
+        return segments
 
-    def _raise_ends(self, low: int, high: int) -> _End:
+    def _compute_max_ends(self, low: int, high: int) -> _End:
         """Computes the greatest end of each subtree in [low, high). The recursion depth is the height of the tree."""
         if low >= high:
             return (False, b"")
         middle = (low + high) // 2
-        greatest = max(self._ends[middle], self._raise_ends(low, middle), self._raise_ends(middle + 1, high))
+        greatest = max(
+            self._ends[middle], self._compute_max_ends(low, middle), self._compute_max_ends(middle + 1, high)
+        )
         self._max_ends[middle] = greatest
         return greatest

@@ -2,7 +2,7 @@
 
 Only the record ids (24 bytes per event) and the piece boundaries are kept in memory. Each piece is read once the client
 has received the previous one. Records are immutable, so the pieces add up to exactly the announced message length. If
-compaction removes a record in the meantime, `HistoryGone` is raised.
+compaction removes a record in the meantime, `HistoryCompacted` is raised.
 
 Never compiled (`docs/internals/map.md`): background threads run this code, and compiled code does not yield the GIL.
 """
@@ -19,11 +19,11 @@ if TYPE_CHECKING:
     from raftkv_node.store.backend.database import Backend
 
 
-class HistoryGone(Exception):
+class HistoryCompacted(Exception):
     """A record that was about to be read has been removed by compaction."""
 
 
-class LongRevision:
+class LargeRevision:
     """The events of one large revision for watchers with the same range and options, held as record ids in pieces."""
 
     __slots__ = ("_ends", "_ids", "_last", "_limit", "_open_bytes", "_variant", "events", "revision", "size_bytes")
@@ -75,40 +75,40 @@ class LongRevision:
 
     def _read(self, number: int, backend: Backend) -> list[bytes]:
         bounds = [0, *self._ends, self.events]
-        first, end = (2 * RECORD_ID_BYTES * at for at in bounds[number : number + 2])
-        ids = [bytes(self._ids[at : at + RECORD_ID_BYTES]) for at in range(first, end, RECORD_ID_BYTES)]
+        first, end = (2 * RECORD_ID_BYTES * i for i in bounds[number : number + 2])
+        ids = [bytes(self._ids[i : i + RECORD_ID_BYTES]) for i in range(first, end, RECORD_ID_BYTES)]
         pairs = zip(ids, backend.read_many(ids), strict=True)
         encoded = []
         for (rid, record), (before_id, before) in zip(pairs, pairs, strict=True):
             if record is None or before is None:
-                raise HistoryGone
-            told = before if before_id != rid else None
-            encoded.append(encode_event(Event(b"", record, is_tombstone(rid), False, told), self._variant.prev))
+                raise HistoryCompacted
+            prev = before if before_id != rid else None
+            encoded.append(encode_event(Event(b"", record, is_tombstone(rid), False, prev), self._variant.prev))
         return encoded
 
 
 class PieceJob:
     """A worker job that reads one piece of a large revision for one watcher."""
 
-    def __init__(self, long: LongRevision, number: int, front: bytes, fragment: bool, backend: Backend) -> None:
-        """`front` is the encoded response header and watch id. With `fragment`, each piece is a separate response."""
-        self._long = long
+    def __init__(self, large: LargeRevision, number: int, prefix: bytes, fragment: bool, backend: Backend) -> None:
+        """`prefix` is the encoded response header and watch id. With `fragment`, each piece is a separate response."""
+        self._long = large
         self._number = number
-        self._front = front
+        self._prefix = prefix
         self._fragment = fragment
         self._backend = backend
 
     def run(self) -> tuple[int, bytes]:
         """Returns (length of the response that starts with this piece, bytes of the piece).
 
-        The length is 0 if the piece continues a response. Raises `HistoryGone` if a record was compacted.
+        The length is 0 if the piece continues a response. Raises `HistoryCompacted` if a record was compacted.
         """
-        long, number = self._long, self._number
-        events = long.piece(number, self._backend)
+        large, number = self._long, self._number
+        events = large.piece(number, self._backend)
         if self._fragment:
-            more = b"\x38\x01" if number + 1 < long.pieces else b""
-            response = b"".join((self._front, more, *events))
+            more = b"\x38\x01" if number + 1 < large.pieces else b""
+            response = b"".join((self._prefix, more, *events))
             return len(response), response
         if number:
             return 0, b"".join(events)
-        return len(self._front) + long.size_bytes, b"".join((self._front, *events))
+        return len(self._prefix) + large.size_bytes, b"".join((self._prefix, *events))

@@ -14,7 +14,7 @@ from raftkv_node.store.errors import StoreError
 from raftkv_node.store.mvcc.state import Event, Mvcc, RevisionEvents
 from raftkv_node.store.watch.codec import Encoded, Memo, Variant, select
 from raftkv_node.store.watch.interval_map import IntervalMap
-from raftkv_node.store.watch.large_revision import LongRevision
+from raftkv_node.store.watch.large_revision import LargeRevision
 
 if TYPE_CHECKING:
     from raftkv_node.store.store import Store
@@ -28,16 +28,16 @@ JOB_BYTES = 4 << 20
 """A job also stops at the next revision boundary once its matching events reach this size."""
 
 
-class Sizes(NamedTuple):
+class SizeLimits(NamedTuple):
     """Size limits for watch responses."""
 
     response_bytes: int
     """A larger response is split between revisions, and also within a revision if the watcher requested fragments."""
-    long_revision_bytes: int
+    large_revision_bytes: int
     """A revision whose matching events exceed this size is sent in pieces of `response_bytes`."""
 
 
-class Want(NamedTuple):
+class WatchSpec(NamedTuple):
     """One watcher's request to a resync job: all events in [key, end) from `next_revision` on."""
 
     watcher: Hashable
@@ -53,19 +53,19 @@ _Interval = tuple[bytes, bytes | None]
 class Matcher:
     """Groups changes by the watched ranges that contain them. Changes must be added in revision order."""
 
-    def __init__(self, wants: Sequence[Want]) -> None:
-        self._wants = wants
+    def __init__(self, specs: Sequence[WatchSpec]) -> None:
+        self._specs = specs
         self._keys: dict[bytes, _Interval] = {}
         self._ranges: IntervalMap[_Interval] = IntervalMap()
         self._batches: dict[_Interval, list[RevisionEvents]] = {}
         self._with_prev: set[_Interval] = set()
-        for want in wants:
-            interval = want.key, want.end
-            if want.end == want.key + b"\0":
-                self._keys[want.key] = interval
+        for spec in specs:
+            interval = spec.key, spec.end
+            if spec.end == spec.key + b"\0":
+                self._keys[spec.key] = interval
             else:
-                self._ranges.set(want.key, want.end, interval)
-            if want.variant.prev:
+                self._ranges.set(spec.key, spec.end, interval)
+            if spec.variant.prev:
                 self._with_prev.add(interval)
 
     def intervals(self, key: bytes) -> list[_Interval]:
@@ -99,18 +99,18 @@ class Matcher:
         found: dict[Hashable, Encoded] = {}
         encoded: dict[tuple[_Interval, Variant], Encoded] = {}
         memo: Memo = {}
-        for want in self._wants:
-            interval = want.key, want.end
+        for spec in self._specs:
+            interval = spec.key, spec.end
             batch = self._batches.get(interval)
             if not batch:
                 continue
-            mine = encoded.get((interval, want.variant))
-            if mine is None:
-                mine = encoded[interval, want.variant] = select(batch, want.variant, memo)
-            if mine and mine[0][0] < want.next_revision:
-                mine = [item for item in mine if item[0] >= want.next_revision]
-            if mine:
-                found[want.watcher] = mine
+            selected = encoded.get((interval, spec.variant))
+            if selected is None:
+                selected = encoded[interval, spec.variant] = select(batch, spec.variant, memo)
+            if selected and selected[0][0] < spec.next_revision:
+                selected = [item for item in selected if item[0] >= spec.next_revision]
+            if selected:
+                found[spec.watcher] = selected
         return found
 
 
@@ -118,18 +118,18 @@ class ResyncJob:
     """A worker job that reads one slice of history for unsynced watchers.
 
     `run` is safe on any thread. Afterwards `found` holds each watcher's encoded events up to revision `through`. A
-    revision that is too large to buffer gets a job of its own, and `long` then holds each watcher's part of it. The job
+    revision that is too large to buffer gets a job of its own, and `large` then holds each watcher's part of it. The job
     pins its revisions against compaction until it is closed.
     """
 
-    def __init__(self, store: Store, wants: Sequence[Want], target: int, sizes: Sizes) -> None:
+    def __init__(self, store: Store, specs: Sequence[WatchSpec], target: int, sizes: SizeLimits) -> None:
         """`target` is the last revision to read. It must already be applied."""
-        self.wants = wants
-        self.first = min(want.next_revision for want in wants)
+        self.specs = specs
+        self.first = min(spec.next_revision for spec in specs)
         self.target = target
         self.through = self.first - 1
         self.found: dict[Hashable, Encoded] = {}
-        self.long: dict[Hashable, LongRevision] = {}
+        self.large: dict[Hashable, LargeRevision] = {}
         self.failed: BaseException | None = None
         self.void = False
         """Whether the store's state was replaced while the job ran, which invalidates the results."""
@@ -147,7 +147,7 @@ class ResyncJob:
         try:
             self._read_revisions()
             if self.through < self.first:
-                self._read_long()
+                self._read_large()
         except Exception as error:
             self.failed = error
 
@@ -161,7 +161,7 @@ class ResyncJob:
 
     def _read_revisions(self) -> None:
         """Reads whole revisions up to the target or the job's limits. Stops before a revision that is too large."""
-        matcher = Matcher(self.wants)
+        matcher = Matcher(self.specs)
         open_revision = size = size_before = 0
         taken: list[tuple[Event, list[_Interval]]] = []
         for read, (rid, data) in enumerate(self._records(self.first, self.target)):
@@ -178,44 +178,44 @@ class ResyncJob:
                 event, _ = self._event(rid, key, data, matcher.wants_prev(intervals))
                 taken.append((event, intervals))
                 size += len(data) + len(event.prev or b"")
-                if size - size_before > self._sizes.long_revision_bytes:
+                if size - size_before > self._sizes.large_revision_bytes:
                     break
         else:
             matcher.add_all(open_revision, taken)
             self.through = self.target
         self.found = matcher.found()
 
-    def _read_long(self) -> None:
-        """Reads only the first revision, which is too large to buffer, and builds a `LongRevision` per watcher type.
+    def _read_large(self) -> None:
+        """Reads only the first revision, which is too large to buffer, and builds a `LargeRevision` per watcher type.
 
-        Watchers that match only a small part of it get their events in `found` instead of `long`.
+        Watchers that match only a small part of it get their events in `found` instead of `large`.
         """
-        wants = [want for want in self.wants if want.next_revision <= self.first]
-        matcher = Matcher(wants)
-        kinds: dict[_Interval, dict[Variant, LongRevision]] = {}
-        for want in wants:
-            kind = kinds.setdefault((want.key, want.end), {})
-            kind.setdefault(want.variant, LongRevision(self.first, want.variant, self._sizes.response_bytes))
+        specs = [spec for spec in self.specs if spec.next_revision <= self.first]
+        matcher = Matcher(specs)
+        kinds: dict[_Interval, dict[Variant, LargeRevision]] = {}
+        for spec in specs:
+            kind = kinds.setdefault((spec.key, spec.end), {})
+            kind.setdefault(spec.variant, LargeRevision(self.first, spec.variant, self._sizes.response_bytes))
         for rid, data in self._records(self.first, self.first):
             key = record_key(data)
             intervals = matcher.intervals(key)
             if intervals:
                 event, before_id = self._event(rid, key, data, matcher.wants_prev(intervals))
                 for interval in intervals:
-                    for long in kinds[interval].values():
-                        long.add(rid, event, before_id)
-        short: dict[LongRevision, Encoded] = {}
-        room = JOB_BYTES
-        for long in [long for kind in kinds.values() for long in kind.values()]:
-            if long.events and long.pieces == 1 and long.size_bytes <= room:
-                room -= long.size_bytes
-                short[long] = [(self.first, long.piece(0, self._mvcc.backend))]
-        for want in wants:
-            long = kinds[want.key, want.end][want.variant]
-            if long in short:
-                self.found[want.watcher] = short[long]
-            elif long.events:
-                self.long[want.watcher] = long
+                    for large in kinds[interval].values():
+                        large.add(rid, event, before_id)
+        small: dict[LargeRevision, Encoded] = {}
+        budget = JOB_BYTES
+        for large in [large for kind in kinds.values() for large in kind.values()]:
+            if large.events and large.pieces == 1 and large.size_bytes <= budget:
+                budget -= large.size_bytes
+                small[large] = [(self.first, large.piece(0, self._mvcc.backend))]
+        for spec in specs:
+            large = kinds[spec.key, spec.end][spec.variant]
+            if large in small:
+                self.found[spec.watcher] = small[large]
+            elif large.events:
+                self.large[spec.watcher] = large
         self.through = self.first
 
     def _event(self, rid: bytes, key: bytes, data: bytes, prev: bool) -> tuple[Event, bytes | None]:
@@ -233,7 +233,7 @@ class ResyncJob:
             return None, None
         with mvcc.lock:
             rid = mvcc.index.before(key, main)
-            record = mvcc.hot(key, rid) if rid is not None else None
+            record = mvcc.cached_record(key, rid) if rid is not None else None
         if rid is not None and record is None:
             record = mvcc.backend.read(rid)
             if record is None:

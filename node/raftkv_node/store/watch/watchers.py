@@ -12,12 +12,12 @@ from raftkv_node.store.encoding import varint
 from raftkv_node.store.mvcc.state import Event, RevisionEvents
 from raftkv_node.store.watch.codec import Variant
 from raftkv_node.store.watch.interval_map import IntervalMap
-from raftkv_node.store.watch.large_revision import LongRevision
+from raftkv_node.store.watch.large_revision import LargeRevision
 
-ROOM_BYTES: Final = 16 << 20
+OUTPUT_BUDGET_BYTES: Final = 16 << 20
 """After this many bytes of events, pending output is passed to the transport without waiting for the end of the
 turn."""
-HELD_UP: Final = 1 << 60
+BLOCKED_QUEUE_BYTES: Final = 1 << 60
 """A sentinel queue size that makes a stream appear full while it has a large revision to send first."""
 
 _Request = rpc_pb2.WatchRequest
@@ -27,7 +27,7 @@ MANY_CHANGES: Final = 1000
 """A revision with at least this many changes is matched by binary search instead of event by event."""
 
 
-def have_more_than(limit_bytes: int, events: Sequence[Event]) -> bool:
+def events_exceed(limit_bytes: int, events: Sequence[Event]) -> bool:
     """Returns whether the events' records and previous records total more than `limit_bytes`."""
     for event in events:
         limit_bytes -= len(event.record)
@@ -49,7 +49,7 @@ class Group:
         self.watchers: dict[Watcher, None] = {}
 
 
-class Synced:
+class SyncedWatchers:
     """The synced watchers, which have received all published events, grouped by key range."""
 
     def __init__(self) -> None:
@@ -94,9 +94,9 @@ class Synced:
             return False
         for group in self.groups():
             end = len(ordered) if group.end is None else bisect_left(ordered, group.end)
-            mine = changes[bisect_left(ordered, group.key) : end]
-            if mine:
-                touched.setdefault(group, []).append((revision, mine))
+            selected = changes[bisect_left(ordered, group.key) : end]
+            if selected:
+                touched.setdefault(group, []).append((revision, selected))
         return True
 
     def join(self, watcher: Watcher) -> None:
@@ -135,31 +135,31 @@ class Output:
     def __init__(self, stream_limit_bytes: int) -> None:
         self.stream_limit_bytes = stream_limit_bytes
         """The limit on a stream's queued bytes, above which it receives no further events."""
-        self.speaking: dict[WatchStream, None] = {}
+        self.with_output: dict[WatchStream, None] = {}
         """Streams with responses for the transport."""
         self.sending: dict[WatchStream, None] = {}
         """Streams that have large revisions to send in pieces."""
         self.ready: dict[Watcher, None] = {}
         """Unsynced watchers whose streams have capacity."""
         self.events_total = 0
-        self.room_bytes = ROOM_BYTES
+        self.budget_bytes = OUTPUT_BUDGET_BYTES
         """The bytes of events that may still be queued before pending output must be passed to the transport."""
-        self.crowded = False
+        self.congested = False
         self.take: Callable[[], None] | None = None
         """A callback that passes the pending output to the transport."""
 
-    def set_crowded(self, crowded: bool) -> None:
+    def set_congested(self, congested: bool) -> None:
         """Sets whether the transport is congested, and resets the output budget. The budget is 0 while congested."""
-        self.crowded = crowded
-        self.room_bytes = 0 if crowded else ROOM_BYTES
+        self.congested = congested
+        self.budget_bytes = 0 if congested else OUTPUT_BUDGET_BYTES
 
-    def make_room(self) -> int:
+    def flush(self) -> int:
         """Passes pending output to the transport, if there is one. Returns the new output budget in bytes."""
         if self.take is not None:
             self.take()
         else:
-            self.set_crowded(self.crowded)
-        return self.room_bytes
+            self.set_congested(self.congested)
+        return self.budget_bytes
 
 
 class Watcher:
@@ -167,7 +167,6 @@ class Watcher:
 
     __slots__ = (
         "end",
-        "future",
         "group",
         "head",
         "id",
@@ -175,6 +174,7 @@ class Watcher:
         "next_revision",
         "progress",
         "quiet",
+        "requested_revision",
         "stream",
         "variant",
     )
@@ -187,7 +187,7 @@ class Watcher:
         self.key = key
         self.end = end
         self.next_revision = start
-        self.future: int = request.start_revision
+        self.requested_revision: int = request.start_revision
         """The requested start revision. Until the store reaches it, the watcher gets no events or progress
         notifications."""
         self.variant = Variant(
@@ -201,14 +201,14 @@ class Watcher:
         self.head = b"\x10" + varint(watch_id) if watch_id else b""
 
 
-class Parcel:
+class PendingRevision:
     """A large revision that is being sent to one watcher, with the number of the next piece."""
 
-    __slots__ = ("long", "next_piece", "watcher")
+    __slots__ = ("large", "next_piece", "watcher")
 
-    def __init__(self, watcher: Watcher, long: LongRevision) -> None:
+    def __init__(self, watcher: Watcher, large: LargeRevision) -> None:
         self.watcher = watcher
-        self.long = long
+        self.large = large
         self.next_piece = 0
 
 
@@ -217,17 +217,17 @@ class WatchStream:
 
     def __init__(
         self,
-        common: Output,
+        shared: Output,
         next_progress: float,
         progress_seconds: float,
         handle: Callable[[WatchStream, _Request], None],
     ) -> None:
-        self.common = common
+        self.shared = shared
         self.watchers: dict[int, Watcher] = {}
         self.output: list[bytes] = []
         self.output_bytes = 0
         self.queued_bytes = 0
-        """The bytes queued outside `output`, or `HELD_UP` while a large revision is pending."""
+        """The bytes queued outside `output`, or `BLOCKED_QUEUE_BYTES` while a large revision is pending."""
         self.transport_bytes = 0
         """The bytes that the transport holds for this stream."""
         self.closed = False
@@ -235,7 +235,7 @@ class WatchStream:
         self.next_progress = next_progress
         self.waiting: dict[Watcher, None] = {}
         """Unsynced watchers that are waiting for this stream to have capacity."""
-        self.parcels: deque[Parcel] = deque()
+        self.large_revisions: deque[PendingRevision] = deque()
         """Large revisions to send, in order."""
         self.sending = False
         """Whether the first large revision is being sent. No other response may come between its pieces."""
@@ -249,19 +249,19 @@ class WatchStream:
     @property
     def full(self) -> bool:
         """Whether the stream's queued bytes exceed its limit."""
-        return self.queued_bytes + self.output_bytes > self.common.stream_limit_bytes
+        return self.queued_bytes + self.output_bytes > self.shared.stream_limit_bytes
 
     @property
-    def has_room(self) -> bool:
+    def has_capacity(self) -> bool:
         """Whether the stream's queue is at most half full, so that history can be read for it again."""
-        return 2 * (self.queued_bytes + self.output_bytes) <= self.common.stream_limit_bytes
+        return 2 * (self.queued_bytes + self.output_bytes) <= self.shared.stream_limit_bytes
 
     def set_queued(self, queued_bytes: int) -> None:
         """Records the bytes that the transport still holds, and resumes waiting watchers if there is capacity."""
         self.transport_bytes = queued_bytes
-        self.queued_bytes = HELD_UP if self.parcels else queued_bytes
-        if self.waiting and self.has_room:
-            self.common.ready.update(self.waiting)
+        self.queued_bytes = BLOCKED_QUEUE_BYTES if self.large_revisions else queued_bytes
+        if self.waiting and self.has_capacity:
+            self.shared.ready.update(self.waiting)
             self.waiting.clear()
 
     def receive(self, request: _Request) -> None:
@@ -278,6 +278,6 @@ class WatchStream:
     def send(self, responses: Sequence[bytes]) -> None:
         """Queues encoded responses."""
         if not self.output and not self.sending:
-            self.common.speaking[self] = None
+            self.shared.with_output[self] = None
         self.output += responses
         self.output_bytes += sum(map(len, responses))

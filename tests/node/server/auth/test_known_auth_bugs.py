@@ -74,7 +74,7 @@ def test_cve_2026_44283_a_put_in_a_transaction_needs_what_a_put_needs(ann: Clien
 
 
 @pytest.mark.parametrize(
-    "method", [one for one in Method if ACCESS.get(one) != Access.ANYBODY], ids=lambda one: one.path
+    "method", [one for one in Method if ACCESS.get(one) != Access.PUBLIC], ids=lambda one: one.path
 )
 def test_cve_2026_33413_no_call_is_open_to_who_has_not_logged_in(one: Cluster, ann: Client, method: Method) -> None:
     """Whatever is added to the registry needs the role root until it has a rule."""

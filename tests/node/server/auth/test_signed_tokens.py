@@ -24,9 +24,9 @@ from raftkv_node.config.auth_token import METHODS, AuthToken
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.auth import signed_tokens
 from raftkv_node.server.auth.signed_tokens import SignedTokens
-from raftkv_node.store.auth.checks import user_for_keys, user_of
+from raftkv_node.store.auth.checks import user_for_key_access, user_of
 from raftkv_node.store.auth.sessions import revision_of
-from raftkv_node.store.auth.state import Accounts
+from raftkv_node.store.auth.state import AuthState
 from raftkv_node.store.errors import EtcdError
 
 from tests.support.server.processes import Cluster, cluster, wait_until
@@ -73,7 +73,7 @@ def with_files(folder: Path, method: str, only: str = "", **more: str) -> AuthTo
 def whose(tokens: SignedTokens, token: str | bytes, now: float = NOW) -> str:
     """The user that a token is of; empty: it is not good."""
     proof = tokens.proof_of(token if isinstance(token, bytes) else token.encode(), now)
-    accounts = Accounts()
+    accounts = AuthState()
     accounts.sessions.tick(now, 300)
     try:
         return user_of(accounts, proof)
@@ -176,7 +176,7 @@ def test_a_token_is_remembered_until_it_expires_and_not_too_many_are(
         assert whose(tokens, token).startswith("user")
     assert len(tokens._cache) == 3
     proof = tokens.proof_of(sent[3], NOW)
-    accounts = Accounts()
+    accounts = AuthState()
     accounts.sessions.tick(NOW, 300)
     assert user_of(accounts, proof) == "user3"
     accounts.sessions.tick(NOW + 61, 300)
@@ -186,14 +186,14 @@ def test_a_token_is_remembered_until_it_expires_and_not_too_many_are(
 
 def test_keys_want_a_token_of_the_present_revision(tmp_path: Path) -> None:
     tokens = SignedTokens(with_files(tmp_path, "HS256"))
-    accounts = Accounts()
+    accounts = AuthState()
     accounts.revision = 5
     for revision in (5, 6):
-        assert user_for_keys(accounts, tokens.proof_of(tokens.sign("ann", revision).encode(), NOW)) == "ann"
+        assert user_for_key_access(accounts, tokens.proof_of(tokens.sign("ann", revision).encode(), NOW)) == "ann"
     old = tokens.proof_of(tokens.sign("ann", 4).encode(), NOW)
     assert user_of(accounts, old) == "ann"
     with pytest.raises(EtcdError, match="revision of auth store is old"):
-        user_for_keys(accounts, old)
+        user_for_key_access(accounts, old)
 
 
 def test_keys_that_cannot_be_used_are_told_with_their_reason(tmp_path: Path) -> None:

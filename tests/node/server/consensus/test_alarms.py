@@ -197,7 +197,7 @@ class Turns:
         for payload in payloads:
             self.store.alarms.apply(kind, payload, SimpleNamespace())
 
-    def raised(self, member: int, kind: int = commands.ALARM_BY_ITSELF) -> None:
+    def raised(self, member: int, kind: int = commands.AUTOMATIC_ALARM) -> None:
         self.apply(kind, Alarm(action=Alarm.ACTIVATE, memberID=member, alarm=NOSPACE).SerializeToString())
 
 

@@ -421,7 +421,7 @@ def test_d17_fetching_ahead_is_bounded(bench: Bench, monkeypatch: pytest.MonkeyP
 
 
 def test_d17_one_entry_is_bounded_in_records_and_bytes(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(store_ahead, "AHEAD_ENTRY_RECORDS", 20)
+    monkeypatch.setattr(store_ahead, "MAX_PREFETCH_RECORDS", 20)
     (call,) = bench.own(rpc_pb2.DeleteRangeRequest(key=b"k", range_end=b"l", prev_kv=True))
     for _ in range(2):
         bench.pool.run()
@@ -429,7 +429,7 @@ def test_d17_one_entry_is_bounded_in_records_and_bytes(bench: Bench, monkeypatch
     answer = rpc_pb2.DeleteRangeResponse.FromString(bench.answers.answers[call])
     assert [kv.value for kv in answer.prev_kvs] == [VALUE] * KEYS
     assert bench.misses == KEYS - 20
-    monkeypatch.setattr(store_ahead, "AHEAD_ENTRY_BYTES", 500)
+    monkeypatch.setattr(store_ahead, "MAX_PREFETCH_BYTES", 500)
     ids = list(range(5))
     bench.foreign(*[rpc_pb2.PutRequest(key=b"n%03d" % n, value=VALUE) for n in ids])
     bench.apply()

@@ -18,7 +18,7 @@ from raftkv_node.server.leases import lessor as lessor_module
 from raftkv_node.server.leases.lessor import ENDS_PER_SECOND, TOLD_SECONDS, Lessor
 from raftkv_node.server.runtime.responses import Answers
 from raftkv_node.store import Batch, Store, commands
-from raftkv_node.store.lease.apply import DECIDED, REMAINING
+from raftkv_node.store.lease.apply import CHECKPOINT, LEADER_STAMP
 
 pytestmark = pytest.mark.interpreted("stands in for the consensus core")
 
@@ -286,8 +286,8 @@ def test_e6_a_new_leader_believes_what_the_log_says_last(leader: Leader) -> None
     leader.core.term += 2
     elected = leader.now
     leader.live(1)
-    store, kept_alive = leader.store, DECIDED.pack(2, leader.store.applied_index) + REMAINING.pack(7, 0)
-    store.apply(store.applied_index + 1, 2, Batch(9, 1, bytes((commands.LEASE_REMAINING,)), [kept_alive]))
+    store, kept_alive = leader.store, LEADER_STAMP.pack(2, leader.store.applied_index) + CHECKPOINT.pack(7, 0)
+    store.apply(store.applied_index + 1, 2, Batch(9, 1, bytes((commands.LEASE_CHECKPOINT,)), [kept_alive]))
     leader.elect(0)
     leader.live(4000)
     assert leader.ended[7] - elected >= 3600
@@ -308,7 +308,7 @@ def test_leases_are_listed_by_their_end(leader: Leader) -> None:
 def test_an_id_that_is_granted_again_has_the_new_time(leader: Leader) -> None:
     for ttl in (3600, 3):
         grant = rpc_pb2.LeaseGrantRequest(ID=7, TTL=ttl)
-        leader.apply((commands.LEASE_REVOKE, rpc_pb2.LeaseRevokeRequest(ID=7)), (commands.LEASE_GRANT_CHOSEN, grant))
+        leader.apply((commands.LEASE_REVOKE, rpc_pb2.LeaseRevokeRequest(ID=7)), (commands.LEASE_GRANT_WITH_ID, grant))
         leader.live(1)
     leader.ended.clear()
     leader.live(5)

@@ -348,7 +348,7 @@ def test_m6_d15_an_interrupted_installation_of_a_snapshot_is_finished_first(
     store = Store.open(config.data_dir / install.BACKEND, start_thread=False)
     assert (store.applied_index, store.revision) == (SNAPSHOT_INDEX, SNAPSHOT_INDEX)
     store.close(commit=False)
-    assert not (config.data_dir / install.WHOLE).exists()
+    assert not (config.data_dir / install.COMPLETE).exists()
 
 
 @pytest.mark.parametrize("old_is_left", [True, False])

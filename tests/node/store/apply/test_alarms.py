@@ -9,7 +9,7 @@ import pytest
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.raft import initial_configuration
 from raftkv_node.store import StoreCorrupt
-from raftkv_node.store.apply.alarms import MAX_RAISED
+from raftkv_node.store.apply.alarms import MAX_ACTIVE_ALARMS
 from raftkv_node.store.backend.database import ALARMS_KEY, FORMAT_VERSION
 from raftkv_node.store.backend.snapshot import SnapshotSink, SnapshotSource
 from raftkv_node.store.errors import CORRUPT, NO_SPACE, TOO_MANY_REQUESTS
@@ -63,8 +63,8 @@ def test_a_removed_members_alarms_go_with_it(driver: Driver) -> None:
 
 
 def test_there_are_only_so_many(driver: Driver) -> None:
-    answers = driver.apply(*[alarm(Alarm.ACTIVATE, member) for member in range(MAX_RAISED + 1)])
-    assert answers.index(TOO_MANY_REQUESTS) == MAX_RAISED
+    answers = driver.apply(*[alarm(Alarm.ACTIVATE, member) for member in range(MAX_ACTIVE_ALARMS + 1)])
+    assert answers.index(TOO_MANY_REQUESTS) == MAX_ACTIVE_ALARMS
     assert driver.apply(alarm(Alarm.ACTIVATE, 5))[0].alarms
 
 

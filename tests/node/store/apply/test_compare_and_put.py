@@ -8,10 +8,10 @@ from pathlib import Path
 from google.protobuf.message import DecodeError
 from hypothesis import given, settings
 from hypothesis import strategies as st
-from raftkv_node.api.kv import sort_txns
+from raftkv_node.api.kv import admit_txns
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.store import Batch, Store, commands
-from raftkv_node.store.apply.compare_and_put import read_swap
+from raftkv_node.store.apply.compare_and_put import match_compare_and_put
 from raftkv_node.store.apply.prefetch import is_plain
 from raftkv_node.store.encoding import field, varint
 from raftkv_node.store.errors import LEASE_NOT_FOUND, REQUEST_TOO_LARGE, TOO_MANY_OPERATIONS, EtcdError
@@ -93,7 +93,7 @@ def parsed(payload: bytes) -> rpc_pb2.TxnRequest | None:
 @given(payloads())
 @settings(max_examples=200, deadline=None)
 def test_what_is_read_as_a_swap_is_one_and_needs_no_other_check(payload: bytes) -> None:
-    found, request = read_swap(payload), parsed(payload)
+    found, request = match_compare_and_put(payload), parsed(payload)
     if found is None:
         return
     assert request is not None and check_txn(request) is None and not is_read_only(request)
@@ -110,7 +110,7 @@ def test_what_is_read_as_a_swap_is_one_and_needs_no_other_check(payload: bytes) 
 def test_bytes_of_any_kind_are_no_reason_to_fail(noise: bytes, at: int) -> None:
     whole = swap(b"key", 5, read=b"key").SerializeToString()
     for payload in (noise, whole[:at], whole[:at] + noise, whole[:at] + noise + whole[at + len(noise) :]):
-        if read_swap(payload) is not None:
+        if match_compare_and_put(payload) is not None:
             assert parsed(payload) is not None
 
 
@@ -121,7 +121,7 @@ def test_those_of_kubernetes_are_swaps() -> None:
         swap(key, 0, b"v" * 1_500_000, read=key),
         swap(key, 0, lease=1 << 62),
     ):
-        assert read_swap(request.SerializeToString()) is not None
+        assert match_compare_and_put(request.SerializeToString()) is not None
 
 
 @given(
@@ -194,10 +194,10 @@ def test_what_a_failed_swap_reads_is_fetched_ahead(make_driver: Callable[..., Dr
 
 def test_limits_hold_for_swaps() -> None:
     request = swap(b"a", 0, read=b"a").SerializeToString()
-    assert sort_txns([1, 2], [request] * 2, len(request), 1).writes.call_ids == [1, 2]
-    assert sort_txns([1], [request], len(request) - 1, 1).writes.errors == [(1, REQUEST_TOO_LARGE)]
-    assert sort_txns([1], [request], len(request), 0).writes.errors == [(1, TOO_MANY_OPERATIONS)]
-    mixed = sort_txns([1, 2, 3], [request, b"\x0a\x00", request], 1000, 128)
+    assert admit_txns([1, 2], [request] * 2, len(request), 1).writes.call_ids == [1, 2]
+    assert admit_txns([1], [request], len(request) - 1, 1).writes.errors == [(1, REQUEST_TOO_LARGE)]
+    assert admit_txns([1], [request], len(request), 0).writes.errors == [(1, TOO_MANY_OPERATIONS)]
+    mixed = admit_txns([1, 2, 3], [request, b"\x0a\x00", request], 1000, 128)
     assert mixed.writes.call_ids == [1, 3]
 
 
@@ -217,7 +217,7 @@ def test_an_entry_is_plain_as_a_whole_if_each_request_is_by_itself(requests) -> 
     expected = all(
         not one.endswith((b"\x20\x01", b"\x28\x01", b"\x30\x01"))
         if kind == commands.PUT
-        else kind == commands.TXN and read_swap(one) is not None
+        else kind == commands.TXN and match_compare_and_put(one) is not None
         for kind, one in zip(kinds, payloads, strict=True)
     )
     data = commands.encode_batch(1, 1, kinds, payloads)

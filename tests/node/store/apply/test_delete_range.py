@@ -13,7 +13,7 @@ from raftkv_node.pb import rpc_pb2
 from raftkv_node.store import Store, commands
 from raftkv_node.store.apply import delete_range
 from raftkv_node.store.errors import EtcdError
-from raftkv_node.store.mvcc.sorted_keys import KeyOrder
+from raftkv_node.store.mvcc.sorted_keys import SortedKeys
 from raftkv_node.store.mvcc.state import RevisionEvents
 
 from tests.node.store.test_model import SETTINGS, Pair, moments
@@ -176,7 +176,7 @@ def test_every_answer_is_the_models_with_all_deletions_prepared(steps: list[tupl
 @settings(deadline=None)
 @given(st.sets(st.integers(0, 9000)), st.lists(st.tuples(st.integers(0, 9000), st.integers(0, 5000)), max_size=5))
 def test_runs_leave_an_order_and_come_back(some: set[int], runs: list[tuple[int, int]]) -> None:
-    order = KeyOrder()
+    order = SortedKeys()
     keys = {b"%04d" % number for number in range(3000, 7500)} | {b"%04d" % number for number in some}
     order.build(keys)
     for begin, length in runs:
@@ -195,7 +195,7 @@ def test_runs_leave_an_order_and_come_back(some: set[int], runs: list[tuple[int,
 
 
 def test_a_run_with_a_stranger_in_it_is_refused() -> None:
-    order = KeyOrder()
+    order = SortedKeys()
     order.build([b"a", b"b", b"c"])
     with pytest.raises(KeyError):
         order.remove_run([b"a", b"c"])

@@ -15,7 +15,7 @@ from raftkv_node.store.apply.replica_cluster import UNKNOWN_LEASE_SECONDS
 from raftkv_node.store.backend.database import FORMAT_VERSION
 from raftkv_node.store.backend.snapshot import SnapshotSink, SnapshotSource
 from raftkv_node.store.encoding import main_of, record_id
-from raftkv_node.store.errors import FOLLOWS
+from raftkv_node.store.errors import REPLICA_READ_ONLY
 
 from tests.support.store.driver import CLUSTER, TERM, Driver, batch_of
 
@@ -222,9 +222,9 @@ def test_clients_cannot_write_until_it_is_opened(make_driver: Callable[..., Driv
     source, driver = make_driver("source"), make_driver("driver")
     source.put(b"k", b"v")
     load(driver, source)
-    assert [driver.put(b"k", b"x"), driver.delete(b"k"), driver.grant(1), driver.compact(2)] == [FOLLOWS] * 4
-    assert driver.txn(rpc_pb2.TxnRequest()) == FOLLOWS
-    assert driver.apply(rpc_pb2.AuthRoleAddRequest(name="r"))[0] == FOLLOWS
+    assert [driver.put(b"k", b"x"), driver.delete(b"k"), driver.grant(1), driver.compact(2)] == [REPLICA_READ_ONLY] * 4
+    assert driver.txn(rpc_pb2.TxnRequest()) == REPLICA_READ_ONLY
+    assert driver.apply(rpc_pb2.AuthRoleAddRequest(name="r"))[0] == REPLICA_READ_ONLY
     assert step(driver, OPENED).phase == OPENED
     assert not step(driver, OPENED).taken, "it is opened once"
     assert driver.put(b"k", b"x").header.revision == 3
@@ -342,7 +342,7 @@ def test_a_new_member_goes_on_from_a_snapshot(make_driver: Callable[..., Driver]
     sink.finish()
     other = make_driver("other")
     other.store.replace(make_driver("taken").store).close()
-    assert other.put(b"k") == FOLLOWS
+    assert other.put(b"k") == REPLICA_READ_ONLY
     assert step(other, FOLLOWING, left[1:], revision=3).taken
     assert_same(other, source)
 
@@ -353,11 +353,11 @@ def test_leases_rest_until_the_source_is_closed(make_driver: Callable[..., Drive
     load(driver, source)
     assert step(driver, TAKING_OVER).taken
     assert driver.put(b"k", b"x").header.revision == 3
-    assert driver.store.following.holds_leases
+    assert driver.store.following.suspends_lease_expiry
     assert not step(driver, TAKING_OVER).taken
     assert isinstance(step(driver, FOLLOWING), EtcdError)
     assert step(driver, OPENED).taken
-    assert not driver.store.following.holds_leases
+    assert not driver.store.following.suspends_lease_expiry
 
 
 def test_only_the_newest_claim_has_it_take_over(make_driver: Callable[..., Driver]) -> None:
@@ -369,7 +369,7 @@ def test_only_the_newest_claim_has_it_take_over(make_driver: Callable[..., Drive
     driver = driver.reopen()
     for claim in (0, 1, 3):
         assert isinstance(step(driver, TAKING_OVER, claim=claim), EtcdError)
-    assert driver.put(b"k") == FOLLOWS
+    assert driver.put(b"k") == REPLICA_READ_ONLY
     assert step(driver, TAKING_OVER, claim=2).taken
     assert isinstance(step(driver, claims=True), EtcdError), "nobody can claim what is open"
     driver.crash()

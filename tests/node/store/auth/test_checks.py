@@ -178,7 +178,7 @@ def test_what_members_do_of_themselves_needs_no_user(guarded: Driver) -> None:
 
 def test_every_kind_of_command_is_a_members_own_or_needs_somebody(guarded: Driver) -> None:
     """What is added to the log later needs the role root until it has a rule of its own."""
-    for kind in sorted(commands.LEVELS.keys() - commands.OF_MEMBERS - {commands.CALLER}):
+    for kind in sorted(commands.LEVELS.keys() - commands.INTERNAL_KINDS - {commands.CALLER}):
         batch = commands.decode_batch(commands.encode_batch(1, 1, bytes((kind,)), [b""]))
         results = guarded.store.apply(guarded.index + 1, guarded.store.applied_term, batch).results
         assert results == [e.USER_EMPTY], kind
@@ -302,7 +302,9 @@ def test_a_member_that_catches_up_by_a_snapshot_keeps_the_logins_that_are_still_
 
 
 def test_permissions_next_to_each_other_are_one(guarded: Driver) -> None:
-    permits = guarded.store.accounts.permits("both")
-    assert permits is not None
-    assert permits.may_read(b"a", b"c") and permits.may_read(b"a5", b"") and permits.may_read(b"b", b"b\0")
-    assert not (permits.may_read(b"a", b"c\0") or permits.may_read(b"a", b"\0") or permits.may_read(b"`", b"b"))
+    permissions = guarded.store.accounts.permissions("both")
+    assert permissions is not None
+    assert permissions.may_read(b"a", b"c") and permissions.may_read(b"a5", b"") and permissions.may_read(b"b", b"b\0")
+    assert not (
+        permissions.may_read(b"a", b"c\0") or permissions.may_read(b"a", b"\0") or permissions.may_read(b"`", b"b")
+    )

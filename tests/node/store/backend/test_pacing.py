@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from raftkv_node.store.backend.pacing import CATCH_UP_SECONDS, LEAST_BYTES, USUAL_SECONDS, Pace
+from raftkv_node.store.backend.pacing import CATCH_UP_SECONDS, MIN_PASS_BYTES, NORMAL_PASS_SECONDS, Pacer
 
 RATE = 8 << 20
 """Bytes that come in a second."""
@@ -24,7 +24,7 @@ class Run:
     taken: list[int] = field(default_factory=list)
 
     def __post_init__(self) -> None:
-        self.pace = Pace(self.now)
+        self.pace = Pacer(self.now)
 
     @property
     def waits(self) -> int:
@@ -48,7 +48,7 @@ def run() -> Run:
     return run
 
 
-@pytest.mark.parametrize("seconds", [0.02, INTERVAL_SECONDS, USUAL_SECONDS])
+@pytest.mark.parametrize("seconds", [0.02, INTERVAL_SECONDS, NORMAL_PASS_SECONDS])
 def test_what_comes_is_taken(seconds: float) -> None:
     run = Run()
     for _ in range(20):
@@ -64,9 +64,9 @@ def test_a_backlog_is_worked_off_over_seconds(run: Run) -> None:
     assert backlog > 1.5 * RATE, "the pass at the end of the stall takes no more than a usual one"
     usual = RATE * INTERVAL_SECONDS
     waits = [backlog]
-    while run.waits > LEAST_BYTES:
+    while run.waits > MIN_PASS_BYTES:
         run.pass_after(INTERVAL_SECONDS)
-        assert run.taken[-1] <= usual + max(LEAST_BYTES, waits[-1] * INTERVAL_SECONDS / CATCH_UP_SECONDS) + 1
+        assert run.taken[-1] <= usual + max(MIN_PASS_BYTES, waits[-1] * INTERVAL_SECONDS / CATCH_UP_SECONDS) + 1
         waits.append(run.waits)
         assert waits[-1] < waits[-2]
     in_time = round(CATCH_UP_SECONDS / INTERVAL_SECONDS)
@@ -105,15 +105,15 @@ def test_what_could_not_be_done_for_long_is_a_backlog(run: Run) -> None:
         run.pace.take_bytes(run.added, run.done, run.now)
     backlog = run.waits
     assert run.pass_after(INTERVAL_SECONDS) < 0.2 * backlog
-    while run.waits > LEAST_BYTES:
+    while run.waits > MIN_PASS_BYTES:
         run.pass_after(INTERVAL_SECONDS)
     assert len(run.taken) > 30
 
 
 def test_a_little_after_a_long_rest_is_taken_at_once(run: Run) -> None:
     run.now += 3600.0
-    run.added += LEAST_BYTES
-    assert run.pass_after(0.0) >= LEAST_BYTES
+    run.added += MIN_PASS_BYTES
+    assert run.pass_after(0.0) >= MIN_PASS_BYTES
     assert run.waits == 0
 
 
@@ -122,8 +122,8 @@ def test_it_always_goes_on_and_comes_to_an_end(steps: list[tuple[float, int]]) -
     run = Run()
     for seconds, came in steps:
         run.added += came
-        assert run.pass_after(seconds, 0.0) >= LEAST_BYTES
-    passes = -(-run.waits // LEAST_BYTES)
+        assert run.pass_after(seconds, 0.0) >= MIN_PASS_BYTES
+    passes = -(-run.waits // MIN_PASS_BYTES)
     for _ in range(passes):
         run.pass_after(0.0, 0.0)
     assert run.waits == 0
@@ -135,5 +135,5 @@ def test_what_is_done_may_be_ahead_of_what_the_last_pass_saw() -> None:
     run.pass_after(INTERVAL_SECONDS)
     run.added += 10 << 20
     run.done = run.added - 5
-    assert run.pass_after(INTERVAL_SECONDS) >= LEAST_BYTES
+    assert run.pass_after(INTERVAL_SECONDS) >= MIN_PASS_BYTES
     assert run.waits == 0

@@ -8,8 +8,8 @@ from collections.abc import Callable
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
-from raftkv_node.store.backend.prefix_matcher import Prefixes
-from raftkv_node.store.backend.prefix_metrics import Listed, behind
+from raftkv_node.store.backend.prefix_matcher import PrefixMatcher
+from raftkv_node.store.backend.prefix_metrics import MonitoredPrefixes, prefix_end
 from raftkv_node.store.encoding import record_id, record_key
 from raftkv_node.util.key_text import key_text, text_key
 
@@ -32,12 +32,12 @@ def _counted(driver: Driver) -> dict[bytes, tuple[int, int]]:
     return found
 
 
-def _told(driver: Driver, listed: Listed) -> dict[bytes, tuple[int, int]]:
-    return {prefix: (one.keys, one.bytes) for prefix, one in listed.holdings(driver.store.mvcc).items()}
+def _told(driver: Driver, listed: MonitoredPrefixes) -> dict[bytes, tuple[int, int]]:
+    return {prefix: (one.keys, one.bytes) for prefix, one in listed.stats(driver.store.mvcc).items()}
 
 
 def test_what_is_counted_is_what_is_there(make_driver: Callable[..., Driver]) -> None:
-    listed = Listed(PREFIXES)
+    listed = MonitoredPrefixes(PREFIXES)
     driver = make_driver(listed=listed)
     chance = random.Random(5)
     written = dict.fromkeys(PREFIXES, 0)
@@ -56,18 +56,18 @@ def test_what_is_counted_is_what_is_there(make_driver: Callable[..., Driver]) ->
         if step % 10 == 9:
             driver.commit()
             assert _told(driver, listed) == _counted(driver)
-    assert {prefix: one.writes for prefix, one in listed.holdings(driver.store.mvcc).items()} == written
+    assert {prefix: one.writes for prefix, one in listed.stats(driver.store.mvcc).items()} == written
     assert all(written.values())
     driver.close()
-    again = Listed(PREFIXES)
+    again = MonitoredPrefixes(PREFIXES)
     opened = make_driver(listed=again)
     assert _told(opened, again) == _counted(opened)
-    assert not any(one.writes for one in again.holdings(opened.store.mvcc).values())
+    assert not any(one.writes for one in again.stats(opened.store.mvcc).values())
 
 
 @given(st.lists(st.binary(min_size=1, max_size=4), min_size=1, max_size=8), st.binary(max_size=6))
 def test_a_record_counts_for_the_longest_prefix_of_its_key(prefixes: list[bytes], key: bytes) -> None:
-    listed = Prefixes(prefixes)
+    listed = PrefixMatcher(prefixes)
     numbers, _ = listed.sizes([(b"", bytes((10, len(key))) + key)])
     longest = max((one for one in prefixes if key.startswith(one)), key=len, default=None)
     assert [*listed.all, None][numbers.index(1)] == longest
@@ -76,7 +76,7 @@ def test_a_record_counts_for_the_longest_prefix_of_its_key(prefixes: list[bytes]
 
 @given(st.binary(max_size=12), st.binary(min_size=1, max_size=3))
 def test_a_prefix_ends_before_the_first_key_behind_it(key: bytes, prefix: bytes) -> None:
-    end = behind(prefix)
+    end = prefix_end(prefix)
     assert key.startswith(prefix) == (prefix <= key and (end is None or key < end))
 
 

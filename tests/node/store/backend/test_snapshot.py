@@ -117,7 +117,7 @@ def test_what_was_streamed_is_the_whole_state(tmp_path: Path, store: Store, step
     assert (snapshot.index, snapshot.term) == (store.applied_index, 3)
     assert snapshot.configuration == REMOVED
     assert snapshot.configuration_index == store.configuration_index
-    copy = Store.open(tmp_path / install.WHOLE, start_thread=False)
+    copy = Store.open(tmp_path / install.COMPLETE, start_thread=False)
     assert state(copy) == state(store)
     apply(copy, put(b"after", b"1"))
     apply(store, put(b"after", b"1"))
@@ -126,7 +126,7 @@ def test_what_was_streamed_is_the_whole_state(tmp_path: Path, store: Store, step
 
 def test_m4_the_removed_set_travels_in_the_snapshot(tmp_path: Path, store: Store) -> None:
     assert taken(tmp_path, stream_of(store.backend)).configuration.removed == {4, 5}
-    copy = Store.open(tmp_path / install.WHOLE, start_thread=False)
+    copy = Store.open(tmp_path / install.COMPLETE, start_thread=False)
     assert Configuration.decode(copy.configuration).removed == {4, 5}
 
 
@@ -142,7 +142,7 @@ def test_d14_a_snapshot_is_the_state_of_a_synced_commit_whatever_is_applied(tmp_
         parts.append(source.read(300))
     assert source.index == committed
     taken(tmp_path, b"".join(parts))
-    copy = Store.open(tmp_path / install.WHOLE, start_thread=False)
+    copy = Store.open(tmp_path / install.COMPLETE, start_thread=False)
     assert copy.applied_index == committed
     read = copy.start_range(rpc_pb2.RangeRequest(key=b"k01"))
     assert isinstance(read, bytes) and b"not committed" not in read
@@ -155,7 +155,7 @@ def test_a_backend_without_a_configuration_sends_the_founding_one(tmp_path: Path
     commit(young)
     snapshot = taken(tmp_path, stream_of(young.backend, founding=founding.encode()))
     assert (snapshot.configuration_index, snapshot.configuration) == (0, founding)
-    copy = Store.open(tmp_path / install.WHOLE, start_thread=False)
+    copy = Store.open(tmp_path / install.COMPLETE, start_thread=False)
     assert (copy.configuration_index, copy.configuration) == (0, founding.encode())
 
 
@@ -410,7 +410,7 @@ def test_an_unreadable_snapshot_fails_closed(tmp_path: Path) -> None:
     """With the mark in the log only it explains the gap: nobody guesses."""
     folder, stream = old_and_new(tmp_path)
     taken(folder, stream)
-    (folder / install.WHOLE / "data.mdb").write_bytes(b"no database" * 1000)
+    (folder / install.COMPLETE / "data.mdb").write_bytes(b"no database" * 1000)
     with pytest.raises(StoreCorrupt, match="snapshot"):
         install.settle(Files(), folder, (60, 3))
     assert (folder / install.BACKEND).is_dir()
@@ -434,7 +434,7 @@ def test_reads_in_progress_go_on_in_the_old_state(tmp_path: Path) -> None:
     history = store.start_range(rpc_pb2.RangeRequest(key=b"k", revision=5))
     cold = store.start_hash()
     taken(folder, stream)
-    old = store.replace(Store.open(folder / install.WHOLE, start_thread=False))
+    old = store.replace(Store.open(folder / install.COMPLETE, start_thread=False))
     old.retire()
     install.swap(Files(), folder)
     assert store.applied_index == 60
@@ -453,7 +453,7 @@ def test_a_large_state_that_is_replaced_is_freed_beside_the_turn_and_after_its_l
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """To let millions of keys go at once took the turn most of a second, in the middle of an installation."""
-    monkeypatch.setattr(mvcc_module, "SLOWLY_FREED_KEYS", 10)
+    monkeypatch.setattr(mvcc_module, "INCREMENTAL_FREE_KEYS", 10)
     folder, stream = old_and_new(tmp_path)
     store = Store.open(folder / install.BACKEND, start_thread=False)
     for number in range(10):
@@ -462,7 +462,7 @@ def test_a_large_state_that_is_replaced_is_freed_beside_the_turn_and_after_its_l
     entries = store.mvcc.index.entries
     store.applied_index = 0
     taken(folder, stream)
-    store.replace(Store.open(folder / install.WHOLE, start_thread=False)).retire()
+    store.replace(Store.open(folder / install.COMPLETE, start_thread=False)).retire()
     gc.collect()
     assert len(entries) >= 10, "somebody still reads it"
     del reader
@@ -480,7 +480,7 @@ def test_counters_do_not_go_back(tmp_path: Path) -> None:
     apply(store, put(b"k", b"1"))
     before = store.puts_total
     taken(folder, stream)
-    store.replace(Store.open(folder / install.WHOLE, start_thread=False))
+    store.replace(Store.open(folder / install.COMPLETE, start_thread=False))
     assert store.puts_total >= before
     shutil.rmtree(folder / install.BACKEND)
 
@@ -492,7 +492,7 @@ def test_a_snapshot_that_is_no_news_is_not_taken_over(tmp_path: Path) -> None:
         apply(store, put(b"k", b"%d" % number))
     taken(folder, stream)
     with pytest.raises(Exception, match="no news"):
-        store.replace(Store.open(folder / install.WHOLE, start_thread=False))
+        store.replace(Store.open(folder / install.COMPLETE, start_thread=False))
 
 
 # -- watches over the change -------------------------------------------------------------------------------------------
@@ -527,7 +527,7 @@ def test_a_watcher_gets_every_event_over_an_installed_snapshot(tmp_path: Path) -
     assert [event.kv.mod_revision for one in told(hub) for event in one.events] == list(range(2, 12))
     taken(folder, stream)
     before = store.revision
-    store.replace(Store.open(folder / install.WHOLE, start_thread=False))
+    store.replace(Store.open(folder / install.COMPLETE, start_thread=False))
     hub.restored(before)
     assert [event.kv.mod_revision for one in told(hub) for event in one.events] == list(range(12, 62))
     store.watching(True, False)
@@ -545,7 +545,7 @@ def test_a_slice_of_history_that_is_under_way_over_the_change_is_read_again(tmp_
     assert job is not None
     taken(folder, stream)
     before = store.revision
-    store.replace(Store.open(folder / install.WHOLE, start_thread=False))
+    store.replace(Store.open(folder / install.COMPLETE, start_thread=False))
     hub.restored(before)
     job.run()
     hub.finish_resync(job)
@@ -566,7 +566,7 @@ def test_a_watcher_behind_the_snapshots_compaction_is_cancelled_as_compacted(tmp
     told(hub)
     taken(folder, stream_of(newer.backend))
     before = store.revision
-    store.replace(Store.open(folder / install.WHOLE, start_thread=False))
+    store.replace(Store.open(folder / install.COMPLETE, start_thread=False))
     hub.restored(before)
     (response,) = told(hub)
     assert response.canceled and response.compact_revision == 40

@@ -47,7 +47,7 @@ def test_keys_that_come_and_go_leave_nothing_in_the_queue() -> None:
         cache.forget(entry)
         cache.evict()
     assert len(cache.queue) < 3_000 and stays.record == b"v" and not cache.evicted
-    cache.room_bytes = 0
+    cache.capacity_bytes = 0
     cache.evict()
     assert stays.record is None
 

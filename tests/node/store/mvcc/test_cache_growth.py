@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import pytest
 from raftkv_node.pb import rpc_pb2
-from raftkv_node.store.mvcc.cache import FIRST_ROOM_BYTES
+from raftkv_node.store.mvcc.cache import INITIAL_CAPACITY_BYTES
 from raftkv_node.store.mvcc.entry import Entry
 from raftkv_node.store.reads import cold_keys
 from raftkv_node.store.reads.views import ColdRead
 
 Get, Put, Op = rpc_pb2.RangeRequest, rpc_pb2.PutRequest, rpc_pb2.RequestOp
 VALUE = b"v" * (64 << 10)
-KEYS = [b"k%03d" % number for number in range(3 * FIRST_ROOM_BYTES // len(VALUE))]
+KEYS = [b"k%03d" % number for number in range(3 * INITIAL_CAPACITY_BYTES // len(VALUE))]
 
 
 def write_all(driver):
@@ -33,7 +33,7 @@ def cached(driver):
 
 def test_what_nobody_reads_does_not_fill_memory(driver) -> None:
     write_all(driver)
-    assert FIRST_ROOM_BYTES * 0.9 < driver.store.metrics()["cache_bytes"] <= FIRST_ROOM_BYTES
+    assert INITIAL_CAPACITY_BYTES * 0.9 < driver.store.metrics()["cache_bytes"] <= INITIAL_CAPACITY_BYTES
     assert cached(driver) == KEYS[-len(cached(driver)) :]
 
 
@@ -66,10 +66,10 @@ def test_watchers_of_previous_records_miss_each_once(driver) -> None:
 
 
 def test_a_list_drives_nothing_out_and_keeps_the_limit(make_driver) -> None:
-    driver = write_all(make_driver(value_cache_bytes=2 * FIRST_ROOM_BYTES))
+    driver = write_all(make_driver(value_cache_bytes=2 * INITIAL_CAPACITY_BYTES))
     written_last = cached(driver)
     assert driver.range(b"k", b"l").count == len(KEYS)
-    assert 1.9 * FIRST_ROOM_BYTES < driver.store.metrics()["cache_bytes"] <= 2 * FIRST_ROOM_BYTES
+    assert 1.9 * INITIAL_CAPACITY_BYTES < driver.store.metrics()["cache_bytes"] <= 2 * INITIAL_CAPACITY_BYTES
     driver.apply(rpc_pb2.DeleteRangeRequest(key=b"none"))
     assert set(written_last) < set(cached(driver))
 

@@ -13,7 +13,7 @@ from hypothesis import strategies as st
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.store import EtcdError, Store
 from raftkv_node.store.errors import COMPACTED, EMPTY_KEY, FUTURE_REVISION, INVALID_SORT_OPTION
-from raftkv_node.store.mvcc.sorted_keys import KeyOrder
+from raftkv_node.store.mvcc.sorted_keys import SortedKeys
 from raftkv_node.store.reads import range_stream
 from raftkv_node.store.reads.range_stream import RangeCursor
 from raftkv_node.store.reads.views import SLICE_KEYS
@@ -166,14 +166,14 @@ def test_a_piece_is_never_larger_than_asked_and_one_record(
 def looked_at(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     """How many keys the index told of, a number for each time it was asked."""
     asked: list[int] = []
-    real = KeyOrder.slice
+    real = SortedKeys.slice
 
-    def counted(order: KeyOrder, start: bytes, end: bytes | None, limit: int = 0) -> list[bytes]:
+    def counted(order: SortedKeys, start: bytes, end: bytes | None, limit: int = 0) -> list[bytes]:
         found = real(order, start, end, limit)
         asked.append(len(found))
         return found
 
-    monkeypatch.setattr(KeyOrder, "slice", counted)
+    monkeypatch.setattr(SortedKeys, "slice", counted)
     return asked
 
 

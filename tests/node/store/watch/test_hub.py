@@ -348,8 +348,8 @@ def test_interval_map(monkeypatch: pytest.MonkeyPatch, pieces: int) -> None:
     """Both as a table and as a tree."""
     from raftkv_node.store.watch import interval_map as module
 
-    monkeypatch.setattr(module, "PIECES_AT_LEAST", pieces)
-    monkeypatch.setattr(module, "PIECES_PER_INTERVAL", pieces)
+    monkeypatch.setattr(module, "MIN_SEGMENT_TABLE_SIZE", pieces)
+    monkeypatch.setattr(module, "SEGMENTS_PER_INTERVAL", pieces)
     settings(deadline=None)(
         given(st.lists(intervals, unique=True), st.lists(intervals), st.binary(max_size=3))(_check_intervals)
     )()

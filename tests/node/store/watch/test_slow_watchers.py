@@ -13,7 +13,7 @@ from raftkv_node.pb import rpc_pb2
 from raftkv_node.pb.kv_pb2 import Event
 from raftkv_node.store.mvcc.state import Event as Change
 from raftkv_node.store.watch.hub import WatchStream
-from raftkv_node.store.watch.large_revision import HistoryGone, PieceJob
+from raftkv_node.store.watch.large_revision import HistoryCompacted, PieceJob
 
 from tests.node.store.watch.test_hub import Client, Create, Response, Watching, cancel, create, watch_requests
 from tests.support.store.driver import Driver, fast_folder
@@ -83,22 +83,22 @@ class Server:
             for response in responses:
                 queued = self.wires[stream].queue(len(response), response)
             stream.set_queued(queued)
-        for stream, piece in hub.parcels.start():
+        for stream, piece in hub.large_revisions.start():
             self.wires[stream].jobs.append(piece)
 
     def work(self, wire: Wire) -> None:
         """A worker reads the next piece for a stream."""
         if not wire.jobs:
             return
-        parcels = self.watching.hub.parcels
+        large_revisions = self.watching.hub.large_revisions
         try:
             message_bytes, part = wire.jobs.popleft().run()
-        except HistoryGone:
-            if parcels.lost(wire.stream):
+        except HistoryCompacted:
+            if large_revisions.lost(wire.stream):
                 wire.ended = True
                 self.watching.hub.close_stream(wire.stream)
         else:
-            parcels.sent(wire.stream, wire.queue(message_bytes, part))
+            large_revisions.sent(wire.stream, wire.queue(message_bytes, part))
 
     def read_all(self, wire: Wire) -> list[Response]:
         """All that the client is told when it reads as fast as it can."""
@@ -125,7 +125,7 @@ def _delete_all(prefix: bytes = b"k") -> rpc_pb2.DeleteRangeRequest:
 
 @pytest.fixture
 def server(driver: Driver) -> Server:
-    return Server(Watching(driver, stream_limit_bytes=2000, response_bytes=1000, long_revision_bytes=3000))
+    return Server(Watching(driver, stream_limit_bytes=2000, response_bytes=1000, large_revision_bytes=3000))
 
 
 @pytest.mark.parametrize("fragment", [False, True])
@@ -178,7 +178,7 @@ def test_watchers_of_the_past_get_little_of_a_long_revision_without_pieces(serve
     job = server.watching.hub.start_resync()
     assert job is not None
     job.run()
-    assert len(job.found) == 50 and not job.long
+    assert len(job.found) == 50 and not job.large
     server.watching.hub.finish_resync(job)
     assert sum(len(response.events) for response in server.read_all(wire)) == 50
 
@@ -193,9 +193,9 @@ def test_what_a_stream_has_to_say_waits_for_the_end_of_a_message(server: Server)
     create(wire.stream, b"z")
     cancel(wire.stream, 0)
     watching.put(b"z")
-    assert not watching.hub.speaking
-    created, long, other, cancelled, event = server.read_all(wire)
-    assert created.created and len(long.events) == 100, "a message that has begun is sent to its end"
+    assert not watching.hub.with_output
+    created, large, other, cancelled, event = server.read_all(wire)
+    assert created.created and len(large.events) == 100, "a message that has begun is sent to its end"
     assert (other.created, other.watch_id, cancelled.canceled, cancelled.watch_id) == (True, 1, True, 0)
     assert event.events[0].kv.key == b"z"
 
@@ -278,7 +278,7 @@ def test_while_the_transport_is_crowded_only_the_first_gets_more(server: Server)
     for stream in streams:
         create(stream, b"k")
     server.watching.take(streams[0])
-    hub.output.set_crowded(True)
+    hub.output.set_congested(True)
     server.watching.put(b"k")
     assert hub.take_output() == [] and hub.slow_watchers == 5
     for left in (4, 3, 2, 1, 0):
@@ -334,7 +334,7 @@ steps = st.one_of(
 def test_the_same_events_at_any_pace(first: list[Any], script: list[Any]) -> None:
     with fast_folder() as folder:
         driver = Driver(Path(folder), value_cache_bytes=300)
-        watching = Watching(driver, stream_limit_bytes=400, response_bytes=150, long_revision_bytes=250)
+        watching = Watching(driver, stream_limit_bytes=400, response_bytes=150, large_revision_bytes=250)
         Play(watching).run([*(("create", item) for item in first), *script])
         driver.close()
 
