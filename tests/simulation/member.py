@@ -31,8 +31,8 @@ from raftkv_node.server.metrics.collector import Metrics
 from raftkv_node.server.node.node import READ_BUDGET_SECONDS
 from raftkv_node.server.peers.hello import Hello
 from raftkv_node.server.runtime.log import Logger
-from raftkv_node.server.runtime.responses import Answers
-from raftkv_node.server.services.kv import KeySpace
+from raftkv_node.server.runtime.responses import Responses
+from raftkv_node.server.services.kv import KVService
 from raftkv_node.store import Store
 from raftkv_node.store.backend.snapshot import SnapshotSink
 
@@ -166,7 +166,7 @@ class MemberNode:
         self.world.starting = self
         self.files = self.make_files()
         engine: Any = SimEngine(self)
-        answers = Answers(engine)
+        answers = Responses(engine)
         self.workers = SimWorkers(self)
         workers: Any = self.workers
         metrics = Metrics()
@@ -182,7 +182,7 @@ class MemberNode:
         )
         self._watch_snapshots()
         self.answers = answers
-        self.key_space = KeySpace(self._config, self.member, answers, workers, metrics)
+        self.key_space = KVService(self._config, self.member, answers, workers, metrics)
         self.world.checks.opened(self)
         self.up = True
 

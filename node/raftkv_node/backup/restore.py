@@ -44,7 +44,7 @@ from raftkv_node.pb import admin_pb2
 from raftkv_node.releases import FEATURE_LEVEL
 from raftkv_node.server.datadir import identity as identities
 from raftkv_node.server.datadir import unfinished_restore
-from raftkv_node.server.datadir.identity import RESTORING, ForeignFolder, Identity, IdentityError
+from raftkv_node.server.datadir.identity import RESTORING, ForeignDirectory, Identity, IdentityError
 from raftkv_node.server.membership.members import bootstrap_configuration, founders, from_proto, wished_settings
 from raftkv_node.store.backend import install
 
@@ -136,12 +136,12 @@ class IssuedMember:
 def restore_issued(source: Source, wanted: IssuedMember) -> Identity:
     """Creates the data directory of an operator-managed cluster's first member, and returns its identity.
 
-    Only this member is restored. All others join it with empty disks. Raises `ForeignFolder` if `formatted` is set and
+    Only this member is restored. All others join it with empty disks. Raises `ForeignDirectory` if `formatted` is set and
     the disk does not have the requested UUID.
     """
     issued, folder = wanted.request.identity, wanted.data_dir
     if wanted.formatted and not any(_waits(one, issued.disk_uuid) for one in (folder, folder / RESTORING)):
-        raise ForeignFolder(f"{folder} is not the disk {issued.disk_uuid.hex()}, for which the ids were issued")
+        raise ForeignDirectory(f"{folder} is not the disk {issued.disk_uuid.hex()}, for which the ids were issued")
     settings = wished_settings(wanted.request.settings, b"")
     settings.feature_level = FEATURE_LEVEL
     identity = replace(from_proto(issued, bootstrap_configuration(issued, settings).encode()), origin=wanted.origin)
@@ -152,7 +152,7 @@ def restore_issued(source: Source, wanted: IssuedMember) -> Identity:
 def is_there(wanted: IssuedMember) -> bool:
     """Returns whether this member was already restored, in which case the backup is no longer needed.
 
-    Raises `ForeignFolder` if it was restored from a different `origin`.
+    Raises `ForeignDirectory` if it was restored from a different `origin`.
     """
     try:
         found = Identity.decode((wanted.data_dir / identities.FILE_NAME).read_bytes())
@@ -164,7 +164,9 @@ def is_there(wanted: IssuedMember) -> bool:
         return False
     if found.origin != wanted.origin:
         before = found.origin or "another state"
-        raise ForeignFolder(f"the new cluster was made of {before} already, and can no more be made of {wanted.origin}")
+        raise ForeignDirectory(
+            f"the new cluster was made of {before} already, and can no more be made of {wanted.origin}"
+        )
     return True
 
 
@@ -206,7 +208,7 @@ def _claimed(folder: Path, disk_uuid: bytes) -> Iterator[Path]:
     try:
         _check_empty(folder, disk_uuid)  # another restore may have finished in the meantime
         try:
-            unfinished_restore.set_aside(folder)
+            unfinished_restore.save_identity(folder)
             unfinished_restore.clear(folder)
             for one in (work, folder, folder.parent):
                 Files().sync_folder(one)
@@ -214,7 +216,7 @@ def _claimed(folder: Path, disk_uuid: bytes) -> Iterator[Path]:
         except BaseException:
             if not (folder / identities.FILE_NAME).exists():
                 unfinished_restore.clear(folder)
-                unfinished_restore.put_back(folder)
+                unfinished_restore.undo(folder)
             raise
         (work / identities.FILE_NAME).unlink(missing_ok=True)
         work.rmdir()

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from raftkv_node.config import Settings, check_founding
 from raftkv_node.server.datadir import wal_dir
-from raftkv_node.server.datadir.identity import holds_member
+from raftkv_node.server.datadir.identity import has_member
 
 
 def check_config(settings: Settings) -> None:
     """Print one line per setting, without its value. Then raise `ConfigError` if a start would refuse the settings."""
-    bootstrapping = not holds_member(settings.unchecked.data_dir)
+    bootstrapping = not has_member(settings.unchecked.data_dir)
     wal_dir.resolve(settings, settings.unchecked)
     rows = [(name, finding) for finding in settings.findings(bootstrapping=bootstrapping) for name in finding.names]
     name_width = max((len(name) for name, _ in rows), default=0)

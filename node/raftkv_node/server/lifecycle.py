@@ -61,11 +61,11 @@ from raftkv_node.raft import Configuration, ConfigurationTooNew, InvariantViolat
 from raftkv_node.server.check_config import check_config
 from raftkv_node.server.datadir import data_loss, newer_data, unfinished_restore, wal_dir
 from raftkv_node.server.datadir.identity import (
-    DISOWNED,
     FILE_NAME,
+    STALE_DISK_MESSAGE,
     Identity,
     IdentityError,
-    holds_member,
+    has_member,
     load_or_format,
     save,
 )
@@ -77,12 +77,12 @@ from raftkv_node.server.recovery.force_new_cluster import force, is_due
 from raftkv_node.server.recovery.recreate import found_anew
 from raftkv_node.server.runtime import systemd
 from raftkv_node.server.runtime.descriptors import raise_limit
-from raftkv_node.server.runtime.garbage_collection import Collecting
-from raftkv_node.server.runtime.heap import Trimming, keep_free_blocks
+from raftkv_node.server.runtime.garbage_collection import GarbageCollection
+from raftkv_node.server.runtime.heap import HeapTrimmer, keep_free_blocks
 from raftkv_node.server.runtime.huge_pages import HugePages
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.runtime.log_outputs import open_logger
-from raftkv_node.server.runtime.output import descriptor_that_fails, outputs, settle
+from raftkv_node.server.runtime.output import drain, non_blocking_descriptor, outputs
 from raftkv_node.server.services.auth_gate import CAPTURED_METADATA
 from raftkv_node.server.streams.watches import STREAM_QUEUE_HIGH_BYTES
 from raftkv_node.server.transport.certificates import Certificates
@@ -134,7 +134,7 @@ def _main(arguments: Sequence[str]) -> int:
             check_config(settings)
             return 0
         config = wal_dir.resolve(settings, settings.checked())
-        warnings = settings.warnings(bootstrapping=not holds_member(config.data_dir))
+        warnings = settings.warnings(bootstrapping=not has_member(config.data_dir))
     except ConfigError as error:
         return _refuse(str(error), EXIT_USAGE)
     except OSError as error:
@@ -195,7 +195,7 @@ def _start(config: NodeConfig, logger: Logger) -> Node | None:
         check_founding(config)  # before any file is created
     _make_folder(config.data_dir)
     read_feature_level(config.data_dir)  # before reading anything that a newer release may have written
-    unfinished_restore.give_up(config.data_dir)
+    unfinished_restore.abandon(config.data_dir)
     identity = load_or_format(config.data_dir, config.number, config.name, wal_dir.configured_entries(config))
     if identity.retired:
         wipe(config, identity)
@@ -207,7 +207,7 @@ def _start(config: NodeConfig, logger: Logger) -> Node | None:
     if config.found_anew is not None:
         return None
     if identity.disowned:
-        raise StartError(DISOWNED, EXIT_MISMATCH)
+        raise StartError(STALE_DISK_MESSAGE, EXIT_MISMATCH)
     signed = _load_signed_tokens(config, logger)
     if is_due(config, identity):
         identity = force(config, identity, _say)
@@ -268,7 +268,7 @@ def _clear_left_rings(node: Node, logger: Logger) -> None:
 
 def _say(text: str) -> None:
     print(text)
-    settle()  # flush the output before any further log lines
+    drain()  # flush the output before any further log lines
 
 
 def _note_loss(config: NodeConfig, identity: Identity, reason: str, logger: Logger) -> None:
@@ -371,19 +371,19 @@ def _run(node: Node, logger: Logger) -> int:
     signal.signal(signal.SIGTERM, stop)
     signal.signal(signal.SIGINT, stop)
     with contextlib.suppress(ValueError, OSError):
-        faulthandler.register(signal.SIGUSR1, descriptor_that_fails(sys.stderr))
-    collecting, trimming = Collecting(monotonic()), Trimming(monotonic())
+        faulthandler.register(signal.SIGUSR1, non_blocking_descriptor(sys.stderr))
+    collecting, trimming = GarbageCollection(monotonic()), HeapTrimmer(monotonic())
     sys.setswitchinterval(SWITCH_SECONDS)
     with contextlib.suppress(AttributeError, OSError, RuntimeError):  # libc or a new thread may be unavailable
         HugePages(logger, node.metrics).start()
     try:
-        if systemd.is_notified():
+        if systemd.expects_notifications():
             _notify_ready(node, logger)
         while not node.stopping:
             node.turn()
             now = monotonic()
-            collecting.look(now)
-            trimming.look(now)
+            collecting.tick(now)
+            trimming.tick(now)
         systemd.notify("STOPPING=1", logger)
         return _end(node, logger)
     except LostLogError as error:
@@ -424,7 +424,7 @@ def _notify_ready(node: Node, logger: Logger) -> None:
 
 def _crash(code: int) -> int:
     """Exits immediately, like a crash. Nothing is marked clean, and only pending log lines are flushed."""
-    settle()
+    drain()
     os._exit(code)
 
 

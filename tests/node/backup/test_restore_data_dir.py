@@ -16,7 +16,7 @@ from raftkv_node.adr.ring_directories import lock
 from raftkv_node.backup.restore import NewMember, NotEmpty, restore
 from raftkv_node.backup.verify import verify
 from raftkv_node.config import ConfigError, parse_url
-from raftkv_node.server.datadir.identity import RESTORING, ForeignFolder, load_or_format
+from raftkv_node.server.datadir.identity import RESTORING, ForeignDirectory, load_or_format
 from raftkv_node.server.membership.members import founders
 from raftkv_node.store import Store, StoreCorrupt
 from raftkv_node.store.backend import install
@@ -96,7 +96,7 @@ def test_a_member_does_not_start_where_a_restore_has_failed(held: Content, tmp_p
     damaged = replace(held, stored=[*held.stored, held.stored[0]])
     with pytest.raises(StoreCorrupt, match="out of order"):
         restore(damaged, member(tmp_path))
-    with pytest.raises(ForeignFolder, match="was cut off or has failed"):
+    with pytest.raises(ForeignDirectory, match="was cut off or has failed"):
         load_or_format(tmp_path / "a", 0, "a")
     restore(held, member(tmp_path))
 
@@ -138,7 +138,7 @@ def test_a_restore_that_is_killed_anywhere_leaves_nothing_that_starts_wrongly(he
                 restore(held, wanted)
         else:
             if folder.exists() and any(folder.iterdir()):
-                with pytest.raises(ForeignFolder, match="was cut off"):
+                with pytest.raises(ForeignDirectory, match="was cut off"):
                     load_or_format(folder, 0, "a")
             restore(held, wanted)
         starts_as_restored(folder, held)

@@ -13,7 +13,7 @@ import pytest
 from raftkv_node.backup.restore import IssuedMember, is_there, restore_issued
 from raftkv_node.pb import admin_pb2, rpc_pb2
 from raftkv_node.server.datadir import unfinished_restore
-from raftkv_node.server.datadir.identity import RESTORING, ForeignFolder, load_or_format
+from raftkv_node.server.datadir.identity import RESTORING, ForeignDirectory, load_or_format
 from raftkv_node.store import StoreCorrupt
 from raftkv_operator.api import constants
 from raftkv_operator.api.location import BackupLocation
@@ -54,7 +54,7 @@ def test_m1_the_disk_that_a_node_has_formatted_gets_the_backup_and_no_other(tmp_
         assert node.stop() == 0
         wanted = IssuedMember(node.data_dir, issued(node, disk), "default", "demo", formatted=True, origin="a.db")
         others = issued(node, os.urandom(16))
-        with pytest.raises(ForeignFolder, match="for which the ids were issued"):
+        with pytest.raises(ForeignDirectory, match="for which the ids were issued"):
             restore_issued(held, replace(wanted, request=others))
         with pytest.raises(StoreCorrupt):
             restore_issued(replace(held, stored=[*held.stored, held.stored[0]]), wanted)
@@ -64,7 +64,7 @@ def test_m1_the_disk_that_a_node_has_formatted_gets_the_backup_and_no_other(tmp_
         assert node.stop() == 0
         restore_issued(held, wanted)
         assert is_there(wanted)
-        with pytest.raises(ForeignFolder, match=r"made of a\.db already, and can no more be made of b\.db"):
+        with pytest.raises(ForeignDirectory, match=r"made of a\.db already, and can no more be made of b\.db"):
             is_there(replace(wanted, origin="b.db"))
         node.start()
         described = node.describe()

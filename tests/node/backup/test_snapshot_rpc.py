@@ -15,7 +15,7 @@ import pytest
 from raftkv_node.backup.etcd_file import SnapshotFile
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.services import snapshot_save
-from raftkv_node.server.services.snapshot_save import FOLDER, MAX_SNAPSHOTS
+from raftkv_node.server.services.snapshot_save import DIRECTORY, MAX_SNAPSHOTS
 from raftkv_node.server.streams.multi_step_calls import ServerStream
 from raftkv_node.store.errors import TOO_MANY_REQUESTS
 
@@ -35,7 +35,7 @@ def three(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 
 def files(member: NodeProcess) -> list[Path]:
-    return list((member.data_dir / FOLDER).glob("*"))
+    return list((member.data_dir / DIRECTORY).glob("*"))
 
 
 def save(member: NodeProcess, path: Path) -> SnapshotFile:
@@ -96,7 +96,7 @@ def test_a_learner_and_a_member_without_a_quorum_save_what_they_have(tmp_path: P
             wait_until("learner", lambda: "\netcd_server_is_learner 1" in joiner.get("/metrics")[1])
             wait_until("caught up", lambda: joiner.metric("etcd_debugging_mvcc_keys_total") == 1)
             assert len(list(save(joiner, tmp_path / "of the learner").records())) == 1
-            left_behind = first.data_dir / FOLDER / "1.db"
+            left_behind = first.data_dir / DIRECTORY / "1.db"
             first.kill()
             left_behind.parent.mkdir(exist_ok=True)
             left_behind.write_bytes(b"half")

@@ -26,7 +26,7 @@ from raftkv_node.server.metrics.collector import Metrics
 from raftkv_node.server.peers.generations import PeerGenerations
 from raftkv_node.server.runtime.faults import INTERNAL_FAULT, RequestFault
 from raftkv_node.server.runtime.log import Logger
-from raftkv_node.server.runtime.responses import Answers
+from raftkv_node.server.runtime.responses import Responses
 from raftkv_node.server.runtime.workers import MAX_QUEUED_JOBS, Workers
 from raftkv_node.server.services.cold_reads import cold_job
 from raftkv_node.store import commands
@@ -361,7 +361,7 @@ def test_a_fault_in_a_cold_read_is_answered_and_told() -> None:
     def mistaken() -> bytes:
         return bytes([int("a mistake")])
 
-    job = cold_job(ColdRead(Pins(), 1, mistaken), Method.RANGE, 7, Answers(Engine()))
+    job = cold_job(ColdRead(Pins(), 1, mistaken), Method.RANGE, 7, Responses(Engine()))
     with pytest.raises(RequestFault) as fault:
         job()
     assert isinstance(fault.value.__cause__, ValueError) and fault.value.method == Method.RANGE

@@ -14,7 +14,7 @@ PASSWORD_TOO_LONG = EtcdError(UNKNOWN, "bcrypt: password length exceeds 72 bytes
 """The error for an overlong password, with the exact text that etcd returns."""
 
 
-def is_password(password: str, hashed: bytes) -> bool:
+def password_matches(password: str, hashed: bytes) -> bool:
     """Returns True if `hashed` is the hash of `password`. Takes as long as hashing the password."""
     import bcrypt
 

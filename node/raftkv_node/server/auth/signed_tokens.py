@@ -24,7 +24,7 @@ from cryptography.hazmat.primitives.asymmetric import ec, ed25519, rsa
 from raftkv_node.config.auth_token import AuthToken
 from raftkv_node.store.auth.sessions import encode_proof, hash_token
 
-MAX_REMEMBERED: Final = 10_000
+MAX_CACHED_TOKENS: Final = 10_000
 MAX_TOKEN_BYTES: Final = 8192
 _CURVES: Final = {"ES256": "secp256r1", "ES384": "secp384r1", "ES512": "secp521r1"}
 _KEYS: Final[dict[str, tuple[str, tuple[type, ...]]]] = {
@@ -74,7 +74,7 @@ class SignedTokens:
         verified = self._verify(token, now)
         if verified is None:
             return hash_token(token)
-        if len(self._cache) >= MAX_REMEMBERED:
+        if len(self._cache) >= MAX_CACHED_TOKENS:
             del self._cache[next(iter(self._cache))]
         self._cache[token] = verified
         return verified[0]

@@ -14,7 +14,7 @@ from raftkv_node.server.consensus.prefetch import MAX_ENTRIES_AHEAD, Ahead
 from raftkv_node.server.consensus.replica import Replica
 from raftkv_node.server.consensus.writes import NOBODY, Proposal, Writes
 from raftkv_node.server.metrics.collector import Metrics
-from raftkv_node.server.runtime.responses import Answers
+from raftkv_node.server.runtime.responses import Responses
 from raftkv_node.store import commands
 from raftkv_node.store.apply.state_machine import Result
 from raftkv_node.store.errors import EtcdError, UnknownCommand
@@ -78,7 +78,7 @@ class Applier:
         store: Store,
         replica: Replica,
         writes: Writes,
-        answers: Answers,
+        answers: Responses,
         metrics: Metrics,
         ahead: Ahead,
         notify: Callable[[Sequence[RevisionEvents]], None],

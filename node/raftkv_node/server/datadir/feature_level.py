@@ -13,7 +13,7 @@ from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.runtime.workers import Workers
 
 
-class LevelNote:
+class FeatureLevelFile:
     """Keeps the feature level file up to date. Runs on the event loop thread.
 
     No file may be written in the format of a level above `level`. The log is the exception, because its own

@@ -33,7 +33,7 @@ FILE_NAME = "identity"
 FILE_VERSION = 1
 RESTORING = "restoring"
 """A subdirectory that exists while the data directory is being restored from a backup (`backup/restore.py`)."""
-DISOWNED = (
+STALE_DISK_MESSAGE = (
     "this member's disk is older than one that it has shown, or a copy: was a volume restored? Replace the member"
 )
 _MEMBER_FILES = frozenset(
@@ -53,7 +53,7 @@ class IdentityTooNew(Newer, IdentityError):
     """Raised when a newer release wrote the file. All versions share the first line, with the checksum of the rest."""
 
 
-class ForeignFolder(IdentityError):
+class ForeignDirectory(IdentityError):
     """Raised when the directory holds data that is not a member's.
 
     Nothing in it is damaged or lost. The user must specify another directory.
@@ -254,24 +254,24 @@ def save(data_dir: Path, identity: Identity) -> None:
 def _missing_identity_error(data_dir: Path, names: list[str]) -> IdentityError:
     """Returns the error for a directory that contains `names` but no identity file."""
     if RESTORING in names:
-        return ForeignFolder(
+        return ForeignDirectory(
             f"a restore to {data_dir} was cut off or has failed: run `raftkv snapshot restore` again, or empty the "
             "folder"
         )
     if any((root / "snap" / "db").exists() or any(root.glob("wal/*.wal")) for root in (data_dir, data_dir / "member")):
-        return ForeignFolder(
+        return ForeignDirectory(
             f"{data_dir} is etcd's data folder, which RaftKV does not read (nothing was changed): start with an empty "
             "--data-dir and bring the data over with `raftkv follow`, or `raftkv snapshot save` and `restore`"
         )
     problem = f"{data_dir} holds {', '.join(names[:3])} but no identity file"
     if _MEMBER_FILES.isdisjoint(names):
-        return ForeignFolder(
+        return ForeignDirectory(
             f"{problem}: it is no member's data folder (nothing was changed); give an empty --data-dir"
         )
     return IdentityError(problem)
 
 
-def holds_member(data_dir: Path) -> bool:
+def has_member(data_dir: Path) -> bool:
     """Whether a member already exists in the data directory, so that a start does not bootstrap. Writes nothing."""
     try:
         return Identity.decode((data_dir / FILE_NAME).read_bytes()).issued
@@ -287,7 +287,7 @@ def load_or_format(data_dir: Path, number: int, name: str, ignored: Collection[s
     Entries named in `ignored` do not count as content.
 
     Raises :class:`IdentityError` if the file is damaged, or if the directory has content but no identity, because an
-    identity is never guessed for existing data. The error is a :class:`ForeignFolder` if the content is not a RaftKV
+    identity is never guessed for existing data. The error is a :class:`ForeignDirectory` if the content is not a RaftKV
     member's.
     """
     path = data_dir / FILE_NAME

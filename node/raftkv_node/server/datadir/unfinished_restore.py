@@ -27,13 +27,13 @@ def clear(data_dir: Path) -> None:
             shutil.rmtree(path) if path.is_dir() else path.unlink()
 
 
-def set_aside(data_dir: Path) -> None:
+def save_identity(data_dir: Path) -> None:
     """Moves the identity file into `restoring`, so that the directory no longer belongs to a waiting node."""
     if (data_dir / FILE_NAME).exists():
         Files().rename(data_dir / FILE_NAME, data_dir / RESTORING / FILE_NAME)
 
 
-def put_back(data_dir: Path) -> None:
+def undo(data_dir: Path) -> None:
     """Undoes a restore, and moves the saved identity file back so that the node waits again.
 
     If no identity was saved, the `restoring` directory stays, and prevents a member from starting there.
@@ -45,7 +45,7 @@ def put_back(data_dir: Path) -> None:
         (data_dir / RESTORING).rmdir()
 
 
-def give_up(data_dir: Path) -> None:
+def abandon(data_dir: Path) -> None:
     """Abandons an unfinished restore before a node starts. Raises `Owned` if another process is still running it."""
     work_dir = data_dir / RESTORING
     if not work_dir.is_dir():
@@ -53,7 +53,7 @@ def give_up(data_dir: Path) -> None:
     if not (data_dir / FILE_NAME).exists():
         lock_descriptor = lock(work_dir, "folder")
         try:
-            put_back(data_dir)
+            undo(data_dir)
         finally:
             os.close(lock_descriptor)
         return

@@ -26,7 +26,7 @@ from raftkv_node.raft import Raft
 from raftkv_node.server.consensus.reads import Reads
 from raftkv_node.server.consensus.writes import Writes
 from raftkv_node.server.leases.rules import Rule, RuleBroken
-from raftkv_node.server.runtime.responses import Answer, Answers
+from raftkv_node.server.runtime.responses import Responses, Result
 from raftkv_node.store import commands
 from raftkv_node.store.errors import LEASE_NOT_FOUND, EtcdError
 from raftkv_node.store.lease.apply import CHECKPOINT, LEADER_STAMP, SIGNED_LEASE_ID
@@ -65,7 +65,7 @@ class Lessor:
         raft: Raft,
         reads: Reads,
         writes: Writes,
-        answers: Answers,
+        answers: Responses,
         *,
         tick_seconds: float,
         election_seconds: float,
@@ -262,7 +262,7 @@ class Lessor:
         """
         term = self._term
 
-        def answered(answer: Answer) -> None:
+        def answered(answer: Result) -> None:
             if term != self._term:
                 return
             if isinstance(answer, EtcdError) and answer != LEASE_NOT_FOUND:

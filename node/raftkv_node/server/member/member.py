@@ -52,7 +52,7 @@ from raftkv_node.server.consensus.timestamps import TimeMarks
 from raftkv_node.server.consensus.writes import NOBODY, WriteLimits, Writes
 from raftkv_node.server.datadir import identity as identities
 from raftkv_node.server.datadir import newer_data
-from raftkv_node.server.datadir.feature_level import LevelNote
+from raftkv_node.server.datadir.feature_level import FeatureLevelFile
 from raftkv_node.server.datadir.identity import Identity
 from raftkv_node.server.datadir.wal_dir import configured_entries
 from raftkv_node.server.leases.keep_alives import KeepAlives
@@ -73,14 +73,14 @@ from raftkv_node.server.peers.resolver import make_resolver
 from raftkv_node.server.runtime.descriptors import WAIT_SECONDS, WaitingFiles
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.runtime.log import member as shown
-from raftkv_node.server.runtime.responses import Answers
+from raftkv_node.server.runtime.responses import Responses
 from raftkv_node.server.runtime.workers import Workers
-from raftkv_node.server.snapshots.admin_reads import ArchiveReads
+from raftkv_node.server.snapshots.admin_reads import AdminReads
 from raftkv_node.server.snapshots.receiver import Prepared, SnapshotReceiver
 from raftkv_node.server.snapshots.reclaim import committed_index
 from raftkv_node.server.snapshots.sender import SnapshotSender
-from raftkv_node.server.streams.chunked_ranges import AnswerTransport, RangeAnswers
-from raftkv_node.server.streams.multi_step_calls import SteppedCalls
+from raftkv_node.server.streams.chunked_ranges import AnswerTransport, ChunkedRanges
+from raftkv_node.server.streams.multi_step_calls import MultiStepCalls
 from raftkv_node.server.streams.range_streams import RangeStreams
 from raftkv_node.server.streams.watches import Watches
 from raftkv_node.server.transport.tls_settings import AUTO_TLS_DIRECTORY
@@ -126,7 +126,7 @@ class Member:
         founding: Configuration,
         *,
         transport: Engine,
-        answers: Answers,
+        answers: Responses,
         workers: Workers,
         metrics: Metrics,
         logger: Logger,
@@ -174,7 +174,7 @@ class Member:
             self._openings_stored,
             lambda why: logger.warn("openings of members are not kept", reason=why),
         )
-        self._level_note = LevelNote(config.data_dir, workers, logger)
+        self._level_note = FeatureLevelFile(config.data_dir, workers, logger)
         self._open_disk()
         self._build_consensus(founding, peer_generations, tls)
         self._build_membership()
@@ -234,7 +234,7 @@ class Member:
         self.pending_requests = PendingRequests(self.peers)
         self.replica = Replica(self.raft, self.log, self.peers.send, self._workers, self.metrics, self._transport.flush)
         self.sending = SnapshotSender(self.raft, self._workers, self.metrics, self._logger, self._open_source)
-        self.archives = ArchiveReads(self._workers, self.log, self._open_source, identity.cluster_id)
+        self.archives = AdminReads(self._workers, self.log, self._open_source, identity.cluster_id)
         self.receiving = SnapshotReceiver(self.raft, self._workers, self.metrics, self._logger, self)
 
     def _build_membership(self) -> None:
@@ -277,8 +277,8 @@ class Member:
             store, transport, self._workers, metrics, limit_bytes, config.watch_progress_notify_interval
         )
         self.range_streams = RangeStreams(store, self.reads, transport, self._workers, metrics, limit_bytes)
-        self.range_answers = RangeAnswers(store, transport, self._workers, limit_bytes)
-        self.stepped = SteppedCalls(self._workers)
+        self.range_answers = ChunkedRanges(store, transport, self._workers, limit_bytes)
+        self.stepped = MultiStepCalls(self._workers)
         self.lessor = Lessor(
             store,
             self.raft,
@@ -844,7 +844,7 @@ class Member:
         While a snapshot is being sent, the entries after it are kept, up to twice the retention size, because the
         receiver requests them next.
         """
-        if self.replica.installing or self.receiving.swapping:
+        if self.replica.installing or self.receiving.renaming:
             return
         log, config = self.log, self.config
         committed = self.store.committed_index
@@ -895,8 +895,8 @@ class Member:
     @property
     def busy(self) -> bool:
         """Whether any client is waiting for a response."""
-        moving = self.range_streams.moving or self.range_answers.moving
-        return bool(self.writes.pending or self.writes.waiting or self.reads.waiting or moving)
+        active = self.range_streams.active or self.range_answers.active
+        return bool(self.writes.pending or self.writes.waiting or self.reads.waiting or active)
 
     def abandon(self) -> None:
         """Fails all pending requests and closes all streams with `STOPPED`."""

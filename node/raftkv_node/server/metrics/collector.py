@@ -111,7 +111,7 @@ class SnapshotMetrics:
         """Increments the counter of `peer` in `counts`."""
         counts[peer] = counts.get(peer, 0) + 1
 
-    def took(self, durations: dict[int, Histogram], peer: int, seconds: float) -> None:
+    def observe(self, durations: dict[int, Histogram], peer: int, seconds: float) -> None:
         """Records the duration of a transfer to or from `peer`."""
         if peer not in durations:
             durations[peer] = Histogram(SNAPSHOT_BUCKETS)

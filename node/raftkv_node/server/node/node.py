@@ -33,11 +33,11 @@ from raftkv_node.server.peers.discovery import Discovery
 from raftkv_node.server.peers.forwarded import PeerCall
 from raftkv_node.server.peers.links import PeerTls
 from raftkv_node.server.runtime.calls import ClientCall
-from raftkv_node.server.runtime.descriptors import ClientRoom
+from raftkv_node.server.runtime.descriptors import ConnectionLimitLog
 from raftkv_node.server.runtime.faults import INTERNAL_FAULT, REQUEST_FAULTS, RequestFault
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.runtime.log import member as shown
-from raftkv_node.server.runtime.responses import Answers
+from raftkv_node.server.runtime.responses import Responses
 from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.server.services.admin import AdminService
 from raftkv_node.server.services.auth import AuthService
@@ -46,15 +46,15 @@ from raftkv_node.server.services.auth_gate import (
     API_VERSION_HEADER,
     AUTHORIZATION,
     HAS_LEADER,
-    Calls,
-    Door,
+    AuthGate,
+    CallBatch,
     Opened,
 )
 from raftkv_node.server.services.cluster import ClusterService
-from raftkv_node.server.services.concurrency import Keys
+from raftkv_node.server.services.concurrency import KeyAccess
 from raftkv_node.server.services.corruption import CorruptionChecks
 from raftkv_node.server.services.elections import ElectionService
-from raftkv_node.server.services.kv import KeySpace
+from raftkv_node.server.services.kv import KVService
 from raftkv_node.server.services.leases import LeaseService
 from raftkv_node.server.services.locks import LockService
 from raftkv_node.server.services.maintenance import MaintenanceService
@@ -137,13 +137,13 @@ class Node:
         self._leave_at = 0.0
         self.retiring: Identity | None = None
         self.metrics = Metrics()
-        self.answers = Answers(engine)
+        self.answers = Responses(engine)
         self.workers = Workers(WORKER_THREADS, engine.wake)
         self.admin = AdminService(self)
         self.registry = CollectorRegistry(auto_describe=False)
         self.registry.register(Collector(self.metrics, lambda: gauges(self)))
         self.probes = Probes(self)
-        self._client_room = ClientRoom(engine, logger)
+        self._client_room = ConnectionLimitLog(engine, logger)
         self._founding = founding
         self._tick_seconds = config.heartbeat_interval / 1000
         self._next_tick = monotonic()
@@ -168,7 +168,7 @@ class Node:
 
     # -- identity -----------------------------------------------------------------------------------------------------
 
-    def take_identity(self, identity: Identity) -> None:
+    def adopt_identity(self, identity: Identity) -> None:
         """Saves a newly issued identity and starts running as that member."""
         folder = self.config.data_dir
         if identities.load_or_format(folder, self.config.number, self.config.name) != self.identity:
@@ -196,12 +196,12 @@ class Node:
         if member.log.on_durable is None:
             member.log.on_durable = self._wake_for_flush
         self.member, self._member_since = member, monotonic()
-        self.key_space = KeySpace(self.config, member, self.answers, self.workers, self.metrics)
+        self.key_space = KVService(self.config, member, self.answers, self.workers, self.metrics)
         self.cluster = ClusterService(self.config, member)
         self.maintenance = MaintenanceService(self.config, member, self.workers, self.logger)
         self.saving = SnapshotService(self.config.data_dir, member, self.workers, self.logger)
         self.corruption = CorruptionChecks(self.config, member, self.workers, self.logger)
-        self.door = Door(
+        self.door = AuthGate(
             member, self.admin.token, self._serve_calls, self._take_again, self._refuse, self._token_signer
         )
         auth = AuthService(self.config, member, self.answers, self.workers, self._token_signer)
@@ -210,7 +210,7 @@ class Node:
             **dict.fromkeys(self.cluster.handlers, self.cluster),
             **dict.fromkeys(leases.handlers, leases),
         }
-        keys = partial(Keys, self.key_space, member, self.answers, self.metrics)
+        keys = partial(KeyAccess, self.key_space, member, self.answers, self.metrics)
         locks = LockService(member.stepped, keys)
         self.elections = ElectionService(member.stepped, keys)
         self._services: dict[int, UnaryService] = {
@@ -377,7 +377,7 @@ class Node:
         if identity is not None:
             discovery.close()
             self._discovery = None
-            self.take_identity(identity)
+            self.adopt_identity(identity)
 
     def _tick(self, now: float) -> None:
         """Runs the periodic work of one heartbeat interval. Ticks missed while the process was paused are skipped."""
@@ -433,7 +433,7 @@ class Node:
         for request in requests:
             call = PeerCall(request.connection, request.request_id, request.method, member.peers, request.user)
             if request.method == Method.HASH_KV:
-                self.corruption.asked(call, request.message, now)
+                self.corruption.handle_hash_request(call, request.message, now)
                 continue
             if request.method != Method.LEASE_KEEP_ALIVE and request.method not in self._for_leader:
                 call.error(MALFORMED_REQUEST)
@@ -451,7 +451,7 @@ class Node:
         if refusal is not None:
             call.error(refusal)
         else:
-            self._for_leader[call.method].take(call, message, now)
+            self._for_leader[call.method].dispatch(call, message, now)
 
     # -- unary calls --------------------------------------------------------------------------------------------------
 
@@ -487,16 +487,16 @@ class Node:
                 self._come_early(member, method, call_ids, messages, metadata, now)
                 return
         if self.member is not None and self.member.store.accounts.enabled:
-            self.door.take(method, call_ids, messages, metadata, now)
+            self.door.dispatch(method, call_ids, messages, metadata, now)
         elif method in KEY_SPACE:
             self.key_space.handle(method, call_ids, messages, now)
         else:
             self._one_by_one(method, call_ids, messages, metadata, now, "")
 
-    def _serve_calls(self, calls: Calls, now: float, user: str) -> None:
+    def _serve_calls(self, calls: CallBatch, now: float, user: str) -> None:
         """Serves authorized calls that all belong to `user`, which is empty for anonymous calls."""
         if calls.method in KEY_SPACE:
-            look = self.door.user_now(calls, user)
+            look = self.door.current_user_of(calls, user)
             self.key_space.handle(calls.method, calls.call_ids, calls.messages, now, user, look)
         else:
             self._one_by_one(calls.method, calls.call_ids, calls.messages, calls.metadata, now, user)
@@ -526,7 +526,7 @@ class Node:
         for method, call_ids, messages, metadata, came in early:
             self._unary_again(method, call_ids, messages, metadata, came)
 
-    def _take_again(self, calls: Calls, came: float) -> None:
+    def _take_again(self, calls: CallBatch, came: float) -> None:
         """Retries calls that had to wait until their caller was identified."""
         self._unary_again(calls.method, calls.call_ids, calls.messages, calls.metadata, came)
 
@@ -572,7 +572,7 @@ class Node:
                 else:
                     call.error(error)
             else:
-                self._services[method].take(call, message, now)
+                self._services[method].dispatch(call, message, now)
 
     def _refusal(self) -> EtcdError | None:
         """Returns the error with which client requests are currently rejected, or None if clients are served."""
@@ -584,7 +584,7 @@ class Node:
             return WAS_REMOVED
         if self.member.store.follows and self.member.store.following.loading:
             return REPLICA_LOADING
-        if not self.corruption.serves:
+        if not self.corruption.may_serve:
             return NOT_COMPARED
         return None if self.member.opened else NOT_OPEN
 

@@ -247,7 +247,7 @@ class Admission:
         """
         if OLDER_DISK in reason or RUNS_TWICE in reason:
             self._host.save_identity(replace(self._identity, disowned=True))
-            raise Refused(Refusal.MISMATCH, f"{identities.DISOWNED} (member {by:x} reports: {reason})")
+            raise Refused(Refusal.MISMATCH, f"{identities.STALE_DISK_MESSAGE} (member {by:x} reports: {reason})")
         if BOOTSTRAPPED in reason and self._is_bootstrapping:
             raise Refused(
                 Refusal.MISMATCH,

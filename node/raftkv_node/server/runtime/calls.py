@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Protocol
 
 from raftkv_node.server.metrics.collector import Metrics
-from raftkv_node.server.runtime.responses import Answers
+from raftkv_node.server.runtime.responses import Responses
 from raftkv_node.store.errors import EtcdError
 
 
@@ -28,7 +28,7 @@ class Call(Protocol):
         """Answers with an error."""
 
 
-def answer(call: Call, result: bytes | EtcdError) -> None:
+def respond_with(call: Call, result: bytes | EtcdError) -> None:
     """Responds to `call` with `result`, which is an encoded response or an error."""
     if isinstance(result, EtcdError):
         call.error(result)
@@ -41,7 +41,7 @@ class ClientCall:
 
     forwarded = False
 
-    def __init__(self, call_id: int, method: int, answers: Answers, metrics: Metrics, user: str = "") -> None:
+    def __init__(self, call_id: int, method: int, answers: Responses, metrics: Metrics, user: str = "") -> None:
         self.call_id = call_id
         self.method = method
         self.user = user

@@ -81,7 +81,7 @@ class Connections(Protocol):
     def stats(self) -> dict[str, int]: ...
 
 
-class ClientRoom:
+class ConnectionLimitLog:
     """Logs once when clients start to be rejected for lack of descriptors, and once when that is over."""
 
     def __init__(self, connections: Connections, logger: Logger) -> None:

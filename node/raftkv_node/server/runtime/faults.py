@@ -27,7 +27,7 @@ class RequestFault(Exception):
 
 
 @contextmanager
-def faults_told(method: int, respond: Callable[[EtcdError], object]) -> Iterator[None]:
+def fault_guard(method: int, respond: Callable[[EtcdError], object]) -> Iterator[None]:
     """Context manager for the code that handles one request on a worker thread.
 
     On one of `REQUEST_FAULTS`, it passes `INTERNAL_FAULT` to `respond` for the request's caller, and raises

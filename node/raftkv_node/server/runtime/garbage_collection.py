@@ -17,7 +17,7 @@ YOUNG_SECONDS: Final = 0.02
 FREEZE_SECONDS: Final = 30.0
 
 
-class Collecting:
+class GarbageCollection:
     """Schedules garbage collection on the event loop thread. All objects that exist at its creation are frozen."""
 
     def __init__(self, now: float) -> None:
@@ -26,7 +26,7 @@ class Collecting:
         gc.set_threshold(10_000, 20, 1_000_000)
         self._collected_at = self._frozen_at = now
 
-    def look(self, now: float) -> None:
+    def tick(self, now: float) -> None:
         """Runs a collection if one is due. Called between turns."""
         if now - self._collected_at < YOUNG_SECONDS:
             return

@@ -12,8 +12,8 @@ from time import process_time
 KEPT_FREE_BYTES = 32 << 20
 """Amount of free memory at the top of a heap that is not returned to the system. It is also the largest block that is
 allocated from a heap, and the maximum that glibc allows for that."""
-LOOK_SECONDS = 1.0
-BUSY_PROCESSORS = 0.1
+CHECK_INTERVAL_SECONDS = 1.0
+BUSY_CPUS = 0.1
 """CPU usage, in cores, above which the process counts as busy. An idle member's heartbeats use a fifth of this."""
 _M_TRIM_THRESHOLD = -1
 _M_MMAP_THRESHOLD = -3
@@ -35,7 +35,7 @@ def keep_free_blocks() -> None:
         library.mallopt(_M_TRIM_THRESHOLD, KEPT_FREE_BYTES)
 
 
-class Trimming:
+class HeapTrimmer:
     """Returns free memory to the system once after each busy period.
 
     Trimming takes milliseconds, so it is done only when the process is idle and no client has to wait for it.
@@ -46,11 +46,11 @@ class Trimming:
         self._checked_at, self._cpu_seconds = now, process_time()
         self._was_busy = True
 
-    def look(self, now: float) -> None:
+    def tick(self, now: float) -> None:
         """Trims the heap if the process has become idle. Called between turns."""
-        if now - self._checked_at < LOOK_SECONDS or self._library is None:
+        if now - self._checked_at < CHECK_INTERVAL_SECONDS or self._library is None:
             return
-        busy = process_time() - self._cpu_seconds > BUSY_PROCESSORS * (now - self._checked_at)
+        busy = process_time() - self._cpu_seconds > BUSY_CPUS * (now - self._checked_at)
         if self._was_busy and not busy:
             self._library.malloc_trim(0)
         self._was_busy, self._checked_at, self._cpu_seconds = busy, now, process_time()

@@ -25,7 +25,7 @@ from pathlib import Path
 from time import perf_counter, process_time, sleep
 
 from raftkv_node.server.metrics.collector import Metrics
-from raftkv_node.server.runtime.heap import BUSY_PROCESSORS
+from raftkv_node.server.runtime.heap import BUSY_CPUS
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.util.threads import daemon
 
@@ -35,23 +35,23 @@ PAGE_BYTES = 4 << 10
 PRESENT_PAGES = 460
 """Minimum number of a region's 512 pages that must be resident. A collapse makes all of them resident."""
 INTERVAL_SECONDS = 5.0
-REST_PER_WORK = 19.0
+PAUSE_RATIO = 19.0
 """Length of the pause after a collapse, as a multiple of the time that the collapse took."""
-BUSY_REST_PER_WORK = 99.0
-"""Replaces `REST_PER_WORK` while the process is busy."""
-MIN_REST_SECONDS = 0.01
+BUSY_PAUSE_RATIO = 99.0
+"""Replaces `PAUSE_RATIO` while the process is busy."""
+MIN_PAUSE_SECONDS = 0.01
 MAX_COLLAPSES = 1000
 """Maximum number of collapses in one pass, which is about 2 GiB."""
-FORGET_PASSES = 12
+RESCAN_PASSES = 12
 """Number of passes after which all memory is rescanned. A collapsed region may have been freed and allocated again."""
-TRIES = 8
+MAX_FAILURES = 8
 """Number of failed collapses, with no success at all, after which the kernel is assumed not to support them."""
 _MADV_COLLAPSE = 25
 _ENTRY_BYTES = 8
 _OUT_OF_MEMORY = (errno.ENOMEM, errno.EBUSY)
 
 
-class Refused(Exception):
+class Unsupported(Exception):
     """Raised when the kernel does not support collapsing memory into huge pages on this host."""
 
 
@@ -79,7 +79,7 @@ def huge_bytes(smaps: str) -> int:
     return int(line.split()[1]) << 10
 
 
-def wanted() -> bool:
+def is_enabled() -> bool:
     """Returns True if the system's transparent huge page setting can be read and is not ``never``."""
     try:
         return "[never]" not in ENABLED.read_text()
@@ -110,19 +110,19 @@ class HugePages:
             try:
                 if self.run_pass():
                     self._metrics.huge_page_bytes = huge_bytes(Path("/proc/self/smaps_rollup").read_text())
-            except (Refused, OSError) as error:
+            except (Unsupported, OSError) as error:
                 self._logger.info("memory is not collapsed to huge pages", reason=str(error))
                 return
 
     def run_pass(self) -> int:
         """Collapses the eligible regions and returns their number.
 
-        Raises `Refused` or `OSError` if collapsing is not possible on this host.
+        Raises `Unsupported` or `OSError` if collapsing is not possible on this host.
         """
         self._passes += 1
-        if self._passes % FORGET_PASSES == 0:
+        if self._passes % RESCAN_PASSES == 0:
             self._collapsed.clear()
-        if not wanted():
+        if not is_enabled():
             return 0
         collapsed = 0
         for address in self._nearly_full():
@@ -138,29 +138,29 @@ class HugePages:
                 break
             if collapsed >= MAX_COLLAPSES:
                 break
-            self._rest(seconds)
+            self._pause(seconds)
         return collapsed
 
-    def _rest(self, seconds: float) -> None:
+    def _pause(self, seconds: float) -> None:
         """Sleeps after a collapse that lasted `seconds` seconds, and sleeps longer if the process is busy."""
-        pause, cpu_seconds = max(MIN_REST_SECONDS, REST_PER_WORK * seconds), process_time()
+        pause, cpu_seconds = max(MIN_PAUSE_SECONDS, PAUSE_RATIO * seconds), process_time()
         sleep(pause)
-        if process_time() - cpu_seconds > BUSY_PROCESSORS * pause:
-            sleep((BUSY_REST_PER_WORK - REST_PER_WORK) * seconds)
+        if process_time() - cpu_seconds > BUSY_CPUS * pause:
+            sleep((BUSY_PAUSE_RATIO - PAUSE_RATIO) * seconds)
 
     def _should_continue(self, error: int) -> bool:
         """Returns True if the pass should continue with other regions after a collapse has failed with `error`.
 
         One region can fail because it was unmapped, is shared, is in use or is used in a way that forbids a collapse.
-        The pass ends if the system or the cgroup has no memory to spare. Raises `Refused` after `TRIES` failures
+        The pass ends if the system or the cgroup has no memory to spare. Raises `Unsupported` after `MAX_FAILURES` failures
         without any success.
         """
         if error in _OUT_OF_MEMORY:
             return False
         if error != errno.EAGAIN:
             self._failures += 1
-        if self._failures >= TRIES and not self._has_succeeded:
-            raise Refused(os.strerror(error))
+        if self._failures >= MAX_FAILURES and not self._has_succeeded:
+            raise Unsupported(os.strerror(error))
         return True
 
     def _nearly_full(self) -> Iterator[int]:

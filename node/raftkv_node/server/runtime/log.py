@@ -37,7 +37,9 @@ class Logger:
         buffers = [getattr(destination, "buffer", None) for destination in self._streams]
         self._outputs = [destination for destination in buffers if isinstance(destination, Output)]
         for output in self._outputs:
-            output.told = lambda lines: self._line("warn", "log lines were dropped: nobody read them", {"lines": lines})
+            output.drop_notice = lambda lines: self._line(
+                "warn", "log lines were dropped: nobody read them", {"lines": lines}
+            )
 
     @property
     def dropped_lines(self) -> int:

@@ -17,7 +17,7 @@ from typing import TextIO
 
 from raftkv_node.config import LogRotation, NodeConfig
 from raftkv_node.server.runtime.log import Logger
-from raftkv_node.server.runtime.output import Output, settle_at_exit
+from raftkv_node.server.runtime.output import Output, drain_at_exit
 
 _FILE_MODE = 0o600
 _DAY_SECONDS = 24 * 3600
@@ -38,7 +38,7 @@ def open_logger(config: NodeConfig) -> Logger:
             failures[name] = error.strerror
             streams["stderr"] = sys.stderr
         else:
-            settle_at_exit(file)
+            drain_at_exit(file)
             streams[name] = io.TextIOWrapper(file, encoding="utf-8", errors="backslashreplace")  # type: ignore[type-var]
     first, *others = streams.values()
     logger = Logger(config.log_level, config.log_format, first, copies=others)

@@ -28,10 +28,10 @@ if TYPE_CHECKING:
 
 MAX_WAITING_BYTES = 1 << 20
 """Maximum amount of queued output. A single write that is larger is still kept."""
-SETTLE_SECONDS = 1.0
+DRAIN_TIMEOUT_SECONDS = 1.0
 """Maximum time that the process waits at exit for queued output to be written."""
 _LOG_FILES: list[Output] = []
-"""Outputs besides the standard streams that `settle` waits for."""
+"""Outputs besides the standard streams that `drain` waits for."""
 
 
 def _default_drop_notice(lines: int) -> str:
@@ -52,7 +52,7 @@ class Output(io.RawIOBase):
         self._unreported_lines = 0
         self.dropped_lines = 0
         """Total number of lines that were dropped."""
-        self.told: Callable[[int], str] = _default_drop_notice
+        self.drop_notice: Callable[[int], str] = _default_drop_notice
         """Formats the line that reports the number of dropped lines."""
         daemon("output", self._run).start()
 
@@ -80,7 +80,7 @@ class Output(io.RawIOBase):
             self._changed.notify_all()
         return len(chunk)
 
-    def settle(self, seconds: float = SETTLE_SECONDS) -> bool:
+    def drain(self, seconds: float = DRAIN_TIMEOUT_SECONDS) -> bool:
         """Waits up to `seconds` for the queue to be written. Returns True if everything was written."""
         deadline = monotonic() + seconds
         with self._changed:
@@ -104,7 +104,7 @@ class Output(io.RawIOBase):
                 self._queued_bytes -= len(data)
             try:
                 if unreported:
-                    self._write_all(f"{self.told(unreported)}\n".encode(errors="backslashreplace"))
+                    self._write_all(f"{self.drop_notice(unreported)}\n".encode(errors="backslashreplace"))
                     unreported = 0
                 self._write_all(data)
             except OSError:  # A closed pipe or a full disk must not stop the node, and the next write may succeed.
@@ -136,7 +136,7 @@ def outputs() -> Iterator[None]:
     try:
         yield
     finally:
-        settle()
+        drain()
         sys.stdout, sys.stderr = originals
 
 
@@ -150,24 +150,24 @@ def _non_blocking(stream: TextIO) -> TextIO:
     )  # type: ignore[type-var]
 
 
-def settle() -> None:
-    """Waits up to `SETTLE_SECONDS` for all queued output to be written."""
-    deadline = monotonic() + SETTLE_SECONDS
+def drain() -> None:
+    """Waits up to `DRAIN_TIMEOUT_SECONDS` for all queued output to be written."""
+    deadline = monotonic() + DRAIN_TIMEOUT_SECONDS
     for stream in (sys.stdout, sys.stderr):
         buffer = getattr(stream, "buffer", None)
         if isinstance(buffer, Output):
             stream.flush()
-            buffer.settle(deadline - monotonic())
+            buffer.drain(deadline - monotonic())
     for output in _LOG_FILES:
-        output.settle(deadline - monotonic())
+        output.drain(deadline - monotonic())
 
 
-def settle_at_exit(output: Output) -> None:
-    """Makes `settle` also wait for `output`."""
+def drain_at_exit(output: Output) -> None:
+    """Makes `drain` also wait for `output`."""
     _LOG_FILES.append(output)
 
 
-def descriptor_that_fails(stream: TextIO) -> int:
+def non_blocking_descriptor(stream: TextIO) -> int:
     """Returns a descriptor for code that writes directly, as `faulthandler` does from a signal handler.
 
     If `stream` is a pipe or a terminal, the result is a separate descriptor whose writes fail instead of blocking.

@@ -12,28 +12,28 @@ from typing import Final, Protocol
 
 from raftkv_node.store.errors import EtcdError
 
-Answer = bytes | EtcdError
-Done = Callable[[Answer], None]
+Result = bytes | EtcdError
+Done = Callable[[Result], None]
 
 
-class Replier(Protocol):
+class ResponseTransport(Protocol):
     """The part of the engine that answers calls."""
 
     def reply(self, call_ids: Sequence[int], messages: Sequence[bytes]) -> None: ...
     def reply_errors(self, errors: Sequence[tuple[int, int, str]]) -> None: ...
 
 
-class Answers:
+class Responses:
     """Buffers replies and errors until :meth:`flush`. The engine ignores those for calls that have already ended."""
 
-    def __init__(self, engine: Replier) -> None:
+    def __init__(self, engine: ResponseTransport) -> None:
         self._engine = engine
         self._ids: list[int] = []
         self._messages: list[bytes] = []
         self._errors: list[tuple[int, int, str]] = []
         self._internal: dict[int, Done] = {}
         self._internal_calls = 0
-        self._from_workers: Final[deque[tuple[int, Answer]]] = deque()
+        self._from_workers: Final[deque[tuple[int, Result]]] = deque()
 
     def expect(self, done: Done) -> int:
         """Allocates and returns the ID for an internal call. `done` receives the call's response."""
@@ -94,9 +94,9 @@ class Answers:
                 done(result)
         return bool(internal)
 
-    def _take_internal(self) -> list[tuple[int, Answer]]:
+    def _take_internal(self) -> list[tuple[int, Result]]:
         """Removes the responses to internal calls from the buffers, and returns them."""
-        internal: list[tuple[int, Answer]] = []
+        internal: list[tuple[int, Result]] = []
         if any(call_id < 0 for call_id in self._ids):
             kept = [
                 (buffered_id, message)

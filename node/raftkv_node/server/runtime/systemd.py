@@ -10,14 +10,14 @@ from raftkv_node.server.runtime.log import Logger
 _SEND_TIMEOUT_SECONDS = 1.0
 
 
-def is_notified() -> bool:
+def expects_notifications() -> bool:
     """Whether a service manager waits for notifications."""
     return bool(os.environ.get("NOTIFY_SOCKET"))
 
 
 def notify(state: str, logger: Logger) -> None:
     """Send a state such as ``READY=1``, if a service manager waits for it. A failure is only logged."""
-    if not is_notified():
+    if not expects_notifications():
         return
     name = os.environ["NOTIFY_SOCKET"]
     try:

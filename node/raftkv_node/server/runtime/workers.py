@@ -31,7 +31,7 @@ Job = Callable[[], None]
 Queue = SimpleQueue[Job | None]
 
 
-class Ending(Exception):
+class ShuttingDown(Exception):
     """Raised in a long-running job to stop it when the process shuts down."""
 
 
@@ -68,8 +68,8 @@ class Workers:
             self._long_thread.start()
         self._long_queue.put(job)
 
-    def run_apart(self, job: Job) -> None:
-        """Runs a job that may take minutes on its own low-priority thread. The job must call `rest` often."""
+    def run_dedicated(self, job: Job) -> None:
+        """Runs a job that may take minutes on its own low-priority thread. The job must call `pause` often."""
 
         def run() -> None:
             be_nice()
@@ -83,10 +83,10 @@ class Workers:
         self._dedicated.append(daemon("worker-apart", run))
         self._dedicated[-1].start()
 
-    def rest(self, seconds: float) -> None:
-        """Pauses a `run_apart` job for `seconds`. Raises `Ending` if the process is shutting down."""
+    def pause(self, seconds: float) -> None:
+        """Pauses a `run_dedicated` job for `seconds`. Raises `ShuttingDown` if the process is shutting down."""
         if self._shutting_down.wait(seconds):
-            raise Ending
+            raise ShuttingDown
 
     def _run_long(self) -> None:
         be_nice(LONG_JOB_NICE)
@@ -101,7 +101,7 @@ class Workers:
             self._wake()
 
     def close(self, timeout_seconds: float = 5.0) -> None:
-        """Stops the worker threads after their queued jobs, and interrupts `run_apart` jobs. Long jobs are not
+        """Stops the worker threads after their queued jobs, and interrupts `run_dedicated` jobs. Long jobs are not
         awaited."""
         self._shutting_down.set()
         for _ in self._threads:

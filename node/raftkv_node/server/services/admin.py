@@ -39,7 +39,7 @@ from raftkv_node.server.membership.tickets import HOLD_SECONDS, VALID_SECONDS
 from raftkv_node.server.runtime import versions
 from raftkv_node.server.runtime.calls import Call
 from raftkv_node.server.services import follow
-from raftkv_node.server.services.host import Host
+from raftkv_node.server.services.host import NodeContext
 from raftkv_node.server.services.unary import UnaryService
 from raftkv_node.store.errors import (
     FAILED_PRECONDITION,
@@ -92,7 +92,7 @@ class TokenFile:
 class AdminService(UnaryService):
     """The RPCs of ``raftkv.admin.v1.Admin``."""
 
-    def __init__(self, host: Host) -> None:
+    def __init__(self, host: NodeContext) -> None:
         self._host = host
         self.token = TokenFile(host.config.admin_token_file)
         super().__init__((ADMIN,))
@@ -113,7 +113,7 @@ class AdminService(UnaryService):
         else:
             allowed = not self.token.is_set
         if allowed:
-            self.take(call, message, now)
+            self.dispatch(call, message, now)
         else:
             call.error(NO_TOKEN)
 
@@ -148,7 +148,7 @@ class AdminService(UnaryService):
                 for alarm, member_id in sorted(member.store.alarms.raised)
                 if member_id != host.identity.member_id or not member.quota.exceeded
             )
-            response.ring_size_bytes, response.ring_used_bytes = ring_bytes(member.log, host.config)
+            response.ring_size_bytes, response.ring_used_bytes = log_buffer_bytes(member.log, host.config)
             response.leader_id = member.leader_id
             response.term = raft.term
             response.commit_index = raft.commit_index
@@ -191,7 +191,7 @@ class AdminService(UnaryService):
             call.error(_failed_precondition(str(error)))
             return
         if host.member is None:
-            host.take_identity(issued)
+            host.adopt_identity(issued)
         call.ok(response.SerializeToString())
 
     # -- configuration ------------------------------------------------------------------------------------------------
@@ -349,13 +349,13 @@ class AdminService(UnaryService):
         if self._host.member is None:
             call.error(NOT_LEADER)
         else:
-            follow.take_step(self._host.member, call, request, now)
+            follow.propose_step(self._host.member, call, request, now)
 
     def _followed_keys(self, call: Call, request: admin_pb2.FollowedKeysRequest, now: float) -> None:
         if self._host.member is None:
             call.error(NOT_LEADER)
         else:
-            follow.tell_keys(self._host.member, call, request, now)
+            follow.list_keys(self._host.member, call, request, now)
 
     # -- retirement ----------------------------------------------------------------------------------------------------
 
@@ -417,7 +417,7 @@ def own_role(member: Member) -> admin_pb2.Role:
     return admin_pb2.ROLE_STANDBY if member.is_standby else admin_pb2.ROLE_LEARNER
 
 
-def ring_bytes(log: Log, config: NodeConfig) -> tuple[int, int]:
+def log_buffer_bytes(log: Log, config: NodeConfig) -> tuple[int, int]:
     """Returns the log buffer's total and used size in bytes. Both are 0 in disk mode."""
     if config.adr_path is None:
         return 0, 0

@@ -17,11 +17,11 @@ from google.protobuf.message import Message
 from raftkv_node.api.methods import AUTH
 from raftkv_node.config import NodeConfig
 from raftkv_node.pb import auth_pb2, rpc_pb2
-from raftkv_node.server.auth.passwords import MAX_PASSWORD_BYTES, PASSWORD_TOO_LONG, hash_password, is_password
+from raftkv_node.server.auth.passwords import MAX_PASSWORD_BYTES, PASSWORD_TOO_LONG, hash_password, password_matches
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.runtime.calls import ClientCall
-from raftkv_node.server.runtime.faults import faults_told
-from raftkv_node.server.runtime.responses import Answers
+from raftkv_node.server.runtime.faults import fault_guard
+from raftkv_node.server.runtime.responses import Responses
 from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.server.services.member_service import MemberService
 from raftkv_node.store import commands
@@ -68,7 +68,7 @@ class AuthService(MemberService):
         self,
         config: NodeConfig,
         member: Member,
-        answers: Answers,
+        answers: Responses,
         workers: Workers,
         signed_tokens: SignedTokens | None = None,
     ) -> None:
@@ -131,7 +131,7 @@ class AuthService(MemberService):
             return
 
         def job() -> None:
-            with faults_told(call.method, lambda error: self._workers.done.append(partial(call.error, error))):
+            with fault_guard(call.method, lambda error: self._workers.done.append(partial(call.error, error))):
                 request.hashedPassword = hash_password(password, cost)
             self._workers.done.append(partial(self.propose, kind, call, request, now))
 
@@ -168,8 +168,8 @@ class AuthService(MemberService):
         revision = self._member.store.accounts.revision
 
         def job() -> None:
-            with faults_told(call.method, lambda error: self._workers.done.append(partial(call.error, error))):
-                matches = is_password(password, user.password)
+            with fault_guard(call.method, lambda error: self._workers.done.append(partial(call.error, error))):
+                matches = password_matches(password, user.password)
             if not matches:
                 callback = partial(call.error, AUTH_FAILED)
             elif self._signed_tokens is None:
@@ -212,7 +212,7 @@ class AuthService(MemberService):
             accounts = self._member.store.accounts
             return rpc_pb2.AuthStatusResponse(enabled=accounts.enabled, authRevision=accounts.revision)
 
-        self.answer_when_current(call, build_response, now)
+        self.respond_after_read_index(call, build_response, now)
 
     def _authorize_query(self, user: str, is_own: Callable[[auth_pb2.User], bool]) -> EtcdError | None:
         """Returns the error if `user` may not read a user or role, or None.
@@ -236,13 +236,13 @@ class AuthService(MemberService):
             user = self._member.store.accounts.users.get(request.name)
             return USER_NOT_FOUND if user is None else rpc_pb2.AuthUserGetResponse(roles=user.roles)
 
-        self.answer_when_current(call, build_response, now)
+        self.respond_after_read_index(call, build_response, now)
 
     def _user_list(self, call: ClientCall, _request: Message, now: float) -> None:
         def build_response() -> Message:
             return rpc_pb2.AuthUserListResponse(users=sorted(self._member.store.accounts.users))
 
-        self.answer_when_current(call, build_response, now)
+        self.respond_after_read_index(call, build_response, now)
 
     def _role_get(self, call: ClientCall, request: rpc_pb2.AuthRoleGetRequest, now: float) -> None:
         def build_response() -> Message | EtcdError:
@@ -254,10 +254,10 @@ class AuthService(MemberService):
                 return ROLE_NOT_FOUND
             return rpc_pb2.AuthRoleGetResponse(perm=[ALL_KEYS] if request.role == ROOT else role.keyPermission)
 
-        self.answer_when_current(call, build_response, now)
+        self.respond_after_read_index(call, build_response, now)
 
     def _role_list(self, call: ClientCall, _request: Message, now: float) -> None:
         def build_response() -> Message:
             return rpc_pb2.AuthRoleListResponse(roles=sorted(self._member.store.accounts.roles))
 
-        self.answer_when_current(call, build_response, now)
+        self.respond_after_read_index(call, build_response, now)

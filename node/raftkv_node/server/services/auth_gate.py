@@ -56,7 +56,7 @@ ADMIN_TOKEN_METHODS: Final = ADMIN_METHODS | {
 a lost root password. The token's holder can add members, and so has access to all data anyway."""
 
 
-class Calls:
+class CallBatch:
     """A batch of calls to one method."""
 
     __slots__ = ("call_ids", "messages", "metadata", "method")
@@ -74,16 +74,16 @@ class Calls:
         self.metadata.append(metadata)
 
 
-Serve = Callable[[Calls, float, str], None]
+Serve = Callable[[CallBatch, float, str], None]
 """Callback that serves calls. It receives the calls, their arrival time and their user."""
-Redispatch = Callable[[Calls, float], None]
+Redispatch = Callable[[CallBatch, float], None]
 """Callback that dispatches calls again, as if they had just arrived."""
 Reject = Callable[[int, list[int], EtcdError], None]
 Opened = Callable[[bytes, EtcdError | None], None]
 """Callback that receives the hash of a stream's token, and the error if the stream is rejected."""
 
 
-class Door:
+class AuthGate:
     """The auth gate, which authenticates and authorizes calls before they are served."""
 
     def __init__(
@@ -106,7 +106,7 @@ class Door:
         self.waiting = 0
         """Number of calls that wait for a linearizable read before they are checked again."""
 
-    def take(
+    def dispatch(
         self,
         method: int,
         call_ids: list[int],
@@ -118,8 +118,8 @@ class Door:
 
         The other calls are checked again after a linearizable read, and are rejected only then.
         """
-        by_user: dict[str, Calls] = {}
-        to_recheck = Calls(method)
+        by_user: dict[str, CallBatch] = {}
+        to_recheck = CallBatch(method)
         same_for_all = ACCESS.get(method) == Access.PER_RESOURCE  # the result then does not depend on the message
         seen: dict[_engine.Metadata, str | EtcdError] = {}
         for position, call_id in enumerate(call_ids):
@@ -128,7 +128,7 @@ class Door:
             if user is None or not same_for_all:
                 user = seen[values] = self._user(method, message, values)
             if not isinstance(user, EtcdError):
-                by_user.setdefault(user, Calls(method)).add(call_id, message, values)
+                by_user.setdefault(user, CallBatch(method)).add(call_id, message, values)
             elif self._is_up_to_date:
                 self._reject(method, [call_id], user)
             else:
@@ -182,7 +182,7 @@ class Door:
             return True
         return metadata is not None and self._admin_token.has(metadata[AUTHORIZATION])
 
-    def _recheck(self, calls: Calls, received_at: float, error: EtcdError | None) -> None:
+    def _recheck(self, calls: CallBatch, received_at: float, error: EtcdError | None) -> None:
         self.waiting -= len(calls.call_ids)
         if error is not None:
             self._reject(calls.method, calls.call_ids, error)
@@ -222,7 +222,7 @@ class Door:
         user = self._user(method, b"", metadata)
         return user if isinstance(user, EtcdError) else None
 
-    def user_now(self, calls: Calls, user: str) -> Callable[[int], str]:
+    def current_user_of(self, calls: CallBatch, user: str) -> Callable[[int], str]:
         """Returns a function that gives a call's user at the time when the call is answered.
 
         If users or roles have changed since the call arrived, the function checks the token again. It raises

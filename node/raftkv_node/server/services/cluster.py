@@ -31,7 +31,7 @@ from raftkv_node.server.datadir.identity import member_id
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.membership.configuration_changes import is_caught_up
 from raftkv_node.server.membership.members import attributes, encode_attributes, member_list
-from raftkv_node.server.runtime.calls import Call, answer
+from raftkv_node.server.runtime.calls import Call, respond_with
 from raftkv_node.server.services.member_service import MemberService
 from raftkv_node.store.errors import BAD_MEMBER_URLS, FAILED_PRECONDITION, EtcdError
 
@@ -86,7 +86,7 @@ class ClusterService(MemberService):
         deadline = now + self._config.request_timeout_seconds
         target = request.ID if isinstance(request, rpc_pb2.MemberRemoveRequest) else 0
         removes = target in self._member.configuration.members
-        answered = partial(self._removal_answered if removes else answer, call)
+        answered = partial(self._removal_answered if removes else respond_with, call)
         message = request.SerializeToString()
         if call.forwarded or not self._member.ask_leader(call.method, message, deadline, answered, call.user):
             call.error(NO_LEADER)
@@ -95,7 +95,7 @@ class ClusterService(MemberService):
 
     def _removal_answered(self, call: Call, result: bytes | EtcdError) -> None:
         if self._removals.pop(call, None) is not None:
-            answer(call, result)
+            respond_with(call, result)
 
     def tick(self) -> None:
         """Answers forwarded removals from this member's own log.
@@ -122,7 +122,7 @@ class ClusterService(MemberService):
             return rpc_pb2.MemberListResponse(members=self._members())
 
         if request.linearizable:
-            self.answer_when_current(call, build_response, now)
+            self.respond_after_read_index(call, build_response, now)
         else:
             call.ok(self.respond(build_response()))
 
@@ -209,7 +209,7 @@ class ClusterService(MemberService):
             return rpc_pb2.MemberUpdateResponse(members=self._members())
 
         if known[request.ID].peer_url == urls[0]:
-            self.answer_when_current(call, build_response, now)
+            self.respond_after_read_index(call, build_response, now)
             return
         updated = admin_pb2.Identity()
         updated.CopyFrom(known[request.ID])

@@ -8,20 +8,20 @@ from functools import partial
 from queue import Full
 
 from raftkv_node.api.methods import Method
-from raftkv_node.server.runtime.faults import faults_told
-from raftkv_node.server.runtime.responses import Answers
+from raftkv_node.server.runtime.faults import fault_guard
+from raftkv_node.server.runtime.responses import Responses
 from raftkv_node.server.runtime.workers import MAX_QUEUED_JOBS, Workers
 from raftkv_node.store.errors import EtcdError
 from raftkv_node.store.reads.cold_keys import ColdKeys
 from raftkv_node.store.reads.views import ColdRead
 
 
-def cold_job(cold: ColdRead, method: int, call_id: int, answers: Answers) -> Callable[[], None]:
+def cold_job(cold: ColdRead, method: int, call_id: int, answers: Responses) -> Callable[[], None]:
     """Returns a worker job that runs one cold read and sends its response."""
 
     def job() -> None:
         try:
-            with faults_told(method, partial(answers.error_now, call_id)):
+            with fault_guard(method, partial(answers.error_now, call_id)):
                 message = cold.run()
         except EtcdError as error:
             answers.error_now(call_id, error)
@@ -35,7 +35,7 @@ class ColdKeyReads:
     """Batches single-key Range calls into worker jobs. The queue limit counts each call as if it were a separate
     job."""
 
-    def __init__(self, workers: Workers, answers: Answers) -> None:
+    def __init__(self, workers: Workers, answers: Responses) -> None:
         self._workers = workers
         self._answers = answers
         self._waiting = 0
@@ -59,7 +59,7 @@ class ColdKeyReads:
                 self._answers.error_now(call_id, error)
 
         try:
-            with faults_told(Method.RANGE, fail_remaining):
+            with fault_guard(Method.RANGE, fail_remaining):
                 for messages in cold.responses():
                     self._answers.many_ok_now(remaining[: len(messages)], messages)
                     del remaining[: len(messages)]

@@ -19,9 +19,9 @@ from raftkv_node.api.methods import Method
 from raftkv_node.pb import kv_pb2, rpc_pb2
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.metrics.collector import Metrics
-from raftkv_node.server.runtime.responses import Answers
-from raftkv_node.server.services.kv import KeySpace
-from raftkv_node.server.streams.multi_step_calls import BreakOff, Resume, Steps
+from raftkv_node.server.runtime.responses import Responses
+from raftkv_node.server.services.kv import KVService
+from raftkv_node.server.streams.multi_step_calls import Cancel, Resume, Steps
 from raftkv_node.store.errors import (
     CANCELLED,
     INTERNAL,
@@ -47,7 +47,7 @@ def concurrency_error(text: str) -> EtcdError:
     return EtcdError(UNKNOWN, text)
 
 
-def as_etcd(steps: Steps[T]) -> Steps[T]:
+def with_etcd_errors(steps: Steps[T]) -> Steps[T]:
     """Runs `steps`, and converts their errors to the code UNKNOWN as etcd does, except for `PASS_THROUGH_CODES`."""
     try:
         return (yield from steps)
@@ -57,20 +57,20 @@ def as_etcd(steps: Steps[T]) -> Steps[T]:
         raise concurrency_error(error.message) from None
 
 
-class Keys:
+class KeyAccess:
     """Access to the member's keys, leases and watches on behalf of one client call.
 
     Every operation goes through `_call` or `_listen`, and is subject to the permissions of the call's user.
     """
 
-    def __init__(self, key_space: KeySpace, member: Member, answers: Answers, metrics: Metrics, user: str) -> None:
+    def __init__(self, key_space: KVService, member: Member, answers: Responses, metrics: Metrics, user: str) -> None:
         self._user = user
         self._key_space = key_space
         self._member = member
         self._answers = answers
         self._metrics = metrics
 
-    def _call(self, method: Method, request: Message, writes: bool, resume: Resume) -> BreakOff | None:
+    def _call(self, method: Method, request: Message, writes: bool, resume: Resume) -> Cancel | None:
         """Step that issues a key-value call as if a client had sent it. The metrics count it as a client call."""
         counters = self._metrics.method(method)
         counters.started += 1
@@ -79,7 +79,7 @@ class Keys:
         self._key_space.handle(method, [call_id], [request.SerializeToString()], monotonic(), self._user)
         return None if writes else no_cleanup
 
-    def _listen(self, watches: Sequence[_Create], resume: Resume) -> BreakOff:
+    def _listen(self, watches: Sequence[_Create], resume: Resume) -> Cancel:
         """Step that waits for the first response from any of `watches`."""
         return self._member.watches.listen(watches, resume, monotonic(), self._user)
 
@@ -101,7 +101,7 @@ class Keys:
         txn = rpc_pb2.TxnResponse.FromString(response)
         return txn.header, [list(item.response_range.kvs) for item in txn.responses]
 
-    def read_patiently(self, *ranges: _Range) -> Steps[tuple[rpc_pb2.ResponseHeader, list[list[kv_pb2.KeyValue]]]]:
+    def read_with_retries(self, *ranges: _Range) -> Steps[tuple[rpc_pb2.ResponseHeader, list[list[kv_pb2.KeyValue]]]]:
         """Reads like `read`, but retries until a quorum is available. It is meant for calls that block anyway."""
         while True:
             try:
@@ -152,14 +152,14 @@ def put(key: bytes, value: bytes, lease: int) -> rpc_pb2.RequestOp:
     return rpc_pb2.RequestOp(request_put=rpc_pb2.PutRequest(key=key, value=value, lease=lease))
 
 
-def leave(keys: Keys, key: bytes, revision: int) -> Steps[rpc_pb2.ResponseHeader]:
+def leave(keys: KeyAccess, key: bytes, revision: int) -> Steps[rpc_pb2.ResponseHeader]:
     """Deletes `key` if its create revision is still `revision`."""
     delete = rpc_pb2.RequestOp(request_delete_range=rpc_pb2.DeleteRangeRequest(key=key))
     response = yield from keys.change(rpc_pb2.TxnRequest(compare=[created(key, revision)], success=[delete]))
     return response.header
 
 
-def withdraw(keys: Keys, name: bytes, position: QueuePosition) -> Steps[None]:
+def withdraw(keys: KeyAccess, name: bytes, position: QueuePosition) -> Steps[None]:
     """Deletes the key of a call that has failed, but only while an older key exists.
 
     The client may have repeated the call at another member with the same lease. Once the key is the oldest, that call
@@ -182,7 +182,7 @@ def withdraw(keys: Keys, name: bytes, position: QueuePosition) -> Steps[None]:
         )
 
 
-def stand_in_line(keys: Keys, name: bytes, lease: int, value: bytes = b"") -> Steps[QueuePosition]:
+def join_queue(keys: KeyAccess, name: bytes, lease: int, value: bytes = b"") -> Steps[QueuePosition]:
     """Joins the queue by creating the lease's key. An existing key keeps its position."""
     key = prefix_of(name)[0] + b"%x" % lease
     get = rpc_pb2.RequestOp(request_range=_Range(key=key))
@@ -194,8 +194,8 @@ def stand_in_line(keys: Keys, name: bytes, lease: int, value: bytes = b"") -> St
     return QueuePosition(key, existing.create_revision, response.header, existing, lease, value)
 
 
-def wait_in_line(
-    keys: Keys, name: bytes, position: QueuePosition, lost: EtcdError
+def wait_until_first(
+    keys: KeyAccess, name: bytes, position: QueuePosition, lost: EtcdError
 ) -> Steps[tuple[QueuePosition, rpc_pb2.ResponseHeader]]:
     """Waits until the caller's key is the oldest in the queue.
 
@@ -208,12 +208,14 @@ def wait_in_line(
         if header is not None:
             return position, header
         try:
-            position = yield from stand_in_line(keys, name, position.lease, position.value)
+            position = yield from join_queue(keys, name, position.lease, position.value)
         except EtcdError as error:
             raise lost.fresh() if error == LEASE_NOT_FOUND else error from None
 
 
-def _wait(keys: Keys, name: bytes, position: QueuePosition, lost: EtcdError) -> Steps[rpc_pb2.ResponseHeader | None]:
+def _wait(
+    keys: KeyAccess, name: bytes, position: QueuePosition, lost: EtcdError
+) -> Steps[rpc_pb2.ResponseHeader | None]:
     """Waits until the key of `position` is the oldest, and returns a response header.
 
     If the key is deleted, returns None if it came from an earlier call, and raises `lost` otherwise. A call that fails
@@ -228,7 +230,7 @@ def _wait(keys: Keys, name: bytes, position: QueuePosition, lost: EtcdError) -> 
     )
     try:
         while True:
-            header, (own_keys, older) = yield from keys.read_patiently(own, predecessor)
+            header, (own_keys, older) = yield from keys.read_with_retries(own, predecessor)
             if not own_keys or own_keys[0].create_revision != position.revision:
                 break
             if not older:

@@ -24,7 +24,7 @@ from raftkv_node.config import NodeConfig
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.consensus.writes import NOBODY
 from raftkv_node.server.member.member import Member
-from raftkv_node.server.runtime.calls import Call, answer
+from raftkv_node.server.runtime.calls import Call, respond_with
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.runtime.log import member as shown
 from raftkv_node.server.runtime.workers import Workers
@@ -52,7 +52,7 @@ class Hash(NamedTuple):
     """The member's compact revision. Only hashes with the same compact revision can be compared."""
 
 
-class Finding(NamedTuple):
+class Comparison(NamedTuple):
     """The result of a comparison of hashes."""
 
     compared: int
@@ -61,7 +61,7 @@ class Finding(NamedTuple):
     """IDs of the members that differ from the majority. The ID 0 means that hashes differ but there is no majority."""
 
 
-def compare(hashes: Mapping[int, Hash], members: int) -> Finding:
+def compare(hashes: Mapping[int, Hash], members: int) -> Comparison:
     """Compares the hashes that have the most common compact revision.
 
     `members` is the size of the cluster, including members that have not responded.
@@ -74,12 +74,14 @@ def compare(hashes: Mapping[int, Hash], members: int) -> Finding:
     }
     groups = Counter(comparable.values()).most_common()
     if len(groups) <= 1:
-        return Finding(len(comparable), frozenset())
+        return Comparison(len(comparable), frozenset())
     majority_hash, votes = groups[0]
     if votes <= members // 2:
         # A member that has not compacted yet may complete the majority. The next round then identifies the wrong one.
-        return Finding(len(comparable), frozenset({0} if len(comparable) == len(hashes) else ()))
-    return Finding(len(comparable), frozenset(member for member, value in comparable.items() if value != majority_hash))
+        return Comparison(len(comparable), frozenset({0} if len(comparable) == len(hashes) else ()))
+    return Comparison(
+        len(comparable), frozenset(member for member, value in comparable.items() if value != majority_hash)
+    )
 
 
 class _Round:
@@ -110,16 +112,16 @@ class CorruptionChecks:
         self._compared_at_compaction = 0
         self._waiting: list[tuple[Call, int, float]] = []
         """Hash requests for revisions that this member has not applied yet, as (call, revision, deadline)."""
-        self.serves = not config.checks_at_start
+        self.may_serve = not config.checks_at_start
         """Whether clients may be served. False until the check at startup, if enabled, has found no fault in this
         member."""
         self._connect_deadline = 0.0
 
     def tick(self, now: float) -> None:
         """Starts a comparison if one is due, and retries the waiting hash requests."""
-        if not self.serves and not self._connect_deadline:
+        if not self.may_serve and not self._connect_deadline:
             self._connect_deadline = now + CONNECT_TIMEOUT_SECONDS
-        if not self.serves and not self._busy:
+        if not self.may_serve and not self._busy:
             self._check_at_start(now)
         if self._round is not None:
             for disconnected in self._round.awaited - set(self._member.peers.connected) - {self._own_id}:
@@ -167,7 +169,7 @@ class CorruptionChecks:
             if not member.pending_requests.ask(other, Method.HASH_KV, message, deadline, done):
                 round_.awaited.discard(other)
         self._hash(
-            round_.revision, partial(self._record_hash, round_, self._own_id), PAUSE_RATIO if self.serves else 0.0
+            round_.revision, partial(self._record_hash, round_, self._own_id), PAUSE_RATIO if self.may_serve else 0.0
         )
 
     def _record_hash(self, round_: _Round, member: int, result: bytes | EtcdError) -> None:
@@ -227,7 +229,7 @@ class CorruptionChecks:
         member = self._member
         others = set(member.configuration.ids) - {self._own_id}
         if not others and self._own_id in member.configuration.ids:
-            self.serves = True
+            self.may_serve = True
         elif now >= self._connect_deadline or others <= set(member.peers.connected):
             self._compare(now + STARTUP_HASH_TIMEOUT_SECONDS, self._evaluate_at_start)
 
@@ -243,12 +245,12 @@ class CorruptionChecks:
                 f"the data of this member differ from the others' at revision {round_.revision}",
                 remedy="replace this member",
             )
-        self.serves = True
+        self.may_serve = True
         self._logger.info("data are compared before clients are served", members=comparison.compared)
 
     # -- serving hash requests -----------------------------------------------------------------------------------------
 
-    def asked(self, call: Call, message: bytes, now: float) -> None:
+    def handle_hash_request(self, call: Call, message: bytes, now: float) -> None:
         """Handles another member's request for this member's hash."""
         try:
             revision = rpc_pb2.HashKVRequest.FromString(message).revision
@@ -264,15 +266,15 @@ class CorruptionChecks:
         if self._member.store.revision < revision and now < deadline:
             self._waiting.append((call, revision, deadline))
         else:
-            self._hash(revision, partial(answer, call), PAUSE_RATIO)
+            self._hash(revision, partial(respond_with, call), PAUSE_RATIO)
 
     def _hash(self, revision: int, done: Callable[[bytes | EtcdError], None], pause_ratio: float) -> None:
         """Hashes this member's data up to `revision` on a background thread, and passes the result to `done`."""
         try:
             cold = self._member.store.start_hash(
-                revision, lambda work_seconds: self._workers.rest(pause_ratio * work_seconds)
+                revision, lambda work_seconds: self._workers.pause(pause_ratio * work_seconds)
             )
         except EtcdError as error:
             done(error)
             return
-        self._workers.run_apart(lambda: self._workers.done.append(partial(done, cold.run())))
+        self._workers.run_dedicated(lambda: self._workers.done.append(partial(done, cold.run())))

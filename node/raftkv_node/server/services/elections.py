@@ -14,20 +14,20 @@ from raftkv_node.api.methods import ELECTION
 from raftkv_node.pb import election_pb2, kv_pb2, rpc_pb2
 from raftkv_node.server.runtime.calls import ClientCall
 from raftkv_node.server.services.concurrency import (
-    Keys,
-    as_etcd,
+    KeyAccess,
     concurrency_error,
     created,
     first,
+    join_queue,
     leave,
     prefix_of,
     put,
-    stand_in_line,
-    wait_in_line,
+    wait_until_first,
+    with_etcd_errors,
     withdraw,
 )
 from raftkv_node.server.services.unary import UnaryService
-from raftkv_node.server.streams.multi_step_calls import ServerStream, SteppedCalls, Steps
+from raftkv_node.server.streams.multi_step_calls import MultiStepCalls, ServerStream, Steps
 from raftkv_node.store.errors import MALFORMED_REQUEST, EtcdError
 
 NO_LEADER_KEY: Final = concurrency_error('"leader" field must be provided')
@@ -40,32 +40,32 @@ _Create = rpc_pb2.WatchCreateRequest
 class ElectionService(UnaryService):
     """Handles the RPCs of etcd's Election service."""
 
-    def __init__(self, calls: SteppedCalls, keys: Callable[[str], Keys]) -> None:
+    def __init__(self, calls: MultiStepCalls, keys: Callable[[str], KeyAccess]) -> None:
         self._calls = calls
         self._keys = keys
         super().__init__((ELECTION,))
 
     def _campaign(self, call: ClientCall, request: election_pb2.CampaignRequest, _now: float) -> None:
-        self._calls.begin(call, as_etcd(_campaign(self._keys(call.user), request)), may_wait=True)
+        self._calls.begin(call, with_etcd_errors(_campaign(self._keys(call.user), request)), may_wait=True)
 
     def _proclaim(self, call: ClientCall, request: election_pb2.ProclaimRequest, _now: float) -> None:
-        self._calls.begin(call, as_etcd(_proclaim(self._keys(call.user), request)), may_wait=False)
+        self._calls.begin(call, with_etcd_errors(_proclaim(self._keys(call.user), request)), may_wait=False)
 
     def _resign(self, call: ClientCall, request: election_pb2.ResignRequest, _now: float) -> None:
-        self._calls.begin(call, as_etcd(_resign(self._keys(call.user), request)), may_wait=False)
+        self._calls.begin(call, with_etcd_errors(_resign(self._keys(call.user), request)), may_wait=False)
 
     def _leader(self, call: ClientCall, request: election_pb2.LeaderRequest, _now: float) -> None:
-        self._calls.begin(call, as_etcd(_leader(self._keys(call.user), request)), may_wait=False)
+        self._calls.begin(call, with_etcd_errors(_leader(self._keys(call.user), request)), may_wait=False)
 
     def observe(self, stream: ServerStream, needs_leader: bool, user: str) -> None:
         """Starts to serve an Observe stream that `user` has opened. The request arrives later on the stream."""
-        steps = as_etcd(_observe(self._keys(user), stream))
+        steps = with_etcd_errors(_observe(self._keys(user), stream))
         self._calls.begin(stream, steps, may_wait=True, needs_leader=needs_leader)
 
 
-def _campaign(keys: Keys, request: election_pb2.CampaignRequest) -> Steps[bytes]:
+def _campaign(keys: KeyAccess, request: election_pb2.CampaignRequest) -> Steps[bytes]:
     lease = request.lease or (yield from keys.grant())
-    position = yield from stand_in_line(keys, request.name, lease, request.value)
+    position = yield from join_queue(keys, request.name, lease, request.value)
     leader = election_pb2.LeaderKey(name=request.name, key=position.key, rev=position.revision, lease=lease)
     if position.existing is not None and position.existing.value != request.value:
         try:
@@ -73,12 +73,14 @@ def _campaign(keys: Keys, request: election_pb2.CampaignRequest) -> Steps[bytes]
         except EtcdError:
             yield from withdraw(keys, request.name, position)
             raise
-    position, _ = yield from wait_in_line(keys, request.name, position, NOT_LEADER)
+    position, _ = yield from wait_until_first(keys, request.name, position, NOT_LEADER)
     leader.rev = position.revision
     return election_pb2.CampaignResponse(header=position.header, leader=leader).SerializeToString()
 
 
-def _set_value(keys: Keys, leader: election_pb2.LeaderKey, lease: int, value: bytes) -> Steps[rpc_pb2.ResponseHeader]:
+def _set_value(
+    keys: KeyAccess, leader: election_pb2.LeaderKey, lease: int, value: bytes
+) -> Steps[rpc_pb2.ResponseHeader]:
     """Updates the value of the leader's key. Raises `NOT_LEADER` if the key was deleted or re-created."""
     request = rpc_pb2.TxnRequest(compare=[created(leader.key, leader.rev)], success=[put(leader.key, value, lease)])
     response = yield from keys.change(request)
@@ -87,7 +89,7 @@ def _set_value(keys: Keys, leader: election_pb2.LeaderKey, lease: int, value: by
     return response.header
 
 
-def _proclaim(keys: Keys, request: election_pb2.ProclaimRequest) -> Steps[bytes]:
+def _proclaim(keys: KeyAccess, request: election_pb2.ProclaimRequest) -> Steps[bytes]:
     if not request.HasField("leader"):
         raise NO_LEADER_KEY.fresh()
     lease = request.leader.lease or (yield from keys.grant())
@@ -95,21 +97,21 @@ def _proclaim(keys: Keys, request: election_pb2.ProclaimRequest) -> Steps[bytes]
     return election_pb2.ProclaimResponse(header=header).SerializeToString()
 
 
-def _resign(keys: Keys, request: election_pb2.ResignRequest) -> Steps[bytes]:
+def _resign(keys: KeyAccess, request: election_pb2.ResignRequest) -> Steps[bytes]:
     if not request.HasField("leader"):
         raise NO_LEADER_KEY.fresh()
     header = yield from leave(keys, request.leader.key, request.leader.rev)
     return election_pb2.ResignResponse(header=header).SerializeToString()
 
 
-def _leader(keys: Keys, request: election_pb2.LeaderRequest) -> Steps[bytes]:
+def _leader(keys: KeyAccess, request: election_pb2.LeaderRequest) -> Steps[bytes]:
     header, (kvs,) = yield from keys.read(first(request.name))
     if not kvs:
         raise NO_LEADER.fresh()
     return election_pb2.LeaderResponse(header=header, kv=kvs[0]).SerializeToString()
 
 
-def _observe(keys: Keys, stream: ServerStream) -> Steps[bytes]:
+def _observe(keys: KeyAccess, stream: ServerStream) -> Steps[bytes]:
     """Streams each successive leader, and every value that it proclaims.
 
     A slow client blocks nothing, because the next value is read only when the stream has capacity. If the history is
@@ -122,7 +124,7 @@ def _observe(keys: Keys, stream: ServerStream) -> Steps[bytes]:
         raise MALFORMED_REQUEST.fresh() from None
     last_sent = (0, 0)
     while True:
-        header, (kvs,) = yield from keys.read_patiently(first(name))
+        header, (kvs,) = yield from keys.read_with_retries(first(name))
         if not kvs:
             header, kvs = yield from _first_candidate(keys, name, header.revision + 1)
         for leader in kvs:
@@ -134,11 +136,11 @@ def _observe(keys: Keys, stream: ServerStream) -> Steps[bytes]:
 def _send_leader(stream: ServerStream, header: rpc_pb2.ResponseHeader, leader: kv_pb2.KeyValue) -> Steps[None]:
     response = election_pb2.LeaderResponse(header=header, kv=leader)
     if not stream.send(response.SerializeToString()):
-        yield stream.room
+        yield stream.capacity
 
 
 def _first_candidate(
-    keys: Keys, name: bytes, since: int
+    keys: KeyAccess, name: bytes, since: int
 ) -> Steps[tuple[rpc_pb2.ResponseHeader, list[kv_pb2.KeyValue]]]:
     """Waits for the first candidate's key and returns it. An empty list means that the caller must read the keys
     again."""
@@ -152,7 +154,9 @@ def _first_candidate(
     return response.header, kvs
 
 
-def _stream_values(keys: Keys, stream: ServerStream, leader: kv_pb2.KeyValue, since: int) -> Steps[tuple[int, int]]:
+def _stream_values(
+    keys: KeyAccess, stream: ServerStream, leader: kv_pb2.KeyValue, since: int
+) -> Steps[tuple[int, int]]:
     """Streams a leader's values until its key is deleted or the history is compacted.
 
     Returns the create revision and the mod revision of the last value that was sent.

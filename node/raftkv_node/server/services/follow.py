@@ -18,7 +18,7 @@ from raftkv_node.store.errors import TOO_MANY_REQUESTS, EtcdError
 KEYS_PER_PAGE: Final = 2000
 
 
-def take_step(member: Member, call: Call, step: admin_pb2.FollowStep, now: float) -> None:
+def propose_step(member: Member, call: Call, step: admin_pb2.FollowStep, now: float) -> None:
     """Proposes a replication step. The call is answered when the step is applied."""
     if member.feature_level < commands.LEVELS[commands.FOLLOW]:
         call.error(member.too_early("Follow", commands.LEVELS[commands.FOLLOW]))
@@ -28,7 +28,7 @@ def take_step(member: Member, call: Call, step: admin_pb2.FollowStep, now: float
             call.error(TOO_MANY_REQUESTS)
 
 
-def tell_keys(member: Member, call: Call, request: admin_pb2.FollowedKeysRequest, now: float) -> None:
+def list_keys(member: Member, call: Call, request: admin_pb2.FollowedKeysRequest, now: float) -> None:
     """Responds with one page of the existing keys, after a linearizable read."""
     member.reads.add(partial(_respond_with_keys, member, call, request.after), now)
 

@@ -15,7 +15,7 @@ from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.runtime.workers import Workers
 
 
-class Host(Protocol):
+class NodeContext(Protocol):
     """The parts of the node that a service uses."""
 
     config: NodeConfig
@@ -29,7 +29,7 @@ class Host(Protocol):
     registry: CollectorRegistry
     workers: Workers
 
-    def take_identity(self, identity: Identity) -> None:
+    def adopt_identity(self, identity: Identity) -> None:
         """Saves a newly issued identity and starts running as that member. Raises the log's and the store's errors."""
 
     def retire(self, identity: Identity) -> None:

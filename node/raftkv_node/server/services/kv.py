@@ -26,7 +26,7 @@ from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.consensus.writes import bytes_of
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.metrics.collector import Metrics
-from raftkv_node.server.runtime.responses import Answers
+from raftkv_node.server.runtime.responses import Responses
 from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.server.services.cold_reads import ColdKeyReads, cold_job
 from raftkv_node.store import commands
@@ -42,15 +42,15 @@ _GROWING: Final = frozenset({commands.PUT, commands.TXN, commands.LEASE_GRANT, c
 
 Read = tuple[int, rpc_pb2.RangeRequest] | tuple[int, rpc_pb2.TxnRequest]
 
-UserNow = Callable[[int], str]
+CurrentUser = Callable[[int], str]
 """Returns the user of a call ID under the current auth state. Raises `EtcdError` if its token is no longer valid."""
 
 
-class KeySpace:
+class KVService:
     """Handles Range, Put, DeleteRange, Txn, Compact, LeaseGrant and LeaseRevoke."""
 
     def __init__(
-        self, config: NodeConfig, member: Member, answers: Answers, workers: Workers, metrics: Metrics
+        self, config: NodeConfig, member: Member, answers: Responses, workers: Workers, metrics: Metrics
     ) -> None:
         self._config = config
         self._member = member
@@ -59,7 +59,7 @@ class KeySpace:
         self._metrics = metrics
         self._cold_keys = ColdKeyReads(workers, answers)
         self._new_lease_id = partial(random.SystemRandom().randrange, 1, 1 << 63)
-        self._to_serve: deque[tuple[int, Sequence[Read], str, UserNow | None]] = deque()
+        self._to_serve: deque[tuple[int, Sequence[Read], str, CurrentUser | None]] = deque()
 
     def handle(
         self,
@@ -68,19 +68,19 @@ class KeySpace:
         payloads: list[bytes],
         now: float,
         user: str = "",
-        user_now: UserNow | None = None,
+        current_user_of: CurrentUser | None = None,
     ) -> None:
         """Handles a batch of calls to one method by one user.
 
-        `user_now` identifies a call's user again after the call has waited for the quorum.
+        `current_user_of` identifies a call's user again after the call has waited for the quorum.
         """
         limit = self._config.max_request_bytes
         if method == Method.PUT:
             self._write(commands.PUT, method, admit_puts(call_ids, payloads, limit), now, user)
         elif method == Method.RANGE:
-            self._ranges(call_ids, payloads, now, user, user_now)
+            self._ranges(call_ids, payloads, now, user, current_user_of)
         elif method == Method.TXN:
-            self._txns(call_ids, payloads, now, user, user_now)
+            self._txns(call_ids, payloads, now, user, current_user_of)
         elif method == Method.DELETE_RANGE:
             self._write(commands.DELETE_RANGE, method, admit_deletes(call_ids, payloads, limit), now, user)
         elif method == Method.COMPACT:
@@ -113,33 +113,38 @@ class KeySpace:
         self._answers.errors(errors)
 
     def _ranges(
-        self, call_ids: list[int], payloads: list[bytes], now: float, user: str, user_now: UserNow | None
+        self, call_ids: list[int], payloads: list[bytes], now: float, user: str, current_user_of: CurrentUser | None
     ) -> None:
         ranges = admit_ranges(call_ids, payloads, self._config.max_request_bytes)
         self._reject(Method.RANGE, ranges.errors)
         if ranges.serializable:
             self._serve(Method.RANGE, ranges.serializable, user, None, None)
         if ranges.linearizable:
-            self._member.reads.add(partial(self._serve, Method.RANGE, ranges.linearizable, user, user_now), now)
+            self._member.reads.add(partial(self._serve, Method.RANGE, ranges.linearizable, user, current_user_of), now)
 
     def _txns(
-        self, call_ids: list[int], payloads: list[bytes], now: float, user: str, user_now: UserNow | None
+        self, call_ids: list[int], payloads: list[bytes], now: float, user: str, current_user_of: CurrentUser | None
     ) -> None:
         txns = admit_txns(call_ids, payloads, self._config.max_request_bytes, self._config.max_txn_ops)
         self._write(commands.TXN, Method.TXN, txns.writes, now, user)
         if txns.serializable:
             self._serve(Method.TXN, txns.serializable, user, None, None)
         if txns.linearizable:
-            self._member.reads.add(partial(self._serve, Method.TXN, txns.linearizable, user, user_now), now)
+            self._member.reads.add(partial(self._serve, Method.TXN, txns.linearizable, user, current_user_of), now)
 
     def _serve(
-        self, method: int, reads: Sequence[Read], user: str, user_now: UserNow | None, error: EtcdError | None
+        self,
+        method: int,
+        reads: Sequence[Read],
+        user: str,
+        current_user_of: CurrentUser | None,
+        error: EtcdError | None,
     ) -> None:
         """Queues reads that may now be answered from the applied state, or fails all of them if `error` is set."""
         if error is not None:
             self._reject(method, [(call_id, error) for call_id, _ in reads])
         else:
-            self._to_serve.append((method, reads, user, user_now))
+            self._to_serve.append((method, reads, user, current_user_of))
 
     @property
     def reads_left(self) -> bool:
@@ -152,15 +157,15 @@ class KeySpace:
         Deferring a read is safe, because a later state satisfies it as well as the state at which it was admitted.
         """
         while self._to_serve:
-            method, reads, user, user_now = self._to_serve.popleft()
-            self._respond(method, reads[:READS_PER_SLICE], user, user_now)
+            method, reads, user, current_user_of = self._to_serve.popleft()
+            self._respond(method, reads[:READS_PER_SLICE], user, current_user_of)
             if len(reads) > READS_PER_SLICE:
-                self._to_serve.appendleft((method, reads[READS_PER_SLICE:], user, user_now))
+                self._to_serve.appendleft((method, reads[READS_PER_SLICE:], user, current_user_of))
             if monotonic() >= deadline:
                 break
         return bool(self._to_serve)
 
-    def _respond(self, method: int, reads: Sequence[Read], user: str, user_now: UserNow | None) -> None:
+    def _respond(self, method: int, reads: Sequence[Read], user: str, current_user_of: CurrentUser | None) -> None:
         store = self._member.store
         accounts = store.accounts
         ids: list[int] = []
@@ -170,8 +175,8 @@ class KeySpace:
         for call_id, request in reads:
             try:
                 if accounts.enabled:
-                    if user_now is not None:
-                        user = user_now(call_id)
+                    if current_user_of is not None:
+                        user = current_user_of(call_id)
                     authorize_read(accounts, store.leases, user, request)
                 if isinstance(request, rpc_pb2.RangeRequest):
                     result = store.start_one_of_many(request)
@@ -202,7 +207,7 @@ class KeySpace:
         """Hands a read that needs the backend to a worker thread, which sends the response."""
         job = cold_job(cold, method, call_id, self._answers)
         if isinstance(request, rpc_pb2.RangeRequest):
-            job = self._member.range_answers.unless_crowded(job, cold, call_id, request, user)
+            job = self._member.range_answers.job_for(job, cold, call_id, request, user)
         try:
             self._workers.submit(job)
             self._metrics.handled(method, 0)

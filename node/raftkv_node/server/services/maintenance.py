@@ -29,7 +29,7 @@ from raftkv_node.server.member.member import Member
 from raftkv_node.server.membership.members import settings
 from raftkv_node.server.runtime import versions
 from raftkv_node.server.runtime.calls import Call, ClientCall
-from raftkv_node.server.runtime.faults import faults_told
+from raftkv_node.server.runtime.faults import fault_guard
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.server.services.member_service import MemberService
@@ -124,7 +124,7 @@ class MaintenanceService(MemberService):
 
         def job() -> None:
             try:
-                with faults_told(call.method, lambda e: self._workers.done.append(partial(call.error, e))):
+                with fault_guard(call.method, lambda e: self._workers.done.append(partial(call.error, e))):
                     done = partial(call.ok, convert(cold.run()))
             except EtcdError as error:
                 done = partial(call.error, error)
@@ -139,7 +139,7 @@ class MaintenanceService(MemberService):
     def _alarm(self, call: Call, request: rpc_pb2.AlarmRequest, now: float) -> None:
         member = self._member
         if request.action == rpc_pb2.AlarmRequest.GET:
-            self.answer_when_current(call, partial(self._alarms, request.alarm), now)
+            self.respond_after_read_index(call, partial(self._alarms, request.alarm), now)
         elif member.feature_level < commands.LEVELS[commands.ALARM]:
             self._change_below_level(call, request, now)
         elif not isinstance(call, ClientCall):
@@ -203,7 +203,7 @@ class MaintenanceService(MemberService):
         if request.action == rpc_pb2.DowngradeRequest.CANCEL:
             call.error(NO_DOWNGRADE)
         else:
-            self.answer_when_current(call, build_response, now)
+            self.respond_after_read_index(call, build_response, now)
 
     # -- leadership transfer -------------------------------------------------------------------------------------------
 

@@ -25,7 +25,9 @@ class MemberService(UnaryService):
         """Serializes `message` with a response header for the current state."""
         return self._member.store.header() + message.SerializeToString()
 
-    def answer_when_current(self, call: Call, build_response: Callable[[], Message | EtcdError], now: float) -> None:
+    def respond_after_read_index(
+        self, call: Call, build_response: Callable[[], Message | EtcdError], now: float
+    ) -> None:
         """Responds with `build_response()` once this member has applied everything committed before `now`."""
 
         def confirmed(error: EtcdError | None) -> None:

@@ -14,8 +14,8 @@ from raftkv_node.server.membership.preference import MoveCause
 from raftkv_node.server.membership.roles import Cause, wished_number
 from raftkv_node.server.metrics.collector import ETCD_BUCKETS, Gauges, Histogram
 from raftkv_node.server.runtime import versions
-from raftkv_node.server.services.admin import own_role, ring_bytes
-from raftkv_node.server.services.host import Host
+from raftkv_node.server.services.admin import log_buffer_bytes, own_role
+from raftkv_node.server.services.host import NodeContext
 from raftkv_node.store.backend.prefix_metrics import PrefixStats
 from raftkv_node.util.key_text import key_text
 
@@ -54,7 +54,7 @@ class Durations:
 _DURATIONS = Durations()
 
 
-def gauges(node: Host) -> Gauges:
+def gauges(node: NodeContext) -> Gauges:
     """Returns the current values of the node's metrics."""
     result = Gauges()
     stats = node.engine.stats()
@@ -135,7 +135,7 @@ def _roles(result: Gauges, member: Member) -> None:
 def _log(result: Gauges, member: Member) -> None:
     log = member.log
     stats, alarms = log.stats(), log.alarms()
-    size, used = ring_bytes(log, member.config)
+    size, used = log_buffer_bytes(log, member.config)
     _DURATIONS.drain(member)
     result.labelled["adr_durability_level"] = (
         ("level",),

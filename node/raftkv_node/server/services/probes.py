@@ -22,7 +22,7 @@ from raftkv_node.api.http import (
 from raftkv_node.server.consensus import quota
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.runtime import versions
-from raftkv_node.server.services.host import Host
+from raftkv_node.server.services.host import NodeContext
 from raftkv_node.store.errors import REPLICA_LOADING, EtcdError
 
 BUSY = HttpReply(503, "text/plain; charset=utf-8", b"too many requests\n")
@@ -61,7 +61,7 @@ def _write_alarms(member: Member) -> set[str]:
 class Probes:
     """Handles the engine's HTTP requests (`EV_HTTP`)."""
 
-    def __init__(self, node: Host) -> None:
+    def __init__(self, node: NodeContext) -> None:
         self._node = node
 
     def handle(self, call_id: int, method: str, target: str, now: float) -> None:

@@ -25,15 +25,15 @@ import lmdb
 from raftkv_node.api.methods import Method
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.member.member import Member
-from raftkv_node.server.runtime.faults import faults_told
+from raftkv_node.server.runtime.faults import fault_guard
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.runtime.workers import Workers
-from raftkv_node.server.streams.multi_step_calls import BreakOff, Resume, ServerStream, Steps
+from raftkv_node.server.streams.multi_step_calls import Cancel, Resume, ServerStream, Steps
 from raftkv_node.server.streams.watches import STREAM_QUEUE_HIGH_BYTES
 from raftkv_node.store.backend.install import BACKEND
 from raftkv_node.store.errors import RESOURCE_EXHAUSTED, TOO_MANY_REQUESTS, UNAVAILABLE, EtcdError
 
-FOLDER: Final = "saving"
+DIRECTORY: Final = "saving"
 """Subdirectory of the data directory in which snapshot files are built."""
 BUILDER_MODULE: Final = "raftkv_node.backup.snapshot_process"
 MAX_SNAPSHOTS: Final = 2
@@ -61,7 +61,7 @@ class SnapshotService:
     """Handles Maintenance.Snapshot streams. Runs on the event loop thread."""
 
     def __init__(self, data_dir: Path, member: Member, workers: Workers, logger: Logger) -> None:
-        self._directory = data_dir / FOLDER
+        self._directory = data_dir / DIRECTORY
         self._backend = data_dir / BACKEND
         self._member = member
         self._workers = workers
@@ -142,7 +142,7 @@ class SnapshotService:
 
     # -- steps --------------------------------------------------------------------------------------------------------
 
-    def _wait_for_read_index(self, resume: Resume) -> BreakOff:
+    def _wait_for_read_index(self, resume: Resume) -> Cancel:
         """Step that waits until this member has applied all writes acknowledged so far.
 
         Without a quorum the step still succeeds, and the member saves the data that it has.
@@ -151,7 +151,7 @@ class SnapshotService:
         self._member.reads.add(lambda _: self._workers.done.append(partial(resume, b"")), monotonic())
         return no_cleanup
 
-    def _wait_for_client(self, stream: ServerStream, resume: Resume) -> BreakOff:
+    def _wait_for_client(self, stream: ServerStream, resume: Resume) -> Cancel:
         """Step that waits until the client has read most of the data that was sent.
 
         The step fails if the client is stalled while another client needs its slot.
@@ -169,10 +169,10 @@ class SnapshotService:
             slot_needed = now - self._rejected_at < STALL_SECONDS
             return TOO_MANY_REQUESTS if slot_needed and now - started_at >= STALL_SECONDS else None
 
-        stream.room(drained)
+        stream.capacity(drained)
         return self._poll_until(poll, resume)
 
-    def _poll_until(self, poll: Poll, resume: Resume) -> BreakOff:
+    def _poll_until(self, poll: Poll, resume: Resume) -> Cancel:
         entry = (poll, resume)
         self._polls.append(entry)
 
@@ -188,7 +188,7 @@ class SnapshotService:
         def work() -> None:
             result: bytes | EtcdError
             try:
-                with faults_told(Method.SNAPSHOT, lambda error: self._workers.done.append(partial(resume, error))):
+                with fault_guard(Method.SNAPSHOT, lambda error: self._workers.done.append(partial(resume, error))):
                     result = job()
             except EtcdError as error:
                 result = error

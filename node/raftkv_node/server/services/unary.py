@@ -35,7 +35,7 @@ class UnaryService:
             if method.service in services and method.kind == UNARY and method not in KEY_SPACE
         }
 
-    def take(self, call: Call, message: bytes, now: float) -> None:
+    def dispatch(self, call: Call, message: bytes, now: float) -> None:
         """Decodes the request of one call and passes it to its handler."""
         try:
             request: Message = BY_NUMBER[call.method].request.FromString(message)

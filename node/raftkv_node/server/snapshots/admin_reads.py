@@ -17,7 +17,7 @@ from raftkv_node.adr import Log
 from raftkv_node.pb import admin_pb2
 from raftkv_node.server.runtime.calls import Call
 from raftkv_node.server.runtime.workers import Workers
-from raftkv_node.server.snapshots.sender import life_seconds
+from raftkv_node.server.snapshots.sender import transfer_timeout_seconds
 from raftkv_node.server.snapshots.usage import Watched, fill
 from raftkv_node.store.backend.snapshot import SnapshotSource
 from raftkv_node.store.errors import FAILED_PRECONDITION, TOO_MANY_REQUESTS, UNAVAILABLE, EtcdError
@@ -54,7 +54,7 @@ class _OpenSnapshot:
             self.offset = offset
 
 
-class ArchiveReads:
+class AdminReads:
     """Handles the ReadLog, ReadSnapshot and Contents admin calls. Runs on the event loop thread."""
 
     def __init__(self, workers: Workers, log: Log, open_source: Callable[[], SnapshotSource], cluster_id: int) -> None:
@@ -149,7 +149,7 @@ class ArchiveReads:
 
         def run() -> None:
             try:
-                fill(response, request, store, self._log, watched, self._workers.rest)
+                fill(response, request, store, self._log, watched, self._workers.pause)
                 callback = partial(call.ok, response.SerializeToString())
             except Exception as error:
                 callback = partial(call.error, EtcdError(UNAVAILABLE, f"raftkv: it cannot be read now: {error}"))
@@ -157,7 +157,7 @@ class ArchiveReads:
 
         self._scanning = True
         # The scan can take minutes, so it gets its own thread. Lagging followers and cold reads depend on the workers.
-        self._workers.run_apart(run)
+        self._workers.run_dedicated(run)
 
     # -- snapshots ----------------------------------------------------------------------------------------------------
 
@@ -240,7 +240,7 @@ class ArchiveReads:
     def tick(self, now: float) -> None:
         """Closes the snapshots that are idle or have been open for too long."""
         for number, snapshot in list(self._snapshots.items()):
-            if now - snapshot.requested_at >= IDLE_SECONDS or now - snapshot.opened_at >= life_seconds(
+            if now - snapshot.requested_at >= IDLE_SECONDS or now - snapshot.opened_at >= transfer_timeout_seconds(
                 snapshot.source.size_bytes
             ):
                 self._close(number)

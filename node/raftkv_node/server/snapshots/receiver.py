@@ -25,7 +25,7 @@ from raftkv_node.raft import Message, Raft, Snapshot
 from raftkv_node.server.metrics.collector import Metrics
 from raftkv_node.server.runtime.log import Logger, member
 from raftkv_node.server.runtime.workers import Workers
-from raftkv_node.server.snapshots.sender import CHUNK_BYTES, PIECE, TAKEN, WINDOW_BYTES
+from raftkv_node.server.snapshots.sender import ACK_CONTEXT, CHUNK_BYTES, CHUNK_CONTEXT, WINDOW_BYTES
 from raftkv_node.store.backend.snapshot import SnapshotSink
 from raftkv_node.store.errors import StoreError
 from raftkv_node.store.store import Store
@@ -37,7 +37,7 @@ FAULTS = (StoreError, lmdb.Error, OSError)
 it stops the node, because a retry would not help."""
 
 
-class Places(Protocol):
+class SnapshotStorage(Protocol):
     """The disk operations that the member provides for receiving a snapshot. They run on worker threads."""
 
     def open_sink(self) -> SnapshotSink:
@@ -92,7 +92,9 @@ class IncomingTransfer:
 class SnapshotReceiver:
     """Receives and installs one snapshot at a time. Runs on the event loop thread."""
 
-    def __init__(self, raft: Raft, workers: Workers, metrics: Metrics, logger: Logger, storage: Places) -> None:
+    def __init__(
+        self, raft: Raft, workers: Workers, metrics: Metrics, logger: Logger, storage: SnapshotStorage
+    ) -> None:
         self._raft = raft
         self._workers = workers
         self._metrics = metrics
@@ -105,39 +107,39 @@ class SnapshotReceiver:
         """Whether a complete snapshot is being synced and opened. No other snapshot is received during that time."""
         self.prepared: Prepared | None = None
         """The snapshot that the Raft core has accepted, until the store has switched to it."""
-        self.swapping = False
+        self.renaming = False
         """Whether the store uses a snapshot whose directory has not yet been renamed to the backend's."""
         self._started_at = self._now = 0.0
 
     @property
-    def under_way(self) -> bool:
+    def in_progress(self) -> bool:
         """Whether a snapshot is being received or installed."""
-        return self._incoming is not None or self.preparing or self.prepared is not None or self.swapping
+        return self._incoming is not None or self.preparing or self.prepared is not None or self.renaming
 
     # -- chunks --------------------------------------------------------------------------------------------------------
 
     def receive(self, message: Message, now: float) -> None:
         """Validates and queues a snapshot chunk that the Raft core has accepted."""
         self._now = now
-        if len(message.context) != PIECE.size or len(message.data) > CHUNK_BYTES:
+        if len(message.context) != CHUNK_CONTEXT.size or len(message.data) > CHUNK_BYTES:
             self._logger.warn("a piece of a snapshot makes no sense", sender=member(message.sender))
             return
-        offset, checksum, last = PIECE.unpack(message.context)
+        offset, checksum, last = CHUNK_CONTEXT.unpack(message.context)
         incoming = self._incoming
         if incoming is None or not incoming.contains(message):
             if (
                 self.preparing
                 or self.prepared is not None
-                or self.swapping
+                or self.renaming
                 or (incoming is not None and incoming.is_newer_than(message))
             ):
                 return
             if offset:
-                self._raft.answer_snapshot(message, TAKEN.pack(0), reject=True)
+                self._raft.answer_snapshot(message, ACK_CONTEXT.pack(0), reject=True)
                 return
             incoming = self._start(message, now)
         if offset != incoming.expected or incoming.has_last_chunk:
-            self._raft.answer_snapshot(message, TAKEN.pack(incoming.written))
+            self._raft.answer_snapshot(message, ACK_CONTEXT.pack(incoming.written))
             return
         if checksum != crc32c(message.data):
             self._logger.warn("a piece of a snapshot is damaged", sender=member(message.sender), offset=offset)
@@ -231,14 +233,14 @@ class SnapshotReceiver:
         self._cancel(incoming)
         self._metrics.snapshots.count(self._metrics.snapshots.receive_failures, message.sender)
         self._logger.error("snapshot cannot be taken", sender=member(message.sender), reason=reason)
-        self._raft.answer_snapshot(message, TAKEN.pack(0), reject=True)
+        self._raft.answer_snapshot(message, ACK_CONTEXT.pack(0), reject=True)
 
     def _written(self, incoming: IncomingTransfer, message: Message) -> None:
         if incoming.closed:
             return
         incoming.written += len(message.data)
         incoming.queued_bytes -= len(message.data)
-        self._raft.answer_snapshot(message, TAKEN.pack(incoming.written))
+        self._raft.answer_snapshot(message, ACK_CONTEXT.pack(incoming.written))
         if incoming.has_last_chunk and incoming.written == incoming.expected:
             self._received(incoming, message)
 
@@ -257,7 +259,7 @@ class SnapshotReceiver:
         snapshots = self._metrics.snapshots
         snapshots.receiving.clear()
         snapshots.count(snapshots.received, message.sender)
-        snapshots.took(snapshots.receive_seconds, message.sender, self._now - incoming.started_at)
+        snapshots.observe(snapshots.receive_seconds, message.sender, self._now - incoming.started_at)
         self._logger.info("snapshot is received", sender=member(message.sender), index=message.index, bytes=sink.bytes)
 
         def prepare() -> Callable[[], None]:
@@ -306,7 +308,7 @@ class SnapshotReceiver:
             seconds=round(now - self._started_at, 3),
         )
 
-        self.swapping = True
+        self.renaming = True
 
         def work() -> Callable[[], None]:
             swap()
@@ -315,4 +317,4 @@ class SnapshotReceiver:
         self._submit(work)
 
     def _swapped(self) -> None:
-        self.swapping = False
+        self.renaming = False

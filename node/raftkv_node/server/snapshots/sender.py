@@ -7,7 +7,7 @@ receiver acknowledges the offset up to which it has written everything. After a 
 from that offset.
 
 The view prevents backend pages from being reused. A transfer is therefore abandoned if it makes no progress for
-`STALL_SECONDS`, or takes longer than `life_seconds`. A new transfer then starts with a new view. At most
+`STALL_SECONDS`, or takes longer than `transfer_timeout_seconds`. A new transfer then starts with a new view. At most
 `MAX_TRANSFERS` transfers run at a time.
 """
 
@@ -33,9 +33,9 @@ WINDOW_BYTES = 2 << 20
 MAX_TRANSFERS = 16
 """Maximum number of concurrent transfers, as in etcd. Further members wait."""
 STALL_SECONDS = 30.0
-LIFE_SECONDS = 600.0
+BASE_TIMEOUT_SECONDS = 600.0
 SLOWEST_BYTES_PER_SECOND = 1 << 20
-"""A transfer may take `LIFE_SECONDS` plus the time that its size needs at this rate. A distant member, or one with a
+"""A transfer may take `BASE_TIMEOUT_SECONDS` plus the time that its size needs at this rate. A distant member, or one with a
 slow disk, must still be able to receive a large backend."""
 RESEND_SECONDS = 0.5
 RESEND_MAXIMUM_SECONDS = 5.0
@@ -44,15 +44,15 @@ RETRY_MAXIMUM_SECONDS = 30.0
 """Upper limit of the delay after a failed transfer. The delay starts at `RETRY_SECONDS` and doubles with each
 failure."""
 
-PIECE = struct.Struct("<QIB")
+CHUNK_CONTEXT = struct.Struct("<QIB")
 """Context of a SNAPSHOT message: the chunk's offset, the CRC32C of its bytes, and 1 if it is the last chunk."""
-TAKEN = struct.Struct("<Q")
+ACK_CONTEXT = struct.Struct("<Q")
 """Context of a SNAPSHOT_RESPONSE message: the offset up to which the receiver has written everything."""
 
 
-def life_seconds(size_bytes: int) -> float:
+def transfer_timeout_seconds(size_bytes: int) -> float:
     """Returns the maximum duration of a transfer of `size_bytes`, even if it makes steady progress."""
-    return LIFE_SECONDS + size_bytes / SLOWEST_BYTES_PER_SECOND
+    return BASE_TIMEOUT_SECONDS + size_bytes / SLOWEST_BYTES_PER_SECOND
 
 
 class Chunk(NamedTuple):
@@ -217,7 +217,7 @@ class SnapshotSender:
             self._read(transfer)
 
     def _send(self, transfer: OutgoingTransfer, chunk: Chunk) -> None:
-        context = PIECE.pack(chunk.offset, crc32c(chunk.data), chunk.last)
+        context = CHUNK_CONTEXT.pack(chunk.offset, crc32c(chunk.data), chunk.last)
         source = transfer.source
         self._raft.send_snapshot(transfer.peer, source.index, source.term, transfer.number, context, chunk.data)
         self._metrics.snapshots.sent_bytes += len(chunk.data)
@@ -261,13 +261,13 @@ class SnapshotSender:
     def answered(self, message: Message, now: float) -> None:
         """Handles a SNAPSHOT_RESPONSE, which acknowledges an offset or rejects the transfer."""
         transfer = self._running.get(message.sender)
-        if transfer is None or transfer.number != message.sequence or len(message.context) != TAKEN.size:
+        if transfer is None or transfer.number != message.sequence or len(message.context) != ACK_CONTEXT.size:
             return
         if message.reject:
             self._close(transfer.peer)
             self._failed(transfer.peer, now, "the member cannot use it any more")
             return
-        (acknowledged,) = TAKEN.unpack(message.context)
+        (acknowledged,) = ACK_CONTEXT.unpack(message.context)
         if acknowledged <= transfer.acknowledged_bytes:
             return
         while transfer.unacknowledged and transfer.unacknowledged[0].end <= acknowledged:
@@ -286,7 +286,7 @@ class SnapshotSender:
         for peer, transfer in list(self._running.items()):
             if not self._raft.awaits_snapshot(peer):
                 self._finish(transfer, now)
-            elif now - transfer.started_at >= life_seconds(transfer.source.size_bytes):
+            elif now - transfer.started_at >= transfer_timeout_seconds(transfer.source.size_bytes):
                 self._close(peer)
                 self._failed(peer, now, "too slow")
             elif now - transfer.progressed_at >= STALL_SECONDS:
@@ -320,7 +320,7 @@ class SnapshotSender:
         self._failures.pop(transfer.peer, None)
         snapshots = self._metrics.snapshots
         snapshots.count(snapshots.sent, transfer.peer)
-        snapshots.took(snapshots.send_seconds, transfer.peer, now - transfer.started_at)
+        snapshots.observe(snapshots.send_seconds, transfer.peer, now - transfer.started_at)
         self._logger.info(
             "snapshot was sent",
             to=member(transfer.peer),

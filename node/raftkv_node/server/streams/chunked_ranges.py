@@ -1,7 +1,7 @@
 """Sends Range responses in chunks, like RangeStream, while clients leave a large amount of response data unread.
 
 A response is normally built in full and stays in the engine until its client has read it. When more than
-`WHOLE_ANSWERS_BYTES` are queued there, each further response is sent as one message in several parts. Its length is
+`UNREAD_RESPONSE_BYTES` are queued there, each further response is sent as one message in several parts. Its length is
 computed first, and each part is read once the client has consumed the previous one. Any number of clients can thus
 request any amount of data, at the cost of reading it twice. Responses above the concurrency limit wait in a queue.
 """
@@ -18,9 +18,9 @@ from raftkv_node.api.methods import Method
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.consensus.reads import Reads
 from raftkv_node.server.metrics.collector import Metrics
-from raftkv_node.server.runtime.faults import faults_told
+from raftkv_node.server.runtime.faults import fault_guard
 from raftkv_node.server.runtime.workers import Workers
-from raftkv_node.server.streams.range_streams import PIECES_BYTES, RangeStreams, Stream
+from raftkv_node.server.streams.range_streams import TOTAL_CHUNK_BYTES, RangeStreams, Stream
 from raftkv_node.server.streams.watches import MAX_MESSAGE_BYTES, StreamTransport
 from raftkv_node.store.auth.checks import authorize_read
 from raftkv_node.store.errors import RESOURCE_EXHAUSTED, TOO_MANY_REQUESTS, EtcdError
@@ -29,9 +29,9 @@ from raftkv_node.store.reads.views import ColdRead
 from raftkv_node.store.store import Store
 from raftkv_node.store.validate import check_range_stream
 
-WHOLE_ANSWERS_BYTES = 256 << 20
+UNREAD_RESPONSE_BYTES = 256 << 20
 """Amount of unread response data at which further responses are sent in parts."""
-MAX_IN_PARTS = 64
+MAX_CHUNKED_RESPONSES = 64
 """Maximum number of responses that are sent in parts concurrently. The others wait."""
 MAX_WAITING = 10_000
 """Maximum number of responses that wait to be sent in parts. Further ones are rejected."""
@@ -45,7 +45,7 @@ class ResponseTransport(StreamTransport, Protocol):
     def reply_in_parts(self, call_id: int) -> None: ...
 
 
-class RangeAnswers(RangeStreams):
+class ChunkedRanges(RangeStreams):
     """Range calls whose responses are sent in parts. The metrics counted these calls when their reads were
     submitted."""
 
@@ -62,7 +62,7 @@ class RangeAnswers(RangeStreams):
         self._queue: dict[int, tuple[rpc_pb2.RangeRequest, str]] = {}
         """The requests that wait for a slot, in order, with their users."""
 
-    def unless_crowded(
+    def job_for(
         self, read: Callable[[], None], cold: ColdRead, call_id: int, request: rpc_pb2.RangeRequest, user: str = ""
     ) -> Callable[[], None]:
         """Returns a worker job that runs `read`, or switches to a response in parts if too much data is unread."""
@@ -70,7 +70,7 @@ class RangeAnswers(RangeStreams):
             return read
 
         def job() -> None:
-            if self._engine.answers_queued_bytes() < WHOLE_ANSWERS_BYTES:
+            if self._engine.answers_queued_bytes() < UNREAD_RESPONSE_BYTES:
                 read()
             else:
                 cold.close()
@@ -88,7 +88,7 @@ class RangeAnswers(RangeStreams):
 
     def advance(self) -> None:
         """Starts queued calls while slots are available."""
-        while self._queue and self._free_slot(MAX_IN_PARTS):
+        while self._queue and self._free_slot(MAX_CHUNKED_RESPONSES):
             call_id = next(iter(self._queue))
             self._measure(call_id, *self._queue.pop(call_id))
 
@@ -120,8 +120,8 @@ class RangeAnswers(RangeStreams):
 
         def job() -> None:
             try:
-                with faults_told(Method.RANGE, lambda e: self._workers.done.append(partial(self.end, call_id, e))):
-                    size = cursor.measure(mvcc, PIECES_BYTES // MAX_IN_PARTS)
+                with fault_guard(Method.RANGE, lambda e: self._workers.done.append(partial(self.end, call_id, e))):
+                    size = cursor.measure(mvcc, TOTAL_CHUNK_BYTES // MAX_CHUNKED_RESPONSES)
             finally:
                 release()
             self._workers.done.append(partial(self._start_response, call_id, stream, cursor, size))

@@ -22,15 +22,15 @@ from raftkv_node.store.errors import MALFORMED_REQUEST, REQUEST_CANCELED, RESOUR
 
 MAX_WAITING_CALLS: Final = 10_000
 """Number of calls in progress at which new calls that may block are rejected."""
-TOO_MANY_WAIT: Final = EtcdError(
+TOO_MANY_WAITING: Final = EtcdError(
     RESOURCE_EXHAUSTED, f"raftkv: {MAX_WAITING_CALLS} calls wait for locks and elections on this member already"
 )
 
 T = TypeVar("T")
 Resume: TypeAlias = Callable[[bytes | EtcdError], None]
 """Callback that receives a step's result. It is never called before the step has begun."""
-BreakOff: TypeAlias = Callable[[], None]
-Step: TypeAlias = Callable[[Resume], BreakOff | None]
+Cancel: TypeAlias = Callable[[], None]
+Step: TypeAlias = Callable[[Resume], Cancel | None]
 """Starts a step. Returns a function that cancels it, or None if it must not be cancelled."""
 Steps: TypeAlias = Generator[Step, bytes, T]
 
@@ -59,12 +59,12 @@ class ServerStream:
         """Whether the engine reported a drained queue while no step was waiting for that. The event can arrive before
         the result of the worker that sends."""
 
-    def request(self, resume: Resume) -> BreakOff:
+    def request(self, resume: Resume) -> Cancel:
         """Step that waits for the client's request."""
         self._on_request = resume
         return no_cleanup
 
-    def room(self, resume: Resume) -> BreakOff:
+    def capacity(self, resume: Resume) -> Cancel:
         """Step that waits until the client has read most of the data that was sent."""
         self._on_drained = resume
         return no_cleanup
@@ -118,12 +118,12 @@ class _RunningCall:
         self.needs_leader = needs_leader
         self.step = 0
         """Number of the current step. The result of an earlier step is ignored."""
-        self.cancel_step: BreakOff | None = None
+        self.cancel_step: Cancel | None = None
         self.disconnected = False
         """Whether the client has disconnected and the generator has not been notified yet."""
 
 
-class SteppedCalls:
+class MultiStepCalls:
     """The stepped calls in progress, by call ID. Runs on the event loop thread."""
 
     def __init__(self, workers: Workers) -> None:
@@ -141,7 +141,7 @@ class SteppedCalls:
         The limit applies only if `may_wait` is set, because other calls, such as Unlock, release waiting ones.
         """
         if may_wait and len(self._running) >= MAX_WAITING_CALLS:
-            call.error(TOO_MANY_WAIT)
+            call.error(TOO_MANY_WAITING)
             return
         running = self._running[call.call_id] = _RunningCall(call, steps, needs_leader)
         self._resume(running, None)

@@ -3,7 +3,7 @@
 Like Range, a stream does one quorum check, and then keeps the revision at which it started. A worker reads each chunk
 and passes it to the engine. The event loop requests the next chunk when less than `STREAM_QUEUE_HIGH_BYTES` is still
 queued. A stream therefore uses that much memory plus one chunk, whatever the size of its range, and almost no event
-loop time. Chunks get smaller as the number of streams grows, so that their total stays within `PIECES_BYTES`.
+loop time. Chunks get smaller as the number of streams grows, so that their total stays within `TOTAL_CHUNK_BYTES`.
 
 As in etcd, a client may stall indefinitely, as long as no other client needs its slot. When all slots are taken, a new
 stream evicts the one that has been stalled for longest.
@@ -21,7 +21,7 @@ from raftkv_node.api.methods import Method
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.consensus.reads import Reads
 from raftkv_node.server.metrics.collector import Metrics
-from raftkv_node.server.runtime.faults import faults_told
+from raftkv_node.server.runtime.faults import fault_guard
 from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.server.streams.watches import STREAM_QUEUE_HIGH_BYTES, StreamTransport
 from raftkv_node.store.auth.checks import authorize_read, user_for_key_access
@@ -31,13 +31,13 @@ from raftkv_node.store.store import Store
 
 MAX_RANGE_STREAMS = 128
 """Maximum number of open streams. A further one evicts a stalled stream or is rejected."""
-STILL_SECONDS = 30.0
+STALL_SECONDS = 30.0
 """Time after which a stream may be evicted if its client has read too little to get another chunk."""
-MOVING_SECONDS = 1.0
+ACTIVE_SECONDS = 1.0
 """A stream that got a chunk within this time counts as active. A graceful shutdown waits for active streams."""
-PIECES_BYTES = 64 << 20
+TOTAL_CHUNK_BYTES = 64 << 20
 """Maximum total size of the chunks of all streams. Each chunk may exceed its share by its last record."""
-MIN_PIECE_BYTES = PIECES_BYTES // MAX_RANGE_STREAMS
+MIN_CHUNK_BYTES = TOTAL_CHUNK_BYTES // MAX_RANGE_STREAMS
 CALL_ENDED = -1
 """The queue size that the engine reports for a call that has ended."""
 
@@ -101,9 +101,9 @@ class RangeStreams:
         return len(self._streams)
 
     @property
-    def moving(self) -> bool:
+    def active(self) -> bool:
         """Whether any stream is reading a chunk or has recently made progress."""
-        since = self._clock() - MOVING_SECONDS
+        since = self._clock() - ACTIVE_SECONDS
         return any(stream.reading or stream.progressed_at >= since for stream in self._streams.values())
 
     def open(self, call_id: int, needs_leader: bool, token: bytes = b"") -> None:
@@ -118,7 +118,7 @@ class RangeStreams:
         if len(self._streams) >= slots:
             waiting = [other_id for other_id, stream in self._streams.items() if not stream.reading]
             most_stalled = min(waiting, key=lambda other_id: self._streams[other_id].progressed_at, default=None)
-            if most_stalled is not None and self._streams[most_stalled].progressed_at <= self._clock() - STILL_SECONDS:
+            if most_stalled is not None and self._streams[most_stalled].progressed_at <= self._clock() - STALL_SECONDS:
                 self.end(most_stalled, TOO_MANY_REQUESTS)
         return len(self._streams) < slots
 
@@ -194,7 +194,7 @@ class RangeStreams:
 
     def _chunk_bytes(self) -> int:
         """Returns the maximum size of the next chunk, which depends on the number of open streams."""
-        return min(self._max_request_bytes, max(MIN_PIECE_BYTES, PIECES_BYTES // len(self._streams)))
+        return min(self._max_request_bytes, max(MIN_CHUNK_BYTES, TOTAL_CHUNK_BYTES // len(self._streams)))
 
     def _read_next_chunk(self, call_id: int, stream: Stream, cursor: RangeCursor) -> None:
         """Submits a worker job that reads the next chunk and passes it to the engine."""
@@ -205,7 +205,7 @@ class RangeStreams:
             return
 
         def job() -> None:
-            with faults_told(Method.RANGE_STREAM, lambda e: self._workers.done.append(partial(self.end, call_id, e))):
+            with fault_guard(Method.RANGE_STREAM, lambda e: self._workers.done.append(partial(self.end, call_id, e))):
                 message = chunk.run()
             queued = self._send_chunk(call_id, stream, message)
             self._workers.done.append(partial(self._chunk_sent, call_id, stream, cursor, queued))

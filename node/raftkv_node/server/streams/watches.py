@@ -42,7 +42,7 @@ MAX_QUEUED_BYTES = 512 << 20
 
 MAX_MESSAGE_BYTES = (1 << 32) - 1
 """Maximum size of a gRPC message, whose length prefix has four bytes."""
-REVISION_TOO_LONG = EtcdError(
+REVISION_TOO_LARGE = EtcdError(
     RESOURCE_EXHAUSTED, "raftkv: one revision is longer than a gRPC message can be, watch with fragments"
 )
 
@@ -330,7 +330,7 @@ class Watches:
             self._workers.done.append(partial(self.end, call_id, INTERNAL_FAULT))
         else:
             if message_bytes > MAX_MESSAGE_BYTES:
-                self._workers.done.append(partial(self.end, call_id, REVISION_TOO_LONG))
+                self._workers.done.append(partial(self.end, call_id, REVISION_TOO_LARGE))
                 return
             queued = self._transport.stream_send_part(call_id, message_bytes, part)
             self._workers.done.append(partial(self._chunk_sent, stream, queued, message_bytes > 0))

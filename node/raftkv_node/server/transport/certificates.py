@@ -26,7 +26,7 @@ from raftkv_node.server.transport.tls_settings import TlsSettings, client_settin
 from raftkv_node.util.threads import daemon
 
 CHECK_INTERVAL_SECONDS: Final = 2.0
-PATIENCE_SECONDS: Final = 10.0
+GRACE_SECONDS: Final = 10.0
 """Grace period before unusable files are logged, because they may be in the middle of a renewal."""
 
 FileVersion = tuple[int, ...] | None
@@ -67,7 +67,7 @@ class PortCertificates:
                 if validity is not None:
                     yield kind, validity[1]
 
-    def look(self, now: float, logger: Logger) -> None:
+    def check(self, now: float, logger: Logger) -> None:
         """Reloads the files if they have changed, and logs certificates that have expired."""
         versions = self._file_versions()
         changed = versions != self._versions
@@ -105,7 +105,7 @@ class PortCertificates:
     def _reload_failed(self, reason: str, now: float, logger: Logger) -> None:
         if self._unusable_since is None:
             self._unusable_since = now
-        if now - self._unusable_since >= PATIENCE_SECONDS and reason != self._logged_reason:
+        if now - self._unusable_since >= GRACE_SECONDS and reason != self._logged_reason:
             self._logged_reason = reason
             logger.warn("renewed certificates cannot be used: the old ones stay", port=self.port, reason=reason)
 
@@ -171,9 +171,9 @@ class Certificates:
             while True:
                 now = monotonic()
                 for port in certificates:
-                    port.look(now, logger)
+                    port.check(now, logger)
                     metrics.certificates.update({(port.port, kind): until for kind, until in port.expirations()})
-                handshakes.look(now)
+                handshakes.check(now)
                 sleep(CHECK_INTERVAL_SECONDS)
 
         if certificates:

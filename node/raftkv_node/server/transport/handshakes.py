@@ -1,7 +1,7 @@
 """Logs failed TLS handshakes with the remote address and the reason, in etcd's wording.
 
 All clients may fail at once, each many times per second. Each combination of host and reason is therefore logged once
-per minute, with at most `MAX_LINES_A_MINUTE` lines in total. Suppressed failures are counted.
+per minute, with at most `MAX_LINES_PER_MINUTE` lines in total. Suppressed failures are counted.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from typing import Final, Protocol
 from raftkv_node.server.runtime.log import Logger
 
 MINUTE_SECONDS: Final = 60.0
-MAX_LINES_A_MINUTE: Final = 20
+MAX_LINES_PER_MINUTE: Final = 20
 EVENTS: Final = {
     "client": "rejected connection on client endpoint",
     "peer": "rejected connection on peer endpoint",
@@ -63,7 +63,7 @@ class HandshakeLog:
         self._suppressed = 0
         self._window_ends_at = 0.0
 
-    def look(self, now: float) -> None:
+    def check(self, now: float) -> None:
         """Logs the handshakes that have failed since the last call."""
         if now >= self._window_ends_at:
             if self._suppressed:
@@ -75,7 +75,7 @@ class HandshakeLog:
         self._suppressed += others
         for side, remote, reason, times in failures:
             key = side, remote.rpartition(":")[0], reason
-            if key in self._logged or len(self._logged) >= MAX_LINES_A_MINUTE:
+            if key in self._logged or len(self._logged) >= MAX_LINES_PER_MINUTE:
                 self._suppressed += times
                 continue
             self._logged.add(key)

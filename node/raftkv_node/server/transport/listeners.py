@@ -75,7 +75,7 @@ def open_listeners(config: NodeConfig, engine: _engine.Engine, certificates: Cer
                     _remove_stale_socket(url.path)
                     listen(url.path, None, url_tls)
                 else:
-                    listen_everywhere(url, listen, url_tls, bound)
+                    listen_on_all_addresses(url, listen, url_tls, bound)
             except OSError as error:
                 raise ListenError(f"cannot listen on {url.url}: {error.strerror or error}") from None
 
@@ -108,7 +108,7 @@ def tls_for(url: Address, mode: str, certificates: _engine.TlsConfig | None) -> 
     return certificates.or_plain() if mode == "both" and certificates is not None else certificates
 
 
-def listen_everywhere(
+def listen_on_all_addresses(
     url: Address, listen: Listen, tls: _engine.TlsConfig | None, bound: set[tuple[str, int, bool]]
 ) -> None:
     """Listens on all addresses of a URL, except those in ``bound``, which the service's other URLs already cover.

@@ -28,7 +28,7 @@ def matrix(tmp_path_factory):
 
 def logged(engine):
     log = io.StringIO()
-    HandshakeLog(engine, Logger(stream=log)).look(0.0)
+    HandshakeLog(engine, Logger(stream=log)).check(0.0)
     return log.getvalue()
 
 

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 from raftkv_node.server.runtime.log import Logger
-from raftkv_node.server.transport.certificates import PATIENCE_SECONDS, PortCertificates
-from raftkv_node.server.transport.handshakes import MAX_LINES_A_MINUTE, MINUTE_SECONDS, HandshakeLog
+from raftkv_node.server.transport.certificates import GRACE_SECONDS, PortCertificates
+from raftkv_node.server.transport.handshakes import MAX_LINES_PER_MINUTE, MINUTE_SECONDS, HandshakeLog
 from raftkv_node.server.transport.tls_settings import TlsSettings
 
 from tests.support.engine.certificates import Authority, Pair
@@ -25,9 +25,9 @@ class Port:
             "client", TlsSettings(folder / "tls.crt", folder / "tls.key", Path(authority), True)
         )
 
-    def look(self, seconds: float = 2.0) -> None:
+    def check(self, seconds: float = 2.0) -> None:
         self.now += seconds
-        self.kept.look(self.now, Logger(stream=self.log))
+        self.kept.check(self.now, Logger(stream=self.log))
 
     @property
     def until(self) -> int:
@@ -68,26 +68,26 @@ def swap(volume: Path, pair: Pair) -> None:
 
 def test_a_secret_that_kubernetes_swaps(port: Port, folder: Path, authority: Authority) -> None:
     before = port.until
-    port.look()
+    port.check()
     assert port.log.getvalue() == ""
     swap(folder, authority.pair("two", (-1, 30)))
-    port.look()
+    port.check()
     assert port.until > before
     assert "renewed certificates are in use port=client certificate_until=" in port.log.getvalue()
-    port.look()
-    port.look()
+    port.check()
+    port.check()
     assert port.log.getvalue().count("\n") == 1
 
 
 def test_the_old_pair_stays_until_both_files_fit(port: Port, folder: Path, authority: Authority) -> None:
     before, pair = port.until, authority.pair("two", (-1, 30))
     (folder / "tls.crt").write_bytes(Path(pair.cert).read_bytes())
-    port.look()
-    port.look()
+    port.check()
+    port.check()
     assert port.until == before
     assert port.log.getvalue() == "", "it is being replaced"
     (folder / "tls.key").write_bytes(Path(pair.key).read_bytes())
-    port.look()
+    port.check()
     assert port.until > before
 
 
@@ -107,12 +107,12 @@ def test_files_that_stay_unfit_are_told_once_and_taken_when_they_fit(
     before = port.until
     spoil(folder, authority.pair("other"))
     for _ in range(20):
-        port.look(PATIENCE_SECONDS / 5)
+        port.check(GRACE_SECONDS / 5)
     assert port.until == before
     (line,) = port.log.getvalue().splitlines()
     assert "renewed certificates cannot be used: the old ones stay" in line and reason in line
     swap(folder, authority.pair("two", (-1, 30)))
-    port.look()
+    port.check()
     assert port.until > before
 
 
@@ -123,7 +123,7 @@ def test_what_holds_is_not_replaced_by_what_does_not(
     before = port.until
     swap(folder, authority.pair("two", days))
     for _ in range(3):
-        port.look(PATIENCE_SECONDS)
+        port.check(GRACE_SECONDS)
     assert port.until == before
     assert f"what {folder / 'tls.crt'} holds is valid from" in port.log.getvalue()
 
@@ -131,11 +131,11 @@ def test_what_holds_is_not_replaced_by_what_does_not(
 def test_an_expired_certificate_is_told_and_replaced(folder: Path, authority: Authority) -> None:
     swap(folder, authority.pair("one", (-9, -2)))
     port = Port(folder, authority.file)
-    port.look()
-    port.look()
+    port.check()
+    port.check()
     assert port.log.getvalue().count("the certificate has expired: renew its file") == 1
     swap(folder, authority.pair("two"))
-    port.look()
+    port.check()
     assert "renewed certificates are in use" in port.log.getvalue()
 
 
@@ -144,7 +144,7 @@ def test_a_bundle_of_authorities_is_taken_up(port: Port, authority: Authority, t
     successor = Authority(tmp_path / "new")
     with Path(authority.file).open("ab") as bundle:
         bundle.write(Path(successor.file).read_bytes())
-    port.look()
+    port.check()
     assert "renewed certificates are in use" in port.log.getvalue()
 
 
@@ -155,7 +155,7 @@ def test_authorities_alone_may_be_unfit_until_they_are_needed(tmp_path: Path, au
     kept = PortCertificates("peer", TlsSettings(ca_file=file))
     assert kept.tls is None and not list(kept.expirations())
     file.write_bytes(Path(authority.file).read_bytes())
-    kept.look(0.0, Logger(stream=io.StringIO()))
+    kept.check(0.0, Logger(stream=io.StringIO()))
     assert kept.tls is not None
     assert [kind for kind, _ in kept.expirations()] == ["authority"]
 
@@ -175,13 +175,13 @@ def test_refused_handshakes_are_a_few_lines_a_minute() -> None:
     engine, log = Failing(), io.StringIO()
     lines = HandshakeLog(engine, Logger(stream=log))
     engine.failures = [("peer", "10.0.0.1:99", "EOF", 3)]
-    lines.look(1.0)
+    lines.check(1.0)
     assert "rejected connection on peer endpoint remote-addr=10.0.0.1:99 error=EOF times=3" in log.getvalue()
     engine.failures = [("client", f"10.0.{n}.1:{n}", "remote error: tls: bad certificate", 7) for n in range(64)]
     engine.others = 1000
     for second in range(2, int(MINUTE_SECONDS), 2):
-        lines.look(float(second))
-    assert log.getvalue().count("\n") == MAX_LINES_A_MINUTE
+        lines.check(float(second))
+    assert log.getvalue().count("\n") == MAX_LINES_PER_MINUTE
     engine.failures, engine.others = [], 0
-    lines.look(MINUTE_SECONDS + 1)
+    lines.check(MINUTE_SECONDS + 1)
     assert "more connections failed at TLS in the last minute times=" in log.getvalue().splitlines()[-1]

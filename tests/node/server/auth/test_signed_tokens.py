@@ -164,7 +164,7 @@ def test_a_token_is_remembered_until_it_expires_and_not_too_many_are(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     tokens = SignedTokens(with_files(tmp_path, "HS256", ttl="60s"))
-    monkeypatch.setattr(signed_tokens, "MAX_REMEMBERED", 3)
+    monkeypatch.setattr(signed_tokens, "MAX_CACHED_TOKENS", 3)
     checked = []
     decode = jwt.decode
     monkeypatch.setattr(jwt, "decode", lambda token, *a, **k: checked.append(token) or decode(token, *a, **k))

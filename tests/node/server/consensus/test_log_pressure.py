@@ -27,11 +27,11 @@ from raftkv_node.server.member.member import Member
 from raftkv_node.server.metrics.collector import Metrics
 from raftkv_node.server.peers.hello import Hello, HelloKind
 from raftkv_node.server.runtime.log import Logger
-from raftkv_node.server.runtime.responses import Answers
+from raftkv_node.server.runtime.responses import Responses
 from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.server.services import metric_values as gauges_module
 from raftkv_node.server.services.admin import AdminService
-from raftkv_node.server.services.kv import KeySpace
+from raftkv_node.server.services.kv import KVService
 from raftkv_node.server.services.probes import Probes
 
 from tests.support.adr.faults import FaultyDisk
@@ -85,7 +85,7 @@ class Lone:
         )
         self.identity, self.started, self.logger = identity, monotonic(), Logger(stream=lines)
         self.engine: Any = Engine()
-        self.metrics, self.workers, self.answers = Metrics(), Workers(1, lambda: None), Answers(self.engine)
+        self.metrics, self.workers, self.answers = Metrics(), Workers(1, lambda: None), Responses(self.engine)
         self.member = Member(
             self.config,
             identity,
@@ -96,7 +96,7 @@ class Lone:
             metrics=self.metrics,
             logger=self.logger,
         )
-        self.keys = KeySpace(self.config, self.member, self.answers, self.workers, self.metrics)
+        self.keys = KVService(self.config, self.member, self.answers, self.workers, self.metrics)
         self.now = monotonic()
         self.calls = 0
         until(lambda: self.turn() or self.member.leader_id)

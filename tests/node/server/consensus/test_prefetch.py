@@ -62,7 +62,7 @@ class Pool:
             self.done.popleft()()
 
 
-class Answers:
+class Responses:
     """What clients are answered."""
 
     def __init__(self) -> None:
@@ -83,7 +83,7 @@ class Bench:
         self.pool = Pool()
         self.now = 100.0
         self.writes = Writes(1, WriteLimits(), 5.0)
-        self.answers = Answers()
+        self.answers = Responses()
         self.events: list[RevisionEvents] = []
         self.replica: Any = SimpleNamespace(committed=deque(), applied=lambda index: None, installing=False)
         pool: Any = self.pool

@@ -16,7 +16,7 @@ from raftkv_node.server.consensus.reads import Reads
 from raftkv_node.server.consensus.writes import WriteLimits, Writes
 from raftkv_node.server.leases import lessor as lessor_module
 from raftkv_node.server.leases.lessor import ENDS_PER_SECOND, TOLD_SECONDS, Lessor
-from raftkv_node.server.runtime.responses import Answers
+from raftkv_node.server.runtime.responses import Responses
 from raftkv_node.store import Batch, Store, commands
 from raftkv_node.store.lease.apply import CHECKPOINT, LEADER_STAMP
 
@@ -35,7 +35,7 @@ class Leader:
         self.core = SimpleNamespace(is_leader=False, term=0, leader_id=2)
         self.reads = Reads(7.0)
         self.writes = Writes(1, WriteLimits(), 7.0)
-        self.answers = Answers(SimpleNamespace(reply=None, reply_errors=None))  # type: ignore[arg-type]
+        self.answers = Responses(SimpleNamespace(reply=None, reply_errors=None))  # type: ignore[arg-type]
         core: Any = self.core
         self.lessor = Lessor(
             self.store, core, self.reads, self.writes, self.answers, tick_seconds=TICK, election_seconds=ELECTION

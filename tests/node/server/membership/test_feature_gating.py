@@ -60,7 +60,7 @@ class Early:
         self.node._gone = set()
         self.node.corruption = SimpleNamespace(serves=True)
         self.node.answers = SimpleNamespace(errors=self.refused.extend)
-        cluster = SimpleNamespace(take=lambda _call, message, _now: self.served.append(message))
+        cluster = SimpleNamespace(dispatch=lambda _call, message, _now: self.served.append(message))
         self.node._services = {Method.MEMBER_LIST: cluster}
         self.node.config = SimpleNamespace(request_timeout_seconds=7.0)
 

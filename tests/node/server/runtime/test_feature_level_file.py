@@ -10,7 +10,7 @@ from raftkv_node.adr import Refused, read_document
 from raftkv_node.adr import feature_level as levels
 from raftkv_node.adr.feature_level import LEVEL_FILE, read_feature_level
 from raftkv_node.releases import FEATURE_LEVEL
-from raftkv_node.server.datadir.feature_level import LevelNote
+from raftkv_node.server.datadir.feature_level import FeatureLevelFile
 from raftkv_node.server.runtime.log import Logger
 
 from tests.node.server.snapshots.test_transfers import Workers
@@ -22,9 +22,9 @@ def folder(tmp_path: Path) -> Path:
     return tmp_path
 
 
-def note(folder: Path) -> tuple[LevelNote, Workers, io.StringIO]:
+def note(folder: Path) -> tuple[FeatureLevelFile, Workers, io.StringIO]:
     workers, said = Workers(), io.StringIO()
-    return LevelNote(folder, workers, Logger(stream=said)), workers, said  # type: ignore[arg-type]
+    return FeatureLevelFile(folder, workers, Logger(stream=said)), workers, said  # type: ignore[arg-type]
 
 
 def test_l6_it_is_noted_by_a_worker_and_found_by_the_next_start(folder: Path) -> None:

@@ -14,7 +14,7 @@ from raftkv_node.server.runtime import huge_pages
 from raftkv_node.server.runtime.huge_pages import (
     HUGE_BYTES,
     HugePages,
-    Refused,
+    Unsupported,
     anonymous_ranges,
     huge_bytes,
     present_pages,
@@ -22,7 +22,7 @@ from raftkv_node.server.runtime.huge_pages import (
 from raftkv_node.server.runtime.log import Logger
 
 PARTS = 12
-_REST_PER_WORK, _BUSY_REST_PER_WORK = huge_pages.REST_PER_WORK, huge_pages.BUSY_REST_PER_WORK
+_REST_PER_WORK, _BUSY_REST_PER_WORK = huge_pages.PAUSE_RATIO, huge_pages.BUSY_PAUSE_RATIO
 
 
 def test_which_memory_is_taken() -> None:
@@ -91,9 +91,9 @@ def make_memory(monkeypatch: pytest.MonkeyPatch) -> Callable[[int], Memory]:
         monkeypatch.setattr(huge_pages, "anonymous_ranges", lambda _maps: [memory.aligned])
         return memory
 
-    monkeypatch.setattr(huge_pages, "MIN_REST_SECONDS", 0.0)
-    monkeypatch.setattr(huge_pages, "REST_PER_WORK", 0.0)
-    monkeypatch.setattr(huge_pages, "BUSY_REST_PER_WORK", 0.0)
+    monkeypatch.setattr(huge_pages, "MIN_PAUSE_SECONDS", 0.0)
+    monkeypatch.setattr(huge_pages, "PAUSE_RATIO", 0.0)
+    monkeypatch.setattr(huge_pages, "BUSY_PAUSE_RATIO", 0.0)
     return make
 
 
@@ -105,11 +105,11 @@ def pages() -> HugePages:
 def run_pass(pages: HugePages) -> int:
     try:
         return pages.run_pass()
-    except (Refused, OSError) as error:
+    except (Unsupported, OSError) as error:
         pytest.skip(f"this system collapses nothing: {error}")
 
 
-needs_them = pytest.mark.skipif(not huge_pages.wanted(), reason="this system has no transparent huge pages")
+needs_them = pytest.mark.skipif(not huge_pages.is_enabled(), reason="this system has no transparent huge pages")
 
 
 @needs_them
@@ -171,9 +171,9 @@ def test_no_memory_to_spare_is_tried_again_later(
     make_memory: Callable[[int], Memory], pages: HugePages, kernel: Kernel
 ) -> None:
     make_memory(64)
-    for kernel.error in (errno.ENOMEM, errno.EBUSY) * huge_pages.TRIES:
+    for kernel.error in (errno.ENOMEM, errno.EBUSY) * huge_pages.MAX_FAILURES:
         assert pages.run_pass() == 0
-    assert kernel.calls == 2 * huge_pages.TRIES, "one for each pass"
+    assert kernel.calls == 2 * huge_pages.MAX_FAILURES, "one for each pass"
     kernel.error = 0
     assert pages.run_pass() >= PARTS - 1
 
@@ -183,7 +183,7 @@ def test_memory_that_is_in_use_is_passed_over(
 ) -> None:
     """One part that was always in use used to end each pass: nothing behind it was ever collapsed."""
     make_memory(64)
-    for kernel.error in [errno.EAGAIN] * huge_pages.TRIES:
+    for kernel.error in [errno.EAGAIN] * huge_pages.MAX_FAILURES:
         before = kernel.calls
         assert pages.run_pass() == 0
         assert kernel.calls - before >= PARTS - 1
@@ -207,8 +207,8 @@ def test_a_twentieth_of_a_processor_goes_into_it_and_a_hundredth_while_there_is_
     clock = iter(range(0, 1_000_000, 3))  # each collapse takes three seconds
     monkeypatch.setattr(huge_pages, "perf_counter", lambda: next(clock))
     monkeypatch.setattr(huge_pages, "sleep", rests.append)
-    monkeypatch.setattr(huge_pages, "REST_PER_WORK", _REST_PER_WORK)
-    monkeypatch.setattr(huge_pages, "BUSY_REST_PER_WORK", _BUSY_REST_PER_WORK)
+    monkeypatch.setattr(huge_pages, "PAUSE_RATIO", _REST_PER_WORK)
+    monkeypatch.setattr(huge_pages, "BUSY_PAUSE_RATIO", _BUSY_REST_PER_WORK)
     done = pages.run_pass()
     assert pages._metrics.collapse_seconds == 3 * done
     assert sum(rests) == rest_per_work * 3 * done
@@ -229,9 +229,9 @@ def test_where_the_kernel_refuses_it_is_given_up_and_told(
 ) -> None:
     make_memory(64)
     kernel.error = errno.EINVAL
-    with pytest.raises(Refused):
+    with pytest.raises(Unsupported):
         pages.run_pass()
-    assert kernel.calls == huge_pages.TRIES
+    assert kernel.calls == huge_pages.MAX_FAILURES
     monkeypatch.setattr(huge_pages, "INTERVAL_SECONDS", 0.0)
     pages._logger = Logger("info", "json")
     pages._run()  # returns
@@ -245,6 +245,6 @@ def test_some_that_are_refused_end_nothing(
     make_memory(64)
     assert pages.run_pass() >= PARTS - 1
     kernel.error = errno.EINVAL
-    for _ in range(2 * huge_pages.FORGET_PASSES):
+    for _ in range(2 * huge_pages.RESCAN_PASSES):
         assert pages.run_pass() == 0
-    assert kernel.calls > 2 * huge_pages.TRIES
+    assert kernel.calls > 2 * huge_pages.MAX_FAILURES

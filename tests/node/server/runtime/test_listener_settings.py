@@ -98,7 +98,7 @@ def test_each_port_applies_its_own_revocation_list_and_reloads_it(start, ca, tmp
     assert [status(member.client, client_context(pair)) for pair in (one, other)] == [0, 200]
     assert [member.accepts_peer(pair) for pair in (one, other)] == [True, False]
     ca.revoke(other)
-    member.certificates.client.look(0.0, Logger(stream=io.StringIO()))
+    member.certificates.client.check(0.0, Logger(stream=io.StringIO()))
     assert [status(member.client, client_context(pair)) for pair in (one, other)] == [200, 0]
 
 
@@ -107,7 +107,7 @@ def test_a_damaged_revocation_list_keeps_the_previous_one_in_force(start, ca):
     path = Path(ca.revoke(revoked))
     member = start(f"--client-crl-file={path}")
     path.write_text("")
-    member.certificates.client.look(0.0, Logger(stream=io.StringIO()))
+    member.certificates.client.check(0.0, Logger(stream=io.StringIO()))
     assert status(member.client, client_context(revoked)) == 0
 
 

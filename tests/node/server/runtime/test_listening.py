@@ -13,7 +13,7 @@ from raftkv_node import _engine
 from raftkv_node.config import NodeConfig, parse_arguments, parse_url
 from raftkv_node.server import lifecycle
 from raftkv_node.server.transport.certificates import Certificates
-from raftkv_node.server.transport.listeners import listen_everywhere
+from raftkv_node.server.transport.listeners import listen_on_all_addresses
 
 from tests.support.server.processes import free_ports
 
@@ -91,13 +91,13 @@ def test_a_family_that_the_machine_lacks_is_left_out(code: int) -> None:
         heard.append((host, port))
         return port
 
-    listen_everywhere(parse_url("http://localhost:1"), listen, None, set())
+    listen_on_all_addresses(parse_url("http://localhost:1"), listen, None, set())
     assert heard == [("127.0.0.1", 1)]
     with pytest.raises(OSError, match=os.strerror(code)):
-        listen_everywhere(parse_url("http://127.0.0.2:1"), listen, None, set())
+        listen_on_all_addresses(parse_url("http://127.0.0.2:1"), listen, None, set())
 
 
 def test_a_free_port_is_the_same_on_all_addresses(engine: _engine.Engine) -> None:
     bound: set[tuple[str, int, bool]] = set()
-    listen_everywhere(parse_url("http://localhost:0"), engine.listen_grpc, None, bound)
+    listen_on_all_addresses(parse_url("http://localhost:0"), engine.listen_grpc, None, bound)
     assert len({port for _, port, _ in bound}) == 1 and len(bound) == 2

@@ -8,7 +8,7 @@ import pytest
 from raftkv_node.config import ConfigError, LogRotation, parse_arguments
 from raftkv_node.server.runtime.log_outputs import LogFile, open_logger
 
-SETTLE_SECONDS = 60
+DRAIN_TIMEOUT_SECONDS = 60
 
 
 def parse(*arguments):
@@ -31,7 +31,7 @@ def test_each_destination_gets_each_line_once(tmp_path, capsys, monkeypatch):
     logger = open_logger(parse(f"--log-outputs=stdout,default,systemd/journal,{path}", "--log-format=json"))
     logger.debug("hidden")
     logger.info("shown")
-    assert files[0].settle(SETTLE_SECONDS)
+    assert files[0].drain(DRAIN_TIMEOUT_SECONDS)
     out, err = capsys.readouterr()
     assert json.loads(out)["event"] == "shown"
     assert (err, path.read_text()) == (out, f"earlier\n{out}")
@@ -48,7 +48,7 @@ def write_lines(path, rotation, count):
     file = LogFile(path, rotation)
     for number in range(count):
         file.write(f"line {number}\n".encode())
-    assert file.settle(SETTLE_SECONDS)
+    assert file.drain(DRAIN_TIMEOUT_SECONDS)
 
 
 @pytest.mark.parametrize("compress", [False, True])

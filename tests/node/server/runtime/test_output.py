@@ -72,7 +72,7 @@ def test_the_newest_lines_are_kept_and_the_missing_ones_told_once(pipe: Pipe, fo
     wait_until("a writer that waits", lambda: output._writing and not output._queue)
     for number in range(100):
         logger.info("event", number=number)
-    assert not output.settle(0.01), "nobody reads"
+    assert not output.drain(0.01), "nobody reads"
     dropped = logger.dropped_lines
     assert 50 < dropped < 100
 
@@ -83,7 +83,7 @@ def test_the_newest_lines_are_kept_and_the_missing_ones_told_once(pipe: Pipe, fo
     assert len(lines) == 2 + 100 - dropped, "the rest is whole, and told of once"
     if form == "json":
         assert [json.loads(line).get("number") for line in lines[2:]] == list(range(dropped, 100))
-    assert output.settle()
+    assert output.drain()
     assert logger.dropped_lines == dropped
 
 
@@ -93,7 +93,7 @@ def test_a_reader_that_has_gone_costs_lines_and_no_more() -> None:
     os.close(pipe.reader)
     for _ in range(3):
         print("nobody", file=stream)
-        assert output.settle()
+        assert output.drain()
     assert output.dropped_lines == 3
     os.close(pipe.writer)
 
@@ -127,7 +127,7 @@ def test_a_signal_may_write_in_the_middle_of_a_line(pipe: Pipe) -> None:
         signal.signal(signal.SIGALRM, before)
     logger.info("last")
     pipe.read_until("last\n")
-    assert output.settle()
+    assert output.drain()
     assert output.dropped_lines > 0
 
 

@@ -9,7 +9,7 @@ from raftkv_node.adr.segments import has_segments
 from raftkv_node.config import Settings
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from raftkv_node.server.datadir import wal_dir
-from raftkv_node.server.datadir.identity import ForeignFolder, load_or_format
+from raftkv_node.server.datadir.identity import ForeignDirectory, load_or_format
 
 from tests.support.server.processes import START_SECONDS, NodeProcess, channel, free_ports, wait_until
 
@@ -72,7 +72,7 @@ def test_it_does_not_hide_a_data_directory_of_etcd(tmp_path):
     (tmp_path / "wal").mkdir()
     (tmp_path / "wal" / "0-0.wal").touch()
     config = Settings([f"--data-dir={tmp_path}", f"--wal-dir={tmp_path}/wal"], {}).checked()
-    with pytest.raises(ForeignFolder, match="etcd's data folder"):
+    with pytest.raises(ForeignDirectory, match="etcd's data folder"):
         load_or_format(tmp_path, 0, "a", wal_dir.configured_entries(config))
 
 

@@ -8,7 +8,7 @@ import threading
 from queue import Full, SimpleQueue
 
 import pytest
-from raftkv_node.server.runtime.workers import MAX_QUEUED_LONG_JOBS, Ending, Workers
+from raftkv_node.server.runtime.workers import MAX_QUEUED_LONG_JOBS, ShuttingDown, Workers
 
 SECONDS = 30.0
 
@@ -68,9 +68,9 @@ def test_a_job_apart_ends_with_the_process_at_its_next_rest() -> None:
     def job() -> None:
         while True:
             rests.set()
-            workers.rest(3600)
+            workers.pause(3600)
 
-    workers.run_apart(job)
+    workers.run_dedicated(job)
     assert rests.wait(SECONDS)
     workers.close(SECONDS)
-    assert [type(one) for one in workers.failures] == [Ending]
+    assert [type(one) for one in workers.failures] == [ShuttingDown]

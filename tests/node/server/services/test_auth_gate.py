@@ -10,7 +10,7 @@ from raftkv_node.api.methods import Method
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.metrics.collector import Metrics
 from raftkv_node.server.node.node import Node
-from raftkv_node.server.services.auth_gate import CAPTURED_METADATA, HAS_LEADER, Calls, Door
+from raftkv_node.server.services.auth_gate import CAPTURED_METADATA, HAS_LEADER, AuthGate, CallBatch
 from raftkv_node.store.auth.sessions import hash_token
 from raftkv_node.store.errors import EtcdError
 
@@ -24,7 +24,7 @@ def metadata(token: bytes, *, needs_leader: bool = False) -> tuple[bytes | None,
     return tuple(values)
 
 
-def take(*, is_learner: bool, leader_id: int) -> tuple[list[int], list[tuple[int, bytes, bytes]]]:
+def dispatch(*, is_learner: bool, leader_id: int) -> tuple[list[int], list[tuple[int, bytes, bytes]]]:
     """Of three calls of one turn, those of root are refused; who is refused, and what goes on: call, message, token."""
     refused: list[tuple[int, EtcdError]] = []
     went_on: list[tuple[int, bytes, bytes]] = []
@@ -45,7 +45,7 @@ def take(*, is_learner: bool, leader_id: int) -> tuple[list[int], list[tuple[int
     )
     node.corruption = SimpleNamespace(serves=True)
     node.answers = SimpleNamespace(errors=refused.extend)
-    node.door = SimpleNamespace(take=door)
+    node.door = SimpleNamespace(dispatch=door)
     stale, sure = (rpc_pb2.RangeRequest(key=b"k", serializable=one).SerializeToString() for one in (True, False))
     node._unary(
         int(Method.RANGE),
@@ -60,7 +60,7 @@ def take(*, is_learner: bool, leader_id: int) -> tuple[list[int], list[tuple[int
 @pytest.mark.interpreted("a stand-in for the member")
 @pytest.mark.parametrize(("is_learner", "leader_id"), [(False, 0), (True, 7), (True, 0)])
 def test_a_call_goes_on_with_its_own_token_when_one_before_it_is_refused(is_learner: bool, leader_id: int) -> None:
-    refused, went_on = take(is_learner=is_learner, leader_id=leader_id)
+    refused, went_on = dispatch(is_learner=is_learner, leader_id=leader_id)
     assert refused == [1]
     assert [(call, token) for call, _, token in went_on] == [(2, b"ann"), (3, b"bob")]
 
@@ -72,10 +72,10 @@ def test_a_read_that_has_waited_for_the_quorum_is_that_of_whose_token_it_is_now(
         revision=5, enabled=True, sessions=SimpleNamespace(user_of=lambda t: sessions.get(t, ""))
     )
     member = cast(Any, SimpleNamespace(store=SimpleNamespace(accounts=accounts)))
-    door = Door(member, cast(Any, None), cast(Any, None), cast(Any, None), cast(Any, None))
-    calls = Calls(int(Method.RANGE))
+    door = AuthGate(member, cast(Any, None), cast(Any, None), cast(Any, None), cast(Any, None))
+    calls = CallBatch(int(Method.RANGE))
     calls.add(7, b"", metadata(b"of ann"))
-    look = door.user_now(calls, "ann")
+    look = door.current_user_of(calls, "ann")
     assert look(7) == "ann"
     accounts.revision = 6
     assert look(7) == "ann", "another user was changed"

@@ -6,7 +6,7 @@ from collections import deque
 
 import pytest
 from raftkv_node.server.runtime.faults import INTERNAL_FAULT, RequestFault
-from raftkv_node.server.runtime.responses import Answers
+from raftkv_node.server.runtime.responses import Responses
 from raftkv_node.server.runtime.workers import MAX_QUEUED_JOBS
 from raftkv_node.server.services.cold_reads import ColdKeyReads
 
@@ -17,7 +17,7 @@ class Around:
     def __init__(self):
         self.told, self.jobs, self.done = [], deque(), deque()
         self.submit = self.jobs.append
-        self.answers = Answers(self)
+        self.answers = Responses(self)
         self.reads = ColdKeyReads(self, self.answers)
 
     def reply(self, call_ids, messages):

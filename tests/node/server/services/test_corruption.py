@@ -9,7 +9,7 @@ import lmdb
 import pytest
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from raftkv_node.releases import FEATURE_LEVEL
-from raftkv_node.server.services.corruption import Finding, Hash, compare
+from raftkv_node.server.services.corruption import Comparison, Hash, compare
 
 from tests.support.server.processes import Cluster, NodeProcess, channel, cluster, wait_until
 
@@ -35,7 +35,7 @@ def test_only_a_majority_tells_whose_data_are_wrong(
     hashes: dict[int, tuple[int, int]], members: int, compared: int, wrong: set[int]
 ) -> None:
     found = compare({one: Hash(*hashed) for one, hashed in hashes.items()}, members)
-    assert found == Finding(compared, frozenset(wrong))
+    assert found == Comparison(compared, frozenset(wrong))
 
 
 def put(at: NodeProcess, key: bytes, value: bytes) -> None:

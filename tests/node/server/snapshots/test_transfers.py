@@ -113,7 +113,7 @@ class Scene:
         core: Any = self.core
         workers: Any = self.workers
         self.sending = SnapshotSender(core, workers, self.metrics, logger, self.open_source)
-        self.places = Places(folder / "receiver")
+        self.places = SnapshotStorage(folder / "receiver")
         self.start_receiver()
 
     def start_receiver(self) -> None:
@@ -155,7 +155,7 @@ class Scene:
         return self.receiving.prepared is not None
 
 
-class Places:
+class SnapshotStorage:
     """The receiver's disk."""
 
     def __init__(self, folder: Path) -> None:
@@ -346,7 +346,7 @@ def test_a_transfer_that_gets_nowhere_or_takes_too_long_lets_the_backend_go(scen
     scene.sending.wanted(RECEIVER, scene.now)
     scene.workers.work()
     scene.workers.work()
-    for _ in range(int(sending_module.LIFE_SECONDS / 10) + 2):
+    for _ in range(int(sending_module.BASE_TIMEOUT_SECONDS / 10) + 2):
         # a piece now and then is progress, but not for ever
         scene.deliver(lambda message: message.type != MessageType.SNAPSHOT or scene.now % 20 < 10)
         scene.tick(10.0)
@@ -358,7 +358,7 @@ def test_a_transfer_that_gets_nowhere_or_takes_too_long_lets_the_backend_go(scen
 def test_a_large_backend_has_the_time_that_a_slow_way_takes(scene: Scene, monkeypatch: pytest.MonkeyPatch) -> None:
     """A member at the end of a slow way could never be sent more than the way carries in ten minutes: its transfer was
     given up each time, though it went on, and began anew."""
-    monkeypatch.setattr(sending_module, "LIFE_SECONDS", 100.0)
+    monkeypatch.setattr(sending_module, "BASE_TIMEOUT_SECONDS", 100.0)
     while not scene.sources:
         scene.workers.work()
     scene.sources[0].size_bytes = 4000 * sending_module.SLOWEST_BYTES_PER_SECOND
@@ -366,7 +366,9 @@ def test_a_large_backend_has_the_time_that_a_slow_way_takes(scene: Scene, monkey
         scene.deliver(lambda message: message.type != MessageType.SNAPSHOT or scene.now % 20 < 5)
         scene.workers.work()
         scene.tick(sending_module.RESEND_MAXIMUM_SECONDS)
-    assert scene.arrived and scene.now > sending_module.LIFE_SECONDS, f"at {scene.now} s, failed: {scene.core.failed}"
+    assert scene.arrived and scene.now > sending_module.BASE_TIMEOUT_SECONDS, (
+        f"at {scene.now} s, failed: {scene.core.failed}"
+    )
     assert not scene.core.failed and len(scene.sources) == 1
 
 
@@ -395,7 +397,7 @@ def test_a_disk_without_room_refuses_and_the_member_goes_on(scene: Scene) -> Non
 
     scene.places.open_sink = full  # type: ignore[method-assign]
     scene.run()
-    assert scene.core.failed == [RECEIVER] and not scene.receiving.under_way
+    assert scene.core.failed == [RECEIVER] and not scene.receiving.in_progress
     del scene.places.open_sink  # type: ignore[misc]
     scene.now += 2.0
     scene.sending.wanted(RECEIVER, scene.now)
@@ -416,7 +418,7 @@ def test_a_snapshot_of_a_newer_release_ends_the_node(scene: Scene, monkeypatch: 
 def test_a_snapshot_that_is_of_no_use_any_more_is_thrown_away(scene: Scene) -> None:
     scene.receiver.takes = False
     scene.run()
-    assert scene.places.discarded == 1 and not scene.receiving.under_way
+    assert scene.places.discarded == 1 and not scene.receiving.in_progress
 
 
 @pytest.mark.interpreted("a stand-in for the member")

@@ -10,11 +10,16 @@ import pytest
 from raftkv_node.api.errors import STOPPED
 from raftkv_node.api.methods import Method
 from raftkv_node.pb import rpc_pb2
-from raftkv_node.server.runtime.responses import Answers
+from raftkv_node.server.runtime.responses import Responses
 from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.server.services.cold_reads import cold_job
 from raftkv_node.server.streams import chunked_ranges, range_streams
-from raftkv_node.server.streams.chunked_ranges import MAX_IN_PARTS, TOO_LARGE, WHOLE_ANSWERS_BYTES, RangeAnswers
+from raftkv_node.server.streams.chunked_ranges import (
+    MAX_CHUNKED_RESPONSES,
+    TOO_LARGE,
+    UNREAD_RESPONSE_BYTES,
+    ChunkedRanges,
+)
 from raftkv_node.server.streams.watches import STREAM_QUEUE_HIGH_BYTES
 from raftkv_node.store import ColdRead, Store, commands
 from raftkv_node.store.errors import COMPACTED, TOO_MANY_REQUESTS
@@ -64,7 +69,7 @@ class Server:
         self.engine: Any = Engine()
         self.workers = Workers(0, lambda: None)
         self.now = 0.0
-        self.answers = RangeAnswers(self.store, self.engine, self.workers, 10_000, lambda: self.now)
+        self.answers = ChunkedRanges(self.store, self.engine, self.workers, 10_000, lambda: self.now)
 
     def apply(self, kind: int, request: Any) -> None:
         batch = commands.decode_batch(commands.encode_batch(1, 1, bytes((kind,)), [request.SerializeToString()]))
@@ -74,8 +79,8 @@ class Server:
         """What the turn does with a read that is not answered at once."""
         cold = self.store.start_range(request)
         assert isinstance(cold, ColdRead)
-        job = cold_job(cold, Method.RANGE, call_id, Answers(self.engine))
-        self.workers.submit(self.answers.unless_crowded(job, cold, call_id, request))
+        job = cold_job(cold, Method.RANGE, call_id, Responses(self.engine))
+        self.workers.submit(self.answers.job_for(job, cold, call_id, request))
 
     def work(self, jobs: int = 10_000) -> int:
         """Do so many jobs of workers, and what they want done in the turn; how many there were."""
@@ -117,7 +122,7 @@ def test_an_answer_in_parts_is_the_same(server: Server, request_: rpc_pb2.RangeR
     server.ask(1, request_)
     server.work()
     assert server.engine.whole and not server.engine.in_parts, "as long as there is room"
-    server.engine.answers_bytes = WHOLE_ANSWERS_BYTES
+    server.engine.answers_bytes = UNREAD_RESPONSE_BYTES
     server.ask(2, request_)
     server.work()
     assert server.answer(2) == rpc_pb2.RangeResponse.FromString(server.engine.whole[1])
@@ -125,32 +130,34 @@ def test_an_answer_in_parts_is_the_same(server: Server, request_: rpc_pb2.RangeR
 
 
 def test_what_cannot_be_read_in_pieces_is_answered_as_a_whole(server: Server) -> None:
-    server.engine.answers_bytes = WHOLE_ANSWERS_BYTES
+    server.engine.answers_bytes = UNREAD_RESPONSE_BYTES
     server.ask(1, rpc_pb2.RangeRequest(key=b"k", range_end=b"l", sort_order=rpc_pb2.RangeRequest.DESCEND))
     server.work()
     assert set(server.engine.whole) == {1} and not server.engine.in_parts
 
 
 def test_a_slow_client_is_waited_for_and_others_wait_in_line(server: Server) -> None:
-    server.engine.answers_bytes = WHOLE_ANSWERS_BYTES
+    server.engine.answers_bytes = UNREAD_RESPONSE_BYTES
     server.engine.stream_bytes = STREAM_QUEUE_HIGH_BYTES
-    for call_id in range(MAX_IN_PARTS + 3):
+    for call_id in range(MAX_CHUNKED_RESPONSES + 3):
         server.ask(call_id)
     server.work()
-    assert len(server.engine.in_parts) == MAX_IN_PARTS
+    assert len(server.engine.in_parts) == MAX_CHUNKED_RESPONSES
     assert all(len(parts) == 1 for _, parts in server.engine.in_parts.values()), "no more while so much is queued"
-    assert server.answers.closed(MAX_IN_PARTS), "one gives up in the line"
+    assert server.answers.closed(MAX_CHUNKED_RESPONSES), "one gives up in the line"
     server.engine.stream_bytes = 0
     server.answers.drained(0)
     server.work()
-    assert server.answer(0).count == server.answer(MAX_IN_PARTS + 1).count == KEYS, "its place is the next one's"
-    assert server.answer(MAX_IN_PARTS + 2).count == KEYS
-    server.now = range_streams.STILL_SECONDS
+    assert server.answer(0).count == server.answer(MAX_CHUNKED_RESPONSES + 1).count == KEYS, (
+        "its place is the next one's"
+    )
+    assert server.answer(MAX_CHUNKED_RESPONSES + 2).count == KEYS
+    server.now = range_streams.STALL_SECONDS
     server.engine.stream_bytes = STREAM_QUEUE_HIGH_BYTES
     for call_id in range(1000, 1004):
         server.ask(call_id)
     server.work()
-    lost = set(server.engine.ended) - {0, MAX_IN_PARTS + 1, MAX_IN_PARTS + 2}
+    lost = set(server.engine.ended) - {0, MAX_CHUNKED_RESPONSES + 1, MAX_CHUNKED_RESPONSES + 2}
     assert lost == {1, 2, 3}, "one place was free, and three were those of who stood still for longest"
     server.engine.stream_bytes = 0
     for call_id in range(1000, 1004):
@@ -160,7 +167,7 @@ def test_a_slow_client_is_waited_for_and_others_wait_in_line(server: Server) -> 
 
 
 def test_answers_that_come_to_nothing(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
-    server.engine.answers_bytes = WHOLE_ANSWERS_BYTES
+    server.engine.answers_bytes = UNREAD_RESPONSE_BYTES
     server.engine.stream_bytes = STREAM_QUEUE_HIGH_BYTES
     server.ask(1)
     server.ask(2, rpc_pb2.RangeRequest(key=b"k", range_end=b"l", revision=500))
@@ -177,7 +184,7 @@ def test_answers_that_come_to_nothing(server: Server, monkeypatch: pytest.Monkey
     server.work()
     assert server.engine.ended[3] == (TOO_LARGE.grpc_code, TOO_LARGE.message)
     monkeypatch.setattr(chunked_ranges, "MAX_WAITING", 1)
-    monkeypatch.setattr(chunked_ranges, "MAX_IN_PARTS", 0)
+    monkeypatch.setattr(chunked_ranges, "MAX_CHUNKED_RESPONSES", 0)
     server.ask(4)
     server.ask(5)
     server.work()

@@ -8,7 +8,7 @@ import pytest
 from raftkv_node.server.runtime.faults import INTERNAL_FAULT
 from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.server.streams import multi_step_calls
-from raftkv_node.server.streams.multi_step_calls import BreakOff, Resume, SteppedCalls, Steps
+from raftkv_node.server.streams.multi_step_calls import Cancel, MultiStepCalls, Resume, Steps
 from raftkv_node.store.errors import REQUEST_CANCELED, TOO_MANY_REQUESTS, EtcdError
 
 
@@ -36,8 +36,8 @@ class World:
         self.broken_off: list[str] = []
         self.resume: dict[str, Resume] = {}
 
-    def step(self, name: str, changes: bool = False) -> Callable[[Resume], BreakOff | None]:
-        def begin(resume: Resume) -> BreakOff | None:
+    def step(self, name: str, changes: bool = False) -> Callable[[Resume], Cancel | None]:
+        def begin(resume: Resume) -> Cancel | None:
             self.begun.append(name)
             self.resume[name] = resume
             return None if changes else lambda: self.broken_off.append(name)
@@ -61,11 +61,11 @@ def world() -> World:
 
 
 @pytest.fixture
-def calls() -> SteppedCalls:
-    return SteppedCalls(Workers(0, lambda: None))
+def calls() -> MultiStepCalls:
+    return MultiStepCalls(Workers(0, lambda: None))
 
 
-def test_a_call_goes_from_step_to_step(world: World, calls: SteppedCalls) -> None:
+def test_a_call_goes_from_step_to_step(world: World, calls: MultiStepCalls) -> None:
     client = Client(1)
     calls.begin(client, world.work(), may_wait=True)
     world.resume["make"](b"a")
@@ -75,7 +75,9 @@ def test_a_call_goes_from_step_to_step(world: World, calls: SteppedCalls) -> Non
     assert not calls.closed(1)
 
 
-def test_a_change_is_awaited_before_its_client_has_gone_and_then_taken_back(world: World, calls: SteppedCalls) -> None:
+def test_a_change_is_awaited_before_its_client_has_gone_and_then_taken_back(
+    world: World, calls: MultiStepCalls
+) -> None:
     client = Client(1)
     calls.begin(client, world.work(), may_wait=True)
     assert calls.closed(1)
@@ -88,7 +90,7 @@ def test_a_change_is_awaited_before_its_client_has_gone_and_then_taken_back(worl
     assert client.answers == [REQUEST_CANCELED]
 
 
-def test_an_error_is_raised_where_the_call_is(world: World, calls: SteppedCalls) -> None:
+def test_an_error_is_raised_where_the_call_is(world: World, calls: MultiStepCalls) -> None:
     client = Client(1)
     calls.begin(client, world.work(), may_wait=True)
     world.resume["make"](b"a")
@@ -97,7 +99,7 @@ def test_an_error_is_raised_where_the_call_is(world: World, calls: SteppedCalls)
     assert client.answers == [TOO_MANY_REQUESTS]
 
 
-def test_a_mistake_concerns_its_caller_alone(calls: SteppedCalls, world: World) -> None:
+def test_a_mistake_concerns_its_caller_alone(calls: MultiStepCalls, world: World) -> None:
     def wrong() -> Steps[bytes]:
         yield world.step("wait")
         raise KeyError("planted")
@@ -109,7 +111,7 @@ def test_a_mistake_concerns_its_caller_alone(calls: SteppedCalls, world: World) 
     assert "planted" in repr(calls._workers.failures.popleft())
 
 
-def test_the_end_of_a_member_ends_what_waits_and_takes_nothing_back(world: World, calls: SteppedCalls) -> None:
+def test_the_end_of_a_member_ends_what_waits_and_takes_nothing_back(world: World, calls: MultiStepCalls) -> None:
     client = Client(1)
     calls.begin(client, world.work(), may_wait=True)
     world.resume["make"](b"a")
@@ -120,13 +122,13 @@ def test_the_end_of_a_member_ends_what_waits_and_takes_nothing_back(world: World
 
 
 def test_when_too_many_wait_those_that_end_waits_are_still_taken(
-    world: World, calls: SteppedCalls, monkeypatch: pytest.MonkeyPatch
+    world: World, calls: MultiStepCalls, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(multi_step_calls, "MAX_WAITING_CALLS", 2)
     clients = [Client(number) for number in range(4)]
     for client in clients[:3]:
         calls.begin(client, world.work(), may_wait=True)
-    assert [client.answers for client in clients] == [[], [], [multi_step_calls.TOO_MANY_WAIT], []]
+    assert [client.answers for client in clients] == [[], [], [multi_step_calls.TOO_MANY_WAITING], []]
     calls.begin(clients[3], world.work(), may_wait=False)
     assert (calls.count, clients[3].answers) == (3, [])
     calls.closed(0)

@@ -210,12 +210,12 @@ def test_a_client_that_stands_still_keeps_its_place_until_another_wants_it(
     server.work()
     server.now = 10.0
     server.streams.open(2, False)  # and never says what it wants
-    server.now = range_streams.STILL_SECONDS - 1
+    server.now = range_streams.STALL_SECONDS - 1
     server.open(3)
     assert set(server.transport.ended) == {3}, "nobody has stood still for long"
     server.streams.drained(1)
     server.work()
-    server.now = range_streams.STILL_SECONDS + 10.0
+    server.now = range_streams.STALL_SECONDS + 10.0
     server.open(4)
     assert set(server.transport.ended) == {2, 3}, "it goes to the one that moved longest ago"
     assert server.transport.ended[2] == (TOO_MANY_REQUESTS.grpc_code, TOO_MANY_REQUESTS.message)
@@ -228,22 +228,22 @@ def test_a_client_that_stands_still_keeps_its_place_until_another_wants_it(
 
 
 def test_a_stop_waits_for_streams_that_move(server: Server) -> None:
-    assert not server.streams.moving
+    assert not server.streams.active
     server.transport.queued_bytes = STREAM_QUEUE_HIGH_BYTES
     server.open(1)
-    assert server.streams.moving
-    server.now = 2 * range_streams.MOVING_SECONDS
-    assert server.streams.moving, "its piece is being read"
+    assert server.streams.active
+    server.now = 2 * range_streams.ACTIVE_SECONDS
+    assert server.streams.active, "its piece is being read"
     server.work()
-    assert not server.streams.moving, "its client takes nothing"
+    assert not server.streams.active, "its client takes nothing"
     server.streams.drained(1)
-    assert server.streams.moving
+    assert server.streams.active
 
 
 def test_many_streams_have_small_pieces(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
     """All of them, also those that began when there were few."""
-    monkeypatch.setattr(range_streams, "PIECES_BYTES", 2400)
-    monkeypatch.setattr(range_streams, "MIN_PIECE_BYTES", 300)
+    monkeypatch.setattr(range_streams, "TOTAL_CHUNK_BYTES", 2400)
+    monkeypatch.setattr(range_streams, "MIN_CHUNK_BYTES", 300)
     server.transport.queued_bytes = STREAM_QUEUE_HIGH_BYTES
     server.open(0)
     server.work()  # the first ten keys
@@ -270,7 +270,7 @@ def test_many_streams_have_small_pieces(server: Server, monkeypatch: pytest.Monk
 def test_a_stream_that_waits_for_the_server_keeps_its_place(server: Server, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(range_streams, "MAX_RANGE_STREAMS", 1)
     server.open(1)  # its piece is ordered, and no worker has the time
-    server.now = 10 * range_streams.STILL_SECONDS
+    server.now = 10 * range_streams.STALL_SECONDS
     server.open(2)
     assert set(server.transport.ended) == {2}
     server.work()

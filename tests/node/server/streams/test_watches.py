@@ -177,7 +177,7 @@ def test_a_revision_that_no_message_can_hold_ends_its_stream_alone(
     server.put_many()
     server.turn()
     server.work()
-    error = watches.REVISION_TOO_LONG
+    error = watches.REVISION_TOO_LARGE
     assert server.transport.ended == {7: (error.grpc_code, error.message)} and server.watches.count == 0
 
 
