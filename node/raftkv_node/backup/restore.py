@@ -36,7 +36,7 @@ from raftkv_node.adr import Files, Level, Log, LogError, LogOptions, records
 from raftkv_node.adr import Identity as LogIdentity
 from raftkv_node.adr.feature_level import LEVEL_FILE, write_feature_level
 from raftkv_node.adr.manifest import MANIFEST_FILE
-from raftkv_node.adr.options import SEGMENT_FOLDER
+from raftkv_node.adr.options import SEGMENT_DIRECTORY
 from raftkv_node.adr.ring_directories import lock
 from raftkv_node.backup.builder import BackendBuilder
 from raftkv_node.config import EXIT_USAGE, Address, check_founders
@@ -52,7 +52,7 @@ INDEX, TERM = 1, 1
 """The log entry that the backup's state is assigned to, in every restored cluster."""
 _MADE_HERE = frozenset(
     name + end
-    for name in (RESTORING, install.BACKEND, SEGMENT_FOLDER, MANIFEST_FILE, LEVEL_FILE, identities.FILE_NAME)
+    for name in (RESTORING, install.BACKEND, SEGMENT_DIRECTORY, MANIFEST_FILE, LEVEL_FILE, identities.FILE_NAME)
     for end in ("", ".tmp")
 )
 

@@ -44,7 +44,7 @@ from raftkv_node.adr import (
 from raftkv_node.adr import wipe as wipe_log
 from raftkv_node.adr.disk_durability import is_network
 from raftkv_node.adr.feature_level import read_feature_level
-from raftkv_node.adr.options import SEGMENT_FOLDER
+from raftkv_node.adr.options import SEGMENT_DIRECTORY
 from raftkv_node.adr.ring_cleanup import clean_up_removed_rings
 from raftkv_node.api import gateway
 from raftkv_node.api.methods import registrations
@@ -473,7 +473,7 @@ def wipe(config: NodeConfig, identity: Identity) -> None:
     """Deletes this member's log buffers, its segments and everything in the data directory, the identity file last."""
     folder = config.data_dir
     if identity.issued:
-        segments = config.adr_drain_dir if config.adr_drain_dir is not None else folder / SEGMENT_FOLDER
+        segments = config.adr_drain_dir if config.adr_drain_dir is not None else folder / SEGMENT_DIRECTORY
         wipe_log(Files(), folder, segments, config.adr_path, (identity.cluster_id, identity.number), Environment())
     for entry in folder.iterdir():
         if entry.name == FILE_NAME:

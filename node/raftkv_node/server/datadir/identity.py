@@ -25,7 +25,7 @@ from typing import Any
 from raftkv_node.adr import EXIT_CORRUPT, Newer
 from raftkv_node.adr.files import Files, replace_file
 from raftkv_node.adr.manifest import MANIFEST_FILE
-from raftkv_node.adr.options import SEGMENT_FOLDER
+from raftkv_node.adr.options import SEGMENT_DIRECTORY
 from raftkv_node.config import EXIT_USAGE
 from raftkv_node.store.backend import install
 
@@ -37,7 +37,7 @@ STALE_DISK_MESSAGE = (
     "this member's disk is older than one that it has shown, or a copy: was a volume restored? Replace the member"
 )
 _MEMBER_FILES = frozenset(
-    {MANIFEST_FILE, SEGMENT_FOLDER, install.BACKEND, install.REPLACED, install.COMPLETE, install.PARTIAL}
+    {MANIFEST_FILE, SEGMENT_DIRECTORY, install.BACKEND, install.REPLACED, install.COMPLETE, install.PARTIAL}
 )
 """Entries in a data directory that show that it belongs to a member, even if the identity file is missing."""
 _HEAD = re.compile(rb"raftkv-identity (\d+) ([0-9a-f]{8})\n")

@@ -12,14 +12,14 @@ from dataclasses import replace
 from pathlib import Path
 
 from raftkv_node.adr.files import Files, make_directory
-from raftkv_node.adr.options import SEGMENT_FOLDER
+from raftkv_node.adr.options import SEGMENT_DIRECTORY
 from raftkv_node.adr.segments import has_segments
 from raftkv_node.config import NodeConfig, Settings
 
 
 def resolve(settings: Settings, config: NodeConfig) -> NodeConfig:
     """Return the configuration with `adr_drain_dir` set to ``--wal-dir``, or record why the setting has no effect."""
-    wal_dir, default = config.wal_dir, config.data_dir / SEGMENT_FOLDER
+    wal_dir, default = config.wal_dir, config.data_dir / SEGMENT_DIRECTORY
     if wal_dir is None:
         return config
     if config.adr_drain_dir is not None:
@@ -34,7 +34,7 @@ def resolve(settings: Settings, config: NodeConfig) -> NodeConfig:
 
 def create(config: NodeConfig) -> None:
     """Create the directory and the link to it. Requires a configuration from `resolve`. Raises OSError."""
-    wal_dir, link = config.wal_dir, config.data_dir / SEGMENT_FOLDER
+    wal_dir, link = config.wal_dir, config.data_dir / SEGMENT_DIRECTORY
     if wal_dir is None:
         return
     for directory in reversed([path for path in (wal_dir, *wal_dir.parents) if not path.is_dir()]):
@@ -60,8 +60,8 @@ def configured_entries(config: NodeConfig) -> frozenset[str]:
     if wal_dir is not None:
         if _same_path(wal_dir.parent, config.data_dir) and _is_empty(wal_dir):
             names.add(wal_dir.name)
-        if (config.data_dir / SEGMENT_FOLDER).is_symlink() and not has_segments(wal_dir):
-            names.add(SEGMENT_FOLDER)
+        if (config.data_dir / SEGMENT_DIRECTORY).is_symlink() and not has_segments(wal_dir):
+            names.add(SEGMENT_DIRECTORY)
     return frozenset(names)
 
 
