@@ -230,9 +230,9 @@ class ChaosCluster:
         """All that ever were, those included that were never let in."""
         for number in range(1, size + 1):
             self.members.append(self._make(number))
-        founders = ",".join(f"{one.name}={one.peer_url}" for one in self.members)
+        initial_cluster_of = ",".join(f"{one.name}={one.peer_url}" for one in self.members)
         for one in self.members:
-            one.arguments += ["--initial-cluster", founders]
+            one.arguments += ["--initial-cluster", initial_cluster_of]
 
     def _make(self, number: int) -> ChaosMember:
         folder = self.root / f"n{number}"

@@ -17,7 +17,7 @@ from raftkv_node.raft import Configuration, Entry, EntryType
 from raftkv_node.server.consensus.replica import initial_state
 from raftkv_node.server.datadir import data_loss, newer_data
 from raftkv_node.server.datadir.identity import load_or_format
-from raftkv_node.server.member.member import log_options, settle_snapshot
+from raftkv_node.server.member.member import log_options, resolve_snapshot_install
 from raftkv_node.server.peers.generations import PeerGenerations
 from raftkv_node.store import Store, decode_batch
 from raftkv_node.store.backend import install
@@ -60,7 +60,7 @@ def opened(folder: Path) -> tuple[Log, Recovered, Store]:
     newer_data.check_store(config.data_dir)
     options = replace(log_options(config, identity), environment=Recorded(manifest_of(folder)))
     log, recovered = Log.open(options)
-    settle_snapshot(Files(), config.data_dir, recovered)
+    resolve_snapshot_install(Files(), config.data_dir, recovered)
     store = Store.open(config.data_dir / install.BACKEND, member_id=identity.member_id)
     for one in initial_state(recovered, log, store, Configuration.decode(identity.founding)).entries:
         apply(store, one)

@@ -64,10 +64,10 @@ class MemberWorld(ClientWorld):
         replica_class: type[Replica] = Replica,
         store_class: type[SimStore] = SimStore,
         node_class: type[MemberNode] = MemberNode,
-        planted: Mapping[Any, Mapping[str, Any]] = MappingProxyType({}),
+        injected: Mapping[Any, Mapping[str, Any]] = MappingProxyType({}),
     ) -> None:
         self.folder: Path = laboratory()
-        self.planted = planted
+        self.injected = injected
         self.replica_class, self.store_class = replica_class, store_class
         self.member_class = node_class
         self.starting: MemberNode
@@ -78,7 +78,7 @@ class MemberWorld(ClientWorld):
         self.setup = setup
         self.skipped = frozenset(setup.skip)
         self.checks: MemberChecks = MemberChecks()
-        self.settings = self.wished_settings()
+        self.settings = self.desired_settings()
         self.zone_losses = 0
         self.next_id = setup.members + 1
 
@@ -119,7 +119,7 @@ class MemberWorld(ClientWorld):
             return b""
         return encode_attributes(admin_pb2.Identity(member_id=member, number=member, zone=self.zone_of(member)))
 
-    def wished_settings(self, **changed: Any) -> bytes:
+    def desired_settings(self, **changed: Any) -> bytes:
         """The replicated settings that the operator wishes."""
         setup = self.setup
         fields: dict[str, Any] = {"max_voters": setup.max_voters, "opened": True}
@@ -236,7 +236,7 @@ class MemberWorld(ClientWorld):
             number = 1000 + self.now
             after = {} if self.setup.operated else {"promote_after_milliseconds": number}
             leaving = {"leaving": [1 << 32 | number]} if self.setup.operated else {}
-            return ConfigurationChange(settings=self.wished_settings(**after, **leaving))
+            return ConfigurationChange(settings=self.desired_settings(**after, **leaving))
         return change
 
     # -- liveness ------------------------------------------------------------------------------------------------------

@@ -14,9 +14,9 @@ if TYPE_CHECKING:
     from tests.simulation.member import MemberNode
 
 
-STANDING_STILL = 0.05
+STALL_PROBABILITY = 0.05
 """For so many of the messages on streams."""
-MORE_THAN_IT_MAY_HAVE = 1 << 30
+OVER_QUEUE_LIMIT = 1 << 30
 
 
 class SimPeers:
@@ -101,10 +101,10 @@ class SimEngine:
     def _queued(self, call_id: int) -> int:
         """Now and then a client stands still, and its stream gets nothing more for a while."""
         node = self._node
-        if node.rng.random() >= STANDING_STILL:
+        if node.rng.random() >= STALL_PROBABILITY:
             return 0
         node.world.later(node, 1, 100, node.drained, call_id)
-        return MORE_THAN_IT_MAY_HAVE
+        return OVER_QUEUE_LIMIT
 
     def streams_queued_bytes(self) -> int:
         return 0

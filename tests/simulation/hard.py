@@ -34,7 +34,7 @@ from tests.simulation.setup import Faults, Setup
 from tests.support.adr.invariants import NO_VOTE_TWICE_AFTER_RING_LOSS
 
 REPAIR_EVERY = 80
-ROT_IS_TOLD_AS = {
+CORRUPTION_REFUSALS = {
     "records": (Refusal.CORRUPT,),
     "ring": (Refusal.CORRUPT,),
     "header": (Refusal.CORRUPT, Refusal.ABSENT),
@@ -119,7 +119,7 @@ class HardWorld(MemberWorld):
         kind = refusal.kind
         if node.loss is Loss.RING and kind is Refusal.ABSENT and node.was_dirty:
             self.lost(node, "rings lost")
-        elif node.loss is Loss.ROT and kind in ROT_IS_TOLD_AS[node.rotten]:
+        elif node.loss is Loss.ROT and kind in CORRUPTION_REFUSALS[node.rotten]:
             self.lost(node, "corrupt records refused" if node.rotten == "records" else "corrupt rings refused")
         elif node.loss is Loss.OLD_DISK and kind is Refusal.MISMATCH:
             self.lost(node, "restored disks refused")
@@ -151,19 +151,19 @@ class HardWorld(MemberWorld):
 
     def fault_zone_gone(self) -> None:
         zone = self.zone_of(self.rng.choice(sorted(self.nodes)))
-        if "zones lost for good" not in self.checks.counts and self.bears_the_loss_of(*self.in_zone(zone)):
+        if "zones lost for good" not in self.checks.counts and self.tolerates_loss_of(*self.in_zone(zone)):
             self.checks.count("zones lost for good")
             self.lose_zone(zone, for_good=True)
 
     def fault_ring_loss(self, node: HardNode) -> None:
-        if not node.disk_mode and self.bears_the_loss_of(node.id):
+        if not node.disk_mode and self.tolerates_loss_of(node.id):
             self.end(node)
             node.lose_ring()
             self.checks.ringless.add(node.id)
             self.note(f"{node.id} loses its ring")
 
     def fault_rot(self, node: HardNode) -> None:
-        if self.bears_the_loss_of(node.id):
+        if self.tolerates_loss_of(node.id):
             self.end(node)
             if node.rot():
                 self.note(f"{node.id} has a bit that flipped")
@@ -177,7 +177,7 @@ class HardWorld(MemberWorld):
             self.end(node, well=True)
             if node.clean_stops > stops:
                 node.copy_disk(self.folder / f"copy-{node.id}")
-        elif node.up and node.went_on and self.bears_the_loss_of(node.id):
+        elif node.up and node.advanced_since_copy and self.tolerates_loss_of(node.id):
             self.end(node)
             node.restore_disk()
             self.note(f"{node.id} gets an old disk back")
@@ -218,14 +218,14 @@ class HardWorld(MemberWorld):
             return
         if well and node.up and self.asleep.get(node.id, 0) <= self.now:
             stops = node.clean_stops
-            self.guard(node, node.stop_well)
+            self.guard(node, node.stop_cleanly)
             if node.clean_stops > stops:
                 self.checks.count("stopped well")
                 self.at(self.rng.randint(5, self.setup.faults.restart), self.start, node)
         elif node.up:
             self.crash(node)
 
-    def bears_the_loss_of(self, *members: int) -> bool:
+    def tolerates_loss_of(self, *members: int) -> bool:
         """Whether every configuration that any member knows keeps a quorum of members that are whole."""
         broken = self.gone | {n.id for n in map(self.hard, self.nodes.values()) if n.loss is not Loss.NOTHING}
         if broken.issuperset(members):

@@ -24,7 +24,7 @@ from raftkv_node.adr.segments import SEGMENT_SUFFIX
 from tests.simulation.checks import Violation
 from tests.simulation.disk import SimFiles
 from tests.simulation.faulty_disk import DiskError, DiskErrors, FailingFiles, Phase
-from tests.simulation.member import MemberNode, Surroundings
+from tests.simulation.member import MemberNode, SimulatedWorld
 from tests.support.adr.harness import Machine
 
 HOSTS = {"a": "pmem", "b": "pmem-b"}
@@ -50,7 +50,7 @@ class Loss(Enum):
 class HardNode(MemberNode):
     """A member on hardware that fails."""
 
-    def __init__(self, member_id: int, world: Surroundings, folder: Path, founding: Any, rng: random.Random) -> None:
+    def __init__(self, member_id: int, world: SimulatedWorld, folder: Path, founding: Any, rng: random.Random) -> None:
         self.host = self.home = "a"
         self.half_moved_to = ""
         """Where a first start was cut short: only the member knows whether its ring was there by then."""
@@ -109,7 +109,7 @@ class HardNode(MemberNode):
     def now_seconds(self) -> float:
         return self.world.seconds() + self.clock_offset
 
-    def stop_well(self) -> None:
+    def stop_cleanly(self) -> None:
         """SIGTERM: the log is drained and marked clean (D9), unless the process dies on the way."""
         member = self.member
         self.errors.phase = Phase.STOP
@@ -275,7 +275,7 @@ class HardNode(MemberNode):
             self.copy, self._copied_generation = to, manifest.generation
 
     @property
-    def went_on(self) -> bool:
+    def advanced_since_copy(self) -> bool:
         """Whether it may have promised anything since its disk was copied."""
         manifest = self.manifest()
         return self.copy is not None and manifest is not None and manifest.generation > self._copied_generation

@@ -133,7 +133,7 @@ class LostHardState(ModelLog):
 
 
 @dataclass(frozen=True)
-class Planted:
+class InjectedBug:
     """One bug, where it sits, and the rules that may tell of it."""
 
     name: str
@@ -148,34 +148,34 @@ class Planted:
         return World(seed, setup, raft_class=self.raft, node_class=self.node, log_class=self.log)
 
 
-def planted(name: str, *found_by: str, **where: object) -> Planted:
-    return replace(Planted(name, frozenset(found_by)), **where)  # type: ignore[arg-type]
+def injected(name: str, *found_by: str, **where: object) -> InjectedBug:
+    return replace(InjectedBug(name, frozenset(found_by)), **where)  # type: ignore[arg-type]
 
 
 BUGS = [
-    planted("own count before durable", "COMMITTED_ON_QUORUM", raft=OwnCountBeforeDurable, shape=crashes),
-    planted("prior-term commit", "COMMIT_OWN_TERM", raft=PriorTermCommit, shape=churn),
-    planted("vote without the log check", "LEADER_COMPLETENESS", raft=VoteWithoutLogCheck, shape=churn),
-    planted(
+    injected("own count before durable", "COMMITTED_ON_QUORUM", raft=OwnCountBeforeDurable, shape=crashes),
+    injected("prior-term commit", "COMMIT_OWN_TERM", raft=PriorTermCommit, shape=churn),
+    injected("vote without the log check", "LEADER_COMPLETENESS", raft=VoteWithoutLogCheck, shape=churn),
+    injected(
         "acknowledgement before the fence",
         "COMMITTED_ON_QUORUM",
         "M15_LOST_LOG",
         "ELECTION_SAFETY",
         node=AcknowledgeBeforeFence,
     ),
-    planted("vote before the fence", "VOTE_ONCE", "ELECTION_SAFETY", node=VoteBeforeFence),
-    planted(
+    injected("vote before the fence", "VOTE_ONCE", "ELECTION_SAFETY", node=VoteBeforeFence),
+    injected(
         "stale records behind a dropped tail",
         "LOG_MATCHING",
         "TERM_MONOTONIC",
         log=StaleRecordsBehindTail,
         shape=crashes,
     ),
-    planted("lost HardState", "VOTE_ONCE", "TERM_MONOTONIC", log=LostHardState, shape=churn),
-    planted(
+    injected("lost HardState", "VOTE_ONCE", "TERM_MONOTONIC", log=LostHardState, shape=churn),
+    injected(
         "change without an own-term commit", "OWN_TERM_BEFORE_CHANGE", raft=ChangeWithoutOwnTermCommit, shape=changes
     ),
-    planted("two changes in flight", "ONE_CHANGE_IN_FLIGHT", raft=TwoChangesInFlight, shape=changes),
-    planted("reused read context", "LINEARIZABLE_READ", raft=ReusedReadContext, shape=freezes),
-    planted("doubled forwarded proposal", "M16_APPLIED_ONCE", raft=ResentForward),
+    injected("two changes in flight", "ONE_CHANGE_IN_FLIGHT", raft=TwoChangesInFlight, shape=changes),
+    injected("reused read context", "LINEARIZABLE_READ", raft=ReusedReadContext, shape=freezes),
+    injected("doubled forwarded proposal", "M16_APPLIED_ONCE", raft=ResentForward),
 ]

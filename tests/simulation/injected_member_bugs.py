@@ -127,7 +127,7 @@ def releases_what_is_applied(self: Member) -> None:
     self.log.release(self.store.applied_index + 1)
 
 
-def hears_before_it_takes_part(self: Member, messages: Sequence[Message]) -> None:
+def steps_before_admission(self: Member, messages: Sequence[Message]) -> None:
     """M5: messages reach the core though nobody has stored this opening yet."""
     self.replica.step(messages)
 
@@ -196,7 +196,7 @@ def figure_8(rng: random.Random) -> Setup:
 
 
 @dataclass(frozen=True)
-class Planted:
+class InjectedBug:
     """One bug, where it sits, and the rules that may tell of it."""
 
     name: str
@@ -208,11 +208,11 @@ class Planted:
         return MemberWorld(seed, self.shape(random.Random(seed)), **self.classes)
 
 
-def bug(name: str, *found_by: str, shape: Callable[[random.Random], Setup] = everything, **classes: Any) -> Planted:
-    return Planted(name, frozenset(found_by), shape, classes)
+def bug(name: str, *found_by: str, shape: Callable[[random.Random], Setup] = everything, **classes: Any) -> InjectedBug:
+    return InjectedBug(name, frozenset(found_by), shape, classes)
 
 
-def core(name: str, raft_class: type[Raft], *found_by: str, shape: Callable[[random.Random], Setup]) -> Planted:
+def core(name: str, raft_class: type[Raft], *found_by: str, shape: Callable[[random.Random], Setup]) -> InjectedBug:
     return bug(name, *found_by, shape=shape, raft_class=raft_class)
 
 
@@ -235,7 +235,7 @@ BUGS = [
         replica_class=DurableWhenWritten,
     ),
     bug("stale records behind a dropped tail", "NO_VOTE_TWICE", "ACKNOWLEDGED_IMPLIES_DURABLE", "RECOVERED_IS_PREFIX",
-        "FAILED", shape=on_disk, planted=STALE_RECORDS),
+        "FAILED", shape=on_disk, injected=STALE_RECORDS),
     bug("lost HardState", "VOTE_ONCE", "TERM_MONOTONIC", "ELECTION_SAFETY", "D4_VOTE_DURABLE", "FAILED",
         shape=figure_8, node_class=LostHardState),
     core("change without an own-term commit", ChangeWithoutOwnTermCommit, "OWN_TERM_BEFORE_CHANGE", shape=changes),
@@ -249,20 +249,20 @@ BUGS = [
         store_class=DurableIndexNeverBack,
     ),
     bug("backend ahead of the log", "D14_COMMIT_BEHIND_LOG", shape=on_disk, store_class=CommitsWhatIsApplied),
-    bug("mark before the snapshot", "FAILED", shape=absences, planted=MARK_BEFORE_SNAPSHOT),
+    bug("mark before the snapshot", "FAILED", shape=absences, injected=MARK_BEFORE_SNAPSHOT),
     bug("acknowledgement before the mark", "D4_ACK_DURABLE", shape=absences, replica_class=AcknowledgeBeforeMark),
     bug(
         "removed set lost in the snapshot",
         "REMOVED_NEVER_RETURNS",
         "M4_REMOVED_SET",
         shape=absences_with_changes,
-        planted={SnapshotSink: {"finish": forget_the_removed}},
+        injected={SnapshotSink: {"finish": forget_the_removed}},
     ),
     bug(
         "an acknowledgement before it takes part",
         "M5_TAKES_PART",
         shape=storms,
-        planted={Member: {"hear": hears_before_it_takes_part}},
+        injected={Member: {"hear": steps_before_admission}},
     ),
     bug(
         "release past the synced commit",
@@ -272,7 +272,7 @@ BUGS = [
         "LIVENESS",
         "INDEXES_IN_ORDER",
         shape=absences,
-        planted={Member: {"_release": releases_what_is_applied}},
+        injected={Member: {"_release": releases_what_is_applied}},
     ),
     bug(
         "install over a newer log",
@@ -282,7 +282,7 @@ BUGS = [
         "FAILED",
         shape=absences,
         raft_class=InstallsOverANewerLog,
-        planted=ONE_PIECE,
+        injected=ONE_PIECE,
     ),
     bug("compaction forgotten at a restart", "STATE_MACHINE_SAFETY", shape=storms, store_class=ForgetsCompactions),
 ]  # fmt: skip

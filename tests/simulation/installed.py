@@ -18,7 +18,7 @@ from raftkv_node.server.consensus import applier as applier_module
 from raftkv_node.server.consensus import history_purge as sweeping_module
 from raftkv_node.server.consensus import replica as replica_module
 from raftkv_node.server.consensus import timestamps as time_marks_module
-from raftkv_node.server.consensus.prefetch import Ahead
+from raftkv_node.server.consensus.prefetch import Prefetcher
 from raftkv_node.server.consensus.writes import WriteLimits
 from raftkv_node.server.datadir import identity as identities
 from raftkv_node.server.member import member as member_module
@@ -34,7 +34,7 @@ from tests.simulation.fakes import SimPeers
 from tests.simulation.member import RING_BYTES
 
 if TYPE_CHECKING:
-    from tests.simulation.member import Surroundings
+    from tests.simulation.member import SimulatedWorld
 
 MAX_APPEND_BYTES = 1500
 SMALL_LIMITS = WriteLimits(max_batch_requests=10, max_batch_bytes=RING_BYTES // 10)
@@ -70,7 +70,7 @@ class Observed:
 
 
 @contextlib.contextmanager
-def installed(world: Surroundings) -> Iterator[None]:
+def installed(world: SimulatedWorld) -> Iterator[None]:
     """The simulation's pieces in the places of the production ones; `world.starting` is the node that starts now."""
 
     def observed(config: Config, initial: Any) -> Raft:
@@ -122,7 +122,7 @@ def installed(world: Surroundings) -> Iterator[None]:
             "random": SimpleNamespace(SystemRandom=lambda: world.starting.rng),
             "monotonic": clock,
             "WriteLimits": lambda **_: SMALL_LIMITS,
-            "Ahead": lambda *arguments: Ahead(*arguments, clock=clock),
+            "Ahead": lambda *arguments: Prefetcher(*arguments, clock=clock),
             "Files": lambda: world.starting.files,
         },
         replica_module: {
@@ -147,7 +147,7 @@ def installed(world: Surroundings) -> Iterator[None]:
         log_module.Log: {"_start_thread": lambda *_: None},
     }
     with contextlib.ExitStack() as stack:
-        for where, replaced in [*pieces.items(), *world.planted.items()]:
+        for where, replaced in [*pieces.items(), *world.injected.items()]:
             stack.enter_context(patch.multiple(where, **replaced))
         yield
 
@@ -155,7 +155,7 @@ def installed(world: Surroundings) -> Iterator[None]:
 class Clock:
     """The world's time; each look at it takes a moment."""
 
-    def __init__(self, world: Surroundings) -> None:
+    def __init__(self, world: SimulatedWorld) -> None:
         self._world = world
         self._moment, self._looks = 0.0, 0
 

@@ -29,11 +29,11 @@ from tests.simulation.member import MemberNode
 from tests.simulation.member_checks import MemberChecks
 from tests.simulation.setup import Faults, Setup
 
-GIVEN_UP = 0.08
+ABANDON_PROBABILITY = 0.08
 """How likely a client turns to another lease, each time that it comes."""
 RARELY = 0.1
 """How often every other client does anything about its lease: so that much of it has passed when it is kept alive."""
-SOON_TOLD = {lessor_module: {"TOLD_SECONDS": 1}}
+EARLY_CHECKPOINTS = {lessor_module: {"TOLD_SECONDS": 1}}
 """What is left of a lease is told after a second, so that short ones have it, too (E6)."""
 
 
@@ -52,7 +52,7 @@ class LeaseNode(MemberNode):
         """Another member believes that this one leads."""
         connection: Any = (sender, life)
         call = PeerCall(connection, request_id, method, self.member.peers)
-        self.member.keep_alives.renew_for(call, message, self.now_seconds())
+        self.member.keep_alives.renew_forwarded(call, message, self.now_seconds())
         self.turn()
 
     def answered(self, life: int, request_id: int, status: int, message: bytes) -> None:
@@ -98,7 +98,7 @@ class LeaseChecks(MemberChecks):
 class LeaseWorld(MemberWorld):
     """Each client has a lease, beside all that clients do."""
 
-    def __init__(self, seed: int, setup: Setup, planted: Mapping[Any, Mapping[str, Any]] = SOON_TOLD) -> None:
+    def __init__(self, seed: int, setup: Setup, injected: Mapping[Any, Mapping[str, Any]] = EARLY_CHECKPOINTS) -> None:
         self.held: dict[int, int] = {}
         """By client its lease."""
         self.asked: dict[int, tuple[int, int, float]] = {}
@@ -107,11 +107,11 @@ class LeaseWorld(MemberWorld):
         """By lease the moment before which it must not end."""
         self.ended: dict[int, float] = {}
         self.kept_alive = 0
-        super().__init__(seed, setup, node_class=LeaseNode, planted=planted)
+        super().__init__(seed, setup, node_class=LeaseNode, injected=injected)
         self.checks = LeaseChecks(self.lease_ended)
 
-    def wished_settings(self, **changed: Any) -> bytes:
-        return super().wished_settings(**{"feature_level": FEATURE_LEVEL, **changed})
+    def desired_settings(self, **changed: Any) -> bytes:
+        return super().desired_settings(**{"feature_level": FEATURE_LEVEL, **changed})
 
     # -- clients -------------------------------------------------------------------------------------------------------
 
@@ -126,7 +126,7 @@ class LeaseWorld(MemberWorld):
         rng, lease = self.rng, self.held.get(client, 0)
         if lease and client % 2 and rng.random() >= RARELY:
             return
-        if rng.random() < GIVEN_UP:
+        if rng.random() < ABANDON_PROBABILITY:
             lease = self.held[client] = 0
         if lease and rng.random() < 0.3:
             put = rpc_pb2.PutRequest(key=rng.choice(KEYS), value=self.unique(), lease=lease)
@@ -217,6 +217,6 @@ def troubles(rng: random.Random) -> Setup:
     return Setup(rng.choice((1, 3, 3, 5)), rng.random() < 0.5, faults=faults, clients=8, duration=3000)
 
 
-def run_of(seed: int, planted: Mapping[Any, Mapping[str, Any]] = MappingProxyType({})) -> LeaseWorld:
+def run_of(seed: int, injected: Mapping[Any, Mapping[str, Any]] = MappingProxyType({})) -> LeaseWorld:
     """The run of a seed."""
-    return LeaseWorld(seed, troubles(random.Random(seed ^ 0x1EA5E)), {**SOON_TOLD, **planted})
+    return LeaseWorld(seed, troubles(random.Random(seed ^ 0x1EA5E)), {**EARLY_CHECKPOINTS, **injected})

@@ -23,7 +23,7 @@ from raftkv_node.adr.ring_log import RingLog
 from raftkv_node.config import parse_arguments
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.raft import Configuration, Message, Raft, Ready
-from raftkv_node.server.consensus.replica import EntriesGone, Replica
+from raftkv_node.server.consensus.replica import EntriesUnavailable, Replica
 from raftkv_node.server.datadir import identity as identities
 from raftkv_node.server.datadir.identity import Identity
 from raftkv_node.server.member.member import Member
@@ -39,7 +39,7 @@ from raftkv_node.store.backend.snapshot import SnapshotSink
 from tests.simulation.disk import Place, SimFiles
 from tests.simulation.fakes import SimEngine, SimPeers, SimSink, SimStore, SimWorkers, StoreView
 from tests.simulation.node import CrashError
-from tests.simulation.truth import Truth
+from tests.simulation.truth import DurableLogModel
 from tests.support.adr.harness import Machine
 
 if TYPE_CHECKING:
@@ -51,7 +51,7 @@ ZERO_AHEAD_BYTES = 1 << 10
 """Much less than a segment, so that it runs out all the time."""
 
 
-class Surroundings(Protocol):
+class SimulatedWorld(Protocol):
     """What a member needs of its world."""
 
     setup: Any
@@ -61,7 +61,7 @@ class Surroundings(Protocol):
     store_class: type[SimStore]
     starting: MemberNode
     clock: Clock
-    planted: Mapping[Any, Mapping[str, Any]]
+    injected: Mapping[Any, Mapping[str, Any]]
     """Production code to be replaced by a bug: class or module, name, bug."""
 
     def seconds(self) -> float:
@@ -105,12 +105,12 @@ class MemberNode:
     """One member over all of its lives. Has what the world asks of a `SimNode`."""
 
     def __init__(
-        self, member_id: int, world: Surroundings, folder: Path, founding: Configuration, rng: random.Random
+        self, member_id: int, world: SimulatedWorld, folder: Path, founding: Configuration, rng: random.Random
     ) -> None:
         self.id = member_id
         self.world = world
         self.rng = rng
-        self.log = Truth()
+        self.log = DurableLogModel()
         self.place = Place(folder, self._reach, rng)
         self.machine = Machine()
         self.member: Member
@@ -250,7 +250,7 @@ class MemberNode:
         self.answers.flush()
         self.member.watches.flush()
         self._count_promotions()
-        if more or self.member.sweeping.due_at is not None:
+        if more or self.member.history_purge.due_at is not None:
             self.world.later(self, 1, 1, self.turn)
         log = self.member.log
         if isinstance(log, DiskLog) and log.durable_lsn < log._lsn and not self._flush_due:
@@ -289,7 +289,7 @@ class MemberNode:
     def receive(self, message: Message) -> None:
         """A message has come."""
         if message.sender in self._peers.judged:
-            self.member.hear((message,))
+            self.member.step((message,))
         self.turn()
 
     def introduced(self, sender: int, hello: bytes, first: bool) -> None:
@@ -355,7 +355,7 @@ class MemberNode:
     def work(self, job: Callable[[], None]) -> None:
         """A worker's job; old entries that are gone are nobody's failure."""
         self.world.starting = self  # it may open a snapshot
-        with contextlib.suppress(EntriesGone):
+        with contextlib.suppress(EntriesUnavailable):
             job()
         while self.workers.done:
             self.workers.done.popleft()()

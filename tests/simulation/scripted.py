@@ -13,7 +13,7 @@ CALM = Faults(lose=0.0, double=0.0, late=0.0, crash=0.0, partition=0.0, sleep=0.
 """Nothing goes wrong but what the test does."""
 
 
-class StoryWorld(MemberWorld):
+class ScriptedWorld(MemberWorld):
     """A run of which `story` is the safety phase."""
 
     def _run(self) -> None:

@@ -34,7 +34,7 @@ from tests.simulation.soak_shrink import shrink
 MAX_FAILURES = 5
 UNSHRUNK = ("LOST", "HANGS")
 """Failures that would take this process along, or for ever."""
-TELL_SECONDS = 30
+PROGRESS_SECONDS = 30
 SEEDS_PER_PROCESS = 200
 """Then a new process takes its place: what leaks is bounded."""
 
@@ -108,7 +108,7 @@ def soak(
                 print(f"VIOLATION {outcome.text}\n  make soak REPLAY='{outcome.run.line()}'", flush=True)
                 if len(failures) >= MAX_FAILURES:
                     break
-            if time.monotonic() - told >= TELL_SECONDS:
+            if time.monotonic() - told >= PROGRESS_SECONDS:
                 told = time.monotonic()
                 print(pace(counts, told - began), flush=True)
         supply.over = True

@@ -17,7 +17,7 @@ from raftkv_node.server.membership.preference import SETTLE_TIMEOUTS, WINDOW_TIM
 
 from tests.simulation.member import MemberNode
 from tests.simulation.node import Timing
-from tests.simulation.scripted import CALM, StoryWorld
+from tests.simulation.scripted import CALM, ScriptedWorld
 from tests.simulation.setup import Setup
 
 SITES = {1: "home", 2: "home", 3: "near", 4: "near", 5: "far"}
@@ -62,7 +62,7 @@ class Write:
         return self.answered - self.sent
 
 
-class FarWorld(StoryWorld):
+class FarWorld(ScriptedWorld):
     """Writes come at a steady pace, and each is timed."""
 
     first = 1

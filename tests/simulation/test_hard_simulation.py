@@ -32,7 +32,7 @@ from tests.simulation.soak_runs import Run, play, run_of
 from tests.simulation.soak_shrink import shrink
 
 FRESH_SECONDS = 30 if os.environ.get("FRESH") else 0
-PATIENCE = 30
+MAX_SEEDS = 30
 """Seeds within which each planted bug must be found."""
 FEW_FAULTS = 6
 """A failure that needs one or two faults is shrunk to so many at most."""
@@ -182,13 +182,13 @@ def found(world: HardWorld) -> str:
         ),
     ],
 )
-def test_planted_bugs_of_the_hardware_are_found(shape: Any, planted: Any, rules: set[str]) -> None:
-    for seed in range(PATIENCE):
-        rule = found(HardWorld(seed, shape(random.Random(seed)), planted=planted))
+def test_planted_bugs_of_the_hardware_are_found(shape: Any, injected: Any, rules: set[str]) -> None:
+    for seed in range(MAX_SEEDS):
+        rule = found(HardWorld(seed, shape(random.Random(seed)), injected=injected))
         if rule:
             assert rule in rules
             return
-    raise AssertionError(f"not found within {PATIENCE} seeds")
+    raise AssertionError(f"not found within {MAX_SEEDS} seeds")
 
 
 def test_a_drain_that_passes_what_is_fenced_is_a_violation(tmp_path: Path) -> None:
@@ -209,12 +209,12 @@ def test_a_vote_that_is_given_again_after_a_ring_was_lost_has_a_name_of_its_own(
 
 @pytest.mark.interpreted("plants a bug")
 def test_a_failure_is_shrunk_to_less_that_breaks_the_same_rule(monkeypatch: pytest.MonkeyPatch) -> None:
-    class Planted(HardWorld):
+    class InjectedBug(HardWorld):
         def __init__(self, seed: int, setup: Any) -> None:
-            super().__init__(seed, setup, planted={scan: {"decide": starts_without_its_ring}})
+            super().__init__(seed, setup, injected={scan: {"decide": starts_without_its_ring}})
 
-    monkeypatch.setitem(soak_runs.WORLDS, "hard", Planted)
-    for seed in range(PATIENCE):
+    monkeypatch.setitem(soak_runs.WORLDS, "hard", InjectedBug)
+    for seed in range(MAX_SEEDS):
         failed = play(Run("hard", seed, losses(random.Random(seed))))
         if failed.rule and len(failed.struck) > FEW_FAULTS:
             break

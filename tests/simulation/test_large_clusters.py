@@ -10,11 +10,11 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
-from raftkv_node.server.membership.roles import CALM_FACTOR, Cause
+from raftkv_node.server.membership.roles import STABLE_PERIOD_FACTOR, Cause
 
 from tests.simulation.cluster import MemberWorld
 from tests.simulation.node import Timing
-from tests.simulation.scripted import CALM, StoryWorld
+from tests.simulation.scripted import CALM, ScriptedWorld
 from tests.simulation.setup import Faults, Setup
 
 PROMOTE_AFTER_SECONDS = 2.0
@@ -34,7 +34,7 @@ def fifteen(faults: Faults = CALM, promote_after: float = PROMOTE_AFTER_SECONDS)
     )
 
 
-class LargeWorld(StoryWorld):
+class LargeWorld(ScriptedWorld):
     """What the stories ask."""
 
     def formed(self) -> bool:
@@ -85,7 +85,7 @@ class ZoneReturns(LargeWorld):
         began = self.now
         self.wait_for("votes in all zones", lambda: self.formed() and self.spread() == [2, 2, 1])
         waited = (self.now - began) / UNITS_PER_SECOND
-        calm = CALM_FACTOR * self.setup.promote_after
+        calm = STABLE_PERIOD_FACTOR * self.setup.promote_after
         assert waited >= 0.6 * calm, "not before all was calm (clocks run unevenly)"
         voters = self.configuration().voters
         self.run_until(self.now + round(1.5 * calm * UNITS_PER_SECOND))

@@ -20,7 +20,7 @@ from tests.simulation.leases import LeaseWorld, run_of
 SEEDS = os.environ.get("RAFT_SIMULATION_SEEDS")
 FIRST, LAST = (int(part) for part in (SEEDS or "0:12").split(":"))
 FRESH = 4 if os.environ.get("FRESH") else 0
-PATIENCE = 60
+MAX_SEEDS = 60
 """Seeds within which each planted bug must be found."""
 
 pytestmark = pytest.mark.interpreted("tells what is left of short leases, too")
@@ -63,9 +63,9 @@ def answers_at_once(self: Lessor, leases: Sequence[int], now: float, answer: Any
     answer([ttls.get(lease, 0) for lease in leases])
 
 
-def forgets_what_was_told(self: Lessor, leases: Sequence[int]) -> bool:
+def ignores_checkpoints(self: Lessor, leases: Sequence[int]) -> bool:
     """E6 is forgotten: the next leader believes that less is left than was promised."""
-    return not any(lease in self._ending for lease in leases)
+    return not any(lease in self._expiring for lease in leases)
 
 
 def counts_in_any_term(kind: int, payload: bytes, term: int, *rest: Any) -> Any:
@@ -82,7 +82,7 @@ _renew, _apply_lease = Lessor.renew, apply.apply_lease
     ("planted", "rules", "first"),
     [
         pytest.param({Lessor: {"renew": answers_at_once}}, {"E1_NEVER_EARLY", "E2_ENDED_BY_THE_LOG"}, 0, id="E5"),
-        pytest.param({Lessor: {"_is_settled": forgets_what_was_told}}, {"E1_NEVER_EARLY"}, 12, id="E6"),
+        pytest.param({Lessor: {"_is_settled": ignores_checkpoints}}, {"E1_NEVER_EARLY"}, 12, id="E6"),
         pytest.param(
             {"raftkv_node.store.apply.state_machine": {"apply_lease": counts_in_any_term}},
             {"STATE_MACHINE_SAFETY", "LIVENESS", "E2_ENDED_BY_THE_LOG"},
@@ -91,12 +91,12 @@ _renew, _apply_lease = Lessor.renew, apply.apply_lease
         ),
     ],
 )
-def test_planted_bugs_of_leases_are_found(planted: Any, rules: set[str], first: int) -> None:
+def test_planted_bugs_of_leases_are_found(injected: Any, rules: set[str], first: int) -> None:
     """`first` is a seed that is not far from one that finds it."""
-    for seed in range(first, first + PATIENCE):
+    for seed in range(first, first + MAX_SEEDS):
         try:
-            run_of(seed, planted).run()
+            run_of(seed, injected).run()
         except Violation as violation:
             assert violation.rule in rules, f"seed {seed}: {violation}"
             return
-    pytest.fail(f"not found in {PATIENCE} seeds")
+    pytest.fail(f"not found in {MAX_SEEDS} seeds")

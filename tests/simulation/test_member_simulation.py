@@ -14,13 +14,13 @@ import pytest
 from tests.simulation.checks import Violation
 from tests.simulation.cluster import INSTALLING, SHAPES, MemberWorld, absences, run_of
 from tests.simulation.injected_bugs import ReusedReadContext
-from tests.simulation.injected_member_bugs import BUGS, Planted
+from tests.simulation.injected_member_bugs import BUGS, InjectedBug
 from tests.simulation.setup import freezes
 
 SEEDS = os.environ.get("RAFT_SIMULATION_SEEDS")
 FIRST, LAST = (int(part) for part in (SEEDS or "0:18").split(":"))
 FRESH = 6 if os.environ.get("FRESH") else 0
-PATIENCE = 40
+MAX_SEEDS = 40
 RARE = 120
 """Seeds within which each planted bug must be found. Most are found within three; one needs a rare storm."""
 
@@ -99,7 +99,7 @@ def test_members_die_at_every_step_of_a_snapshot() -> None:
     """Sooner or later all of it has happened: snapshots sent, given up and installed, and a death at each point."""
     died_at: set[str] = set()
     counts = dict.fromkeys(("snapshots sent", "snapshots given up", "snapshots installed"), 0)
-    for seed in range(PATIENCE):
+    for seed in range(MAX_SEEDS):
         world = MemberWorld(seed, absences(random.Random(seed)))
         try:
             world.run()
@@ -123,14 +123,14 @@ class ClientsOnly(MemberWorld):
 
 @pytest.mark.interpreted("plants a bug")
 def test_a_stale_read_is_found_by_the_history_of_the_clients_alone() -> None:
-    for seed in range(PATIENCE):
+    for seed in range(MAX_SEEDS):
         try:
             ClientsOnly(seed, freezes(random.Random(seed)), raft_class=ReusedReadContext).run()
         except Violation as violation:
             assert violation.rule == "LINEARIZABLE_HISTORY"
             assert "NO_STALE_READ" in str(violation)
             return
-    pytest.fail(f"not found in {PATIENCE} seeds")
+    pytest.fail(f"not found in {MAX_SEEDS} seeds")
 
 
 def test_the_history_of_the_clients_holds_all_kinds_of_calls_and_what_watches_were_told() -> None:
@@ -147,7 +147,7 @@ def test_the_history_of_the_clients_holds_all_kinds_of_calls_and_what_watches_we
 
 @pytest.mark.interpreted("plants a bug")
 @pytest.mark.parametrize("bug", BUGS, ids=[bug.name for bug in BUGS])
-def test_planted_member_bug_is_found(bug: Planted) -> None:
+def test_planted_member_bug_is_found(bug: InjectedBug) -> None:
     for seed in range(RARE):
         try:
             bug.world(seed).run()

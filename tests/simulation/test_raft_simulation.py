@@ -10,12 +10,12 @@ import os
 import pytest
 
 from tests.simulation.checks import Violation
-from tests.simulation.injected_bugs import BUGS, Planted
+from tests.simulation.injected_bugs import BUGS, InjectedBug
 from tests.simulation.setup import PROFILES
 from tests.simulation.world import World
 
 FIRST, LAST = (int(part) for part in os.environ.get("RAFT_SIMULATION_SEEDS", "0:18").split(":"))
-PATIENCE = 40
+MAX_SEEDS = 40
 """Seeds within which each planted bug must be found; most are found within five."""
 
 
@@ -64,11 +64,11 @@ def test_the_world_is_bad_enough() -> None:
 
 @pytest.mark.interpreted("plants a bug")
 @pytest.mark.parametrize("bug", BUGS, ids=[bug.name for bug in BUGS])
-def test_planted_bug_is_found(bug: Planted) -> None:
-    for seed in range(PATIENCE):
+def test_planted_bug_is_found(bug: InjectedBug) -> None:
+    for seed in range(MAX_SEEDS):
         try:
             bug.world(seed).run()
         except Violation as violation:
             assert violation.rule in bug.found_by, f"seed {seed}: {violation}"
             return
-    pytest.fail(f"not found in {PATIENCE} seeds")
+    pytest.fail(f"not found in {MAX_SEEDS} seeds")

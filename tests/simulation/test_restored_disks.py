@@ -25,7 +25,7 @@ from tests.simulation.checks import Violation
 from tests.simulation.cluster import MemberWorld
 from tests.simulation.member import MemberNode
 from tests.simulation.setup import Faults, Setup
-from tests.simulation.truth import Durable, Truth
+from tests.simulation.truth import Durable, DurableLogModel
 
 SEEDS = range(6)
 PLANTED_SEEDS = range(20)
@@ -33,10 +33,10 @@ APART = 600
 """Units between the day of the copy and its return."""
 
 
-class Believing(Truth):
+class Believing(DurableLogModel):
     """The truth about a log whose disk was restored: whatever is found."""
 
-    def __init__(self, former: Truth) -> None:
+    def __init__(self, former: DurableLogModel) -> None:
         super().__init__()
         self._former = former
 
@@ -84,13 +84,13 @@ class RestorableNode(MemberNode):
 class RestoringWorld(MemberWorld):
     """One member's disk is copied, and later restored."""
 
-    def __init__(self, seed: int, planted: Mapping[Any, Mapping[str, Any]] = MappingProxyType({})) -> None:
+    def __init__(self, seed: int, injected: Mapping[Any, Mapping[str, Any]] = MappingProxyType({})) -> None:
         faults = Faults(
             lose=0.05, late=0.1, crash=0.0, partition=0.4, sleep=0.1, change=0.0, transfer=0.3, power=0.0,
             fault_every=80, restart=60,
         )  # fmt: skip
         setup = Setup(3, slow_disks=True, faults=faults, duration=4000, clients=8)
-        super().__init__(seed, setup, node_class=RestorableNode, planted=planted)
+        super().__init__(seed, setup, node_class=RestorableNode, injected=injected)
         self.victim = 1 + seed % 3
         self.copied_at = 0
         self.found = False
@@ -157,7 +157,7 @@ def test_m5_planted_a_clean_old_disk_voting_again_is_found() -> None:
     rules = set()
     for seed in PLANTED_SEEDS:
         try:
-            RestoringWorld(seed, planted=BLIND).run()
+            RestoringWorld(seed, injected=BLIND).run()
         except Violation as violation:
             rules.add(violation.rule)
             break

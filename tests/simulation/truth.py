@@ -56,7 +56,7 @@ class Durable(NamedTuple):
         )
 
 
-class Truth:
+class DurableLogModel:
     """What is durable in a member's log, and what is under way."""
 
     def __init__(self) -> None:

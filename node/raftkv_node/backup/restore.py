@@ -45,7 +45,12 @@ from raftkv_node.releases import FEATURE_LEVEL
 from raftkv_node.server.datadir import identity as identities
 from raftkv_node.server.datadir import unfinished_restore
 from raftkv_node.server.datadir.identity import RESTORING, ForeignDirectory, Identity, IdentityError
-from raftkv_node.server.membership.members import bootstrap_configuration, founders, from_proto, wished_settings
+from raftkv_node.server.membership.members import (
+    bootstrap_configuration,
+    from_proto,
+    initial_cluster_of,
+    wished_settings,
+)
 from raftkv_node.store.backend import install
 
 INDEX, TERM = 1, 1
@@ -101,7 +106,7 @@ def restore(source: Source, wanted: NewMember) -> Identity:
     check_founders(wanted.name, wanted.peer_urls, wanted.initial_cluster)
 
     def founder(digest: bytes) -> Identity:
-        derived = founders(wanted.initial_cluster, f"{wanted.token} {digest.hex()}", FEATURE_LEVEL)
+        derived = initial_cluster_of(wanted.initial_cluster, f"{wanted.token} {digest.hex()}", FEATURE_LEVEL)
         return Identity(
             disk_uuid=os.urandom(16),
             name=wanted.name,

@@ -70,7 +70,7 @@ from raftkv_node.server.datadir.identity import (
     save,
 )
 from raftkv_node.server.member.member import Failure
-from raftkv_node.server.membership.members import founders
+from raftkv_node.server.membership.members import initial_cluster_of
 from raftkv_node.server.node.node import Node
 from raftkv_node.server.peers.links import DEFERRABLE_FRAMES
 from raftkv_node.server.recovery.force_new_cluster import force, is_due
@@ -136,9 +136,9 @@ def _main(arguments: Sequence[str]) -> int:
         config = wal_dir.resolve(settings, settings.checked())
         warnings = settings.warnings(bootstrapping=not has_member(config.data_dir))
     except ConfigError as error:
-        return _refuse(str(error), EXIT_USAGE)
+        return _fail_start(str(error), EXIT_USAGE)
     except OSError as error:
-        return _refuse(os_errors.describe_error(error), EXIT_UNUSABLE)
+        return _fail_start(os_errors.describe_error(error), EXIT_UNUSABLE)
     logger = open_logger(config)
     for one in warnings:
         logger.warn("a setting has no effect", setting=",".join(one.names), reason=one.reason)
@@ -147,23 +147,23 @@ def _main(arguments: Sequence[str]) -> int:
     try:
         node = _start(config, logger)
     except (StartError, LogError, IdentityError) as error:
-        return _refuse(str(error), error.exit_code, config)
+        return _fail_start(str(error), error.exit_code, config)
     except ConfigError as error:
-        return _refuse(str(error), EXIT_USAGE)
+        return _fail_start(str(error), EXIT_USAGE)
     except StoreUnusable as error:
-        return _refuse(str(error), EXIT_UNUSABLE)
+        return _fail_start(str(error), EXIT_UNUSABLE)
     except StoreError as error:
-        return _refuse(str(error), EXIT_CORRUPT, config)
+        return _fail_start(str(error), EXIT_CORRUPT, config)
     except BrokenPipeError:
         raise  # the reader of the output has exited
     except OSError as error:
-        return _refuse(os_errors.describe_error(error), EXIT_UNUSABLE)
+        return _fail_start(os_errors.describe_error(error), EXIT_UNUSABLE)
     except MemoryError:
-        return _refuse("there is not enough memory to read what is on disk: give the node more", EXIT_UNUSABLE)
+        return _fail_start("there is not enough memory to read what is on disk: give the node more", EXIT_UNUSABLE)
     except ConfigurationTooNew as error:
-        return _refuse(str(_newer(error)), EXIT_NEWER)
+        return _fail_start(str(_newer(error)), EXIT_NEWER)
     except (InvariantViolation, LostLogError) as error:
-        return _refuse(f"log and backend contradict each other: {error}", EXIT_CORRUPT, config)
+        return _fail_start(f"log and backend contradict each other: {error}", EXIT_CORRUPT, config)
     if node is None:
         return 0
     # Logged only after a successful start, so that a failed start prints a single sentence.
@@ -175,7 +175,7 @@ def _newer(error: ConfigurationTooNew) -> Newer:
     return Newer("a configuration in the log", str(error))
 
 
-def _refuse(describe_error: str, code: int, config: NodeConfig | None = None) -> int:
+def _fail_start(describe_error: str, code: int, config: NodeConfig | None = None) -> int:
     if code == EXIT_CORRUPT and config is not None:
         data_loss.keep_log_buffer(config)
     with contextlib.suppress(OSError):  # the exit code matters even if standard error is closed
@@ -193,7 +193,7 @@ def _start(config: NodeConfig, logger: Logger) -> Node | None:
     """
     if not (config.data_dir / FILE_NAME).exists():
         check_founding(config)  # before any file is created
-    _make_folder(config.data_dir)
+    _create_data_dir(config.data_dir)
     read_feature_level(config.data_dir)  # before reading anything that a newer release may have written
     unfinished_restore.abandon(config.data_dir)
     identity = load_or_format(config.data_dir, config.number, config.name, wal_dir.configured_entries(config))
@@ -203,14 +203,14 @@ def _start(config: NodeConfig, logger: Logger) -> Node | None:
         return None
     newer_data.check_store(config.data_dir)
     wal_dir.create(config)
-    identity = found_anew(config, identity, _say)
+    identity = found_anew(config, identity, _print)
     if config.found_anew is not None:
         return None
     if identity.disowned:
         raise StartError(STALE_DISK_MESSAGE, EXIT_MISMATCH)
     signed = _load_signed_tokens(config, logger)
     if is_due(config, identity):
-        identity = force(config, identity, _say)
+        identity = force(config, identity, _print)
     data_loss.check(config, identity)
     identity, founding = identity_of(config, identity)
     max_message_bytes = config.max_request_bytes + GRPC_OVERHEAD_BYTES
@@ -233,9 +233,9 @@ def _start(config: NodeConfig, logger: Logger) -> Node | None:
         node = Node(config, identity, founding, engine, logger, certificates, signed)
     except Refused as refused:
         if refused.kind == Refusal.PROVEN_LOST:
-            _note_loss(config, identity, refused.finding, logger)
+            _record_loss(config, identity, refused.finding, logger)
         raise data_loss.explained(config, identity, refused) from refused
-    _clear_left_rings(node, logger)
+    _clear_stale_log_buffers(node, logger)
     engine.start()
     certificates.start(engine, logger, node.metrics)
     kind = Environment().disks.mount_of(config.data_dir).kind
@@ -255,7 +255,7 @@ def _start(config: NodeConfig, logger: Logger) -> Node | None:
     return node
 
 
-def _clear_left_rings(node: Node, logger: Logger) -> None:
+def _clear_stale_log_buffers(node: Node, logger: Logger) -> None:
     """Frees the log buffers of members that moved away from this host and have since been removed from the cluster."""
     member, adr_path = node.member, node.config.adr_path
     if member is None or adr_path is None:
@@ -266,12 +266,12 @@ def _clear_left_rings(node: Node, logger: Logger) -> None:
         logger.info("a removed member's log buffer was cleared away", folder=str(folder))
 
 
-def _say(text: str) -> None:
+def _print(text: str) -> None:
     print(text)
     drain()  # flush the output before any further log lines
 
 
-def _note_loss(config: NodeConfig, identity: Identity, reason: str, logger: Logger) -> None:
+def _record_loss(config: NodeConfig, identity: Identity, reason: str, logger: Logger) -> None:
     """Records a proven log loss on disk before the process exits, because a supervisor may miss the exit code."""
     try:
         data_loss.note(config, identity, reason)
@@ -279,7 +279,7 @@ def _note_loss(config: NodeConfig, identity: Identity, reason: str, logger: Logg
         logger.error("the loss cannot be noted", reason=os_errors.describe_error(error))
 
 
-def _make_folder(folder: Path) -> None:
+def _create_data_dir(folder: Path) -> None:
     try:
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
     except OSError as error:
@@ -310,7 +310,7 @@ def identity_of(config: NodeConfig, identity: Identity) -> tuple[Identity, Confi
     check_founding(config)
     if config.operated or config.initial_cluster_state == "existing":
         return identity, Configuration()
-    derived = founders(config.initial_cluster, config.initial_cluster_token)
+    derived = initial_cluster_of(config.initial_cluster, config.initial_cluster_token)
     issued = replace(
         identity,
         name=config.name,
@@ -372,7 +372,7 @@ def _run(node: Node, logger: Logger) -> int:
     signal.signal(signal.SIGINT, stop)
     with contextlib.suppress(ValueError, OSError):
         faulthandler.register(signal.SIGUSR1, non_blocking_descriptor(sys.stderr))
-    collecting, trimming = GarbageCollection(monotonic()), HeapTrimmer(monotonic())
+    collector, trimmer = GarbageCollection(monotonic()), HeapTrimmer(monotonic())
     sys.setswitchinterval(SWITCH_SECONDS)
     with contextlib.suppress(AttributeError, OSError, RuntimeError):  # libc or a new thread may be unavailable
         HugePages(logger, node.metrics).start()
@@ -382,12 +382,12 @@ def _run(node: Node, logger: Logger) -> int:
         while not node.stopping:
             node.turn()
             now = monotonic()
-            collecting.tick(now)
-            trimming.tick(now)
+            collector.tick(now)
+            trimmer.tick(now)
         systemd.notify("STOPPING=1", logger)
-        return _end(node, logger)
+        return _shut_down(node, logger)
     except LostLogError as error:
-        _note_loss(node.config, node.identity, str(error), logger)
+        _record_loss(node.config, node.identity, str(error), logger)
         logger.error("the log of this member is proven lost", reason=str(error))
         return _crash(EXIT_PROVEN_LOST)
     except LogFailed as error:
@@ -395,7 +395,7 @@ def _run(node: Node, logger: Logger) -> int:
         return _crash(EXIT_FAILED)
     except LogError as error:  # opening the log for a newly issued identity failed, or peers rejected this disk
         if error.exit_code == EXIT_PROVEN_LOST:
-            _note_loss(node.config, node.identity, str(error), logger)
+            _record_loss(node.config, node.identity, str(error), logger)
         logger.error("this member must not take part", reason=str(error))
         return _crash(error.exit_code)
     except ConfigurationTooNew as error:
@@ -428,7 +428,7 @@ def _crash(code: int) -> int:
     os._exit(code)
 
 
-def _end(node: Node, logger: Logger) -> int:
+def _shut_down(node: Node, logger: Logger) -> int:
     """Shuts down gracefully: transfers leadership, finishes calls, and closes the store and the log cleanly."""
     member = node.member
     if member is not None and node.retiring is None:
@@ -440,11 +440,11 @@ def _end(node: Node, logger: Logger) -> int:
         node.run(until=lambda: not member.busy or monotonic() >= deadline)
         member.abandon()
         node.answers.flush()
-    ender = daemon("shutdown", lambda: node.engine.shutdown(DRAIN_SECONDS / 2))
-    ender.start()
-    while ender.is_alive():
+    stopper = daemon("shutdown", lambda: node.engine.shutdown(DRAIN_SECONDS / 2))
+    stopper.start()
+    while stopper.is_alive():
         node.engine.poll(0.05)
-    ender.join()
+    stopper.join()
     node.workers.close()
     if node.retiring is not None:
         _retire(node, node.retiring)

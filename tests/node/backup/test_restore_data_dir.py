@@ -17,7 +17,7 @@ from raftkv_node.backup.restore import NewMember, NotEmpty, restore
 from raftkv_node.backup.verify import verify
 from raftkv_node.config import ConfigError, parse_url
 from raftkv_node.server.datadir.identity import RESTORING, ForeignDirectory, load_or_format
-from raftkv_node.server.membership.members import founders
+from raftkv_node.server.membership.members import initial_cluster_of
 from raftkv_node.store import Store, StoreCorrupt
 from raftkv_node.store.backend import install
 
@@ -41,7 +41,7 @@ def test_m6_members_of_one_backup_are_of_one_new_cluster_and_others_of_another(h
     assert (first.cluster_id, first.founding) == (second.cluster_id, second.founding)
     assert first.member_id != second.member_id
     assert first.disk_uuid != second.disk_uuid
-    others = {founders(MEMBERS, "t").cluster_id, first.cluster_id}
+    others = {initial_cluster_of(MEMBERS, "t").cluster_id, first.cluster_id}
     for number, (backup, wanted) in enumerate(
         [
             (held, member(tmp_path / "token", token="u")),

@@ -23,7 +23,7 @@ from raftkv_node.adr.ring_cleanup import clean_up_removed_rings
 from raftkv_node.config import EXIT_USAGE
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from raftkv_node.server.datadir.identity import Identity
-from raftkv_node.server.membership.members import founders
+from raftkv_node.server.membership.members import initial_cluster_of
 
 from tests.support.server.etcd_process import etcd_programs
 from tests.support.server.processes import RAFTKV, NodeProcess, channel, free_ports, wait_until
@@ -146,7 +146,7 @@ def test_a_refused_first_start_binds_to_no_flags(node: NodeProcess) -> None:
     node.arguments += ["--initial-cluster-token", "second try"]
     node.start()
     wait_until("healthy member", node.healthy)
-    expected = founders([("n1", (node.peer_url,))], "second try")
+    expected = initial_cluster_of([("n1", (node.peer_url,))], "second try")
     with channel(node.endpoint) as connection:
         status = rpc_pb2_grpc.MaintenanceStub(connection).Status(rpc_pb2.StatusRequest(), timeout=10)
     assert (status.header.cluster_id, status.header.member_id) == (expected.cluster_id, expected.ids["n1"])

@@ -13,20 +13,20 @@ from typing import Final
 
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.consensus.quota import Quota
-from raftkv_node.server.consensus.writes import NOBODY, Writes
+from raftkv_node.server.consensus.writes import NO_CALL, Writes
 from raftkv_node.server.runtime.log import Logger
-from raftkv_node.server.runtime.log import member as shown
+from raftkv_node.server.runtime.log import member as format_id
 from raftkv_node.store import commands
 from raftkv_node.store.apply.alarms import FENCE, OPERATOR_FENCE
 from raftkv_node.store.store import Store
 
-SILENT_SECONDS: Final = 10.0
+DISCONNECTED_SECONDS: Final = 10.0
 """Time for which a member must be disconnected before the leader clears the alarms that it raised automatically."""
-AGAIN_SECONDS: Final = 2.0
+RETRY_SECONDS: Final = 2.0
 """Delay before an alarm change that has not taken effect is proposed again. A proposal can be lost."""
 
 FENCES: Final = (FENCE, OPERATOR_FENCE)
-Standing = frozenset[tuple[int, int]]
+AlarmSet = frozenset[tuple[int, int]]
 """A set of (alarm type, member ID) pairs."""
 
 
@@ -39,12 +39,12 @@ class ClusterAlarms:
         self._quota = quota
         self._writes = writes
         self._logger = logger
-        self._told: Standing = frozenset()
-        self._silent_since: dict[int, float] = {}
-        self._again_at = 0.0
+        self._logged: AlarmSet = frozenset()
+        self._disconnected_since: dict[int, float] = {}
+        self._retry_at = 0.0
 
     @property
-    def standing(self) -> Standing:
+    def active(self) -> AlarmSet:
         """All active alarms known to this member, including its own NOSPACE alarm before it is replicated."""
         own = [(int(rpc_pb2.NOSPACE), self._own)] if self._quota.exceeded else []
         return frozenset((*self._store.alarms.raised, *own))
@@ -52,45 +52,53 @@ class ClusterAlarms:
     @property
     def names(self) -> frozenset[str]:
         """The names of the alarm types that are active for any member."""
-        return frozenset(alarm_name(alarm) for alarm, _ in self.standing)
+        return frozenset(alarm_name(alarm) for alarm, _ in self.active)
 
     @property
     def corrupt(self) -> bool:
         """Whether any member has a CORRUPT alarm. Alarms that only fence writes are excluded, so that reads
         continue."""
-        return any(alarm == rpc_pb2.CORRUPT and one not in FENCES for alarm, one in self._store.alarms.raised)
+        return any(
+            alarm == rpc_pb2.CORRUPT and member_id not in FENCES for alarm, member_id in self._store.alarms.raised
+        )
 
-    def tick(self, now: float, level: int, leads: bool, connected: Collection[int]) -> None:
+    def tick(self, now: float, level: int, is_leader: bool, connected: Collection[int]) -> None:
         """Logs alarm changes and proposes the automatic ones that are due. `level` is the cluster's feature level."""
         raised = frozenset(self._store.alarms.raised)
-        if raised != self._told:
-            if (rpc_pb2.NOSPACE, self._own) in self._told - raised:
+        if raised != self._logged:
+            if (rpc_pb2.NOSPACE, self._own) in self._logged - raised:
                 self._quota.disarmed()
-            self._tell(raised)
+            self._log_changes(raised)
         if level < commands.LEVELS[commands.AUTOMATIC_ALARM]:
             return
-        silent = self._silent(now, connected) if leads else ()
-        if now < self._again_at:
+        disconnected = self._disconnected(now, connected) if is_leader else ()
+        if now < self._retry_at:
             return
-        wanted = [one.SerializeToString() for one in self._wanted(silent)]
-        if wanted:
-            self._again_at = now + AGAIN_SECONDS
-            self._writes.accept(commands.AUTOMATIC_ALARM, [NOBODY] * len(wanted), wanted, now)
+        requests = [member_id.SerializeToString() for member_id in self._due_requests(disconnected)]
+        if requests:
+            self._retry_at = now + RETRY_SECONDS
+            self._writes.accept(commands.AUTOMATIC_ALARM, [NO_CALL] * len(requests), requests, now)
 
-    def _tell(self, raised: Standing) -> None:
-        for alarm, member in sorted(raised - self._told):
-            self._logger.warn("an alarm is raised", alarm=alarm_name(alarm), member=shown(member))
-        for alarm, member in sorted(self._told - raised):
-            self._logger.info("an alarm is disarmed", alarm=alarm_name(alarm), member=shown(member))
-        self._told = raised
+    def _log_changes(self, raised: AlarmSet) -> None:
+        for alarm, member in sorted(raised - self._logged):
+            self._logger.warn("an alarm is raised", alarm=alarm_name(alarm), member=format_id(member))
+        for alarm, member in sorted(self._logged - raised):
+            self._logger.info("an alarm is disarmed", alarm=alarm_name(alarm), member=format_id(member))
+        self._logged = raised
 
-    def _silent(self, now: float, connected: Collection[int]) -> list[int]:
-        """Returns the members that have an alarm and have been disconnected for at least `SILENT_SECONDS`."""
-        away = {one for _, one in self._store.alarms.raised if one != self._own and one not in connected}
-        self._silent_since = {one: self._silent_since.get(one, now) for one in away}
-        return [one for one, since in self._silent_since.items() if now - since >= SILENT_SECONDS]
+    def _disconnected(self, now: float, connected: Collection[int]) -> list[int]:
+        """Returns the members that have an alarm and have been disconnected for at least `DISCONNECTED_SECONDS`."""
+        away = {
+            member_id
+            for _, member_id in self._store.alarms.raised
+            if member_id != self._own and member_id not in connected
+        }
+        self._disconnected_since = {member_id: self._disconnected_since.get(member_id, now) for member_id in away}
+        return [
+            member_id for member_id, since in self._disconnected_since.items() if now - since >= DISCONNECTED_SECONDS
+        ]
 
-    def _wanted(self, silent: Collection[int]) -> Iterator[rpc_pb2.AlarmRequest]:
+    def _due_requests(self, disconnected: Collection[int]) -> Iterator[rpc_pb2.AlarmRequest]:
         """Yields the requests that bring the automatically raised alarms up to date."""
         request, raised = rpc_pb2.AlarmRequest, self._store.alarms.raised
         own = raised.get((rpc_pb2.NOSPACE, self._own))
@@ -98,8 +106,8 @@ class ClusterAlarms:
             yield request(action=request.ACTIVATE, memberID=self._own, alarm=rpc_pb2.NOSPACE)
         elif own and not self._quota.exceeded:
             yield request(action=request.DEACTIVATE, memberID=self._own, alarm=rpc_pb2.NOSPACE)
-        for (alarm, member), by_itself in raised.items():
-            if by_itself and member in silent:
+        for (alarm, member), automatic in raised.items():
+            if automatic and member in disconnected:
                 yield request(action=request.DEACTIVATE, memberID=member, alarm=alarm_name(alarm))
 
 

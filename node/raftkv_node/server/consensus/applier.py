@@ -10,9 +10,9 @@ from typing import Final
 from raftkv_node.api.methods import Method
 from raftkv_node.raft import Configuration, Entry
 from raftkv_node.raft.types import CONFIG
-from raftkv_node.server.consensus.prefetch import MAX_ENTRIES_AHEAD, Ahead
+from raftkv_node.server.consensus.prefetch import MAX_PREFETCH_ENTRIES, Prefetcher
 from raftkv_node.server.consensus.replica import Replica
-from raftkv_node.server.consensus.writes import NOBODY, Proposal, Writes
+from raftkv_node.server.consensus.writes import NO_CALL, Proposal, Writes
 from raftkv_node.server.metrics.collector import Metrics
 from raftkv_node.server.runtime.responses import Responses
 from raftkv_node.store import commands
@@ -80,10 +80,10 @@ class Applier:
         writes: Writes,
         answers: Responses,
         metrics: Metrics,
-        ahead: Ahead,
+        prefetcher: Prefetcher,
         notify: Callable[[Sequence[RevisionEvents]], None],
         count_origin: Callable[[int, int], None],
-        term_begins: Callable[[int], None],
+        on_new_term: Callable[[int], None],
     ) -> None:
         self._own_id = own_id
         self._store = store
@@ -94,10 +94,10 @@ class Applier:
         stages = metrics.stages
         self._queue, self._append, self._replicate = stages["queue"], stages["append"], stages["replicate"]
         self._quorum, self._applied, self._reply = stages["quorum"], stages["apply"], stages["reply"]
-        self._ahead = ahead
+        self._prefetcher = prefetcher
         self._notify = notify
         self._count_origin = count_origin
-        self._term_begins = term_begins
+        self._on_new_term = on_new_term
         self._compactions: list[tuple[PendingCompaction, int]] = []
         self._preparing = 0
         """Index of the entry that is being prepared. Its prefetch has already finished."""
@@ -112,15 +112,15 @@ class Applier:
         if not committed or self._replica.installing:
             return False
         started = now = monotonic()
-        waits = False
+        blocked = False
         while committed and not store.backpressure:
             entry, committed_at = committed[0]
             if entry.type > CONFIG:
                 raise UnknownCommand("an entry of the log", f"type {entry.type}")
-            if entry.index != self._preparing and not self._ahead.ready(entry):
+            if entry.index != self._preparing and not self._prefetcher.ready(entry):
                 # Prefetch for the following entries during the wait, so that their fetches overlap.
-                self._ahead.look([one for one, _ in islice(committed, 1, MAX_ENTRIES_AHEAD)], waiting=True)
-                waits = True
+                self._prefetcher.examine([item for item, _ in islice(committed, 1, MAX_PREFETCH_ENTRIES)], waiting=True)
+                blocked = True
                 break
             if commands.holds(entry.data, commands.DELETE_RANGE) and not self._prepare(entry, deadline):
                 break
@@ -128,14 +128,14 @@ class Applier:
             self._apply(entry, committed_at)
             for call_id, error in self._writes.passed(entry.index, entry.term):
                 self._metrics.proposals_failed += 1
-                if call_id != NOBODY:
+                if call_id != NO_CALL:
                     self._answers.error(call_id, error)
             now = monotonic()
             if now >= deadline:
                 break
         self._metrics.apply_duration.add(now - started)
         self._replica.applied(store.applied_index)
-        return bool(committed) and not waits and not store.backpressure
+        return bool(committed) and not blocked and not store.backpressure
 
     def _prepare(self, entry: Entry, deadline: float) -> bool:
         """Does an entry's preparatory work until `deadline`. Returns True once the entry can be applied in one step."""
@@ -143,9 +143,9 @@ class Applier:
             return True
         self._preparing = entry.index
         origin, first_seq = commands.origin_of(entry.data)
-        wanted = origin == self._own_id and self._writes.find(first_seq) is not None
-        fetched = self._ahead.fetched(entry)
-        while not self._store.prepare(entry.index, entry.data, wanted, fetched):
+        wants_results = origin == self._own_id and self._writes.find(first_seq) is not None
+        fetched = self._prefetcher.fetched(entry)
+        while not self._store.prepare(entry.index, entry.data, wants_results, fetched):
             if monotonic() >= deadline:
                 return False
         return True
@@ -158,9 +158,9 @@ class Applier:
             return
         if not entry.data:
             store.apply_empty(entry.index, entry.term)
-            self._term_begins(entry.term)
+            self._on_new_term(entry.term)
             return
-        needs, fetched = self._ahead.take(entry)
+        needs, fetched = self._prefetcher.take(entry)
         decoded = needs.decoded if needs is not None else None
         origin, first_seq = commands.origin_of(entry.data)
         proposal = self._writes.settle(first_seq) if origin == self._own_id else None
@@ -180,7 +180,7 @@ class Applier:
         """Responds to the clients of an applied entry. The entry's stage timings are recorded once per request."""
         applied_at = monotonic()
         call_ids = proposal.call_ids
-        if all(type(result) is bytes for result in results) and NOBODY not in call_ids:
+        if all(type(result) is bytes for result in results) and NO_CALL not in call_ids:
             self._answers.ok(call_ids, results)  # type: ignore[arg-type]  # checked above to be bytes
         else:
             for call_id, kind, result in zip(call_ids, proposal.kinds, results, strict=True):
@@ -193,10 +193,10 @@ class Applier:
             if number:
                 self._metrics.handled(method, 0, number)
                 uncounted -= number
-        self._count(proposal, committed_at, applied_at)
+        self._record_latency(proposal, committed_at, applied_at)
 
     def _answer_one(self, call_id: int, kind: int, result: Result) -> None:
-        if call_id == NOBODY:
+        if call_id == NO_CALL:
             if kind in METHOD_OF_KIND:  # an automatic compaction does not count as a call
                 self._metrics.handled(METHOD_OF_KIND[kind], 0, -1)
             return
@@ -210,7 +210,7 @@ class Applier:
         else:
             self._compactions.append((result, call_id))
 
-    def _count(self, proposal: Proposal, committed_at: float, applied_at: float) -> None:
+    def _record_latency(self, proposal: Proposal, committed_at: float, applied_at: float) -> None:
         """Records the entry's latency for each stage. A stage that it did not pass on this member counts as zero."""
         weight = len(proposal.call_ids)
         logged = proposal.logged or proposal.proposed
@@ -229,6 +229,6 @@ class Applier:
         if not self._compactions:
             return
         for done in self._store.finished_compactions():
-            for pending, call_id in [one for one in self._compactions if one[0] is done]:
+            for pending, call_id in [item for item in self._compactions if item[0] is done]:
                 self._answers.ok((call_id,), (pending.response,))
                 self._compactions.remove((pending, call_id))

@@ -11,9 +11,9 @@ from typing import Final, Protocol
 
 from raftkv_node.config import NodeConfig
 
-MOST_SECONDS: Final = 3600.0
+MAX_INTERVAL_SECONDS: Final = 3600.0
 """Maximum interval between periodic compactions. Below it, the interval equals the retention time."""
-LOOKS: Final = 10
+SAMPLES_PER_INTERVAL: Final = 10
 """Number of times that the current revision is sampled between two periodic compactions."""
 REVISIONS_SECONDS: Final = 300.0
 """Interval between compactions in revision mode."""
@@ -36,21 +36,21 @@ class Periodic:
 
     def __init__(self, seconds: float) -> None:
         self._seconds = seconds
-        self.step_seconds = min(seconds, MOST_SECONDS) / LOOKS
-        self._noted: deque[tuple[float, int]] = deque()
+        self.step_seconds = min(seconds, MAX_INTERVAL_SECONDS) / SAMPLES_PER_INTERVAL
+        self._samples: deque[tuple[float, int]] = deque()
         """Samples of (time, revision). The first is at least as old as the retention time, once such a sample
         exists."""
         self._compact_at = 0.0
 
     def oldest(self, now: float, revision: int) -> int:
-        noted = self._noted
-        noted.append((now, revision))
-        while len(noted) > 1 and now - noted[1][0] >= self._seconds:
-            noted.popleft()
-        if now - noted[0][0] < self._seconds or now < self._compact_at:
+        samples = self._samples
+        samples.append((now, revision))
+        while len(samples) > 1 and now - samples[1][0] >= self._seconds:
+            samples.popleft()
+        if now - samples[0][0] < self._seconds or now < self._compact_at:
             return 0
-        self._compact_at = now + self.step_seconds * (LOOKS - 0.5)
-        return noted[0][1]
+        self._compact_at = now + self.step_seconds * (SAMPLES_PER_INTERVAL - 0.5)
+        return samples[0][1]
 
 
 class Revisions:
@@ -70,18 +70,18 @@ class AutoCompaction:
 
     def __init__(self, retention: Retention | None) -> None:
         self._retention = retention
-        self._look_at = 0.0
-        self._wanted = 0
+        self._check_at = 0.0
+        self._target = 0
         """The target revision. It is requested repeatedly until the store is compacted to it."""
 
     def tick(self, now: float, revision: int, compacted: int, leads: bool) -> int:
         """Returns the revision to compact at now, or 0 for none. A lost proposal is repeated at the next check."""
         retention = self._retention
-        if retention is None or now < self._look_at:
+        if retention is None or now < self._check_at:
             return 0
-        self._look_at = now + retention.step_seconds
-        self._wanted = max(self._wanted, retention.oldest(now, revision))
-        return self._wanted if leads and self._wanted > max(compacted, FIRST_REVISION) else 0
+        self._check_at = now + retention.step_seconds
+        self._target = max(self._target, retention.oldest(now, revision))
+        return self._target if leads and self._target > max(compacted, FIRST_REVISION) else 0
 
 
 def auto_compaction(config: NodeConfig) -> AutoCompaction:

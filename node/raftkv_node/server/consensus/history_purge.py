@@ -15,26 +15,26 @@ from typing import Final
 from raftkv_node.store.mvcc.compaction import SWEEP_KEYS
 from raftkv_node.store.store import Store
 
-REST_PER_WORK: Final = 19.0
+PAUSE_RATIO: Final = 19.0
 """Ratio of pause to work. It gives the sweep a twentieth of the thread's time."""
-HURRIED_REST_PER_WORK: Final = 4.0
+BUSY_PAUSE_RATIO: Final = 4.0
 """Ratio of pause to work under heavy writes, which gives the sweep a fifth of the thread's time. Removing a record
 takes less than a quarter of the time that creating it took."""
-HURRY_CHANGES: Final = SWEEP_KEYS // 4
+BUSY_CHANGES: Final = SWEEP_KEYS // 4
 """Number of changes since the last slice that ends the pause early."""
 MAX_WORK_SECONDS: Final = 0.004
 """Maximum time spent on the sweep in one turn."""
 
 
-class Sweeping:
+class HistoryPurge:
     """Schedules the slices of the sweep that removes compacted history."""
 
     def __init__(self) -> None:
         self.due_at: float | None = None
         """Time at which the next slice is due. None if there is no work, or if the rest waits for reads or for a
         commit."""
-        self._hurried_at = 0.0
-        self._rests_since = 0.0
+        self._busy_due_at = 0.0
+        self._paused_at = 0.0
         self._changes = 0
         """The store's total of puts and deletes at the end of the last slice."""
 
@@ -46,15 +46,15 @@ class Sweeping:
         until = now = monotonic()
         changes = store.puts_total + store.deletes_total
         if self.due_at is not None:
-            if now >= self._hurried_at and changes - self._changes >= HURRY_CHANGES:
-                until += min((now - self._rests_since) / HURRIED_REST_PER_WORK, MAX_WORK_SECONDS)
+            if now >= self._busy_due_at and changes - self._changes >= BUSY_CHANGES:
+                until += min((now - self._paused_at) / BUSY_PAUSE_RATIO, MAX_WORK_SECONDS)
             elif now < self.due_at:
                 return
         while store.background():
             began, now = now, monotonic()
             took = now - began
             if now + took > until:
-                self.due_at, self._hurried_at = now + REST_PER_WORK * took, now + HURRIED_REST_PER_WORK * took
-                self._rests_since, self._changes = now, changes
+                self.due_at, self._busy_due_at = now + PAUSE_RATIO * took, now + BUSY_PAUSE_RATIO * took
+                self._paused_at, self._changes = now, changes
                 return
         self.due_at = None

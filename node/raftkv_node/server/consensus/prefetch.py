@@ -25,7 +25,7 @@ from raftkv_node.store.apply.prefetch import ReadSet, is_plain
 from raftkv_node.store.errors import CommandError
 from raftkv_node.store.store import Store
 
-MAX_ENTRIES_AHEAD: Final = 64
+MAX_PREFETCH_ENTRIES: Final = 64
 """Maximum number of entries examined in advance. Later entries are examined as others are applied, or when they are
 next to be applied."""
 MAX_FETCHES: Final = 4
@@ -45,14 +45,14 @@ class _Plan:
     """The prefetch state of one entry: the records that it needs and those fetched so far."""
 
     __slots__ = (
-        "begun",
+        "examined",
         "fetching",
         "held_bytes",
-        "looked",
         "needs",
         "prev",
         "records",
         "rounds",
+        "started",
         "term",
         "waiting_since",
     )
@@ -64,16 +64,16 @@ class _Plan:
         self.records: dict[bytes, bytes] = {}
         self.held_bytes = 0
         self.rounds = 0
-        self.looked = False
+        self.examined = False
         """Whether the missing records have been determined at least once."""
         self.fetching = False
-        self.begun = False
+        self.started = False
         """Whether a worker has started to read. The worker thread sets it."""
         self.waiting_since = 0.0
 
 
-class Ahead:
-    """Plans and runs prefetches for each entry. Runs on the event loop thread. Workers set only `_Plan.begun`."""
+class Prefetcher:
+    """Plans and runs prefetches for each entry. Runs on the event loop thread. Workers set only `_Plan.started`."""
 
     def __init__(
         self, own_id: int, store: Store, writes: Writes, workers: Workers, clock: Callable[[], float] = monotonic
@@ -90,7 +90,7 @@ class Ahead:
         self.fetched_total = 0
         """Number of records that workers have prefetched."""
 
-    def look(self, entries: Iterable[Entry], waiting: bool = False) -> None:
+    def examine(self, entries: Iterable[Entry], waiting: bool = False) -> None:
         """Starts prefetches for the entries that need them, within the limits.
 
         The entries have just been appended to the log or, if `waiting` is set, are committed and waiting to be applied.
@@ -98,16 +98,16 @@ class Ahead:
         if not self._store.may_be_cold:
             return
         for entry in entries:
-            if len(self._plans) >= MAX_ENTRIES_AHEAD or self.held_bytes >= MAX_HELD_BYTES:
+            if len(self._plans) >= MAX_PREFETCH_ENTRIES or self.held_bytes >= MAX_HELD_BYTES:
                 self._forget()
-                if len(self._plans) >= MAX_ENTRIES_AHEAD or self.held_bytes >= MAX_HELD_BYTES:
+                if len(self._plans) >= MAX_PREFETCH_ENTRIES or self.held_bytes >= MAX_HELD_BYTES:
                     return
             plan = self._plans.get(entry.index)
             if plan is None or plan.term != entry.term:
-                if not waiting and self._has_time(entry):
+                if not waiting and self._can_defer(entry):
                     continue
                 plan = self._plan(entry)
-            if plan.needs is not None and not plan.looked and self._fetches < MAX_FETCHES:
+            if plan.needs is not None and not plan.examined and self._fetches < MAX_FETCHES:
                 self._fetch(plan)
 
     def ready(self, entry: Entry) -> bool:
@@ -121,7 +121,7 @@ class Ahead:
         if plan.needs is None:
             return True
         if plan.fetching:
-            return self._waited_enough(plan)
+            return self._wait_expired(plan)
         if plan.rounds < _MAX_ROUNDS:
             self._fetch(plan)
         return not plan.fetching
@@ -143,7 +143,7 @@ class Ahead:
         self._drop(plan)
         return (needs, plan.records) if plan.term == entry.term else (None, None)
 
-    def _has_time(self, entry: Entry) -> bool:
+    def _can_defer(self, entry: Entry) -> bool:
         """Returns True if examining `entry` can wait until just before it is applied.
 
         That holds for compare-and-put transactions from this member's clients. They rarely fail, and finding out
@@ -185,7 +185,7 @@ class Ahead:
         """Submits a worker job that reads the plan's missing records, if there are any."""
         store, needs = self._store, plan.needs
         assert needs is not None
-        plan.looked = True
+        plan.examined = True
         before = len(plan.records)
         ids = store.cold_records(needs, plan.records)
         if len(plan.records) != before:
@@ -194,14 +194,14 @@ class Ahead:
             return
 
         def fetch() -> None:
-            plan.begun = True
+            plan.started = True
             try:
                 found = store.read_records(ids)
             except Exception:
                 found = {}  # apply then reads synchronously and hits the error where the store records the failure
             self._workers.done.append(lambda: self._fetched(plan, found))
 
-        plan.begun, plan.waiting_since = False, 0.0
+        plan.started, plan.waiting_since = False, 0.0
         try:
             self._workers.submit(fetch)
         except Full:
@@ -218,11 +218,11 @@ class Ahead:
             plan.records.update(found)
             self._hold(plan)
 
-    def _waited_enough(self, plan: _Plan) -> bool:
+    def _wait_expired(self, plan: _Plan) -> bool:
         now = self._clock()
         if not plan.waiting_since:
             plan.waiting_since = now
-        return now - plan.waiting_since >= (FETCH_WAIT_SECONDS if plan.begun else QUEUED_WAIT_SECONDS)
+        return now - plan.waiting_since >= (FETCH_WAIT_SECONDS if plan.started else QUEUED_WAIT_SECONDS)
 
     def _hold(self, plan: _Plan) -> None:
         size = sum(map(len, plan.records.values()))
@@ -239,5 +239,5 @@ class Ahead:
     def _forget(self) -> None:
         """Drops the plans of entries that were applied without using them."""
         applied = self._store.applied_index
-        for index in [one for one in self._plans if one <= applied]:
+        for index in [planned for planned in self._plans if planned <= applied]:
             self._drop(self._plans.pop(index))

@@ -11,7 +11,7 @@ from raftkv_node.store.store import Store
 
 ALARM_NO_SPACE = "NOSPACE"
 """The alarm's name in etcd."""
-MOST_OF_QUOTA = 10
+CLEAR_ALARM_QUOTA_DIVISOR = 10
 """The free space needed to clear the alarm is at most the quota divided by this value. The rejected write might not fit
 even in an empty backend."""
 
@@ -29,17 +29,17 @@ class Quota:
     def refused(self, size_bytes: int) -> None:
         """Records that a write of `size_bytes` was rejected for lack of space."""
         self._refused_bytes = max(self._refused_bytes, size_bytes)
-        self.look()
+        self.check()
 
     def disarmed(self) -> None:
         """Handles a disarmed alarm by forgetting the largest rejected write, so that it no longer blocks small ones."""
         self._refused_bytes = 0
-        self.look()
+        self.check()
 
-    def look(self) -> None:
+    def check(self) -> None:
         """Checks whether the quota is exceeded, and logs a change."""
         store = self._store
-        exceeded = store.exceeds_quota(min(self._refused_bytes, store.quota_bytes // MOST_OF_QUOTA))
+        exceeded = store.exceeds_quota(min(self._refused_bytes, store.quota_bytes // CLEAR_ALARM_QUOTA_DIVISOR))
         if exceeded == self.exceeded:
             return
         self.exceeded = exceeded

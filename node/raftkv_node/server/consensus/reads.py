@@ -23,7 +23,7 @@ from raftkv_node.store.errors import TOO_MANY_REQUESTS, EtcdError
 
 Resume = Callable[[EtcdError | None], None]
 
-MAX_TRIES_IN_FLIGHT: Final = 4
+MAX_ATTEMPTS_IN_FLIGHT: Final = 4
 MAX_WAITING_READS: Final = 50_000
 RETRY_SECONDS: Final = 0.5
 SHARED_SECONDS: Final = 0.5
@@ -51,7 +51,7 @@ class Reads:
         self._gathering: list[Resume] = []
         self._gathering_since = 0.0
         self._retry: deque[_Group] = deque()
-        self._asked: dict[bytes, _Group] = {}
+        self._in_flight: dict[bytes, _Group] = {}
         self._confirmed: list[tuple[int, int, _Group]] = []
         self.waiting = 0
         """Number of reads that are not served yet."""
@@ -73,9 +73,9 @@ class Reads:
         self._gathering.append(resume)
         self.waiting += 1
 
-    def next_try(self, now: float, has_leader: bool) -> bytes | None:
+    def next_attempt(self, now: float, has_leader: bool) -> bytes | None:
         """Starts the next ReadIndex attempt and returns its context, or returns None if no attempt should start now."""
-        if not has_leader or len(self._asked) >= MAX_TRIES_IN_FLIGHT:
+        if not has_leader or len(self._in_flight) >= MAX_ATTEMPTS_IN_FLIGHT:
             return None
         if self._retry and self._retry[0].wait_until <= now:
             group = self._retry.popleft()
@@ -87,12 +87,12 @@ class Reads:
         self._number += 1
         group.context = _CONTEXT.pack(self._number)
         group.started = now
-        self._asked[group.context] = group
+        self._in_flight[group.context] = group
         return group.context
 
     def confirmed(self, context: bytes, index: int, now: float) -> float | None:
         """Records the read index for an attempt. Returns the attempt's duration, or None if the context is unknown."""
-        group = self._asked.pop(context, None)
+        group = self._in_flight.pop(context, None)
         if group is None:
             return None
         self._number += 1
@@ -102,7 +102,7 @@ class Reads:
     def failed(self, context: bytes, reason: ReadFailureReason, now: float) -> None:
         """Schedules a retry of a failed attempt. After a leader change it is immediate, as the new leader may be
         known."""
-        group = self._asked.pop(context, None)
+        group = self._in_flight.pop(context, None)
         if group is None:
             return
         self.failures += 1
@@ -120,39 +120,39 @@ class Reads:
 
     def expire(self, now: float) -> None:
         """Fails reads that have exceeded the request timeout, and retries attempts whose response is overdue."""
-        for context, group in list(self._asked.items()):
+        for context, group in list(self._in_flight.items()):
             if group.received + self._timeout <= now:
-                del self._asked[context]
-                self._end(group, TIMEOUT)
+                del self._in_flight[context]
+                self._fail(group, TIMEOUT)
             elif group.started + RETRY_SECONDS <= now:
-                del self._asked[context]
+                del self._in_flight[context]
                 self.slow += 1
                 self._retry.append(group)
-        for group in [one for one in self._retry if one.received + self._timeout <= now]:
+        for group in [pending for pending in self._retry if pending.received + self._timeout <= now]:
             self._retry.remove(group)
-            self._end(group, TIMEOUT)
+            self._fail(group, TIMEOUT)
         if self._gathering and self._gathering_since + self._timeout <= now:
-            self._end(_Group(self._gathering, self._gathering_since), TIMEOUT)
+            self._fail(_Group(self._gathering, self._gathering_since), TIMEOUT)
             self._gathering = []
         late = [item for item in self._confirmed if item[2].received + self._timeout <= now]
         if late:
             self._confirmed = [item for item in self._confirmed if item not in late]
             self._confirmed.sort(key=lambda item: item[:2])
             for _, _, group in late:
-                self._end(group, TIMEOUT_WAITING_FOR_APPLIED_INDEX)
+                self._fail(group, TIMEOUT_WAITING_FOR_APPLIED_INDEX)
 
     def abandon(self, error: EtcdError) -> None:
         """Fails all waiting reads with `error`."""
-        groups = [*self._asked.values(), *self._retry, *(group for _, _, group in self._confirmed)]
+        groups = [*self._in_flight.values(), *self._retry, *(group for _, _, group in self._confirmed)]
         groups.append(_Group(self._gathering, 0.0))
-        self._asked.clear()
+        self._in_flight.clear()
         self._retry.clear()
         self._confirmed.clear()
         self._gathering = []
         for group in groups:
-            self._end(group, error)
+            self._fail(group, error)
 
-    def _end(self, group: _Group, error: EtcdError) -> None:
+    def _fail(self, group: _Group, error: EtcdError) -> None:
         self.waiting -= len(group.resumes)
         for resume in group.resumes:
             resume(error)

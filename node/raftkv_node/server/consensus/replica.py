@@ -46,7 +46,7 @@ WINDOW_ENTRIES: Final = 20_000
 COMPACT_EVERY_ENTRIES: Final = 1_000
 
 
-class EntriesGone(Exception):
+class EntriesUnavailable(Exception):
     """Raised when old entries that a member needs can no longer be read from the log."""
 
 
@@ -174,14 +174,14 @@ class Replica:
             return True
         batch = []
         if self._lazy_hard_state is not None:
-            wanted = self._lazy_hard_state
-            self._written_commit = ready.commit_in_front(wanted.commit, self._written_commit)
-            batch.append(records.hard_state(wanted.term, wanted.vote, self._written_commit))
-            if self._written_commit == wanted.commit:
+            hard_state = self._lazy_hard_state
+            self._written_commit = ready.commit_in_front(hard_state.commit, self._written_commit)
+            batch.append(records.hard_state(hard_state.term, hard_state.vote, self._written_commit))
+            if self._written_commit == hard_state.commit:
                 self._lazy_hard_state = None
         if ready.snapshot is not None:
             batch.append(records.snapshot(ready.snapshot.term, ready.snapshot.index))
-        batch += [records.entry(one.term, one.index, one.type, one.data) for one in ready.entries]
+        batch += [records.entry(item.term, item.index, item.type, item.data) for item in ready.entries]
         if ready.configuration is not None:
             index, configuration = ready.configuration
             batch.append(records.configuration(max(0, self.raft.term_at(index)), index, configuration.encode()))
@@ -217,10 +217,10 @@ class Replica:
 
         Only half of the free space is used, because a record cannot wrap around the end of the ring.
         """
-        room = self.log.headroom() // 2
+        free_bytes = self.log.headroom() // 2
         for number, record in enumerate(batch):
-            room -= records.record_bytes(len(record[4]))
-            if room < 0:
+            free_bytes -= records.record_bytes(len(record[4]))
+            if free_bytes < 0:
                 return max(1, number)
         return len(batch)
 
@@ -301,28 +301,28 @@ class Replica:
         first = request.first
         previous_term = self.log.term(first - 1) or 0 if first > 1 else 0
         if first > 1 and not previous_term:
-            raise EntriesGone(f"entry {first - 1} is not in the log any more")
+            raise EntriesUnavailable(f"entry {first - 1} is not in the log any more")
         try:
             stored = self.log.read_entries(first, self.log.last_index + 1, request.max_bytes)
         except OSError as error:
             if error.errno not in NONE_LEFT:
                 raise
-            raise EntriesGone(f"entry {first} cannot be read now: {error}") from error
-        entries = [Entry(one.term, one.index, one.kind, one.payload) for one in stored]
+            raise EntriesUnavailable(f"entry {first} cannot be read now: {error}") from error
+        entries = [Entry(item.term, item.index, item.kind, item.payload) for item in stored]
         if not entries:
-            raise EntriesGone(f"entry {first} is not in the log")
+            raise EntriesUnavailable(f"entry {first} is not in the log")
         return Fetched(request, previous_term, entries)
 
     def _take_fetched(self) -> None:
         while self._fetched:
-            one = self._fetched.popleft()
-            if isinstance(one, Fetched):
-                self.raft.provide_entries(one.request.peer, one.request.first, one.previous_term, one.entries)
+            item = self._fetched.popleft()
+            if isinstance(item, Fetched):
+                self.raft.provide_entries(item.request.peer, item.request.first, item.previous_term, item.entries)
             else:
-                self.raft.fetch_failed(one)
+                self.raft.fetch_failed(item)
 
 
-def initial_state(recovered: Recovered, log: Log, store: Store, founding: Configuration) -> InitialState:
+def initial_state(recovered: Recovered, log: Log, store: Store, initial_configuration: Configuration) -> InitialState:
     """Builds the core's initial state from the backend's applied configuration and the entries after its applied index.
 
     Raises :class:`Refused` (*corrupt*) if the log starts after the backend's applied entry, ends before it, or has a
@@ -330,15 +330,17 @@ def initial_state(recovered: Recovered, log: Log, store: Store, founding: Config
     """
     base_index, base_term = store.applied_index, store.applied_term
     last = recovered.last_index
-    entries = [Entry(one.term, one.index, one.kind, one.payload) for one in recovered.entries if one.index > base_index]
+    entries = [
+        Entry(item.term, item.index, item.kind, item.payload) for item in recovered.entries if item.index > base_index
+    ]
     missing_to = entries[0].index if entries else last + 1
     while missing_to > base_index + 1:
         stored = log.read_entries(base_index + 1, missing_to, 1 << 62)
         if not stored:
             break
-        entries = [Entry(one.term, one.index, one.kind, one.payload) for one in stored] + entries
+        entries = [Entry(item.term, item.index, item.kind, item.payload) for item in stored] + entries
         missing_to = entries[0].index
-    if base_index > last or [one.index for one in entries] != list(range(base_index + 1, last + 1)):
+    if base_index > last or [item.index for item in entries] != list(range(base_index + 1, last + 1)):
         raise Refused(
             Refusal.CORRUPT,
             f"the backend has applied entry {base_index}, but the log holds {recovered.first_index} to {last}",
@@ -352,7 +354,7 @@ def initial_state(recovered: Recovered, log: Log, store: Store, founding: Config
     if store.configuration:
         index, configuration = store.configuration_index, Configuration.decode(store.configuration)
     else:
-        index, configuration = 0, founding
+        index, configuration = 0, initial_configuration
     hard_state = recovered.hard_state
     return InitialState(
         hard_state=RaftHardState(hard_state.term, hard_state.vote, hard_state.commit),

@@ -24,14 +24,14 @@ def unix_milliseconds() -> int:
     return int(time() * 1000)
 
 
-class TimeMarks:
+class Timestamps:
     """Appends timestamp entries to the log while this member is the leader. Runs on the event loop thread."""
 
     def __init__(self, raft: Raft, store: Store) -> None:
         self._raft = raft
         self._store = store
         self._next = 0.0
-        self._marked_index = self._said = 0
+        self._marked_index = self._last_timestamp = 0
 
     def tick(self, now: float, level: int) -> None:
         """Appends a timestamp entry if one is due. Must be called only on a leader that can append now.
@@ -43,13 +43,13 @@ class TimeMarks:
             return
         if store.applied_term != raft.term:
             return  # timestamps from earlier leaders may not be applied yet
-        moment = unix_milliseconds()
-        if moment <= max(self._said, store.newest_time):
+        timestamp = unix_milliseconds()
+        if timestamp <= max(self._last_timestamp, store.newest_time):
             return  # the clock was set back, or an earlier leader's clock was ahead
-        payload = commands.TIMESTAMP.pack(moment)
+        payload = commands.TIMESTAMP.pack(timestamp)
         try:
-            ref = raft.propose(commands.encode_batch(NO_MEMBER, moment, (commands.TIME,), (payload,)))
+            ref = raft.propose(commands.encode_batch(NO_MEMBER, timestamp, (commands.TIME,), (payload,)))
         except ProposalError:
             return
-        self._marked_index, self._said = ref.index, moment
+        self._marked_index, self._last_timestamp = ref.index, timestamp
         self._next = now + SECONDS

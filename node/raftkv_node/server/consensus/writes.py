@@ -35,7 +35,7 @@ from raftkv_node.store.errors import TOO_MANY_REQUESTS, EtcdError
 
 SHARED_SECONDS: Final = 0.5
 """Requests that arrive within this interval may share an entry, and therefore a deadline."""
-NOBODY: Final = 0
+NO_CALL: Final = 0
 """The call ID of a command that no client waits for. The engine's IDs start at 1."""
 _CALLER: Final = bytes((commands.CALLER,))
 
@@ -66,13 +66,13 @@ class Proposal:
         "call_ids",
         "durable",
         "first_seq",
-        "handed_term",
         "index",
         "kinds",
         "logged",
         "payloads",
         "proposed",
         "received",
+        "submitted_term",
         "term",
     )
 
@@ -94,7 +94,7 @@ class Proposal:
         self.term = 0
         """With `index`, the entry's position in the local log. Both are 0 if the proposal was forwarded."""
         self.index = 0
-        self.handed_term = 0
+        self.submitted_term = 0
         """The term in which the proposal was submitted. If it ever becomes an entry, the entry has this term."""
 
     def groups(self) -> list[Group]:
@@ -147,12 +147,12 @@ class Writes:
 
     def accept(self, kind: int, call_ids: list[int], payloads: list[bytes], now: float, caller: bytes = b"") -> Errors:
         """Queues writes of one kind and caller. Returns errors for those that do not fit in the queue."""
-        room = self._limits.max_waiting_requests - self.waiting
+        capacity = self._limits.max_waiting_requests - self.waiting
         refused: Errors = []
-        if len(call_ids) > room or self._waiting_bytes > self._limits.max_waiting_bytes:
-            room = 0 if self._waiting_bytes > self._limits.max_waiting_bytes else max(0, room)
-            refused = [(call_id, TOO_MANY_REQUESTS) for call_id in call_ids[room:]]
-            call_ids, payloads = call_ids[:room], payloads[:room]
+        if len(call_ids) > capacity or self._waiting_bytes > self._limits.max_waiting_bytes:
+            capacity = 0 if self._waiting_bytes > self._limits.max_waiting_bytes else max(0, capacity)
+            refused = [(call_id, TOO_MANY_REQUESTS) for call_id in call_ids[capacity:]]
+            call_ids, payloads = call_ids[:capacity], payloads[:capacity]
         if call_ids:
             self._queue.append((kind, call_ids, payloads, now, caller))
             self.waiting += len(call_ids)
@@ -163,14 +163,14 @@ class Writes:
         """Drops the writes of cancelled calls, unless they are already proposed."""
         kept: deque[Group] = deque()
         for kind, ids, payloads, arrived, caller in self._queue:
-            if not any(one in call_ids for one in ids):
+            if not any(item in call_ids for item in ids):
                 kept.append((kind, ids, payloads, arrived, caller))
                 continue
-            left = [(one, payload) for one, payload in zip(ids, payloads, strict=True) if one not in call_ids]
+            left = [(item, payload) for item, payload in zip(ids, payloads, strict=True) if item not in call_ids]
             self.waiting -= len(ids) - len(left)
             self._waiting_bytes -= bytes_of(payloads) - sum(len(payload) for _, payload in left)
             if left:
-                kept.append((kind, [one for one, _ in left], [payload for _, payload in left], arrived, caller))
+                kept.append((kind, [item for item, _ in left], [payload for _, payload in left], arrived, caller))
         self._queue = kept
 
     def may_propose(self) -> bool:
@@ -185,25 +185,25 @@ class Writes:
         call_ids: list[int] = []
         kinds: list[bytes] = []
         payloads: list[bytes] = []
-        received, speaking = self._queue[0][3], b""
+        received, current_caller = self._queue[0][3], b""
         requests, size = self._limits.max_batch_requests, self._limits.max_batch_bytes
         if small:
             requests, size = requests // 8, size // 8
         while self._queue and requests > 0 and size > 0:
             kind, ids, group, arrived, caller = self._queue.popleft()
-            said = len(caller) if caller != speaking else 0
+            caller_bytes = len(caller) if caller != current_caller else 0
             late = arrived - received > SHARED_SECONDS
-            if payloads and (late or len(group[0]) + said > size):
+            if payloads and (late or len(group[0]) + caller_bytes > size):
                 self._queue.appendleft((kind, ids, group, arrived, caller))
                 break
-            size -= said
+            size -= caller_bytes
             number = _fitting(group, requests, size)
             if number < len(ids):
                 self._queue.appendleft((kind, ids[number:], group[number:], arrived, caller))
                 ids, group = ids[:number], group[:number]
-            if caller != speaking:
-                speaking = caller
-                call_ids.append(NOBODY)
+            if caller != current_caller:
+                current_caller = caller
+                call_ids.append(NO_CALL)
                 payloads.append(caller)
                 kinds.append(_CALLER)
             call_ids += ids
@@ -224,7 +224,7 @@ class Writes:
     def appended(self, proposal: Proposal, term: int, index: int) -> None:
         """Records the position at which this member, as the leader, appended the proposal to its log."""
         proposal.term, proposal.index = term, index
-        proposal.handed_term = term
+        proposal.submitted_term = term
         self._by_index.append(proposal)
 
     def appended_entries(self) -> Iterable[Proposal]:
@@ -252,7 +252,7 @@ class Writes:
         proposal = self.settle(first_seq)
         return [] if proposal is None else [(call_id, error) for call_id in proposal.call_ids]
 
-    def propose_again(self, first_seq: int) -> None:
+    def requeue(self, first_seq: int) -> None:
         """Puts a proposal's requests back at the front of the queue.
 
         The caller must know that the proposal is not in the log and never will be. The queue may exceed its limits by
@@ -276,9 +276,9 @@ class Writes:
             return self.skipped_to(index)
         self.passed_index = index
         if self._in_flight:
-            lost = [one.first_seq for one in self._in_flight.values() if 0 < one.handed_term < term]
+            lost = [item.first_seq for item in self._in_flight.values() if 0 < item.submitted_term < term]
             for first_seq in reversed(lost):
-                self.propose_again(first_seq)
+                self.requeue(first_seq)
         return []
 
     def skipped_to(self, index: int) -> Errors:
@@ -300,9 +300,9 @@ class Writes:
             self.waiting -= len(call_ids)
             self._waiting_bytes -= bytes_of(payloads)
             errors += [(call_id, TIMEOUT if has_leader else TIMEOUT_LEADER_FAILURE) for call_id in call_ids]
-        late = [one for one in self._in_flight.values() if one.received + self._timeout <= now]
-        for one in late:
-            errors += self.refused(one.first_seq, TIMEOUT if has_leader else TIMEOUT_CONNECTION_LOST)
+        late = [item for item in self._in_flight.values() if item.received + self._timeout <= now]
+        for item in late:
+            errors += self.refused(item.first_seq, TIMEOUT if has_leader else TIMEOUT_CONNECTION_LOST)
         return errors
 
     def abandon(self, error: EtcdError) -> Errors:

@@ -27,7 +27,7 @@ from raftkv_node.store.encoding import varint
 from raftkv_node.store.errors import MALFORMED_REQUEST, REPLICA_READ_ONLY, TOO_MANY_REQUESTS, EtcdError
 from raftkv_node.store.store import Store
 
-ASKED_AGAIN_SECONDS: Final = 0.5
+RESEND_SECONDS: Final = 0.5
 """Time after which an unanswered round is sent again."""
 MAX_WAITING: Final = 500_000
 """Maximum number of unanswered keep-alives. A further one closes its stream."""
@@ -37,8 +37,8 @@ MAX_QUEUED_BYTES: Final = 1 << 20
 _is_plain: Final = re.compile(rb"\x08[\x80-\xff]{0,9}[\x01-\x7f]").fullmatch
 """Matches an already validated request whose encoded lease ID can be copied into the response unchanged."""
 
-Told = Callable[[bytes | EtcdError], None]
-AskLeader = Callable[[int, bytes, float, Told], bool]
+OnResponse = Callable[[bytes | EtcdError], None]
+AskLeader = Callable[[int, bytes, float, OnResponse], bool]
 """Forwards a method and a message to the leader, with a deadline. Returns False if no leader is reachable."""
 
 
@@ -69,7 +69,7 @@ class _Stream:
 class _Round:
     """The keep-alives received in one turn."""
 
-    __slots__ = ("asked_at", "calls", "header", "ids", "leases", "received_at")
+    __slots__ = ("calls", "header", "ids", "leases", "received_at", "sent_at")
 
     def __init__(self, calls: list[int], leases: list[int], ids: list[bytes], header: bytes, now: float) -> None:
         self.calls: Final = calls
@@ -80,7 +80,7 @@ class _Round:
         """The response header, taken before the renewal. A client must not see a revision at which its lease may have
         expired."""
         self.received_at: Final = now
-        self.asked_at = now
+        self.sent_at = now
 
 
 class KeepAlives:
@@ -197,29 +197,29 @@ class KeepAlives:
         round_ = _Round(self._calls, self._leases, self._ids, self._store.header(), now)
         self._calls, self._leases, self._ids = [], [], []
         self._rounds[round_] = None
-        self._ask(round_, now)
+        self._send_round(round_, now)
 
     def tick(self, now: float) -> None:
         """Resends unanswered rounds, and fails those that have exceeded the request timeout."""
         for round_ in list(self._rounds):
             if now - round_.received_at >= self._timeout_seconds:
-                self._give_up(round_, TIMEOUT if self._lessor.knows_leader else NO_LEADER)
-            elif now - round_.asked_at >= ASKED_AGAIN_SECONDS:
-                self._ask(round_, now)
+                self._fail_round(round_, TIMEOUT if self._lessor.knows_leader else NO_LEADER)
+            elif now - round_.sent_at >= RESEND_SECONDS:
+                self._send_round(round_, now)
 
-    def _ask(self, round_: _Round, now: float) -> None:
+    def _send_round(self, round_: _Round, now: float) -> None:
         """Asks the leader to renew the round's leases. If a round is sent more than once, the first response counts."""
-        round_.asked_at = now
+        round_.sent_at = now
         if self._store.follows:
-            self._give_up(round_, REPLICA_READ_ONLY)
+            self._fail_round(round_, REPLICA_READ_ONLY)
         elif self._lessor.leads(now):
             self._lessor.renew(round_.leases, now, partial(self._renewed, round_))
         else:
             message = pack_numbers(round_.leases)
             deadline = round_.received_at + self._timeout_seconds
-            self._ask_leader(Method.LEASE_KEEP_ALIVE, message, deadline, partial(self._told, round_))
+            self._ask_leader(Method.LEASE_KEEP_ALIVE, message, deadline, partial(self._forward_answered, round_))
 
-    def _told(self, round_: _Round, answer: bytes | EtcdError) -> None:
+    def _forward_answered(self, round_: _Round, answer: bytes | EtcdError) -> None:
         """Handles the response to a forwarded round. An error or a malformed response leads to a retry."""
         if isinstance(answer, bytes) and len(answer) == 8 * len(round_.leases):
             self._renewed(round_, unpack_numbers(answer))
@@ -231,7 +231,7 @@ class KeepAlives:
         if round_ not in self._rounds:
             return
         if seconds is None:
-            round_.asked_at = 0.0
+            round_.sent_at = 0.0
             return
         del self._rounds[round_]
         self._waiting -= len(round_.calls)
@@ -245,7 +245,7 @@ class KeepAlives:
         self._metrics.method(Method.LEASE_KEEP_ALIVE).sent += len(answers)
         queued = self._transport.stream_send(answers)
         if max(queued) >= MAX_QUEUED_BYTES:
-            self._end_stuck(round_, queued)
+            self._close_slow_streams(round_, queued)
         self._count_answered(round_)
 
     def _tail(self, seconds: int) -> bytes:
@@ -263,13 +263,13 @@ class KeepAlives:
                 if stream.finished and not stream.waiting:
                     self.end(call_id)
 
-    def _end_stuck(self, round_: _Round, queued_bytes: Sequence[int]) -> None:
+    def _close_slow_streams(self, round_: _Round, queued_bytes: Sequence[int]) -> None:
         """Closes the streams of clients that do not read their responses."""
         for call_id, size in zip(round_.calls, queued_bytes, strict=True):
             if size >= MAX_QUEUED_BYTES:
                 self.end(call_id, TOO_MANY_REQUESTS)
 
-    def _give_up(self, round_: _Round, error: EtcdError) -> None:
+    def _fail_round(self, round_: _Round, error: EtcdError) -> None:
         """Drops a round and closes its streams with `error`."""
         del self._rounds[round_]
         self._waiting -= len(round_.calls)
@@ -278,7 +278,7 @@ class KeepAlives:
 
     # -- forwarded rounds ----------------------------------------------------------------------------------------------
 
-    def renew_for(self, call: Call, message: bytes, now: float) -> None:
+    def renew_forwarded(self, call: Call, message: bytes, now: float) -> None:
         """Renews a round that another member has forwarded. Responds with `NOT_LEADER` if the lessor cannot renew
         it."""
 

@@ -25,7 +25,7 @@ from raftkv_node.pb import rpc_pb2
 from raftkv_node.raft import Raft
 from raftkv_node.server.consensus.reads import Reads
 from raftkv_node.server.consensus.writes import Writes
-from raftkv_node.server.leases.rules import Rule, RuleBroken
+from raftkv_node.server.leases.rules import LeaseRuleViolation, Rule
 from raftkv_node.server.runtime.responses import Responses, Result
 from raftkv_node.store import commands
 from raftkv_node.store.errors import LEASE_NOT_FOUND, EtcdError
@@ -34,20 +34,20 @@ from raftkv_node.store.store import Store
 
 SLOT_SECONDS: Final = 0.5
 """Granularity of lease expiry. It is also the interval at which the leader confirms its quorum."""
-ENDS_PER_SECOND: Final = 1000
+EXPIRIES_PER_SECOND: Final = 1000
 """Maximum number of leases that expire per second. The others wait."""
-MAX_ENDING: Final = 500
+MAX_EXPIRING: Final = 500
 """Maximum number of expiries that are proposed but not applied. The others wait."""
 KEYS_PER_TICK: Final = 5000
 """Maximum number of keys that expiries delete per heartbeat interval. The last lease's keys may exceed it."""
 PLACED_PER_TURN: Final = 1000
 """Number of leases that a new leader assigns to slots in one turn."""
-TOLD_SECONDS: Final = 300
+CHECKPOINT_SECONDS: Final = 300
 """A lease's remaining TTL is checkpointed once it is below the last known value by this much, and by at least an eighth
 of the granted TTL."""
-LOOKED_AT_PER_TICK: Final = 2000
+CHECKPOINT_SCAN_PER_TICK: Final = 2000
 """Number of leases per heartbeat interval that are examined for a due checkpoint."""
-UNSETTLED_SECONDS: Final = 0.5
+PENDING_RENEWAL_SECONDS: Final = 0.5
 """Maximum time that a keep-alive waits for an expiry or a checkpoint to be applied. After that it must be retried."""
 
 Done = Callable[[], None]
@@ -75,9 +75,9 @@ class Lessor:
         self._reads = reads
         self._writes = writes
         self._answers = answers
-        self._ends_per_tick = max(1, round(ENDS_PER_SECOND * tick_seconds))
+        self._expiries_per_tick = max(1, round(EXPIRIES_PER_SECOND * tick_seconds))
         self._election_seconds = election_seconds
-        self._patience_seconds = election_seconds + SLOT_SECONDS
+        self._max_gap_seconds = election_seconds + SLOT_SECONDS
         """Longest interval that does not count as a gap. A leader that has its quorum and is not stalled is confirmed
         more often."""
         self._term = 0
@@ -85,37 +85,37 @@ class Lessor:
         self._since = 0.0
         """Time at which this member started to manage the leases. Their TTLs are counted from this time at the
         earliest."""
-        self._stood_seconds = 0.0
+        self._paused_seconds = 0.0
         """Total time for which lease time has been paused, including the extra election timeouts."""
         self._counted_until = 0.0
         """Time up to which lease time is accounted for: either the quorum confirmed this leader, or lease time was
         paused."""
-        self._asked_at = 0.0
-        self._asking = False
-        self._held = False
+        self._confirmation_sent_at = 0.0
+        self._confirming = False
+        self._suspended = False
         """Whether lease expiry is suspended (see `store/apply/replica_cluster.py`)."""
         self._now = 0.0
         """The latest time that a caller has passed in."""
-        self._past = 0
+        self._last_elapsed_slot = 0
         """The last slot that has elapsed. It never decreases within a term, so no lease is put into a slot that is
         expiring."""
-        self._over: list[int] = []
+        self._elapsed_slots: list[int] = []
         """Elapsed slots that held leases, with the latest at the end."""
         self._slots: dict[int, dict[int, None]] = {}
         self._slot_of: dict[int, int] = {}
         self._unplaced: list[int] = []
         """Leases that the new leader has not yet assigned to a slot."""
-        self._ending: set[int] = set()
+        self._expiring: set[int] = set()
         """Leases whose expiry is proposed. They cannot be renewed in this term (E2)."""
-        self._telling: set[int] = set()
+        self._checkpointing: set[int] = set()
         """Leases with a TTL checkpoint that is proposed but not yet applied."""
-        self._unsettled: list[tuple[Sequence[int], Renewed, float]] = []
+        self._pending_renewals: list[tuple[Sequence[int], Renewed, float]] = []
         """Keep-alives that wait for a proposed expiry or checkpoint, with the time at which each began to wait."""
-        self._may_be_settled = False
-        self._again: list[tuple[int, bytes, Done]] = []
+        self._recheck_renewals = False
+        self._retries: list[tuple[int, bytes, Done]] = []
         """Commands that may have been lost. They are proposed again at the next tick."""
         self._sweep: Iterator[int] = iter(())
-        self.ended_total = 0
+        self.expired_total = 0
         """Number of leases that this member has expired."""
         self.renewed_total = 0
 
@@ -130,8 +130,8 @@ class Lessor:
         before, self._now = self._now, max(now, self._now)
         leads = raft.is_leader and not self._store.follows
         if leads and raft.term == self._term:
-            if now - before > self._patience_seconds:
-                self._stand_still(now - before, now)
+            if now - before > self._max_gap_seconds:
+                self._pause(now - before, now)
             return True
         if self._term:
             self._resign()
@@ -143,22 +143,22 @@ class Lessor:
         """Starts managing the leases. All TTLs restart, with one extra election timeout to find this leader (E4)."""
         leases = self._store.leases
         self._term = self._raft.term
-        self._since = self._asked_at = now
-        self._stood_seconds = 0.0
-        self._stand_still(0.0, now)
-        self._past = self._slot_at(now)
+        self._since = self._confirmation_sent_at = now
+        self._paused_seconds = 0.0
+        self._pause(0.0, now)
+        self._last_elapsed_slot = self._slot_at(now)
         self._unplaced = list(leases.ttls)
         leases.changed = []
 
     def _resign(self) -> None:
         self._term = 0
-        self._asking = False
-        self._slots, self._slot_of, self._unplaced, self._over = {}, {}, [], []
-        self._ending, self._telling, self._sweep = set(), set(), iter(())
-        self._again = []
+        self._confirming = False
+        self._slots, self._slot_of, self._unplaced, self._elapsed_slots = {}, {}, [], []
+        self._expiring, self._checkpointing, self._sweep = set(), set(), iter(())
+        self._retries = []
         self._store.leases.changed = None
-        unsettled, self._unsettled = self._unsettled, []
-        for _, answer, _ in unsettled:
+        pending, self._pending_renewals = self._pending_renewals, []
+        for _, answer, _ in pending:
             answer(None)
 
     @property
@@ -168,58 +168,60 @@ class Lessor:
 
     # -- lease time ---------------------------------------------------------------------------------------------------
 
-    def _stand_still(self, gap_seconds: float, now: float) -> None:
+    def _pause(self, gap_seconds: float, now: float) -> None:
         """Excludes a gap that ends at `now` from lease time, and extends all leases by one election timeout (E4)."""
-        self._stood_seconds += gap_seconds + self._election_seconds
+        self._paused_seconds += gap_seconds + self._election_seconds
         self._counted_until = now
 
     def _slot_at(self, now: float) -> int:
         """Returns the last slot that has elapsed at `now`."""
-        return int((now - self._stood_seconds) // SLOT_SECONDS)
+        return int((now - self._paused_seconds) // SLOT_SECONDS)
 
     def _place(self, lease: int, end: float) -> None:
         """Moves a lease to the slot for lease time `end`, unless it is already in that slot or a later one."""
-        if lease in self._ending:
-            raise RuleBroken(Rule.E2_ENDED_BY_THE_LOG, f"lease {lease:x} is kept alive, and its end is proposed")
-        slot = max(int(end // SLOT_SECONDS), self._past) + 1
+        if lease in self._expiring:
+            raise LeaseRuleViolation(
+                Rule.E2_ENDED_BY_THE_LOG, f"lease {lease:x} is kept alive, and its end is proposed"
+            )
+        slot = max(int(end // SLOT_SECONDS), self._last_elapsed_slot) + 1
         old = self._slot_of.get(lease)
         if old is not None:
             if old >= slot:
                 return
-            self._take(lease, old)
+            self._remove_from_slot(lease, old)
         self._slot_of[lease] = slot
-        there = self._slots.get(slot)
-        if there is None:
+        slot_leases = self._slots.get(slot)
+        if slot_leases is None:
             self._slots[slot] = {lease: None}
         else:
-            there[lease] = None
+            slot_leases[lease] = None
 
-    def _take(self, lease: int, slot: int) -> None:
+    def _remove_from_slot(self, lease: int, slot: int) -> None:
         """Removes a lease from its slot. A lease whose expiry is proposed has already left the slot."""
-        there = self._slots.get(slot)
-        if there is not None:
-            there.pop(lease, None)
-            if not there:
+        slot_leases = self._slots.get(slot)
+        if slot_leases is not None:
+            slot_leases.pop(lease, None)
+            if not slot_leases:
                 del self._slots[slot]
 
-    def left_seconds(self, lease: int, now: float) -> float:
+    def remaining_seconds(self, lease: int, now: float) -> float:
         """Returns an upper bound on a lease's remaining time. The lease expires within `SLOT_SECONDS` of it."""
         leases = self._store.leases
         ttl = leases.ttls[lease]
         slot = self._slot_of.get(lease)
         if slot is None:
             return float(leases.remaining.get(lease, ttl))
-        return max(0.0, min(ttl, slot * SLOT_SECONDS - (now - self._stood_seconds)))
+        return max(0.0, min(ttl, slot * SLOT_SECONDS - (now - self._paused_seconds)))
 
-    def whole_seconds_left(self, lease: int, now: float) -> int:
+    def remaining_ttl(self, lease: int, now: float) -> int:
         """Returns a lease's remaining TTL in whole seconds, as it is reported to clients."""
-        self._follow(now)  # the lease may have expired and been granted again since the last tick
-        return int(max(0.0, self.left_seconds(lease, now) - SLOT_SECONDS / 2))
+        self._sync_with_store(now)  # the lease may have expired and been granted again since the last tick
+        return int(max(0.0, self.remaining_seconds(lease, now) - SLOT_SECONDS / 2))
 
-    def by_end(self, now: float) -> list[int]:
+    def by_expiry(self, now: float) -> list[int]:
         """Returns all lease IDs in order of expiry, earliest first."""
-        self._follow(now)
-        ordered = list(self._ending)
+        self._sync_with_store(now)
+        ordered = list(self._expiring)
         for slot in sorted(self._slots):
             ordered += self._slots[slot]
         ttls, placed = self._store.leases.ttls, self._slot_of
@@ -231,28 +233,28 @@ class Lessor:
 
     def tick(self, now: float) -> None:
         """Confirms the quorum, and proposes due expiries and checkpoints. Called once per heartbeat interval."""
-        held, self._held = self._held, self._store.following.suspends_lease_expiry
-        if held and not self._held and self._term:
+        was_suspended, self._suspended = self._suspended, self._store.following.suspends_lease_expiry
+        if was_suspended and not self._suspended and self._term:
             self._resign()  # expiry is no longer suspended, so all leases restart with their full TTL
         if not self.leads(now):
             return
         leases = self._store.leases
-        self._follow(now)
-        again, self._again = self._again, []
-        for kind, payload, done in again:
+        self._sync_with_store(now)
+        retries, self._retries = self._retries, []
+        for kind, payload, done in retries:
             self._propose(kind, payload, done, now)
-        while self._unsettled and now - self._unsettled[0][2] >= UNSETTLED_SECONDS:
-            self._unsettled.pop(0)[1](None)
+        while self._pending_renewals and now - self._pending_renewals[0][2] >= PENDING_RENEWAL_SECONDS:
+            self._pending_renewals.pop(0)[1](None)
         if not leases.ttls:
             return
-        if not self._asking and now - self._asked_at >= SLOT_SECONDS:
-            self._asking, self._asked_at = True, now
-            self._reads.add(partial(self._proven, self._term, now), now)
-        if self._held:
+        if not self._confirming and now - self._confirmation_sent_at >= SLOT_SECONDS:
+            self._confirming, self._confirmation_sent_at = True, now
+            self._reads.add(partial(self._quorum_confirmed, self._term, now), now)
+        if self._suspended:
             return
-        if self._over:
-            self._end_some(now)
-        self._tell_some(now)
+        if self._elapsed_slots:
+            self._expire_batch(now)
+        self._checkpoint_batch(now)
 
     def _propose(self, kind: int, payload: bytes, done: Done, now: float) -> None:
         """Proposes a lease command, retries it until its outcome is known, and then calls `done`.
@@ -266,10 +268,10 @@ class Lessor:
             if term != self._term:
                 return
             if isinstance(answer, EtcdError) and answer != LEASE_NOT_FOUND:
-                self._again.append((kind, payload, done))
+                self._retries.append((kind, payload, done))
                 return
             done()
-            self._may_be_settled = True
+            self._recheck_renewals = True
 
         call = self._answers.expect(answered)
         self._answers.errors(self._writes.accept(kind, [call], [payload], now))
@@ -278,63 +280,65 @@ class Lessor:
         """Returns the prefix of a lease command: the term and the applied index at which it was decided."""
         return LEADER_STAMP.pack(self._term, self._store.applied_index)
 
-    def _follow(self, now: float) -> None:
+    def _sync_with_store(self, now: float) -> None:
         """Updates the slots for leases that were granted or deleted. A new lease's TTL is counted from `now`."""
         leases = self._store.leases
         ttls = leases.ttls
         if not (self._slot_of or self._unplaced):
-            self._counted_until = self._asked_at = now  # no lease existed, so there is no gap to account for
-            self._past = max(self._past, self._slot_at(now))
+            self._counted_until = self._confirmation_sent_at = (
+                now  # no lease existed, so there is no gap to account for
+            )
+            self._last_elapsed_slot = max(self._last_elapsed_slot, self._slot_at(now))
         if not leases.changed:
             return
         changed, leases.changed = leases.changed, []
         for lease in changed:
-            self._ending.discard(lease)  # any lease whose expiry was proposed is gone, or its ID was granted again
+            self._expiring.discard(lease)  # any lease whose expiry was proposed is gone, or its ID was granted again
             slot = self._slot_of.pop(lease, None)
             if slot is not None:
-                self._take(lease, slot)
+                self._remove_from_slot(lease, slot)
             ttl = ttls.get(lease)
             if ttl is not None:
-                self._place(lease, now - self._stood_seconds + ttl)
+                self._place(lease, now - self._paused_seconds + ttl)
 
     def advance(self) -> bool:
         """Resumes waiting keep-alives, and assigns a new leader's leases to slots. Returns True if work remains."""
-        if self._may_be_settled:
-            self._may_be_settled = False
-            unsettled, self._unsettled = self._unsettled, []
-            for leases, answer, _ in unsettled:
+        if self._recheck_renewals:
+            self._recheck_renewals = False
+            pending, self._pending_renewals = self._pending_renewals, []
+            for leases, answer, _ in pending:
                 self._renewed(self._term, leases, answer, None)
-        return bool(self._unplaced) and self._store.applied_term == self._term and self._place_some()
+        return bool(self._unplaced) and self._store.applied_term == self._term and self._place_batch()
 
-    def _place_some(self) -> bool:
+    def _place_batch(self) -> bool:
         """Assigns the next batch of a new leader's leases to slots. Returns True if more remain.
 
         The leader must first have applied an entry of its own term, because an older entry may still raise a lease's
         remaining TTL (E6).
         """
         leases, placed = self._store.leases, self._slot_of
-        some = self._unplaced[-PLACED_PER_TURN:]
+        batch = self._unplaced[-PLACED_PER_TURN:]
         del self._unplaced[-PLACED_PER_TURN:]
-        for lease in some:
+        for lease in batch:
             ttl = leases.ttls.get(lease)
             if ttl is not None and lease not in placed:
                 self._place(lease, self._since + leases.remaining.get(lease, ttl))
         return bool(self._unplaced)
 
-    def _proven(self, term: int, asked_at: float, error: EtcdError | None) -> None:
-        """Handles the result of a quorum check. On success, lease time advances to `asked_at`."""
+    def _quorum_confirmed(self, term: int, sent_at: float, error: EtcdError | None) -> None:
+        """Handles the result of a quorum check. On success, lease time advances to `sent_at`."""
         if term != self._term:
             return
-        self._asking = False
+        self._confirming = False
         if error is not None or not self._still_leads(term):
             return
-        passed = asked_at - self._counted_until
-        if passed > self._patience_seconds:
-            self._stand_still(passed, asked_at)
-        self._counted_until = max(self._counted_until, asked_at)
-        past = max(self._past, self._slot_at(asked_at))
-        self._over += [slot for slot in range(self._past + 1, past + 1) if slot in self._slots]
-        self._past = past
+        passed = sent_at - self._counted_until
+        if passed > self._max_gap_seconds:
+            self._pause(passed, sent_at)
+        self._counted_until = max(self._counted_until, sent_at)
+        past = max(self._last_elapsed_slot, self._slot_at(sent_at))
+        self._elapsed_slots += [slot for slot in range(self._last_elapsed_slot + 1, past + 1) if slot in self._slots]
+        self._last_elapsed_slot = past
 
     def _still_leads(self, term: int) -> bool:
         """Returns True if this member has been the leader, and has managed the leases, without a break in `term`."""
@@ -342,38 +346,38 @@ class Lessor:
 
     # -- expiry --------------------------------------------------------------------------------------------------------
 
-    def _end_some(self, now: float) -> None:
+    def _expire_batch(self, now: float) -> None:
         """Proposes the expiry of overdue leases within the rate limits, the most recently overdue first."""
         if self._store.alarms.is_active(rpc_pb2.CORRUPT):
             return  # the data must not change until an administrator has investigated
         leases = self._store.leases
-        room, keys = min(self._ends_per_tick, MAX_ENDING - len(self._ending)), KEYS_PER_TICK
-        some = []
-        while self._over and room > 0 and keys > 0:
-            slot = self._over[-1]
-            there = self._slots.get(slot)
-            if there is None:
-                self._over.pop()
+        budget, keys = min(self._expiries_per_tick, MAX_EXPIRING - len(self._expiring)), KEYS_PER_TICK
+        batch = []
+        while self._elapsed_slots and budget > 0 and keys > 0:
+            slot = self._elapsed_slots[-1]
+            slot_leases = self._slots.get(slot)
+            if slot_leases is None:
+                self._elapsed_slots.pop()
                 continue
             if slot > self._slot_at(now):
                 break  # lease time was paused since the slot elapsed, which extended all leases
-            lease, _ = there.popitem()
-            if not there:
+            lease, _ = slot_leases.popitem()
+            if not slot_leases:
                 del self._slots[slot]
-            room -= 1
+            budget -= 1
             keys -= leases.count_keys(lease)
-            some.append(lease)
-        self._ending.update(some)
+            batch.append(lease)
+        self._expiring.update(batch)
         decided = self._decided()
-        for lease in some:
+        for lease in batch:
             self._propose(
-                commands.LEASE_EXPIRE, decided + SIGNED_LEASE_ID.pack(lease), partial(self._ended, lease), now
+                commands.LEASE_EXPIRE, decided + SIGNED_LEASE_ID.pack(lease), partial(self._expired, lease), now
             )
 
-    def _ended(self, lease: int) -> None:
+    def _expired(self, lease: int) -> None:
         """Records that the expiry of a lease, which deletes its keys, has been applied."""
-        self._ending.discard(lease)
-        self.ended_total += 1
+        self._expiring.discard(lease)
+        self.expired_total += 1
 
     # -- keep-alives --------------------------------------------------------------------------------------------------
 
@@ -382,71 +386,71 @@ class Lessor:
         if not self.leads(now):
             answer(None)
             return
-        ttls, ending = self._store.leases.ttls, self._ending
-        begin = now - self._stood_seconds
+        ttls, expiring = self._store.leases.ttls, self._expiring
+        begin = now - self._paused_seconds
         for lease in leases:
             ttl = ttls.get(lease)
-            if ttl is not None and lease not in ending:
+            if ttl is not None and lease not in expiring:
                 self._place(lease, begin + ttl)
         self._reads.add(partial(self._renewed, self._term, leases, answer), now)
 
     def _renewed(self, term: int, leases: Sequence[int], answer: Renewed, error: EtcdError | None) -> None:
         if error is not None or not self._still_leads(term):
             answer(None)
-        elif self._is_settled(leases):
+        elif self._can_answer(leases):
             ttls = self._store.leases.ttls
             granted = [ttls.get(lease, 0) for lease in leases]
             self.renewed_total += len(granted) - granted.count(0)
             answer(granted)
         else:
-            self._unsettled.append((leases, answer, self._now))
+            self._pending_renewals.append((leases, answer, self._now))
 
-    def _is_settled(self, leases: Sequence[int]) -> bool:
+    def _can_answer(self, leases: Sequence[int]) -> bool:
         """Returns True if keep-alives for these leases can be answered now.
 
         That requires that none of them has a pending expiry, or a checkpoint from which another leader would assume a
         shorter TTL. Proposes to clear such checkpoints.
         """
-        remaining, telling = self._store.leases.remaining, self._telling
-        if not (self._ending or telling or remaining):
+        remaining, checkpointing = self._store.leases.remaining, self._checkpointing
+        if not (self._expiring or checkpointing or remaining):
             return True
         settled, outdated = True, {}
         for lease in leases:
-            if lease in self._ending or lease in telling:
+            if lease in self._expiring or lease in checkpointing:
                 settled = False
             elif lease in remaining:
                 outdated[lease] = 0
         if outdated:
-            self._tell(outdated, self._now)
+            self._checkpoint(outdated, self._now)
         return settled and not outdated
 
     # -- TTL checkpoints of long leases (E6) ---------------------------------------------------------------------------
 
-    def _all(self) -> Iterator[int]:
+    def _placed_leases(self) -> Iterator[int]:
         """Yields the leases in the slots. A lease may have left its slot by the time it is yielded."""
         for slot in list(self._slots):
             yield from list(self._slots.get(slot, ()))
 
-    def _tell_some(self, now: float) -> None:
+    def _checkpoint_batch(self, now: float) -> None:
         """Examines a batch of leases, and checkpoints those with much less time left than a new leader would assume."""
         leases = self._store.leases
-        told: dict[int, int] = {}
-        looked = 0
-        for lease in islice(self._sweep, LOOKED_AT_PER_TICK):
-            looked += 1
+        due: dict[int, int] = {}
+        examined = 0
+        for lease in islice(self._sweep, CHECKPOINT_SCAN_PER_TICK):
+            examined += 1
             ttl = leases.ttls.get(lease, 0)
-            if ttl <= TOLD_SECONDS or lease in self._telling:
+            if ttl <= CHECKPOINT_SECONDS or lease in self._checkpointing:
                 continue
-            left = ceil(self.left_seconds(lease, now))
-            if left and leases.remaining.get(lease, ttl) - left >= max(TOLD_SECONDS, ttl // 8):
-                told[lease] = left
-        if not looked:
-            self._sweep = self._all()
-        if told:
-            self._tell(told, now)
+            left = ceil(self.remaining_seconds(lease, now))
+            if left and leases.remaining.get(lease, ttl) - left >= max(CHECKPOINT_SECONDS, ttl // 8):
+                due[lease] = left
+        if not examined:
+            self._sweep = self._placed_leases()
+        if due:
+            self._checkpoint(due, now)
 
-    def _tell(self, left_seconds: dict[int, int], now: float) -> None:
-        self._telling.update(left_seconds)
-        payload = self._decided() + b"".join([CHECKPOINT.pack(*one) for one in left_seconds.items()])
-        done = partial(self._telling.difference_update, left_seconds)
+    def _checkpoint(self, remaining_seconds: dict[int, int], now: float) -> None:
+        self._checkpointing.update(remaining_seconds)
+        payload = self._decided() + b"".join([CHECKPOINT.pack(*item) for item in remaining_seconds.items()])
+        done = partial(self._checkpointing.difference_update, remaining_seconds)
         self._propose(commands.LEASE_CHECKPOINT, payload, done, now)

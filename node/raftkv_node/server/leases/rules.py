@@ -17,7 +17,7 @@ class Rule(Enum):
     E7_ONE_AFTER_THE_OTHER = "leases that end together do not hold up others"
 
 
-class RuleBroken(Exception):
+class LeaseRuleViolation(Exception):
     """Raised when a lease rule is violated. The node must stop before it expires a lease that a client relies on."""
 
     def __init__(self, rule: Rule, detail: str) -> None:

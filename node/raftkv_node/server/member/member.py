@@ -43,13 +43,13 @@ from raftkv_node.releases import FEATURE_LEVEL, FIRST_RELEASE
 from raftkv_node.server.consensus.alarms import ClusterAlarms
 from raftkv_node.server.consensus.applier import Applier
 from raftkv_node.server.consensus.compaction import auto_compaction
-from raftkv_node.server.consensus.history_purge import Sweeping
-from raftkv_node.server.consensus.prefetch import Ahead
+from raftkv_node.server.consensus.history_purge import HistoryPurge
+from raftkv_node.server.consensus.prefetch import Prefetcher
 from raftkv_node.server.consensus.quota import Quota
 from raftkv_node.server.consensus.reads import Reads
 from raftkv_node.server.consensus.replica import Replica, initial_state, raft_config
-from raftkv_node.server.consensus.timestamps import TimeMarks
-from raftkv_node.server.consensus.writes import NOBODY, WriteLimits, Writes
+from raftkv_node.server.consensus.timestamps import Timestamps
+from raftkv_node.server.consensus.writes import NO_CALL, WriteLimits, Writes
 from raftkv_node.server.datadir import identity as identities
 from raftkv_node.server.datadir import newer_data
 from raftkv_node.server.datadir.feature_level import FeatureLevelFile
@@ -58,10 +58,10 @@ from raftkv_node.server.datadir.wal_dir import configured_entries
 from raftkv_node.server.leases.keep_alives import KeepAlives
 from raftkv_node.server.leases.lessor import Lessor
 from raftkv_node.server.membership.configuration_changes import ConfigurationChanges, refusal
-from raftkv_node.server.membership.feature_levels import FeatureLevels, is_new, too_early
-from raftkv_node.server.membership.leader_transfers import LeaderMoves
+from raftkv_node.server.membership.feature_levels import FeatureLevels, feature_level_error, is_new
+from raftkv_node.server.membership.leader_transfers import LeaderTransfers
 from raftkv_node.server.membership.members import peer_url, peer_urls, role_settings, settings
-from raftkv_node.server.membership.roles import wished_number
+from raftkv_node.server.membership.roles import desired_voter_count
 from raftkv_node.server.membership.tickets import Tickets
 from raftkv_node.server.metrics.collector import Metrics
 from raftkv_node.server.peers import generations as peer_generations
@@ -72,7 +72,7 @@ from raftkv_node.server.peers.pending_requests import Done, PendingRequests
 from raftkv_node.server.peers.resolver import make_resolver
 from raftkv_node.server.runtime.descriptors import WAIT_SECONDS, WaitingFiles
 from raftkv_node.server.runtime.log import Logger
-from raftkv_node.server.runtime.log import member as shown
+from raftkv_node.server.runtime.log import member as format_id
 from raftkv_node.server.runtime.responses import Responses
 from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.server.snapshots.admin_reads import AdminReads
@@ -159,11 +159,11 @@ class Member:
         self._last_leader = 0
         self._log_alarms: frozenset[str] = frozenset()
         self._released = 0
-        self._commit_told = 0
-        self.tell_commit_at: float | None = None
+        self._commit_sent = 0
+        self.send_commit_at: float | None = None
         """Time at which to send the commit index to members that have no waiting clients. None if nothing is due."""
-        self.sweeping = Sweeping()
-        self._leader_refuses = False
+        self.history_purge = HistoryPurge()
+        self._leader_rejects = False
         """True if the leader recently rejected a proposal. Proposing resumes at the next tick or with the next
         leader."""
         self.removed_from_cluster = False
@@ -172,16 +172,16 @@ class Member:
             config.data_dir,
             workers,
             self._openings_stored,
-            lambda why: logger.warn("openings of members are not kept", reason=why),
+            lambda reason: logger.warn("openings of members are not kept", reason=reason),
         )
         self._level_note = FeatureLevelFile(config.data_dir, workers, logger)
         self._open_disk()
         self._build_consensus(founding, peer_generations, tls)
         self._build_membership()
-        self._build_answers()
+        self._build_client_paths()
         self._release()
-        self._configured(self.raft.configuration)
-        self._look_at_level(self.raft.committed_configuration[1])
+        self._configuration_changed(self.raft.configuration)
+        self._update_feature_level(self.raft.committed_configuration[1])
         if not identity.begun:
             self.save_identity(replace(self.identity, begun=True, began_level=FEATURE_LEVEL))
         self.admission.check_gate(monotonic())
@@ -194,17 +194,17 @@ class Member:
         log_files.wait_seconds = WAIT_SECONDS
         self.recovered: Recovered = recovered
         self._files = Files()
-        if settle_snapshot(self._files, config.data_dir, recovered):
+        if resolve_snapshot_install(self._files, config.data_dir, recovered):
             index = recovered.snapshot.index if recovered.snapshot is not None else 0
             self._logger.info("the installation of a snapshot is finished", index=index)
-        self._listed = MonitoredPrefixes(config.metrics_prefixes) if config.metrics_prefixes else None
+        self._prefix_metrics = MonitoredPrefixes(config.metrics_prefixes) if config.metrics_prefixes else None
         self.store = self._open_store(config.data_dir / install.BACKEND)
         self.quota = Quota(self.store, self._logger)
 
     def _build_consensus(self, founding: Configuration, peer_generations: PeerGenerations, tls: PeerTls | None) -> None:
         """Creates the Raft core, the peer connections and the snapshot transfer components."""
         config, identity = self.config, self.identity
-        self._founding = founding.encode()
+        self._initial_configuration = founding.encode()
         self.raft = Raft(
             raft_config(identity.member_id, config.election_ticks, config.pre_vote, random.SystemRandom().randint),
             initial_state(self.recovered, self.log, self.store, founding),
@@ -233,16 +233,16 @@ class Member:
         )
         self.pending_requests = PendingRequests(self.peers)
         self.replica = Replica(self.raft, self.log, self.peers.send, self._workers, self.metrics, self._transport.flush)
-        self.sending = SnapshotSender(self.raft, self._workers, self.metrics, self._logger, self._open_source)
-        self.archives = AdminReads(self._workers, self.log, self._open_source, identity.cluster_id)
-        self.receiving = SnapshotReceiver(self.raft, self._workers, self.metrics, self._logger, self)
+        self.snapshot_sender = SnapshotSender(self.raft, self._workers, self.metrics, self._logger, self._open_source)
+        self.admin_reads = AdminReads(self._workers, self.log, self._open_source, identity.cluster_id)
+        self.snapshot_receiver = SnapshotReceiver(self.raft, self._workers, self.metrics, self._logger, self)
 
     def _build_membership(self) -> None:
         """Creates the components with which the leader manages membership, restarts, leadership and feature levels."""
         tick = self.config.heartbeat_interval / 1000
         self.changes = ConfigurationChanges(self.raft, tick, self.config.request_timeout_seconds)
         self.tickets = Tickets(self.raft, self.changes, lambda: self.admission.generations)
-        self.moves = LeaderMoves(self.raft, tick)
+        self.transfers = LeaderTransfers(self.raft, tick)
         self.levels = FeatureLevels(
             self.raft,
             self.changes,
@@ -261,7 +261,7 @@ class Member:
             return self.config.finalize_upgrade_after
         return settings(self.raft.configuration.settings).finalize_after_seconds or None
 
-    def _build_answers(self) -> None:
+    def _build_client_paths(self) -> None:
         """Creates the components that serve clients: the write path, reads, leases and streams."""
         config, store, transport, metrics = self.config, self.store, self._transport, self.metrics
         timeout, limit_bytes = config.request_timeout_seconds, config.max_request_bytes
@@ -271,14 +271,14 @@ class Member:
         self.writes.passed_index = store.applied_index
         self._auto_compaction = auto_compaction(config)
         self.alarms = ClusterAlarms(self.identity.member_id, store, self.quota, self.writes, self._logger)
-        self._time_marks = TimeMarks(self.raft, store)
+        self._timestamps = Timestamps(self.raft, store)
         self.reads = Reads(timeout)
         self.watches = Watches(
             store, transport, self._workers, metrics, limit_bytes, config.watch_progress_notify_interval
         )
         self.range_streams = RangeStreams(store, self.reads, transport, self._workers, metrics, limit_bytes)
-        self.range_answers = ChunkedRanges(store, transport, self._workers, limit_bytes)
-        self.stepped = MultiStepCalls(self._workers)
+        self.chunked_ranges = ChunkedRanges(store, transport, self._workers, limit_bytes)
+        self.multi_step_calls = MultiStepCalls(self._workers)
         self.lessor = Lessor(
             store,
             self.raft,
@@ -289,7 +289,7 @@ class Member:
             election_seconds=config.election_timeout / 1000,
         )
         self.keep_alives = KeepAlives(store, self.lessor, self.ask_leader, transport, metrics, timeout)
-        self.ahead = Ahead(self.identity.member_id, store, self.writes, self._workers)
+        self.prefetcher = Prefetcher(self.identity.member_id, store, self.writes, self._workers)
         self.applier = Applier(
             self.identity.member_id,
             store=store,
@@ -297,10 +297,10 @@ class Member:
             writes=self.writes,
             answers=self._answers,
             metrics=metrics,
-            ahead=self.ahead,
+            prefetcher=self.prefetcher,
             notify=self.watches.notify,
-            count_origin=self.moves.origins.add,
-            term_begins=self._term_begins,
+            count_origin=self.transfers.origins.add,
+            on_new_term=self._on_new_term,
         )
 
     # -- state ---------------------------------------------------------------------------------------------------------
@@ -340,7 +340,7 @@ class Member:
             return False
         wanted = role_settings(configuration.settings)
         return own in configuration.standbys or (
-            wanted.replicas > 0 and wished_number(wanted, configuration.ids) <= len(configuration.voters)
+            wanted.replicas > 0 and desired_voter_count(wanted, configuration.ids) <= len(configuration.voters)
         )
 
     @property
@@ -354,7 +354,7 @@ class Member:
         return self.admission.may_vote
 
     @property
-    def _founds_alone(self) -> bool:
+    def _bootstraps_alone(self) -> bool:
         """Whether this member is the only voter of a cluster that has never held an election.
 
         There is no leader to wait for in that case, and an election timeout would only delay joining members.
@@ -377,7 +377,7 @@ class Member:
 
     def published(self) -> dict[int, rpc_pb2.Member]:
         """Returns the attributes (name and client URLs) that members have published, by member ID."""
-        return {one: rpc_pb2.Member.FromString(encoded) for one, encoded in self.store.members.items()}
+        return {peer: rpc_pb2.Member.FromString(encoded) for peer, encoded in self.store.members.items()}
 
     # -- the `AdmissionHost` interface (introductions.py) ---------------------------------------------------------------
 
@@ -421,17 +421,17 @@ class Member:
         """Closes all client streams with `error`, so that clients retry here or on another member."""
         self.watches.abandon(error)
         self.range_streams.abandon(error)
-        self.range_answers.abandon(error)
+        self.chunked_ranges.abandon(error)
         self.keep_alives.abandon(error)
-        self.stepped.abandon(error)
+        self.multi_step_calls.abandon(error)
 
     # -- event loop ----------------------------------------------------------------------------------------------------
 
     def receive(self, batches: Sequence[tuple[int, list[bytes]]], now: float) -> None:
         """Decodes the frames received from other members and processes their Raft messages."""
-        self.hear(self.peers.receive(batches, now))
+        self.step(self.peers.receive(batches, now))
 
-    def hear(self, messages: Sequence[Message]) -> None:
+    def step(self, messages: Sequence[Message]) -> None:
         """Passes messages from admitted peers to the Raft core. Drops them until this member may take part (M5)."""
         if messages and self.may_vote:
             self.replica.step(messages)
@@ -439,7 +439,7 @@ class Member:
     def tick(self, now: float) -> None:
         """Runs the member's periodic work. Called once per heartbeat interval."""
         if self.may_vote:
-            if self._founds_alone:
+            if self._bootstraps_alone:
                 self.raft.campaign()
             self.raft.tick()
         self.peers.tick(now)
@@ -447,7 +447,7 @@ class Member:
             self.peers.refuse_removed(self._just_removed)
             self._just_removed = frozenset()
         self.admission.tick(now)
-        self._leader_refuses = False
+        self._leader_rejects = False
         has_leader = self.leader_id != 0
         self._fail(self.writes.expire(now, has_leader))
         self.reads.expire(now)
@@ -459,34 +459,36 @@ class Member:
         self.applier.finish_compactions()
         self._compact(now)
         self.watches.tick(now)
-        self.range_answers.advance()
+        self.chunked_ranges.advance()
         self._publish(now)
-        self._look_at_log()
+        self._log_alarm_changes()
         self._level_note.write()
         self.quota.look()
         if self.leader_id:
             self.alarms.tick(now, self.feature_level, self.raft.is_leader, self.peers.connected)
-        self.sending.tick(now)
-        self.archives.tick(now)
-        self.receiving.tick(now)
+        self.snapshot_sender.tick(now)
+        self.admin_reads.tick(now)
+        self.snapshot_receiver.tick(now)
         self._release()
         if self.raft.is_leader:
             self.tickets.tick(now)
             change = self.changes.adjust_roles(now, self._roles_changed)
             if change is not None:
-                voters = ",".join(shown(one) for one in sorted(change.voters))
+                voters = ",".join(format_id(peer) for peer in sorted(change.voters))
                 self._logger.info("voters are to change", voters=voters, cause=str(change.cause))
             self.levels.tick(now)
             if self._accepting:
-                self._time_marks.tick(now, self.feature_level)
-        move = self.moves.tick(self.peers.connected, lambda: not self.changes.changing and not self.tickets.held(now))
+                self._timestamps.tick(now, self.feature_level)
+        move = self.transfers.tick(
+            self.peers.connected, lambda: not self.changes.changing and not self.tickets.held(now)
+        )
         if move is not None:
-            self._logger.info("the lead is to move", to=shown(move.target), cause=str(move.cause))
+            self._logger.info("the lead is to move", to=format_id(move.target), cause=str(move.cause))
         if self._leader_lost_at is not None and now - self._leader_lost_at >= 3 * self.config.election_timeout / 1000:
             self.watches.cancel_without_leader(NO_LEADER)
             self.range_streams.cancel_without_leader(NO_LEADER)
             self.keep_alives.cancel_without_leader(NO_LEADER)
-            self.stepped.cancel_without_leader(NO_LEADER)
+            self.multi_step_calls.cancel_without_leader(NO_LEADER)
 
     def advance(self, now: float) -> bool:
         """Proposes writes, persists and sends Raft output, applies committed entries and serves reads.
@@ -497,15 +499,15 @@ class Member:
         leases_left = self.lessor.advance()
         self._propose(now)
         self.raft.eager = bool(self.writes.pending or self.reads.waiting or self.watches.count)
-        if self.tell_commit_at is not None and now >= self.tell_commit_at:
+        if self.send_commit_at is not None and now >= self.send_commit_at:
             self.raft.tell_commit()
-            self._commit_told = self.raft.commit_index
+            self._commit_sent = self.raft.commit_index
         if self.reads.waiting:
-            context = self.reads.next_try(now, self.leader_id != 0)
+            context = self.reads.next_attempt(now, self.leader_id != 0)
             if context is not None:
                 self.raft.read_index(context)
         for ready in self.replica.advance():
-            self._take(ready, now)
+            self._handle_ready(ready, now)
         if not (self.replica.committed and self.raft.is_leader):
             # A follower flushes before it applies, because the leader is waiting for its acknowledgement. A leader with
             # entries to apply defers the flush, so that its own clients come first.
@@ -515,45 +517,45 @@ class Member:
         if self.peers.dropped:
             self._report_dropped()
         if self.writes.pending:
-            self._stamp()
+            self._record_timings()
         self.store.set_durable_index(self.raft.durable_index)
         more = bool(self.replica.committed) and self.applier.run(monotonic() + APPLY_BUDGET_SECONDS)
         if self.store.follows and self.store.following.loading:
             self._abandon_streams(REPLICA_LOADING)
         if self.raft.has_ready():
             for ready in self.replica.advance():
-                self._take(ready, now)
+                self._handle_ready(ready, now)
             more = more or bool(self.replica.committed) or self.raft.has_ready()
         # Each commit index is announced only once. A member that cannot receive it now (for example, because its window
         # is full) gets it with the next append or heartbeat. Retrying at once would be a busy loop.
-        if self.raft.commit_index == self._commit_told or not self.raft.commit_untold:
-            self.tell_commit_at = None
-        elif self.tell_commit_at is None:
-            self.tell_commit_at = now + COMMIT_NOTICE_SECONDS
+        if self.raft.commit_index == self._commit_sent or not self.raft.commit_untold:
+            self.send_commit_at = None
+        elif self.send_commit_at is None:
+            self.send_commit_at = now + COMMIT_NOTICE_SECONDS
         if self.reads.waiting:
             self.reads.serve(self.store.applied_index)
         self.changes.settle(now)
-        self.sweeping.run(self.store)
+        self.history_purge.run(self.store)
         self._check()
         return more or leases_left or (self.writes.may_propose() and self._accepting)
 
     def _compact(self, now: float) -> None:
         """Proposes an automatic compaction if one is due, with the same command that a client would use."""
         store = self.store
-        leads = self.raft.is_leader and not store.follows
-        revision = self._auto_compaction.tick(now, store.revision, store.compact_revision, leads)
+        is_leader = self.raft.is_leader and not store.follows
+        revision = self._auto_compaction.tick(now, store.revision, store.compact_revision, is_leader)
         if revision:
             self._logger.info("automatic compaction", revision=revision, newest=store.revision)
             request = rpc_pb2.CompactionRequest(revision=revision).SerializeToString()
-            self.writes.accept(commands.COMPACT, [NOBODY], [request], now, self.as_root)
+            self.writes.accept(commands.COMPACT, [NO_CALL], [request], now, self.as_root)
 
     def _report_dropped(self) -> None:
         """Reports peers whose outgoing messages were dropped to the Raft core as unreachable.
 
         The core then sends such a peer only one append until the peer responds.
         """
-        for one in self.peers.dropped:
-            self.raft.report_unreachable(one)
+        for peer in self.peers.dropped:
+            self.raft.report_unreachable(peer)
         self.peers.dropped.clear()
 
     @property
@@ -564,7 +566,7 @@ class Member:
     @property
     def _leader_accepts(self) -> bool:
         """Whether the leader would accept a proposal. Proposals wait during a leadership transfer."""
-        return not (self.raft.leader_id == 0 or self._leader_refuses or self.raft.transferee)
+        return not (self.raft.leader_id == 0 or self._leader_rejects or self.raft.transferee)
 
     @property
     def overloaded(self) -> bool:
@@ -590,7 +592,7 @@ class Member:
                 ref = self.raft.propose(data)
                 writes.appended(proposal, ref.term, ref.index)
             else:
-                proposal.handed_term = self.raft.term
+                proposal.submitted_term = self.raft.term
                 self.raft.forward(data, _CONTEXT.pack(proposal.first_seq))
         except ProposalError as error:
             self._fail(writes.refused(proposal.first_seq, refusal(error)))
@@ -604,28 +606,28 @@ class Member:
         if level > self.feature_level:
             raise Failure(f"L5_NOTHING_EARLY: a command of feature level {level}, at level {self.feature_level}")
 
-    def _take(self, ready: Ready, now: float) -> None:
+    def _handle_ready(self, ready: Ready, now: float) -> None:
         """Handles the parts of a `Ready` other than log writes and ordinary messages."""
-        self.ahead.look(ready.entries)
+        self.prefetcher.look(ready.entries)
         if ready.soft_state is not None:
             self._leader_may_have_changed(ready.soft_state, now)
         if ready.configuration is not None:
-            self._configured(ready.configuration.configuration)
+            self._configuration_changed(ready.configuration.configuration)
         for state in ready.read_states:
-            took = self.reads.confirmed(state.context, state.index, now)
-            if took is not None:
-                self.metrics.read_index.add(took)
+            duration = self.reads.confirmed(state.context, state.index, now)
+            if duration is not None:
+                self.metrics.read_index.add(duration)
         for failure in ready.read_failures:
             self.reads.failed(failure.context, failure.reason, now)
         for rejected in ready.rejected_proposals:
             self._rejected(_CONTEXT.unpack(rejected.context)[0], rejected.reason)
         for peer in ready.snapshot_requests:
-            self.sending.wanted(peer, now)
+            self.snapshot_sender.wanted(peer, now)
         for message in ready.snapshot_messages:
             if message.type == MessageType.SNAPSHOT:
-                self.receiving.receive(message, now)
+                self.snapshot_receiver.receive(message, now)
             else:
-                self.sending.answered(message, now)
+                self.snapshot_sender.answered(message, now)
         committed = self.raft.committed_configuration[1]
         if committed is not self._committed:
             self._committed = committed
@@ -640,9 +642,9 @@ class Member:
             self._removed = removed
             if self.identity.member_id in removed:
                 self.was_removed()
-        self._look_at_level(configuration)
+        self._update_feature_level(configuration)
 
-    def _look_at_level(self, committed: Configuration) -> None:
+    def _update_feature_level(self, committed: Configuration) -> None:
         """Adopts a higher feature level from the committed configuration, and disconnects peers that lack it (L4).
 
         The level never decreases. Raises `Newer` if this member does not support the level.
@@ -654,7 +656,7 @@ class Member:
             self._level_changed(level)
             self.peers.disconnect(self.admission.too_old)
 
-    def _term_begins(self, term: int) -> None:
+    def _on_new_term(self, term: int) -> None:
         """Lets the leader check the feature level once the first entry of its term is applied.
 
         The leader may change the configuration from that point on. A new cluster therefore reaches its feature level
@@ -663,9 +665,9 @@ class Member:
         if self.raft.is_leader and self.raft.term == term:
             self.levels.look(monotonic())
 
-    def too_early(self, what: str, level: int) -> EtcdError:
+    def feature_level_error(self, what: str, level: int) -> EtcdError:
         """Returns the error for a call that requires a higher feature level than the cluster has (L5)."""
-        return too_early(what, level, self.feature_level, self.configuration, self.admission.runs)
+        return feature_level_error(what, level, self.feature_level, self.configuration, self.admission.runs)
 
     @property
     def level_may_rise(self) -> bool:
@@ -675,8 +677,8 @@ class Member:
         committed, or if the cluster is new (L3).
         """
         known = self.raft.configuration
-        on_its_way = settings(known.settings).feature_level > self.feature_level
-        return not self.leader_id or on_its_way or is_new(known, self.admission.runs)
+        uncommitted = settings(known.settings).feature_level > self.feature_level
+        return not self.leader_id or uncommitted or is_new(known, self.admission.runs)
 
     def _level_changed(self, level: int) -> None:
         """Logs and records the feature level, when the cluster reaches it or when this member starts."""
@@ -689,8 +691,8 @@ class Member:
         If leadership has moved or is moving, the proposal is queued again for the next leader. Otherwise it fails.
         """
         if reason in (ProposalReason.TRANSFERRING, ProposalReason.NOT_LEADER):
-            self.writes.propose_again(first_seq)
-            self._leader_refuses = True
+            self.writes.requeue(first_seq)
+            self._leader_rejects = True
         else:
             error = NO_LEADER if reason == ProposalReason.NO_LEADER else refusal(_rejection(reason))
             self._fail(self.writes.refused(first_seq, error))
@@ -698,35 +700,35 @@ class Member:
     def _leader_may_have_changed(self, state: SoftState, now: float) -> None:
         raft = self.raft
         self.store.set_term(raft.term)
-        leads = raft.is_leader
-        self._leader_refuses = False
+        is_leader = raft.is_leader
+        self._leader_rejects = False
         if state.leader_id:
             if self._last_leader != state.leader_id:
                 self._last_leader = state.leader_id
                 self.metrics.leader_changes += 1
-                self._logger.info("leader", id=shown(state.leader_id), term=state.term, own=leads)
+                self._logger.info("leader", id=format_id(state.leader_id), term=state.term, own=is_leader)
             self._leader_lost_at = None
         elif self._leader_lost_at is None:
             self._last_leader = 0
             self._leader_lost_at = now
             self._logger.warn("no leader", term=state.term)
 
-    def _configured(self, configuration: Configuration) -> None:
+    def _configuration_changed(self, configuration: Configuration) -> None:
         """Updates the peer connections and the members' disk bindings after a new configuration takes effect."""
         own = self.identity.member_id
         urls = peer_urls(configuration, own)
         if own not in configuration.ids:
             # A joining member is not in its own configuration until it hears from the leader. Until then it uses the
             # peers that it was given when it joined.
-            known = {one.member_id: one.peer_url for one in self.identity.peers if one.member_id != own}
-            urls = {one: url for one, url in {**known, **urls}.items() if one not in configuration.removed}
-        self._look_at_address(configuration)
+            known = {peer.member_id: peer.peer_url for peer in self.identity.peers if peer.member_id != own}
+            urls = {peer: url for peer, url in {**known, **urls}.items() if peer not in configuration.removed}
+        self._check_peer_url(configuration)
         self.admission.configured(configuration)
         self.peers.set_members(urls)
         if self.raft.is_leader:
             self.peers.disconnect(self.admission.too_old)
 
-    def _look_at_address(self, configuration: Configuration) -> None:
+    def _check_peer_url(self, configuration: Configuration) -> None:
         """Warns if this member's peer URL in the configuration is not one that it advertises.
 
         A member that cannot be dialed communicates only with the peers that it dials itself. Two such members can never
@@ -742,7 +744,7 @@ class Member:
                 "other members look for this one elsewhere",
                 recorded=recorded,
                 advertised=",".join(advertised),
-                repair=f"etcdctl member update {shown(self.identity.member_id)} --peer-urls={advertised[0]}",
+                repair=f"etcdctl member update {format_id(self.identity.member_id)} --peer-urls={advertised[0]}",
             )
 
     def _roles_changed(self, error: EtcdError | None, index: int) -> None:
@@ -752,7 +754,7 @@ class Member:
         else:
             self._logger.debug("change of voters refused", reason=error.message)
 
-    def _stamp(self) -> None:
+    def _record_timings(self) -> None:
         """Records when this member's proposals were logged, became durable and were first acknowledged by a peer."""
         now = monotonic()
         durable, acknowledged = self.raft.durable_index, self.replica.acknowledged_index
@@ -766,7 +768,7 @@ class Member:
 
     def _fail(self, errors: Sequence[tuple[int, EtcdError]]) -> None:
         self.metrics.proposals_failed += len(errors)
-        self._answers.errors([one for one in errors if one[0] != NOBODY])
+        self._answers.errors([peer for peer in errors if peer[0] != NO_CALL])
 
     def _check(self) -> None:
         """Raises `Failure` if the log or the store has failed, because the member must then stop (fail closed)."""
@@ -775,7 +777,7 @@ class Member:
         if self.store.failed is not None:
             raise Failure(f"the store failed: {self.store.failed}") from self.store.failed
 
-    def _look_at_log(self) -> None:
+    def _log_alarm_changes(self) -> None:
         """Logs each alarm of the Raft log once when it is raised and once when it clears."""
         alarms = self.log.alarms()
         if alarms.keys() == self._log_alarms:
@@ -788,18 +790,18 @@ class Member:
 
     # -- snapshots and log truncation ----------------------------------------------------------------------------------
 
-    def _open_store(self, folder: Path, start_thread: bool = True) -> Store:
+    def _open_store(self, directory: Path, start_thread: bool = True) -> Store:
         return Store.open(
-            folder,
+            directory,
             cluster_id=self.identity.cluster_id,
             member_id=self.identity.member_id,
             quota_backend_bytes=self.config.quota_backend_bytes,
             start_thread=start_thread,
-            listed=self._listed,
+            listed=self._prefix_metrics,
         )
 
     def _open_source(self) -> SnapshotSource:
-        return SnapshotSource(self.store.backend, self.identity.cluster_id, self._founding)
+        return SnapshotSource(self.store.backend, self.identity.cluster_id, self._initial_configuration)
 
     def open_sink(self) -> SnapshotSink:
         """Creates the destination for an incoming snapshot. Runs on a worker thread."""
@@ -810,9 +812,9 @@ class Member:
         """Makes a fully received snapshot durable and opens it as a store. Runs on a worker thread."""
         began = monotonic()
         snapshot = sink.finish()
-        folder = install.complete(self._files, self.config.data_dir)
+        directory = install.complete(self._files, self.config.data_dir)
         self.metrics.snapshots.sync_seconds.add(monotonic() - began)
-        return Prepared(snapshot, self._open_store(folder, start_thread=False))
+        return Prepared(snapshot, self._open_store(directory, start_thread=False))
 
     def discard(self, store: Store) -> None:
         """Closes and deletes a snapshot that was made durable but is not needed. Runs on a worker thread."""
@@ -824,7 +826,7 @@ class Member:
 
         The store is replaced immediately. A worker thread swaps the directories on disk.
         """
-        prepared = self.receiving.prepared
+        prepared = self.snapshot_receiver.prepared
         assert prepared is not None and self.replica.restored == prepared.snapshot
         revision = self.store.revision
         old = self.store.replace(prepared.store)
@@ -836,7 +838,7 @@ class Member:
             old.retire()
             install.swap(self._files, self.config.data_dir)
 
-        self.receiving.installed(now, swap)
+        self.snapshot_receiver.installed(now, swap)
 
     def _release(self) -> None:
         """Releases log entries that are covered by a synced backend commit (D14) and not retained for lagging members.
@@ -844,12 +846,12 @@ class Member:
         While a snapshot is being sent, the entries after it are kept, up to twice the retention size, because the
         receiver requests them next.
         """
-        if self.replica.installing or self.receiving.renaming:
+        if self.replica.installing or self.snapshot_receiver.renaming:
             return
         log, config = self.log, self.config
         committed = self.store.committed_index
         below = max(committed + 1 - config.log_retention_entries, log.tail_index(config.log_retention_bytes))
-        sent = self.sending.lowest_index()
+        sent = self.snapshot_sender.lowest_index()
         if sent is not None:
             below = max(min(below, sent + 1), log.tail_index(2 * config.log_retention_bytes))
         below = min(below, committed + 1)
@@ -869,7 +871,7 @@ class Member:
             return
         if self.store.members.get(own) != self._own_attributes:
             self._publish_at = now + PUBLISH_RETRY_SECONDS
-            self.writes.accept(commands.MEMBER_ATTRIBUTES, [NOBODY], [self._own_attributes], now)
+            self.writes.accept(commands.MEMBER_ATTRIBUTES, [NO_CALL], [self._own_attributes], now)
 
     # -- shutdown ------------------------------------------------------------------------------------------------------
 
@@ -878,24 +880,30 @@ class Member:
         if not self.raft.is_leader:
             return 0
         states = self.raft.status().members
-        heirs = [
-            (states[one].match, -one)
-            for one in self.configuration.voters
-            if one != self.identity.member_id and one in states and one in self.peers.connected
+        candidates = [
+            (states[peer].match, -peer)
+            for peer in self.configuration.voters
+            if peer != self.identity.member_id and peer in states and peer in self.peers.connected
         ]
-        return -max(heirs)[1] if heirs else 0
+        return -max(candidates)[1] if candidates else 0
 
     def stream_closed(self, call_id: int) -> bool:
         """Handles the end of a client stream. Returns True if `call_id` was one of this member's streams."""
         return any(
-            some.closed(call_id)
-            for some in (self.keep_alives, self.watches, self.range_streams, self.range_answers, self.stepped)
+            streams.closed(call_id)
+            for streams in (
+                self.keep_alives,
+                self.watches,
+                self.range_streams,
+                self.chunked_ranges,
+                self.multi_step_calls,
+            )
         )
 
     @property
     def busy(self) -> bool:
         """Whether any client is waiting for a response."""
-        active = self.range_streams.active or self.range_answers.active
+        active = self.range_streams.active or self.chunked_ranges.active
         return bool(self.writes.pending or self.writes.waiting or self.reads.waiting or active)
 
     def abandon(self) -> None:
@@ -910,8 +918,8 @@ class Member:
 
         On a clean shutdown the store commits the durable entries first. The log is drained and marked clean last.
         """
-        self.sending.abandon()
-        self.archives.abandon()
+        self.snapshot_sender.abandon()
+        self.admin_reads.abandon()
         self.store.close(commit=clean)
         self.log.close(clean)
 
@@ -948,7 +956,7 @@ def log_options(config: NodeConfig, identity: Identity) -> LogOptions:
     )
 
 
-def settle_snapshot(files: Files, data_dir: Path, recovered: Recovered) -> bool:
+def resolve_snapshot_install(files: Files, data_dir: Path, recovered: Recovered) -> bool:
     """Finishes or discards an interrupted snapshot installation. Must run before the store is opened.
 
     Returns True if an installation was finished.

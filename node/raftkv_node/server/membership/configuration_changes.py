@@ -29,8 +29,8 @@ from raftkv_node.server.membership.roles import (
     Cause,
     RoleChange,
     RoleSettings,
+    desired_voters,
     surplus_learners,
-    wished_voters,
 )
 from raftkv_node.store.errors import FAILED_PRECONDITION, TOO_MANY_REQUESTS, EtcdError
 
@@ -98,8 +98,8 @@ class ConfigurationChanges:
         not conclude that the other members were unresponsive during the pause."""
         self._term = 0
         self._leading_since = 0
-        self._last_swap = -FOREVER
-        self._disturbed = 0
+        self._last_replacement = -FOREVER
+        self._last_unstable = 0
         """The last tick at which this leader was elected, the voters changed, or a voter was unresponsive."""
         self._index = 0
         self._index_since = 0
@@ -131,23 +131,23 @@ class ConfigurationChanges:
             return
         raft = self._raft
         waiting, self._waiting = self._waiting, []
-        for one in waiting:
+        for item in waiting:
             index, committed = raft.committed_configuration
-            if index >= one.ref.index and not committed.joint:
-                term = raft.term_at(one.ref.index)
-                one.done(None if term in (-1, one.ref.term) else LEADER_CHANGED, index)
-            elif raft.term != one.ref.term or not raft.is_leader:
-                one.done(LEADER_CHANGED, 0)
-            elif now >= one.deadline:
-                one.done(TIMEOUT, 0)
+            if index >= item.ref.index and not committed.joint:
+                term = raft.term_at(item.ref.index)
+                item.done(None if term in (-1, item.ref.term) else LEADER_CHANGED, index)
+            elif raft.term != item.ref.term or not raft.is_leader:
+                item.done(LEADER_CHANGED, 0)
+            elif now >= item.deadline:
+                item.done(TIMEOUT, 0)
             else:
-                self._waiting.append(one)
+                self._waiting.append(item)
 
     def abandon(self, error: EtcdError) -> None:
         """Fails all pending changes with `error`."""
         waiting, self._waiting = self._waiting, []
-        for one in waiting:
-            one.done(error, 0)
+        for item in waiting:
+            item.done(error, 0)
 
     # -- roles --------------------------------------------------------------------------------------------------------
 
@@ -162,33 +162,33 @@ class ConfigurationChanges:
             return None
         configuration = raft.configuration
         states = raft.status().members
-        self._pass_time()
-        wanted = role_settings(configuration.settings)
+        self._count_tick()
+        desired = role_settings(configuration.settings)
         candidates = self._candidates(configuration, states)
-        if any(one.voter and not one.active for one in candidates):
-            self._disturbed = self._tick
+        if any(item.voter and not item.active for item in candidates):
+            self._last_unstable = self._tick
         if self.changing or self._waiting:
             return None
-        change = wished_voters(
-            wanted, candidates, raft.id, self._since(self._last_swap), self._since(self._disturbed)
-        ) or self._wished_by_hand(configuration, states)
+        change = desired_voters(
+            desired, candidates, raft.id, self._since(self._last_replacement), self._since(self._last_unstable)
+        ) or self._manual_promotion(configuration, states)
         if change is None:
-            self._name_standbys(wanted, candidates, now)
+            self._demote_surplus_learners(desired, candidates, now)
             return None
-        wish = ConfigurationChange(voters=change.voters, demote_to_standby=wanted.replicas > 0)
-        if not self.propose(wish, raft.configuration_index, now, self._counted(change, done)):
+        proposal = ConfigurationChange(voters=change.voters, demote_to_standby=desired.replicas > 0)
+        if not self.propose(proposal, raft.configuration_index, now, self._counted(change, done)):
             return None
         if change.cause in (Cause.SILENCE, Cause.SPREAD):
-            self._last_swap = self._tick
+            self._last_replacement = self._tick
         return change
 
-    def _pass_time(self) -> None:
+    def _count_tick(self) -> None:
         """Counts one tick. The timers restart in a new term, so unresponsiveness is measured from the election."""
         raft = self._raft
         self._tick += 1
         if raft.term != self._term:
             self._term = raft.term
-            self._leading_since = self._disturbed = self._tick
+            self._leading_since = self._last_unstable = self._tick
         if raft.configuration_index != self._index:
             self._index = raft.configuration_index
             self._index_since = self._tick
@@ -203,54 +203,54 @@ class ConfigurationChanges:
         def settled(error: EtcdError | None, index: int) -> None:
             if error is None:
                 self.promotions[change.cause] = self.promotions.get(change.cause, 0) + 1
-                self._disturbed = self._tick
+                self._last_unstable = self._tick
             done(error, index)
 
         return settled
 
-    def _name_standbys(self, wanted: RoleSettings, candidates: Sequence[Candidate], now: float) -> None:
+    def _demote_surplus_learners(self, desired: RoleSettings, candidates: Sequence[Candidate], now: float) -> None:
         """Turns surplus learners into standbys once the configuration has been stable for a while."""
         raft = self._raft
         if self._tick - self._index_since < STANDBY_AFTER_TIMEOUTS * raft.config.election_ticks:
             return
-        surplus = surplus_learners(wanted, candidates)
+        surplus = surplus_learners(desired, candidates)
         if surplus:
-            self.propose(ConfigurationChange(standbys=surplus), raft.configuration_index, now, nobody_waits)
+            self.propose(ConfigurationChange(standbys=surplus), raft.configuration_index, now, ignore_outcome)
 
-    def _wished_by_hand(self, configuration: Configuration, states: Mapping[int, MemberStatus]) -> RoleChange | None:
+    def _manual_promotion(self, configuration: Configuration, states: Mapping[int, MemberStatus]) -> RoleChange | None:
         """Returns a change that promotes one caught-up learner that was manually added as a voter, or None."""
         ticks = self._raft.config.election_ticks
         ready = [
-            one
-            for one in sorted(configuration.learners)
-            if attributes(configuration.members[one]).voter_wished and is_caught_up(states.get(one), ticks)
+            item
+            for item in sorted(configuration.learners)
+            if attributes(configuration.members[item]).voter_wished and is_caught_up(states.get(item), ticks)
         ]
         return RoleChange(configuration.voters | {ready[0]}, Cause.VACANCY) if ready else None
 
     def _candidates(self, configuration: Configuration, states: Mapping[int, MemberStatus]) -> list[Candidate]:
         raft = self._raft
-        where = zones(configuration)
+        zone_of = zones(configuration)
         candidates = []
-        for one in sorted(configuration.ids):
-            status = states.get(one)
+        for item in sorted(configuration.ids):
+            status = states.get(item)
             silent = self._tick - self._leading_since
             if status is not None and status.answered_ticks_ago is not None:
                 silent = status.answered_ticks_ago
             candidates.append(
                 Candidate(
-                    member_id=one,
-                    number=attributes(configuration.members[one]).number,
-                    voter=configuration.is_voter(one),
+                    member_id=item,
+                    number=attributes(configuration.members[item]).number,
+                    voter=configuration.is_voter(item),
                     caught_up=is_caught_up(status, raft.config.election_ticks),
                     silent_seconds=silent * self._tick_seconds,
                     active=silent <= raft.config.election_ticks,
-                    zone=where[one],
+                    zone=zone_of[item],
                     entries_behind=status.entries_behind if status is not None else 0,
-                    standby=one in configuration.standbys,
+                    standby=item in configuration.standbys,
                 )
             )
         return candidates
 
 
-def nobody_waits(_error: EtcdError | None, _index: int) -> None:
+def ignore_outcome(_error: EtcdError | None, _index: int) -> None:
     """Ignores the outcome of a change. Used for changes that are proposed again if they are still needed."""

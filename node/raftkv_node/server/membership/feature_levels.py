@@ -19,19 +19,19 @@ from typing import NamedTuple
 from raftkv_node.pb import admin_pb2
 from raftkv_node.raft import Configuration, ConfigurationChange, Raft
 from raftkv_node.releases import FEATURE_LEVEL, Runs, able_releases
-from raftkv_node.server.membership.configuration_changes import ConfigurationChanges, nobody_waits
+from raftkv_node.server.membership.configuration_changes import ConfigurationChanges, ignore_outcome
 from raftkv_node.server.membership.members import encode_settings, settings
 from raftkv_node.server.membership.tickets import Tickets
 from raftkv_node.store.errors import FAILED_PRECONDITION, EtcdError
 
 HELD = "it is held until a time is set for it (by hand --finalize-upgrade-after, else spec.upgrade.finalizeAfter)"
-GOING_BACK = "every member can, but the time in which the upgrade can be taken back is not over"
+ROLLBACK_PERIOD = "every member can, but the time in which the upgrade can be taken back is not over"
 CHANGING = "a change of the configuration is in flight"
 RESTARTING = "a member has leave to restart, and is not back yet"
 
 
 @dataclass(frozen=True, slots=True)
-class Scene:
+class ObservedState:
     """The leader's observed state, which is the input to the feature level decision."""
 
     configuration: Configuration
@@ -47,7 +47,7 @@ class Scene:
     restarting: bool = False
 
 
-class Outlook(NamedTuple):
+class LevelStatus(NamedTuple):
     """The next feature level, and the reason why the cluster has not reached it yet."""
 
     level: int = 0
@@ -58,16 +58,16 @@ class Outlook(NamedTuple):
     """Time until the level rises. 0 if unknown."""
 
 
-def next_level(scene: Scene) -> int:
+def next_level(observed: ObservedState) -> int:
     """Returns the highest level common to the members that support more than the current level.
 
     Returns 0 if the leader supports no higher level.
     """
-    present = settings(scene.configuration.settings).feature_level
-    if scene.runs[scene.leader_id].level <= present:
+    current = settings(observed.configuration.settings).feature_level
+    if observed.runs[observed.leader_id].level <= current:
         return 0
-    members = scene.configuration.ids | {scene.leader_id}
-    return min(runs.level for one, runs in scene.runs.items() if one in members and runs.level > present)
+    members = observed.configuration.ids | {observed.leader_id}
+    return min(runs.level for member, runs in observed.runs.items() if member in members and runs.level > current)
 
 
 def missing(members: Collection[int], runs: Mapping[int, Runs], answering: Collection[int], level: int) -> str:
@@ -75,10 +75,10 @@ def missing(members: Collection[int], runs: Mapping[int, Runs], answering: Colle
 
     A member with an older release is reported in preference to an unresponsive one.
     """
-    older = sorted(one for one in members if one in runs and runs[one].level < level)
+    older = sorted(member for member in members if member in runs and runs[member].level < level)
     if older:
         return f"member {older[0]:x} runs release {runs[older[0]].release}{_more(older)}"
-    silent = sorted(one for one in members if one not in runs or one not in answering)
+    silent = sorted(member for member in members if member not in runs or member not in answering)
     return f"member {silent[0]:x} does not answer{_more(silent)}" if silent else ""
 
 
@@ -86,23 +86,23 @@ def _more(members: Collection[int]) -> str:
     return f", and {len(members) - 1} more" if len(members) > 1 else ""
 
 
-def outlook(scene: Scene, able_seconds: float) -> Outlook:
-    """Decides whether the level can rise. ``able_seconds`` is how long all members have been ready for it."""
-    level = next_level(scene)
+def level_status(observed: ObservedState, ready_seconds: float) -> LevelStatus:
+    """Decides whether the level can rise. ``ready_seconds`` is how long all members have been ready for it."""
+    level = next_level(observed)
     if not level:
-        return Outlook()
-    who = missing(scene.configuration.ids, scene.runs, scene.answering, level)
-    if who:
-        return Outlook(level, who)
-    if not is_new(scene.configuration, scene.runs):
-        if scene.finalize_after_seconds is None:
-            return Outlook(level, HELD)
-        left_seconds = scene.finalize_after_seconds - able_seconds
+        return LevelStatus()
+    blocker = missing(observed.configuration.ids, observed.runs, observed.answering, level)
+    if blocker:
+        return LevelStatus(level, blocker)
+    if not is_new(observed.configuration, observed.runs):
+        if observed.finalize_after_seconds is None:
+            return LevelStatus(level, HELD)
+        left_seconds = observed.finalize_after_seconds - ready_seconds
         if left_seconds > 0:
-            return Outlook(level, GOING_BACK, ceil(left_seconds))
-    if scene.changing or scene.restarting:
-        return Outlook(level, CHANGING if scene.changing else RESTARTING)
-    return Outlook(level)
+            return LevelStatus(level, ROLLBACK_PERIOD, ceil(left_seconds))
+    if observed.changing or observed.restarting:
+        return LevelStatus(level, CHANGING if observed.changing else RESTARTING)
+    return LevelStatus(level)
 
 
 def is_new(configuration: Configuration, runs: Mapping[int, Runs]) -> bool:
@@ -111,7 +111,7 @@ def is_new(configuration: Configuration, runs: Mapping[int, Runs]) -> bool:
     A cluster with removed members is never new. If all members were replaced one by one, the logs are new but the
     cluster is not.
     """
-    return not configuration.removed and all(runs[one].new for one in configuration.ids if one in runs)
+    return not configuration.removed and all(runs[member].new for member in configuration.ids if member in runs)
 
 
 class FeatureLevels:
@@ -133,48 +133,48 @@ class FeatureLevels:
         self._tick_seconds = tick_seconds
         self._runs = runs
         self._finalize_after_seconds = finalize_after_seconds
-        self._able = (0, 0)
-        """The (term, level) for which all members are ready. `_able_ticks` counts the ticks for which that has held."""
-        self._able_ticks = 0
+        self._ready = (0, 0)
+        """The (term, level) for which all members are ready. `_ready_ticks` counts the ticks for which that has held."""
+        self._ready_ticks = 0
 
     def tick(self, now: float) -> None:
         """Tracks how long all members have been ready, and raises the level when due. Called on each leader tick."""
         if settings(self._raft.configuration.settings).feature_level >= FEATURE_LEVEL:
             return
-        scene = self._scene(now)
-        level = next_level(scene)
-        if missing(scene.configuration.ids, scene.runs, scene.answering, level):
-            self._able = (0, 0)
-        elif self._able == (self._raft.term, level):
-            self._able_ticks += 1
+        observed = self._observe(now)
+        level = next_level(observed)
+        if missing(observed.configuration.ids, observed.runs, observed.answering, level):
+            self._ready = (0, 0)
+        elif self._ready == (self._raft.term, level):
+            self._ready_ticks += 1
         else:
-            self._able, self._able_ticks = (self._raft.term, level), 0
-        self._decide(scene, now)
+            self._ready, self._ready_ticks = (self._raft.term, level), 0
+        self._decide(observed, now)
 
-    def look(self, now: float) -> None:
+    def check(self, now: float) -> None:
         """Raises the level immediately if nothing has to be waited for (L3). Must be called only on the leader."""
         if settings(self._raft.configuration.settings).feature_level < FEATURE_LEVEL:
-            self._decide(self._scene(now), now)
+            self._decide(self._observe(now), now)
 
-    def _decide(self, scene: Scene, now: float) -> None:
-        found = outlook(scene, self._able_seconds(next_level(scene)))
+    def _decide(self, observed: ObservedState, now: float) -> None:
+        found = level_status(observed, self._ready_seconds(next_level(observed)))
         if found.level and not found.waits_for:
             self._raise_to(found.level, now)
 
-    def outlook(self, now: float) -> Outlook:
+    def level_status(self, now: float) -> LevelStatus:
         """Returns the next level and its obstacle, for status reports. Must be called only on the leader."""
-        scene = self._scene(now)
-        return outlook(scene, self._able_seconds(next_level(scene)))
+        observed = self._observe(now)
+        return level_status(observed, self._ready_seconds(next_level(observed)))
 
-    def _able_seconds(self, level: int) -> float:
-        return self._able_ticks * self._tick_seconds if self._able == (self._raft.term, level) else 0.0
+    def _ready_seconds(self, level: int) -> float:
+        return self._ready_ticks * self._tick_seconds if self._ready == (self._raft.term, level) else 0.0
 
-    def _scene(self, now: float) -> Scene:
+    def _observe(self, now: float) -> ObservedState:
         raft = self._raft
         ticks = raft.config.election_ticks
-        answered = {one: state.answered_ticks_ago for one, state in raft.status().members.items()}
-        answering = {one for one, ago in answered.items() if ago is not None and ago <= ticks}
-        return Scene(
+        answered = {member: state.answered_ticks_ago for member, state in raft.status().members.items()}
+        answering = {member for member, ago in answered.items() if ago is not None and ago <= ticks}
+        return ObservedState(
             raft.committed_configuration[1],
             raft.id,
             self._runs(),
@@ -185,17 +185,19 @@ class FeatureLevels:
         )
 
     def _raise_to(self, level: int, now: float) -> None:
-        wanted = admin_pb2.Settings()
-        wanted.CopyFrom(settings(self._raft.configuration.settings))
-        wanted.feature_level = level
-        change = ConfigurationChange(settings=encode_settings(wanted))
-        self._changes.propose(change, self._raft.configuration_index, now, nobody_waits)
+        desired = admin_pb2.Settings()
+        desired.CopyFrom(settings(self._raft.configuration.settings))
+        desired.feature_level = level
+        change = ConfigurationChange(settings=encode_settings(desired))
+        self._changes.propose(change, self._raft.configuration_index, now, ignore_outcome)
 
 
-def too_early(what: str, needed: int, level: int, configuration: Configuration, runs: Mapping[int, Runs]) -> EtcdError:
+def feature_level_error(
+    feature: str, needed: int, level: int, configuration: Configuration, runs: Mapping[int, Runs]
+) -> EtcdError:
     """Returns the error for a call that requires a higher feature level than the cluster has (L5)."""
-    who = missing(configuration.ids, runs, runs.keys(), needed) or "every member can, but it has not risen yet"
+    blocker = missing(configuration.ids, runs, runs.keys(), needed) or "every member can, but it has not risen yet"
     return EtcdError(
         FAILED_PRECONDITION,
-        f"raftkv: {what} needs feature level {needed} ({able_releases(needed)}), and this cluster is at {level}: {who}",
+        f"raftkv: {feature} needs feature level {needed} ({able_releases(needed)}), and this cluster is at {level}: {blocker}",
     )

@@ -11,34 +11,34 @@ from raftkv_node.server.membership.preference import (
     MAX_PAUSE_FACTOR,
     SETTLE_TIMEOUTS,
     WINDOW_TIMEOUTS,
-    Heir,
-    Move,
-    MoveCause,
+    CaughtUpTracker,
+    LeaderCandidate,
     Origins,
-    Steadiness,
-    wished_leader,
+    Transfer,
+    TransferCause,
+    desired_leader,
 )
 
 
-class LeaderMoves:
+class LeaderTransfers:
     """Starts leadership transfers, at most one at a time, and counts their outcomes."""
 
     def __init__(self, raft: Raft, tick_seconds: float) -> None:
         self._raft = raft
         self._tick_seconds = tick_seconds
-        self._steadiness = Steadiness()
-        self._pending: Move | None = None
+        self._caught_up = CaughtUpTracker()
+        self._pending: Transfer | None = None
         self._failures_in_a_row = 0
         self._pause_ticks = 0
         self.origins = Origins()
-        self.moved: dict[MoveCause, int] = {}
+        self.moved: dict[TransferCause, int] = {}
         self.failed = 0
 
-    def tick(self, connected: Collection[int], calm: Callable[[], bool]) -> Move | None:
+    def tick(self, connected: Collection[int], is_stable: Callable[[], bool]) -> Transfer | None:
         """Starts and returns a leadership transfer if one is desired, or returns None. Called once per heartbeat
         interval.
 
-        ``calm`` must return True, which means that no membership change and no restart is in progress.
+        ``is_stable`` must return True, which means that no membership change and no restart is in progress.
         """
         raft = self._raft
         self.origins.tick(WINDOW_TIMEOUTS * raft.config.election_ticks)
@@ -50,26 +50,26 @@ class LeaderMoves:
         preference = leader_preference(raft.configuration.settings)
         if not preference:
             return None
-        heirs = self._heirs(connected)
+        candidates = self._candidates(connected)
         if raft.transferee != NO_MEMBER or self._pause_ticks:
             return None
         settle_seconds = SETTLE_TIMEOUTS * raft.config.election_ticks * self._tick_seconds
-        move = wished_leader(
-            preference, heirs, raft.id, self.origins.by_side(zones(raft.configuration)), settle_seconds
+        transfer = desired_leader(
+            preference, candidates, raft.id, self.origins.by_side(zones(raft.configuration)), settle_seconds
         )
-        if move is None or not calm() or not raft.transfer_leader(move.target):
+        if transfer is None or not is_stable() or not raft.transfer_leader(transfer.target):
             return None
-        self._pending = move
-        return move
+        self._pending = transfer
+        return transfer
 
-    def _settle(self, move: Move) -> None:
+    def _settle(self, transfer: Transfer) -> None:
         """Records the outcome of the pending transfer once it has finished, and backs off after a failure."""
         raft = self._raft
         if raft.leader_id == NO_MEMBER or raft.transferee != NO_MEMBER:
             return
         self._pending = None
-        if raft.leader_id == move.target:
-            self.moved[move.cause] = self.moved.get(move.cause, 0) + 1
+        if raft.leader_id == transfer.target:
+            self.moved[transfer.cause] = self.moved.get(transfer.cause, 0) + 1
             self._failures_in_a_row = self._pause_ticks = 0
         else:
             self.failed += 1
@@ -77,27 +77,27 @@ class LeaderMoves:
             self._failures_in_a_row += 1
             self._pause_ticks = factor * SETTLE_TIMEOUTS * raft.config.election_ticks
 
-    def _heirs(self, connected: Collection[int]) -> list[Heir]:
+    def _candidates(self, connected: Collection[int]) -> list[LeaderCandidate]:
         """Returns the candidates for leadership, which are the voters that are not leaving."""
         raft = self._raft
         configuration = raft.configuration
         states = raft.status().members
         ticks = raft.config.election_ticks
-        in_step = {
-            one
-            for one in configuration.voters
-            if one == raft.id or (one in connected and is_caught_up(states.get(one), ticks))
+        caught_up = {
+            voter
+            for voter in configuration.voters
+            if voter == raft.id or (voter in connected and is_caught_up(states.get(voter), ticks))
         }
-        self._steadiness.tick(raft.term, in_step)
-        where = zones(configuration)
+        self._caught_up.tick(raft.term, caught_up)
+        zone_of = zones(configuration)
         staying = configuration.voters - role_settings(configuration.settings).leaving
         return [
-            Heir(
-                member_id=one,
-                number=attributes(configuration.members[one]).number,
-                zone=where[one],
-                steady_seconds=self._steadiness.ticks(one) * self._tick_seconds,
-                entries_behind=states[one].entries_behind if one in states else 0,
+            LeaderCandidate(
+                member_id=voter,
+                number=attributes(configuration.members[voter]).number,
+                zone=zone_of[voter],
+                caught_up_seconds=self._caught_up.ticks(voter) * self._tick_seconds,
+                entries_behind=states[voter].entries_behind if voter in states else 0,
             )
-            for one in sorted(staying)
+            for voter in sorted(staying)
         ]

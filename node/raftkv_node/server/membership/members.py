@@ -17,7 +17,7 @@ from raftkv_node.server.datadir.identity import Identity, Peer, cluster_id, memb
 from raftkv_node.server.membership.preference import LeaderPreference
 from raftkv_node.server.membership.roles import RoleSettings
 
-BY_HAND_MAX_VOTERS = 9
+STANDALONE_MAX_VOTERS = 9
 
 
 @lru_cache(maxsize=1024)
@@ -45,14 +45,14 @@ def encode_settings(value: admin_pb2.Settings) -> bytes:
     return value.SerializeToString(deterministic=True)
 
 
-def wished_settings(wanted: admin_pb2.Settings, present: bytes) -> admin_pb2.Settings:
-    """Returns `wanted` with the restart ticket and feature level from `present`. Only the leader may change those."""
+def desired_settings(desired: admin_pb2.Settings, current: bytes) -> admin_pb2.Settings:
+    """Returns `desired` with the restart ticket and feature level from `current`. Only the leader may change those."""
     kept = admin_pb2.Settings()
-    kept.CopyFrom(wanted)
+    kept.CopyFrom(desired)
     kept.ClearField("restart")
-    if settings(present).HasField("restart"):
-        kept.restart.CopyFrom(settings(present).restart)
-    kept.feature_level = settings(present).feature_level
+    if settings(current).HasField("restart"):
+        kept.restart.CopyFrom(settings(current).restart)
+    kept.feature_level = settings(current).feature_level
     return kept
 
 
@@ -144,12 +144,12 @@ def from_proto(
     )
 
 
-def bootstrap_configuration(identity: admin_pb2.Identity, wanted: admin_pb2.Settings) -> Configuration:
+def bootstrap_configuration(identity: admin_pb2.Identity, desired: admin_pb2.Settings) -> Configuration:
     """Returns the initial configuration of a cluster that the operator bootstraps. It has one voter."""
-    return initial_configuration({identity.member_id: encode_attributes(identity)}, encode_settings(wanted))
+    return initial_configuration({identity.member_id: encode_attributes(identity)}, encode_settings(desired))
 
 
-class Founders(NamedTuple):
+class InitialCluster(NamedTuple):
     """The IDs and initial configuration of a standalone cluster. Every initial member derives them from the same
     flags."""
 
@@ -159,7 +159,9 @@ class Founders(NamedTuple):
     """Member IDs by name."""
 
 
-def founders(initial_cluster: Iterable[tuple[str, tuple[str, ...]]], token: str, feature_level: int = 0) -> Founders:
+def initial_cluster_of(
+    initial_cluster: Iterable[tuple[str, tuple[str, ...]]], token: str, feature_level: int = 0
+) -> InitialCluster:
     """Derives the IDs and the initial configuration from ``--initial-cluster``.
 
     All listed members are voters, and the cluster is open to clients from the start.
@@ -170,21 +172,23 @@ def founders(initial_cluster: Iterable[tuple[str, tuple[str, ...]]], token: str,
         ids[name]: encode_attributes(admin_pb2.Identity(member_id=ids[name], name=name, peer_url=urls[0]))
         for name, urls in listed
     }
-    hand = admin_pb2.Settings(replicas=0, max_voters=BY_HAND_MAX_VOTERS, opened=True, feature_level=feature_level)
-    return Founders(cluster_id(ids.values()), initial_configuration(members, encode_settings(hand)), ids)
+    standalone = admin_pb2.Settings(
+        replicas=0, max_voters=STANDALONE_MAX_VOTERS, opened=True, feature_level=feature_level
+    )
+    return InitialCluster(cluster_id(ids.values()), initial_configuration(members, encode_settings(standalone)), ids)
 
 
 def member_list(configuration: Configuration, published: Mapping[int, rpc_pb2.Member]) -> list[rpc_pb2.Member]:
     """Returns the members in etcd's API format, sorted by ID."""
     result = []
     for one in sorted(configuration.members):
-        known, said = attributes(configuration.members[one]), published.get(one)
+        known, announced = attributes(configuration.members[one]), published.get(one)
         result.append(
             rpc_pb2.Member(
                 ID=one,
-                name=said.name if said else known.name,
+                name=announced.name if announced else known.name,
                 peerURLs=[known.peer_url],
-                clientURLs=said.clientURLs if said else known.client_urls,
+                clientURLs=announced.clientURLs if announced else known.client_urls,
                 isLearner=not configuration.is_voter(one),
             )
         )

@@ -8,7 +8,7 @@ a list of zones, best first, optionally followed by the word ``Writers``:
 - With ``Writers``, it transfers leadership to a voter in an equally ranked zone whose side sends a clear majority of
   the writes. A "side" is a zone, or a single member if that member's zone is unknown.
 
-The pure function :func:`wished_leader` makes the decision. A move is a leadership transfer. The target has all but the
+The pure function :func:`desired_leader` makes the decision. A move is a leadership transfer. The target has all but the
 latest entries, writes wait for about one round trip, and none is lost. If the transfer fails, the old leader continues.
 A wrong move is therefore harmless, and the rules only have to prevent excessive moves:
 
@@ -45,18 +45,18 @@ MIN_WRITES = 20
 """Minimum number of writes for a window to have a dominant side."""
 
 
-class MoveCause(StrEnum):
+class TransferCause(StrEnum):
     """The reason for a leadership transfer."""
 
     ZONE = "zone"
     WRITERS = "writers"
 
 
-class Move(NamedTuple):
+class Transfer(NamedTuple):
     """A desired leadership transfer and its reason."""
 
     target: int
-    cause: MoveCause
+    cause: TransferCause
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,13 +88,13 @@ class LeaderPreference:
 
 
 @dataclass(frozen=True, slots=True)
-class Heir:
+class LeaderCandidate:
     """The leader's view of a leadership candidate: any voter that is not leaving, including the leader."""
 
     member_id: int
     number: int
     zone: str
-    steady_seconds: float
+    caught_up_seconds: float
     """Time for which the voter has been continuously connected and caught up. 0 if it currently is not."""
     entries_behind: int = 0
 
@@ -105,39 +105,48 @@ def side_of(member_id: int, zone: str) -> str:
     return zone or f"member {member_id:x}"
 
 
-def wished_leader(
+def desired_leader(
     preference: LeaderPreference,
-    heirs: Sequence[Heir],
+    candidates: Sequence[LeaderCandidate],
     leader_id: int,
     windows: Sequence[Mapping[str, int]],
     settle_seconds: float,
-) -> Move | None:
+) -> Transfer | None:
     """Returns the transfer to the voter that should be the leader, or None if the leader should stay.
 
     ``windows`` holds the number of writes from each side in the latest complete time windows. The target must have been
     steady for ``settle_seconds``, and the leader must have led for as long.
     """
-    own = next((one for one in heirs if one.member_id == leader_id), None)
-    if own is None or own.steady_seconds < settle_seconds:
+    own = next((candidate for candidate in candidates if candidate.member_id == leader_id), None)
+    if own is None or own.caught_up_seconds < settle_seconds:
         return None
-    ready = [one for one in heirs if one.member_id != leader_id and one.steady_seconds >= settle_seconds]
+    ready = [
+        candidate
+        for candidate in candidates
+        if candidate.member_id != leader_id and candidate.caught_up_seconds >= settle_seconds
+    ]
     if not ready:
         return None
     writing = dominant_side(windows) if preference.follow_writers else None
-    best = min(preference.rank(one.zone) for one in ready)
-    equal = [one for one in ready if preference.rank(one.zone) == best]
+    best = min(preference.rank(candidate.zone) for candidate in ready)
+    equal = [candidate for candidate in ready if preference.rank(candidate.zone) == best]
 
-    def order(one: Heir) -> tuple[bool, int, int, int]:
-        return (side_of(one.member_id, one.zone) != writing, one.entries_behind, one.number, one.member_id)
+    def order(candidate: LeaderCandidate) -> tuple[bool, int, int, int]:
+        return (
+            side_of(candidate.member_id, candidate.zone) != writing,
+            candidate.entries_behind,
+            candidate.number,
+            candidate.member_id,
+        )
 
     first = min(equal, key=order)
     if best < preference.rank(own.zone):
-        return Move(first.member_id, MoveCause.ZONE)
+        return Transfer(first.member_id, TransferCause.ZONE)
     if best > preference.rank(own.zone) or writing is None or writing == side_of(own.member_id, own.zone):
         return None
     if side_of(first.member_id, first.zone) != writing:
         return None
-    return Move(first.member_id, MoveCause.WRITERS)
+    return Transfer(first.member_id, TransferCause.WRITERS)
 
 
 def dominant_side(windows: Sequence[Mapping[str, int]]) -> str | None:
@@ -147,7 +156,7 @@ def dominant_side(windows: Sequence[Mapping[str, int]]) -> str | None:
     found: set[str | None] = set()
     for window in windows[-WINDOWS:]:
         total = sum(window.values())
-        side = max(sorted(window), key=lambda one: window[one]) if window else None
+        side = max(sorted(window), key=lambda candidate: window[candidate]) if window else None
         clear = side is not None and total >= MIN_WRITES and window[side] >= MIN_SHARE * total
         found.add(side if clear else None)
     return found.pop() if len(found) == 1 else None
@@ -186,7 +195,7 @@ class Origins:
         return result
 
 
-class Steadiness:
+class CaughtUpTracker:
     """Tracks for how many ticks each member has been connected to this leader and caught up."""
 
     def __init__(self) -> None:
@@ -194,13 +203,13 @@ class Steadiness:
         self._tick = 0
         self._since: dict[int, int] = {}
 
-    def tick(self, term: int, in_step: Collection[int]) -> None:
-        """Counts one leader tick in `term`. `in_step` holds the members that are now connected and caught up."""
+    def tick(self, term: int, caught_up: Collection[int]) -> None:
+        """Counts one leader tick in `term`. `caught_up` holds the members that are now connected and caught up."""
         self._tick += 1
         if term != self._term:
             self._term = term
             self._since = {}
-        self._since = {one: self._since.get(one, self._tick) for one in in_step}
+        self._since = {candidate: self._since.get(candidate, self._tick) for candidate in caught_up}
 
     def ticks(self, member: int) -> int:
         """Returns for how many ticks `member` has been connected and caught up, or 0 if it is not."""

@@ -1,6 +1,6 @@
 """Pure functions with which the leader chooses the voters (M7, M8, M9, M12, M14).
 
-The operator changes membership, and the leader changes roles. :func:`wished_voters` computes the desired voters from
+The operator changes membership, and the leader changes roles. :func:`desired_voters` computes the desired voters from
 the replicated settings and the leader's view of each member. If they differ from the current voters, the leader
 proposes the difference as **one** joint change. Going from 1 to 3, 3 to 5, 5 to 3 or 3 to 1 thus never passes through
 an even number of voters. :func:`surplus_learners` returns the learners that are not needed as voters.
@@ -37,7 +37,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import NamedTuple
 
-CALM_FACTOR = 10
+STABLE_PERIOD_FACTOR = 10
 """Length of the stable period required before a vote moves to another zone, as a multiple of ``promote_after``."""
 
 
@@ -95,38 +95,44 @@ def largest_odd(number: int) -> int:
     return number if number % 2 else max(0, number - 1)
 
 
-def wished_number(settings: RoleSettings, members: Collection[int]) -> int:
+def desired_voter_count(settings: RoleSettings, members: Collection[int]) -> int:
     """Returns the desired number of voters, assuming that every member is eligible."""
     staying = sum(1 for member in members if member not in settings.leaving)
     return largest_odd(min(settings.replicas, settings.max_voters, staying))
 
 
-def wished_voters(
+def desired_voters(
     settings: RoleSettings,
     candidates: Sequence[Candidate],
     leader_id: int,
-    seconds_since_swap: float,
-    seconds_of_calm: float = 0.0,
+    seconds_since_replacement: float,
+    stable_seconds: float = 0.0,
 ) -> RoleChange | None:
     """Returns the voters that the leader should propose now, or None if no change is due.
 
-    ``seconds_since_swap`` is the time since a voter was last replaced (M14). ``seconds_of_calm`` is the time since this
+    ``seconds_since_replacement`` is the time since a voter was last replaced (M14). ``stable_seconds`` is the time since this
     leader was elected, the voters changed, or a voter was unresponsive. A set of voters without a responsive quorum is
     never returned (M9).
     """
     if settings.replicas <= 0:
         return None
-    voters = [one for one in candidates if one.voter]
-    fit = [one for one in candidates if one.voter or (one.caught_up and one.member_id not in settings.leaving)]
-    number = min(wished_number(settings, [one.member_id for one in candidates]), largest_odd(len(fit)))
+    voters = [candidate for candidate in candidates if candidate.voter]
+    eligible = [
+        candidate
+        for candidate in candidates
+        if candidate.voter or (candidate.caught_up and candidate.member_id not in settings.leaving)
+    ]
+    number = min(
+        desired_voter_count(settings, [candidate.member_id for candidate in candidates]), largest_odd(len(eligible))
+    )
     if number < 1:
         return None
-    present = frozenset(one.member_id for one in voters)
-    swappable = _swappable(settings, voters, leader_id, seconds_since_swap)
-    chosen = _choose(settings, fit, number, leader_id, swappable)
-    change = RoleChange(chosen, _cause(settings, present, chosen))
-    if chosen == present:
-        moved = _spread(settings, fit, leader_id, seconds_since_swap, seconds_of_calm)
+    current = frozenset(candidate.member_id for candidate in voters)
+    replaceable = _replaceable(settings, voters, leader_id, seconds_since_replacement)
+    chosen = _choose(settings, eligible, number, leader_id, replaceable)
+    change = RoleChange(chosen, _cause(settings, current, chosen))
+    if chosen == current:
+        moved = _spread(settings, eligible, leader_id, seconds_since_replacement, stable_seconds)
         if moved is None:
             return None
         change = RoleChange(moved, Cause.SPREAD)
@@ -137,13 +143,16 @@ def surplus_learners(settings: RoleSettings, candidates: Sequence[Candidate]) ->
     """Returns the caught-up learners for which there is no vacancy. They become standbys (M7, M13)."""
     if settings.replicas <= 0:
         return frozenset()
-    voters = sum(1 for one in candidates if one.voter)
-    if voters < wished_number(settings, [one.member_id for one in candidates]):
+    voters = sum(1 for candidate in candidates if candidate.voter)
+    if voters < desired_voter_count(settings, [candidate.member_id for candidate in candidates]):
         return frozenset()
     return frozenset(
-        one.member_id
-        for one in candidates
-        if not one.voter and not one.standby and one.caught_up and one.member_id not in settings.leaving
+        candidate.member_id
+        for candidate in candidates
+        if not candidate.voter
+        and not candidate.standby
+        and candidate.caught_up
+        and candidate.member_id not in settings.leaving
     )
 
 
@@ -153,98 +162,109 @@ def survives_zone_loss(zones: Sequence[str]) -> bool:
 
 
 def _choose(
-    settings: RoleSettings, fit: Sequence[Candidate], number: int, leader_id: int, swappable: int | None
+    settings: RoleSettings, eligible: Sequence[Candidate], number: int, leader_id: int, replaceable: int | None
 ) -> frozenset[int]:
-    """Selects `number` voters from `fit`, one seat at a time in order of priority."""
+    """Selects `number` voters from `eligible`, one seat at a time in order of priority."""
 
-    def rank(one: Candidate) -> int:
-        if one.member_id in settings.leaving:
+    def rank(candidate: Candidate) -> int:
+        if candidate.member_id in settings.leaving:
             return 3
-        if not one.voter:
+        if not candidate.voter:
             return 1
-        return 2 if one.member_id == swappable else 0
+        return 2 if candidate.member_id == replaceable else 0
 
-    left = list(fit)
+    left = list(eligible)
     zones: Counter[str] = Counter()
     chosen: set[int] = set()
     while len(chosen) < number:
-        best = min(left, key=_place(rank, zones, leader_id))
+        best = min(left, key=_seat_order(rank, zones, leader_id))
         left.remove(best)
         chosen.add(best.member_id)
         zones[best.zone] += 1
     return frozenset(chosen)
 
 
-def _place(
+def _seat_order(
     rank: Callable[[Candidate], int], zones: Counter[str], leader_id: int
 ) -> Callable[[Candidate], tuple[int, bool, bool, int, int, int, int]]:
     """Returns the sort key that ranks candidates for the next seat. `zones` counts the voters chosen in each zone."""
 
-    def key(one: Candidate) -> tuple[int, bool, bool, int, int, int, int]:
-        behind = 0 if one.voter else one.entries_behind
+    def key(candidate: Candidate) -> tuple[int, bool, bool, int, int, int, int]:
+        behind = 0 if candidate.voter else candidate.entries_behind
         return (
-            rank(one),
-            one.member_id != leader_id,
-            not one.active,
-            zones[one.zone],
+            rank(candidate),
+            candidate.member_id != leader_id,
+            not candidate.active,
+            zones[candidate.zone],
             behind,
-            one.number,
-            one.member_id,
+            candidate.number,
+            candidate.member_id,
         )
 
     return key
 
 
-def _cause(settings: RoleSettings, present: frozenset[int], chosen: frozenset[int]) -> Cause:
-    if len(chosen) < len(present):
+def _cause(settings: RoleSettings, current: frozenset[int], chosen: frozenset[int]) -> Cause:
+    if len(chosen) < len(current):
         return Cause.SURPLUS
-    return Cause.SILENCE if present - chosen - settings.leaving else Cause.VACANCY
+    return Cause.SILENCE if current - chosen - settings.leaving else Cause.VACANCY
 
 
-def _swappable(
-    settings: RoleSettings, voters: Sequence[Candidate], leader_id: int, seconds_since_swap: float
+def _replaceable(
+    settings: RoleSettings, voters: Sequence[Candidate], leader_id: int, seconds_since_replacement: float
 ) -> int | None:
     """Returns the ID of the one voter that may now be replaced for being unresponsive, or None."""
     after = settings.promote_after_seconds
-    if after <= 0 or seconds_since_swap < after:
+    if after <= 0 or seconds_since_replacement < after:
         return None
     silent = [
-        one
-        for one in voters
-        if one.silent_seconds >= after and one.member_id != leader_id and one.member_id not in settings.leaving
+        candidate
+        for candidate in voters
+        if candidate.silent_seconds >= after
+        and candidate.member_id != leader_id
+        and candidate.member_id not in settings.leaving
     ]
-    return max(silent, key=lambda one: (one.silent_seconds, one.member_id)).member_id if silent else None
+    return (
+        max(silent, key=lambda candidate: (candidate.silent_seconds, candidate.member_id)).member_id if silent else None
+    )
 
 
 def _spread(
     settings: RoleSettings,
-    fit: Sequence[Candidate],
+    eligible: Sequence[Candidate],
     leader_id: int,
-    seconds_since_swap: float,
-    seconds_of_calm: float,
+    seconds_since_replacement: float,
+    stable_seconds: float,
 ) -> frozenset[int] | None:
     """Returns the voters after moving one vote from the fullest zone to one with at least two fewer, or None.
 
     A vote moves only after a long stable period, and only if the loss of one zone would cost the quorum.
     """
     after = settings.promote_after_seconds
-    voters = [one for one in fit if one.voter]
-    if after <= 0 or min(seconds_since_swap, seconds_of_calm) < CALM_FACTOR * after:
+    voters = [candidate for candidate in eligible if candidate.voter]
+    if after <= 0 or min(seconds_since_replacement, stable_seconds) < STABLE_PERIOD_FACTOR * after:
         return None
-    if survives_zone_loss([one.zone for one in voters]) or any(one.member_id in settings.leaving for one in voters):
+    if survives_zone_loss([candidate.zone for candidate in voters]) or any(
+        candidate.member_id in settings.leaving for candidate in voters
+    ):
         return None
-    zones = Counter(one.zone for one in voters)
+    zones = Counter(candidate.zone for candidate in voters)
     fullest = max(zones.values())
-    givers = [one for one in voters if zones[one.zone] == fullest and one.member_id != leader_id]
-    takers = [one for one in fit if not one.voter and zones[one.zone] <= fullest - 2]
-    if not givers or not takers:
+    demotable = [
+        candidate for candidate in voters if zones[candidate.zone] == fullest and candidate.member_id != leader_id
+    ]
+    promotable = [candidate for candidate in eligible if not candidate.voter and zones[candidate.zone] <= fullest - 2]
+    if not demotable or not promotable:
         return None
-    giver = max(givers, key=lambda one: (one.number, one.member_id))
-    taker = min(takers, key=lambda one: (zones[one.zone], one.entries_behind, one.number, one.member_id))
-    return frozenset(one.member_id for one in voters if one is not giver) | {taker.member_id}
+    demoted = max(demotable, key=lambda candidate: (candidate.number, candidate.member_id))
+    promoted = min(
+        promotable,
+        key=lambda candidate: (zones[candidate.zone], candidate.entries_behind, candidate.number, candidate.member_id),
+    )
+    return frozenset(candidate.member_id for candidate in voters if candidate is not demoted) | {promoted.member_id}
 
 
 def _has_live_quorum(candidates: Sequence[Candidate], voters: frozenset[int]) -> bool:
     """Returns True if a majority of `voters` is responsive. The Raft core applies the same check (M9)."""
-    live = sum(1 for one in candidates if one.active and one.member_id in voters)
+    live = sum(1 for candidate in candidates if candidate.active and candidate.member_id in voters)
     return live > len(voters) // 2

@@ -34,7 +34,7 @@ so it must cover a pod's termination grace period."""
 
 
 @dataclass(frozen=True, slots=True)
-class Scene:
+class ObservedState:
     """The leader's observed state, which is the input to a ticket decision."""
 
     configuration: Configuration
@@ -46,47 +46,47 @@ class Scene:
     held_seconds: float
     """Time for which this leader has known the current ticket."""
 
-    def answers(self, member: int) -> bool:
+    def is_responsive(self, member: int) -> bool:
         """Returns True if `member` has responded within the last election timeout. The leader always counts as such."""
         state = self.states.get(member)
-        lately = state is not None and state.answered_ticks_ago is not None
-        return lately and state.answered_ticks_ago <= self.election_ticks  # type: ignore[union-attr, operator]
+        responded = state is not None and state.answered_ticks_ago is not None
+        return responded and state.answered_ticks_ago <= self.election_ticks  # type: ignore[union-attr, operator]
 
-    def is_back(self, member: int) -> bool:
+    def has_rejoined(self, member: int) -> bool:
         """Returns True if `member` is responsive and caught up (M12)."""
-        return self.answers(member) and is_caught_up(self.states.get(member), self.election_ticks)
+        return self.is_responsive(member) and is_caught_up(self.states.get(member), self.election_ticks)
 
 
-def denial(scene: Scene, member: int) -> str | None:
+def denial(observed: ObservedState, member: int) -> str | None:
     """Returns the reason why `member` cannot get a ticket, or None if it can."""
-    configuration = scene.configuration
+    configuration = observed.configuration
     if member not in configuration.ids:
         return f"{member:x} is no member"
-    taken = _other_ticket(scene, member)
+    taken = _other_ticket(observed, member)
     if taken is not None:
         return taken
     if configuration.voters == {member}:
         return None
-    if member == scene.leader_id:
+    if member == observed.leader_id:
         return f"member {member:x} leads: move the lead to another voter first"
     others = configuration.voters - {member}
-    missing = sorted(one for one in others if not scene.is_back(one))
+    missing = sorted(voter for voter in others if not observed.has_rejoined(voter))
     if configuration.is_voter(member) and missing:
-        shown = ", ".join(f"{one:x}" for one in missing)
+        shown = ", ".join(f"{voter:x}" for voter in missing)
         return f"voter {shown} is missing or has not caught up"
-    live = {one for one in others if scene.answers(one)}
+    live = {voter for voter in others if observed.is_responsive(voter)}
     if not has_majority(configuration.voters, live):
         return f"without member {member:x} no quorum of live voters would remain"
     return None
 
 
-def _other_ticket(scene: Scene, member: int) -> str | None:
+def _other_ticket(observed: ObservedState, member: int) -> str | None:
     """Returns a reason for denial if a member other than `member` holds a ticket that is still in effect, or None."""
-    ticket = settings(scene.configuration.settings).restart
+    ticket = settings(observed.configuration.settings).restart
     other = ticket.member_id
-    if other in (0, member) or other not in scene.configuration.ids or scene.held_seconds >= HOLD_SECONDS:
+    if other in (0, member) or other not in observed.configuration.ids or observed.held_seconds >= HOLD_SECONDS:
         return None
-    if scene.generations.get(other, 0) > ticket.generation and scene.is_back(other):
+    if observed.generations.get(other, 0) > ticket.generation and observed.has_rejoined(other):
         return None
     return f"member {other:x} has a ticket and has not come back yet"
 
@@ -112,16 +112,16 @@ class Tickets:
         self.tick(now)
         if self._changes.changing:
             return "a change of the configuration is in flight"
-        return denial(self._scene(now), member)
+        return denial(self._observe(now), member)
 
     def held(self, now: float) -> bool:
         """Returns True if a ticket is in effect, so a restart may be in progress. Must be called only on the leader."""
         self.tick(now)
-        return _other_ticket(self._scene(now), NO_MEMBER) is not None
+        return _other_ticket(self._observe(now), NO_MEMBER) is not None
 
-    def _scene(self, now: float) -> Scene:
+    def _observe(self, now: float) -> ObservedState:
         raft = self._raft
-        return Scene(
+        return ObservedState(
             raft.configuration,
             raft.id,
             raft.status().members,
@@ -132,11 +132,11 @@ class Tickets:
 
     def grant(self, member: int, decided_at_index: int, now: float, done: Done) -> int:
         """Proposes a ticket for `member` and returns the ticket's number. `done` receives the proposal's outcome."""
-        wanted = admin_pb2.Settings()
-        wanted.CopyFrom(settings(self._raft.configuration.settings))
-        number = wanted.restart.number + 1
+        desired = admin_pb2.Settings()
+        desired.CopyFrom(settings(self._raft.configuration.settings))
+        number = desired.restart.number + 1
         generation = self._generations().get(member, 0)
-        wanted.restart.CopyFrom(admin_pb2.Ticket(member_id=member, generation=generation, number=number))
-        change = ConfigurationChange(settings=encode_settings(wanted))
+        desired.restart.CopyFrom(admin_pb2.Ticket(member_id=member, generation=generation, number=number))
+        change = ConfigurationChange(settings=encode_settings(desired))
         self._changes.propose(change, decided_at_index, now, done)
         return number

@@ -24,7 +24,7 @@ from raftkv_node.api.methods import ADMIN_METHODS, ALWAYS_SERVED, BY_NUMBER, HIG
 from raftkv_node.config import NodeConfig
 from raftkv_node.pb import health_pb2, rpc_pb2
 from raftkv_node.raft import Configuration
-from raftkv_node.server.consensus.replica import EntriesGone
+from raftkv_node.server.consensus.replica import EntriesUnavailable
 from raftkv_node.server.datadir import identity as identities
 from raftkv_node.server.datadir.identity import Identity
 from raftkv_node.server.member.member import WAS_REMOVED, Failure, Member
@@ -36,7 +36,7 @@ from raftkv_node.server.runtime.calls import ClientCall
 from raftkv_node.server.runtime.descriptors import ConnectionLimitLog
 from raftkv_node.server.runtime.faults import INTERNAL_FAULT, REQUEST_FAULTS, RequestFault
 from raftkv_node.server.runtime.log import Logger
-from raftkv_node.server.runtime.log import member as shown
+from raftkv_node.server.runtime.log import member as format_id
 from raftkv_node.server.runtime.responses import Responses
 from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.server.services.admin import AdminService
@@ -87,7 +87,7 @@ MAX_DEFERRED_FRAMES: Final = 1000
 READ_BUDGET_SECONDS: Final = 0.001
 """Time budget for reads in one turn. The remaining reads wait for the next turn."""
 NOT_OPEN: Final = EtcdError(UNAVAILABLE, "raftkv: the cluster is not open to clients yet")
-NOT_COMPARED: Final = EtcdError(UNAVAILABLE, "raftkv: this member compares its data with the others' first")
+INITIAL_CHECK_PENDING: Final = EtcdError(UNAVAILABLE, "raftkv: this member compares its data with the others' first")
 NOT_STARTED: Final = EtcdError(UNAVAILABLE, "raftkv: this node has no identity yet")
 UNKNOWN_SERVICE: Final = EtcdError(NOT_FOUND, "unknown service")
 
@@ -100,13 +100,13 @@ _CLIENT_EVENTS: Final = frozenset(
         _engine.EV_STREAM_DRAINED,
     }
 )
-LEAVE_SECONDS: Final = 1.0
+EXIT_DELAY_SECONDS: Final = 1.0
 """Delay between a member's removal and the exit of its process, as in etcd."""
-_EARLY_CALLS: Final = 1000
+_MAX_WAITING_FOR_LEVEL: Final = 1000
 """Maximum number of call batches that wait for the cluster's feature level to rise. Further ones are rejected."""
-_EVENTS_BEFORE_OPENING: Final = 100
+_MAX_BUFFERED_EVENTS: Final = 100
 """Maximum number of events buffered for a stream that is not open yet. A stream that exceeds it is closed."""
-_HEALTH_WATCHES: Final = 10_000
+_MAX_HEALTH_WATCHES: Final = 10_000
 """Maximum number of open health streams. Further ones are rejected."""
 
 
@@ -134,7 +134,7 @@ class Node:
         files = (config.peer_cert_file, config.peer_key_file, config.peer_trusted_ca_file)
         self._peer_tls = PeerTls(*files, peer, config.peer_tls)
         self.stopping = False
-        self._leave_at = 0.0
+        self._exit_at = 0.0
         self.retiring: Identity | None = None
         self.metrics = Metrics()
         self.answers = Responses(engine)
@@ -143,22 +143,22 @@ class Node:
         self.registry = CollectorRegistry(auto_describe=False)
         self.registry.register(Collector(self.metrics, lambda: gauges(self)))
         self.probes = Probes(self)
-        self._client_room = ConnectionLimitLog(engine, logger)
-        self._founding = founding
+        self._client_limit = ConnectionLimitLog(engine, logger)
+        self._initial_configuration = founding
         self._tick_seconds = config.heartbeat_interval / 1000
         self._next_tick = monotonic()
         self._health_streams: dict[int, bool | None] = {}
         """Last health status sent on each stream. None if the stream asked about an unknown service."""
         self._work_left = False
-        self._names_told = False
+        self._reports_common_names = False
         self._captures_api_version = True
         self._cancelled: set[int] = set()
-        self._gone: set[int] = set()
+        self._cancelled_while_waiting: set[int] = set()
         """Calls that were cancelled while some calls were waiting to be retried. They may be among the waiting
         calls."""
         self._opening: dict[int, list[tuple[Any, ...]]] = {}
         """Streams that are waiting for authentication, with the events received on each in the meantime."""
-        self._early: list[tuple[int, list[int], list[bytes], list[_engine.Metadata] | None, float]] = []
+        self._waiting_for_level: list[tuple[int, list[int], list[bytes], list[_engine.Metadata] | None, float]] = []
         """Calls that wait for the cluster's feature level to rise, with their arrival times."""
         self._discovery: Discovery | None = None
         if identity.issued and not identity.retired:
@@ -170,22 +170,22 @@ class Node:
 
     def adopt_identity(self, identity: Identity) -> None:
         """Saves a newly issued identity and starts running as that member."""
-        folder = self.config.data_dir
-        if identities.load_or_format(folder, self.config.number, self.config.name) != self.identity:
+        directory = self.config.data_dir
+        if identities.load_or_format(directory, self.config.number, self.config.name) != self.identity:
             # The data directory is locked only when the log is opened (D11). Two processes that wait for an identity in
             # the same directory detect each other here.
-            raise Failure(f"another process has changed the identity in {folder}")
+            raise Failure(f"another process has changed the identity in {directory}")
         identities.save(self.config.data_dir, identity)
         self.identity = identity
         if identity.founding:
-            self._founding = Configuration.decode(identity.founding)
+            self._initial_configuration = Configuration.decode(identity.founding)
         self._become_member()
 
     def _become_member(self) -> None:
         member = Member(
             self.config,
             self.identity,
-            self._founding,
+            self._initial_configuration,
             transport=self.engine,
             answers=self.answers,
             workers=self.workers,
@@ -196,13 +196,13 @@ class Node:
         if member.log.on_durable is None:
             member.log.on_durable = self._wake_for_flush
         self.member, self._member_since = member, monotonic()
-        self.key_space = KVService(self.config, member, self.answers, self.workers, self.metrics)
+        self.kv = KVService(self.config, member, self.answers, self.workers, self.metrics)
         self.cluster = ClusterService(self.config, member)
         self.maintenance = MaintenanceService(self.config, member, self.workers, self.logger)
-        self.saving = SnapshotService(self.config.data_dir, member, self.workers, self.logger)
+        self.snapshot_save = SnapshotService(self.config.data_dir, member, self.workers, self.logger)
         self.corruption = CorruptionChecks(self.config, member, self.workers, self.logger)
-        self.door = AuthGate(
-            member, self.admin.token, self._serve_calls, self._take_again, self._refuse, self._token_signer
+        self.auth_gate = AuthGate(
+            member, self.admin.token, self._serve_calls, self._retry_identified, self._reject, self._token_signer
         )
         auth = AuthService(self.config, member, self.answers, self.workers, self._token_signer)
         leases = LeaseService(self.config, member, self.workers)
@@ -210,9 +210,9 @@ class Node:
             **dict.fromkeys(self.cluster.handlers, self.cluster),
             **dict.fromkeys(leases.handlers, leases),
         }
-        keys = partial(KeyAccess, self.key_space, member, self.answers, self.metrics)
-        locks = LockService(member.stepped, keys)
-        self.elections = ElectionService(member.stepped, keys)
+        keys = partial(KeyAccess, self.kv, member, self.answers, self.metrics)
+        locks = LockService(member.multi_step_calls, keys)
+        self.elections = ElectionService(member.multi_step_calls, keys)
         self._services: dict[int, UnaryService] = {
             **self._for_leader,
             **dict.fromkeys(self.maintenance.handlers, self.maintenance),
@@ -220,12 +220,12 @@ class Node:
             **dict.fromkeys(locks.handlers, locks),
             **dict.fromkeys(self.elections.handlers, self.elections),
         }
-        self._tell_common_names()
+        self._update_common_names()
         recovered = member.recovered
         self.logger.info(
             "member",
-            id=shown(self.identity.member_id),
-            cluster=shown(self.identity.cluster_id),
+            id=format_id(self.identity.member_id),
+            cluster=format_id(self.identity.cluster_id),
             durability=member.log.level,
             medium=member.log.medium,
             row=recovered.row,
@@ -237,12 +237,12 @@ class Node:
             recovery_ms=round(recovered.duration_seconds * 1000, 1),
         )
 
-    def _tell_common_names(self) -> None:
+    def _update_common_names(self) -> None:
         """Makes the engine report the common names of client certificates, which identify callers once users exist."""
-        told = self.config.client_cert_auth and self.member is not None and bool(self.member.store.accounts.users)
-        if told != self._names_told:
-            self._names_told = told
-            self.engine.tell_common_names(told)
+        needed = self.config.client_cert_auth and self.member is not None and bool(self.member.store.accounts.users)
+        if needed != self._reports_common_names:
+            self._reports_common_names = needed
+            self.engine.tell_common_names(needed)
 
     def _capture_api_version(self, needed: bool) -> None:
         """Turns the capture of the API version header on or off.
@@ -289,10 +289,10 @@ class Node:
             if member.peers.responses:
                 member.pending_requests.deliver_responses()
             self._work_left = member.advance(started)
-            if self.key_space.reads_left:
-                self._work_left = self.key_space.serve(monotonic() + READ_BUDGET_SECONDS) or self._work_left
+            if self.kv.reads_left:
+                self._work_left = self.kv.serve(monotonic() + READ_BUDGET_SECONDS) or self._work_left
         if self.config.client_cert_auth:
-            self._tell_common_names()  # must happen before any client learns that auth is enabled
+            self._update_common_names()  # must happen before any client learns that auth is enabled
         if self.answers.flush():
             self._work_left = True
         if member is not None:
@@ -312,7 +312,7 @@ class Node:
             return self.engine.poll(timeout)
         if member.replica.blocked:
             timeout = min(timeout, FULL_BUFFER_POLL_SECONDS)
-        for due_at in (member.tell_commit_at, member.sweeping.due_at):
+        for due_at in (member.send_commit_at, member.history_purge.due_at):
             if due_at is not None:
                 timeout = min(timeout, max(0.0, due_at - monotonic()))
         awaited = min(member.raft.missing_acknowledgements(), MAX_DEFERRED_FRAMES)
@@ -329,7 +329,7 @@ class Node:
                 if method in ADMIN_METHODS:
                     raise  # admin calls change the node's identity or state, and must not be left half done
                 self._fault(error, method)
-                self._refuse(method, call_ids, INTERNAL_FAULT)
+                self._reject(method, call_ids, INTERNAL_FAULT)
         for event in batch.events:
             self._take_event(event, now)
         if batch.peer:
@@ -345,14 +345,14 @@ class Node:
             if event[0] not in _CLIENT_EVENTS:
                 raise
             self._fault(error, event[0])
-            self._end_faulty(event)
+            self._fail_event_source(event)
 
     def _forget_cancelled(self) -> None:
         """Drops the queued writes of calls that their clients have cancelled."""
         if self.member is not None:
             self.member.writes.cancel(self._cancelled)
-            if self._early or self.door.waiting:
-                self._gone |= self._cancelled
+            if self._waiting_for_level or self.auth_gate.waiting:
+                self._cancelled_while_waiting |= self._cancelled
         self._cancelled.clear()
 
     def _fault(self, error: Exception, number: int) -> None:
@@ -364,7 +364,7 @@ class Node:
         where = " ".join(f"{Path(frame.filename).name}:{frame.lineno}" for frame in frames)
         self.logger.error("a request could not be handled", error=repr(error), kind=number, where=where)
 
-    def _end_faulty(self, event: tuple[Any, ...]) -> None:
+    def _fail_event_source(self, event: tuple[Any, ...]) -> None:
         """Fails the stream or HTTP request whose event could not be handled."""
         if event[0] == _engine.EV_HTTP:
             self.engine.http_reply(event[1], 500, "text/plain", b"internal error\n")
@@ -389,35 +389,35 @@ class Node:
             self._capture_api_version(self.member.is_learner)
             self.cluster.tick()
             self.maintenance.tick(now)
-            self.saving.tick()
+            self.snapshot_save.tick()
             self.corruption.tick(now)
             if self.member.removed_from_cluster and not self.config.operated:
-                self._leave(now)
+                self._exit_after_removal(now)
         elif self._discovery is not None:
             self._discovery.tick(now)
-        if self._early:
-            self._try_early()
-        elif self._gone and self.member is not None and not self.door.waiting:
-            self._gone.clear()
+        if self._waiting_for_level:
+            self._retry_waiting_for_level()
+        elif self._cancelled_while_waiting and self.member is not None and not self.auth_gate.waiting:
+            self._cancelled_while_waiting.clear()
         if self._health_streams:
-            self._tell_health()
-        self._client_room.tick(now)
+            self._broadcast_health()
+        self._client_limit.tick(now)
 
-    def _leave(self, now: float) -> None:
-        """Stops a removed standalone member after `LEAVE_SECONDS`, so that pending responses are sent first.
+    def _exit_after_removal(self, now: float) -> None:
+        """Stops a removed standalone member after `EXIT_DELAY_SECONDS`, so that pending responses are sent first.
 
         etcd members exit too. Clients that still have this address fail over only when nothing listens on it.
         """
-        if not self._leave_at:
-            self._leave_at = now + LEAVE_SECONDS
-        elif now >= self._leave_at:
+        if not self._exit_at:
+            self._exit_at = now + EXIT_DELAY_SECONDS
+        elif now >= self._exit_at:
             self.logger.info("stopping", reason="removed from the cluster")
             self.stopping = True
 
     def _workers_done(self) -> None:
         while self.workers.failures:
             failure = self.workers.failures.popleft()
-            if isinstance(failure, EntriesGone):
+            if isinstance(failure, EntriesUnavailable):
                 self.logger.warn("old entries cannot be read", error=str(failure))
             elif isinstance(failure, RequestFault):
                 self._fault(failure.error, failure.method)
@@ -440,12 +440,12 @@ class Node:
                 continue
             method = BY_NUMBER[request.method]
             if method.level > member.feature_level:
-                call.error(member.too_early(method.rpc, method.level))
+                call.error(member.feature_level_error(method.rpc, method.level))
             elif method == Method.LEASE_KEEP_ALIVE:
-                member.keep_alives.renew_for(call, request.message, now)
+                member.keep_alives.renew_forwarded(call, request.message, now)
             else:
                 admitted = partial(self._serve_forwarded, call, request.message, now)
-                self.door.admit(method, request.message, request.user, now, admitted)
+                self.auth_gate.admit(method, request.message, request.user, now, admitted)
 
     def _serve_forwarded(self, call: PeerCall, message: bytes, now: float, refusal: EtcdError | None) -> None:
         if refusal is not None:
@@ -466,93 +466,95 @@ class Node:
         if method not in ALWAYS_SERVED:
             refusal = self._refusal()
             if refusal is not None and not (refusal is REPLICA_LOADING and method == Method.AUTHENTICATE):
-                self._refuse(method, call_ids, refusal)
+                self._reject(method, call_ids, refusal)
                 return
             member = self.member
             assert member is not None
             if metadata is not None and not member.leader_id and not self._is_starting(now):
-                needing = [values is not None and values[HAS_LEADER] == b"true" for values in metadata]
-                call_ids, messages, metadata = self._refuse_some(
-                    needing, NO_LEADER, method, call_ids, messages, metadata
+                requires_leader = [values is not None and values[HAS_LEADER] == b"true" for values in metadata]
+                call_ids, messages, metadata = self._reject_flagged(
+                    requires_leader, NO_LEADER, method, call_ids, messages, metadata
                 )
             if member.is_learner and method != Method.STATUS:  # as in etcd, a learner also serves serializable ranges
                 others = [method != Method.RANGE or not _is_serializable(message) for message in messages]
                 for at, call_id in enumerate(call_ids):
                     if others[at]:
-                        self._refuse(method, [call_id], _learner_refusal(metadata[at] if metadata else None))
+                        self._reject(method, [call_id], _learner_refusal(metadata[at] if metadata else None))
                 call_ids, messages, metadata = _without(others, call_ids, messages, metadata)
             if not call_ids:
                 return
             if member.feature_level < HIGHEST_LEVEL and member.feature_level < BY_NUMBER[method].level:
-                self._come_early(member, method, call_ids, messages, metadata, now)
+                self._wait_for_level(member, method, call_ids, messages, metadata, now)
                 return
         if self.member is not None and self.member.store.accounts.enabled:
-            self.door.dispatch(method, call_ids, messages, metadata, now)
+            self.auth_gate.dispatch(method, call_ids, messages, metadata, now)
         elif method in KEY_SPACE:
-            self.key_space.handle(method, call_ids, messages, now)
+            self.kv.handle(method, call_ids, messages, now)
         else:
-            self._one_by_one(method, call_ids, messages, metadata, now, "")
+            self._serve_each(method, call_ids, messages, metadata, now, "")
 
     def _serve_calls(self, calls: CallBatch, now: float, user: str) -> None:
         """Serves authorized calls that all belong to `user`, which is empty for anonymous calls."""
         if calls.method in KEY_SPACE:
-            look = self.door.current_user_of(calls, user)
-            self.key_space.handle(calls.method, calls.call_ids, calls.messages, now, user, look)
+            current_user = self.auth_gate.current_user_of(calls, user)
+            self.kv.handle(calls.method, calls.call_ids, calls.messages, now, user, current_user)
         else:
-            self._one_by_one(calls.method, calls.call_ids, calls.messages, calls.metadata, now, user)
+            self._serve_each(calls.method, calls.call_ids, calls.messages, calls.metadata, now, user)
 
-    def _come_early(
+    def _wait_for_level(
         self,
         member: Member,
         method: int,
         call_ids: list[int],
         messages: list[bytes],
         metadata: list[_engine.Metadata] | None,
-        came: float,
+        received_at: float,
     ) -> None:
         """Queues or rejects calls that require a higher feature level than the cluster has (L5).
 
         The calls wait if the level may rise at any moment, for at most the request timeout.
         """
-        in_time = monotonic() < came + self.config.request_timeout_seconds
-        if in_time and member.level_may_rise and len(self._early) < _EARLY_CALLS:
-            self._early.append((method, call_ids, messages, metadata, came))
+        in_time = monotonic() < received_at + self.config.request_timeout_seconds
+        if in_time and member.level_may_rise and len(self._waiting_for_level) < _MAX_WAITING_FOR_LEVEL:
+            self._waiting_for_level.append((method, call_ids, messages, metadata, received_at))
         else:
-            self._refuse(method, call_ids, member.too_early(BY_NUMBER[method].rpc, BY_NUMBER[method].level))
+            self._reject(method, call_ids, member.feature_level_error(BY_NUMBER[method].rpc, BY_NUMBER[method].level))
 
-    def _try_early(self) -> None:
+    def _retry_waiting_for_level(self) -> None:
         """Retries the calls that wait for a higher feature level. Some of them may be queued again."""
-        early, self._early = self._early, []
-        for method, call_ids, messages, metadata, came in early:
-            self._unary_again(method, call_ids, messages, metadata, came)
+        early, self._waiting_for_level = self._waiting_for_level, []
+        for method, call_ids, messages, metadata, received_at in early:
+            self._retry(method, call_ids, messages, metadata, received_at)
 
-    def _take_again(self, calls: CallBatch, came: float) -> None:
+    def _retry_identified(self, calls: CallBatch, received_at: float) -> None:
         """Retries calls that had to wait until their caller was identified."""
-        self._unary_again(calls.method, calls.call_ids, calls.messages, calls.metadata, came)
+        self._retry(calls.method, calls.call_ids, calls.messages, calls.metadata, received_at)
 
-    def _unary_again(
+    def _retry(
         self,
         method: int,
         call_ids: list[int],
         messages: list[bytes],
         metadata: list[_engine.Metadata] | None,
-        came: float,
+        received_at: float,
     ) -> None:
-        if self._gone:  # skip cancelled calls, which could otherwise acquire a lock for a client that is gone
-            gone = [one in self._gone for one in call_ids]
-            self._gone.difference_update(call_ids)
-            call_ids, messages, metadata = _without(gone, call_ids, messages, metadata)
+        if (
+            self._cancelled_while_waiting
+        ):  # skip cancelled calls, which could otherwise acquire a lock for a client that is gone
+            cancelled = [call_id in self._cancelled_while_waiting for call_id in call_ids]
+            self._cancelled_while_waiting.difference_update(call_ids)
+            call_ids, messages, metadata = _without(cancelled, call_ids, messages, metadata)
             if not call_ids:
                 return
         try:
-            self._unary(method, call_ids, messages, metadata, came)
+            self._unary(method, call_ids, messages, metadata, received_at)
         except REQUEST_FAULTS as error:
             if method in ADMIN_METHODS:
                 raise
             self._fault(error, method)
-            self._refuse(method, call_ids, INTERNAL_FAULT)
+            self._reject(method, call_ids, INTERNAL_FAULT)
 
-    def _one_by_one(
+    def _serve_each(
         self,
         method: int,
         call_ids: list[int],
@@ -567,7 +569,7 @@ class Node:
                 values = metadata[position] if metadata is not None else None
                 self.admin.handle(call, message, values[AUTHORIZATION] if values else None, now)
             elif method == Method.HEALTH_CHECK:
-                if (error := _wrong_health(message)) is None:
+                if (error := _health_request_error(message)) is None:
                     call.ok(self._health().SerializeToString())
                 else:
                     call.error(error)
@@ -585,14 +587,14 @@ class Node:
         if self.member.store.follows and self.member.store.following.loading:
             return REPLICA_LOADING
         if not self.corruption.may_serve:
-            return NOT_COMPARED
+            return INITIAL_CHECK_PENDING
         return None if self.member.opened else NOT_OPEN
 
-    def _refuse(self, method: int, call_ids: Sequence[int], error: EtcdError) -> None:
+    def _reject(self, method: int, call_ids: Sequence[int], error: EtcdError) -> None:
         self.metrics.handled(method, error.grpc_code, len(call_ids))
         self.answers.errors([(call_id, error) for call_id in call_ids])
 
-    def _refuse_some(
+    def _reject_flagged(
         self,
         refused: list[bool],
         error: EtcdError,
@@ -604,7 +606,9 @@ class Node:
         """Rejects the calls flagged in `refused` with `error`, and returns the remaining calls."""
         if not any(refused):
             return call_ids, messages, metadata
-        self._refuse(method, [one for one, is_refused in zip(call_ids, refused, strict=True) if is_refused], error)
+        self._reject(
+            method, [call_id for call_id, is_refused in zip(call_ids, refused, strict=True) if is_refused], error
+        )
         return _without(refused, call_ids, messages, metadata)
 
     # -- events -------------------------------------------------------------------------------------------------------
@@ -612,7 +616,7 @@ class Node:
     def _event(self, event: tuple[Any, ...], now: float) -> None:
         kind, number = event[0], event[1]
         member = self.member
-        if self._opening and number in self._opening and self._came_early(event):
+        if self._opening and number in self._opening and self._buffer_event(event):
             return
         if kind == _engine.EV_HTTP:
             self.probes.handle(number, event[2], event[3], now)
@@ -620,22 +624,22 @@ class Node:
             self._stream_opened(number, event[2], event[3], now)
         elif kind == _engine.EV_STREAM_MESSAGE:
             if number in self._health_streams:
-                self._health_asked(number, event[2])
+                self._health_requested(number, event[2])
             elif member is not None and not member.keep_alives.receive(number, event[2]):
                 member.watches.receive(number, event[2])
                 member.range_streams.receive(number, event[2], now)
-                member.stepped.receive(number, event[2])
+                member.multi_step_calls.receive(number, event[2])
         elif kind == _engine.EV_STREAM_HALF_CLOSE:
             if member is not None:  # a watch stays open: its client has only finished sending requests
                 member.range_streams.half_closed(number)
-                member.stepped.half_closed(number)
+                member.multi_step_calls.half_closed(number)
                 member.keep_alives.half_closed(number)
         elif kind == _engine.EV_STREAM_DRAINED:
             if member is not None:
                 member.watches.drained(number)
                 member.range_streams.drained(number)
-                member.range_answers.drained(number)
-                member.stepped.drained(number)
+                member.chunked_ranges.drained(number)
+                member.multi_step_calls.drained(number)
         elif kind == _engine.EV_CANCELLED:
             self._health_streams.pop(number, None)
             if member is not None and not member.stream_closed(number):
@@ -650,7 +654,7 @@ class Node:
     def _stream_opened(self, call_id: int, method: int, metadata: _engine.Metadata, now: float) -> None:
         self.metrics.method(method).started += 1
         if method == Method.HEALTH_WATCH:
-            if len(self._health_streams) >= _HEALTH_WATCHES:
+            if len(self._health_streams) >= _MAX_HEALTH_WATCHES:
                 self.engine.stream_close(call_id, 8, "raftkv: too many health streams")
             else:
                 self._health_streams[call_id] = not self._healthy
@@ -662,20 +666,20 @@ class Node:
             if member.is_learner and method != Method.SNAPSHOT:
                 refusal = _learner_refusal(metadata)
             elif member.feature_level < BY_NUMBER[method].level and not member.level_may_rise:
-                refusal = member.too_early(BY_NUMBER[method].rpc, BY_NUMBER[method].level)
+                refusal = member.feature_level_error(BY_NUMBER[method].rpc, BY_NUMBER[method].level)
             elif needs_leader and not member.leader_id and not self._is_starting(now):
                 refusal = NO_LEADER
         if refusal is not None or member is None:
-            self._refuse_stream(call_id, method, refusal or NOT_STARTED)
+            self._reject_stream(call_id, method, refusal or NOT_STARTED)
             return
         self._opening[call_id] = []
-        refusal_now = partial(self.door.refusal, method, metadata)
+        refusal_now = partial(self.auth_gate.refusal, method, metadata)
         opened = partial(self._open_stream, member, call_id, method, needs_leader, now, refusal_now)
         if method == Method.WATCH and needs_leader and not member.leader_id:
             # The read index also brings the store up to date, so that a watch "from now" does not start in the past.
             member.reads.add(partial(self._open_after_start, metadata, opened), now)
         else:
-            self.door.open(method, metadata, now, opened)
+            self.auth_gate.open(method, metadata, now, opened)
 
     def _is_starting(self, now: float) -> bool:
         """Whether calls that require a leader wait for the first one. etcd does not serve at all before it has one."""
@@ -683,7 +687,7 @@ class Node:
 
     def _open_after_start(self, metadata: _engine.Metadata, opened: Opened, error: EtcdError | None) -> None:
         if error is None:
-            self.door.open(Method.WATCH, metadata, monotonic(), opened)
+            self.auth_gate.open(Method.WATCH, metadata, monotonic(), opened)
         else:
             opened(b"", NO_LEADER)
 
@@ -703,7 +707,7 @@ class Node:
         if events is None:
             return  # the client has cancelled the stream
         if refusal is not None:
-            self._refuse_stream(call_id, method, refusal)
+            self._reject_stream(call_id, method, refusal)
         elif method == Method.RANGE_STREAM:
             member.range_streams.open(call_id, needs_leader, token)
         elif method == Method.LEASE_KEEP_ALIVE:
@@ -712,24 +716,24 @@ class Node:
             stream = ServerStream(call_id, method, self.engine, self.metrics)
             self.elections.observe(stream, needs_leader, member.store.accounts.sessions.user_of(token))
         elif method == Method.SNAPSHOT:
-            self.saving.open(ServerStream(call_id, method, self.engine, self.metrics), needs_leader, refusal_now)
+            self.snapshot_save.open(ServerStream(call_id, method, self.engine, self.metrics), needs_leader, refusal_now)
         else:
             member.watches.open(call_id, needs_leader, now, token)
         for event in events:
             self._take_event(event, now)
 
-    def _refuse_stream(self, call_id: int, method: int, error: EtcdError) -> None:
+    def _reject_stream(self, call_id: int, method: int, error: EtcdError) -> None:
         self.metrics.handled(method, error.grpc_code)
         self.engine.stream_close(call_id, error.grpc_code, error.message)
 
-    def _came_early(self, event: tuple[Any, ...]) -> bool:
+    def _buffer_event(self, event: tuple[Any, ...]) -> bool:
         """Buffers or handles an event for a stream that is not open yet. Returns True if the event was consumed."""
         kind, number = event[0], event[1]
         if kind == _engine.EV_CANCELLED:
             del self._opening[number]
         elif kind not in (_engine.EV_STREAM_MESSAGE, _engine.EV_STREAM_HALF_CLOSE):
             return False
-        elif len(self._opening[number]) < _EVENTS_BEFORE_OPENING:
+        elif len(self._opening[number]) < _MAX_BUFFERED_EVENTS:
             self._opening[number].append(event)
         else:
             del self._opening[number]
@@ -746,8 +750,8 @@ class Node:
         response = health_pb2.HealthCheckResponse
         return response(status=response.SERVING if self._healthy else response.NOT_SERVING)
 
-    def _health_asked(self, call_id: int, message: bytes) -> None:
-        if _wrong_health(message) is None:
+    def _health_requested(self, call_id: int, message: bytes) -> None:
+        if _health_request_error(message) is None:
             self._send_health(call_id)
         else:
             self._health_streams[call_id] = None
@@ -760,17 +764,17 @@ class Node:
             self._health_streams[call_id] = healthy
             self.engine.stream_send([(call_id, self._health().SerializeToString())])
 
-    def _tell_health(self) -> None:
+    def _broadcast_health(self) -> None:
         for call_id in list(self._health_streams):
             self._send_health(call_id)
 
 
 def _without(
-    left_out: list[bool], call_ids: list[int], messages: list[bytes], metadata: list[_engine.Metadata] | None
+    excluded: list[bool], call_ids: list[int], messages: list[bytes], metadata: list[_engine.Metadata] | None
 ) -> tuple[list[int], list[bytes], list[_engine.Metadata] | None]:
-    """Returns the calls not flagged in `left_out`. Each keeps its own message and metadata, which identify its
+    """Returns the calls not flagged in `excluded`. Each keeps its own message and metadata, which identify its
     caller."""
-    kept = [at for at, is_left_out in enumerate(left_out) if not is_left_out]
+    kept = [at for at, is_excluded in enumerate(excluded) if not is_excluded]
     return (
         [call_ids[at] for at in kept],
         [messages[at] for at in kept],
@@ -782,7 +786,7 @@ def _learner_refusal(metadata: _engine.Metadata) -> EtcdError:
     return learner_error(metadata[API_VERSION] if metadata is not None else None)
 
 
-def _wrong_health(message: bytes) -> EtcdError | None:
+def _health_request_error(message: bytes) -> EtcdError | None:
     """Returns the error for an invalid health request, or None. As in etcd, only the whole server has a health
     status."""
     try:

@@ -49,7 +49,7 @@ from raftkv_node.raft import Configuration, EntryType
 from raftkv_node.server.consensus.replica import initial_state
 from raftkv_node.server.datadir import identity as identities
 from raftkv_node.server.datadir.identity import Identity
-from raftkv_node.server.member.member import log_options, settle_snapshot
+from raftkv_node.server.member.member import log_options, resolve_snapshot_install
 from raftkv_node.server.membership.members import encode_attributes, encode_settings, peer_url, settings
 from raftkv_node.server.peers import generations as openings
 from raftkv_node.store.backend import install
@@ -63,7 +63,7 @@ class ForceError(LogError):
 
 
 @dataclass(frozen=True, slots=True)
-class Survey:
+class LossEstimate:
     """The state of this member's data, and what is known to be missing from it."""
 
     last_index: int
@@ -72,7 +72,7 @@ class Survey:
     applied: int
     configuration: Configuration
     durability: str
-    lost_ring: str = ""
+    lost_log_buffer: str = ""
     """Reason why the log buffer cannot be used. Empty if it is usable."""
     noted_loss: str = ""
     """Description of a loss that this member recorded earlier (see `losses`). Empty if there is none."""
@@ -82,10 +82,10 @@ class Survey:
         own = identity.member_id
         others = sorted(self.configuration.voters - {own}) or sorted(self.configuration.ids - {own})
         shown = ", ".join(f"{one:x}" for one in others)
-        whose = "of others after this member's" if others else "after the"
+        scope = "of others after this member's" if others else "after the"
         lines = [
             f"This makes member {own:x} of cluster {identity.cluster_id:x} a new cluster of one. What may be lost:",
-            f"  entries {whose} last one, index {self.last_index} of term {self.last_term}",
+            f"  entries {scope} last one, index {self.last_index} of term {self.last_term}",
             f"  known to be committed here: index {self.commit}; applied: index {self.applied}",
         ]
         later = self.last_index - self.commit
@@ -94,8 +94,8 @@ class Survey:
         if others:
             lines.append(f"  members that may have acknowledged more: {shown}")
         lines.append(f"  durability of this member: {self.durability}")
-        if self.lost_ring:
-            lines.append(f"  what its log buffer had and its disk has not: {self.lost_ring}")
+        if self.lost_log_buffer:
+            lines.append(f"  what its log buffer had and its disk has not: {self.lost_log_buffer}")
             lines.append(f"  (the log buffer's file, if there is one, is kept with {DAMAGED_SUFFIX} behind its name)")
         if self.noted_loss:
             lines.append(f"  what was proven lost before: {self.noted_loss}")
@@ -109,7 +109,7 @@ def is_due(config: NodeConfig, identity: Identity) -> bool:
     return config.force_new_cluster or identity.forcing is not None
 
 
-def force(config: NodeConfig, identity: Identity, say: Callable[[str], None]) -> Identity:
+def force(config: NodeConfig, identity: Identity, report: Callable[[str], None]) -> Identity:
     """Reports what may be lost and, once the loss is accepted, creates the new cluster.
 
     Returns the identity to start with. Raises :class:`ForceError` if nothing was changed, and propagates the log's
@@ -124,22 +124,22 @@ def force(config: NodeConfig, identity: Identity, say: Callable[[str], None]) ->
             )
         accepted = config.force_new_cluster_accept_loss
         if identity.forced_from and accepted in ("", f"{identity.forced_from:x}"):
-            say(
+            report(
                 f"--force-new-cluster was done before: cluster {identity.forced_from:x} is now "
                 f"{identity.cluster_id:x}; remove the flags"
             )
             return identity
-        identity = _accept(config, identity, accepted, say)
+        identity = _accept(config, identity, accepted, report)
     return finish(config, identity)
 
 
-def _accept(config: NodeConfig, identity: Identity, accepted: str, say: Callable[[str], None]) -> Identity:
+def _accept(config: NodeConfig, identity: Identity, accepted: str, report: Callable[[str], None]) -> Identity:
     lost = noted_loss(config.data_dir, identity.member_id) or ""
-    survey = replace(look(config, identity), noted_loss=lost)
+    estimate = replace(estimate_loss(config, identity), noted_loss=lost)
     own = f"{identity.cluster_id:x}"
-    if survey.configuration.voters == {identity.member_id} and not (survey.lost_ring or lost):
+    if estimate.configuration.voters == {identity.member_id} and not (estimate.lost_log_buffer or lost):
         raise ForceError("--force-new-cluster: this member is the only voter already; start it without the flag")
-    say(survey.report(identity))
+    report(estimate.report(identity))
     if not accepted:
         raise ForceError(f"nothing was changed; to accept this loss, add --force-new-cluster-accept-loss={own}")
     if accepted != own:
@@ -154,7 +154,7 @@ def new_ids(_old: Identity) -> tuple[int, int]:
     return secrets.randbits(63) | 1 << 63, secrets.randbits(63) | 1 << 63
 
 
-def look(config: NodeConfig, identity: Identity) -> Survey:
+def estimate_loss(config: NodeConfig, identity: Identity) -> LossEstimate:
     """Inspects the member's log and store.
 
     A usable log is opened as in a normal start. A log whose buffer is lost is left unchanged.
@@ -173,12 +173,12 @@ def look(config: NodeConfig, identity: Identity) -> Survey:
             store = stack.enter_context(_opened_store(config, identity))
             known = Configuration.decode(store.configuration) if store.configuration else founding
             applied = store.applied_index
-            return Survey(applied, store.applied_term, applied, applied, known, "-", refused.finding)
+            return LossEstimate(applied, store.applied_term, applied, applied, known, "-", refused.finding)
         stack.callback(log.close)
-        settle_snapshot(Files(), config.data_dir, recovered)
+        resolve_snapshot_install(Files(), config.data_dir, recovered)
         store = stack.enter_context(_opened_store(config, identity))
         found = configurations(recovered, log, store, founding)
-        return Survey(
+        return LossEstimate(
             recovered.last_index,
             recovered.last_term,
             max(recovered.hard_state.commit, store.applied_index),
@@ -227,7 +227,7 @@ def finish(config: NodeConfig, identity: Identity) -> Identity:
     )
     old_options, new_options = log_options(config, identity), log_options(config, new)
     if not adoption_begun(old_options, new_options.identity):
-        _commit_alone(config, identity, new, replace(old_options, accept_loss=True))
+        _commit_single_member(config, identity, new, replace(old_options, accept_loss=True))
     adopt_log(old_options, new_options.identity)
     identities.save(config.data_dir, new)
     for name in (openings.FILE_NAME, LOSS_FILE):
@@ -238,13 +238,13 @@ def finish(config: NodeConfig, identity: Identity) -> Identity:
     return new
 
 
-def _commit_alone(config: NodeConfig, old: Identity, new: Identity, options: LogOptions) -> None:
+def _commit_single_member(config: NodeConfig, old: Identity, new: Identity, options: LogOptions) -> None:
     """Appends a committed configuration entry in which the new member is the only member (step 2)."""
     founding = Configuration.decode(old.founding) if old.founding else Configuration()
     with contextlib.ExitStack() as stack:
         log, recovered = Log.open(options)
         stack.callback(log.close)
-        settle_snapshot(Files(), config.data_dir, recovered)
+        resolve_snapshot_install(Files(), config.data_dir, recovered)
         store = stack.enter_context(_opened_store(config, old))
         known = configurations(recovered, log, store, founding)
         if known[-1].voters == {new.member_id}:
@@ -259,37 +259,37 @@ def _commit_alone(config: NodeConfig, old: Identity, new: Identity, options: Log
         index = last_index + 1
         # Use the latest recorded peer URL, because the member may have moved since its identity was issued.
         moved = replace(new, peer_url=peer_url(known[-1], old.member_id) or new.peer_url)
-        alone = alone_configuration(known, moved).encode()
+        single = single_member_configuration(known, moved).encode()
         batch += [
             records.hard_state(term, new.member_id, index),
-            records.entry(term, index, EntryType.CONFIG, alone),
-            records.configuration(term, index, alone),
+            records.entry(term, index, EntryType.CONFIG, single),
+            records.configuration(term, index, single),
         ]
         log.append(batch)
 
 
-def alone_configuration(known: Iterable[Configuration], new: Identity) -> Configuration:
+def single_member_configuration(known: Iterable[Configuration], new: Identity) -> Configuration:
     """Returns a configuration with `new` as its only member, in which every ID from `known` is removed.
 
     For a standalone member, automatic role changes are turned off.
     """
     known = list(known)
-    gone: frozenset[int] = frozenset().union(*(one.ids | one.removed | one.members.keys() for one in known))
-    wanted = admin_pb2.Settings()
-    wanted.CopyFrom(settings(known[-1].settings))
-    wanted.ClearField("leaving")
-    wanted.ClearField("restart")
+    removed: frozenset[int] = frozenset().union(*(one.ids | one.removed | one.members.keys() for one in known))
+    desired = admin_pb2.Settings()
+    desired.CopyFrom(settings(known[-1].settings))
+    desired.ClearField("leaving")
+    desired.ClearField("restart")
     if new.operated:
-        wanted.opened = True  # the cluster has served clients before, and must do so again
-        wanted.ClearField("zones")
+        desired.opened = True  # the cluster has served clients before, and must do so again
+        desired.ClearField("zones")
     else:
-        wanted.replicas = 0
+        desired.replicas = 0
     attributes = admin_pb2.Identity(
         member_id=new.member_id, name=new.name, peer_url=new.peer_url, disk_uuid=new.disk_uuid, zone=new.zone
     )
     return Configuration(
         voters=frozenset({new.member_id}),
         members={new.member_id: encode_attributes(attributes)},
-        removed=gone,
-        settings=encode_settings(wanted),
+        removed=removed,
+        settings=encode_settings(desired),
     )

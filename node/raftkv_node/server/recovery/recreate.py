@@ -45,9 +45,9 @@ from raftkv_node.server.consensus.applier import apply_offline
 from raftkv_node.server.consensus.replica import initial_state
 from raftkv_node.server.datadir import identity as identities
 from raftkv_node.server.datadir.identity import Identity
-from raftkv_node.server.member.member import log_options, settle_snapshot
+from raftkv_node.server.member.member import log_options, resolve_snapshot_install
 from raftkv_node.server.peers import generations as openings
-from raftkv_node.server.recovery.force_new_cluster import alone_configuration, configurations
+from raftkv_node.server.recovery.force_new_cluster import configurations, single_member_configuration
 from raftkv_node.store.backend import install
 from raftkv_node.store.store import Store
 
@@ -58,32 +58,34 @@ for JSON numbers."""
 _WAIT_SECONDS: Final = 0.01
 
 
-class AnewError(LogError):
+class RecreateError(LogError):
     """Raised when `--found-anew` is rejected. Nothing was changed."""
 
     exit_code = EXIT_MISMATCH
 
 
-def found_anew(config: NodeConfig, identity: Identity, say: Callable[[str], None]) -> Identity:
+def found_anew(config: NodeConfig, identity: Identity, report: Callable[[str], None]) -> Identity:
     """Re-creates the cluster if `--found-anew` requests it or an earlier run was interrupted.
 
     Returns the resulting identity, which is unchanged if there was nothing to do.
     """
     if identity.forcing is None or not identity.forcing_disk:
-        wish = config.found_anew
-        if wish is None or identity.forcing is not None:
+        requested = config.found_anew
+        if requested is None or identity.forcing is not None:
             return identity
         if (identity.cluster_id, identity.member_id, identity.disk_uuid) == (
-            wish.cluster_id,
-            wish.member_id,
-            wish.disk_uuid,
+            requested.cluster_id,
+            requested.member_id,
+            requested.disk_uuid,
         ):
             return identity
-        _check(config, identity, wish.given_up)
-        identity = replace(identity, forcing=(wish.cluster_id, wish.member_id), forcing_disk=wish.disk_uuid)
+        _check(config, identity, requested.given_up)
+        identity = replace(
+            identity, forcing=(requested.cluster_id, requested.member_id), forcing_disk=requested.disk_uuid
+        )
         identities.save(config.data_dir, identity)
     new = _finish(config, identity)
-    say(
+    report(
         f"what member {identity.member_id:x} of cluster {identity.cluster_id:x} had is now the new cluster "
         f"{new.cluster_id:x}"
     )
@@ -92,14 +94,14 @@ def found_anew(config: NodeConfig, identity: Identity, say: Callable[[str], None
 
 def _check(config: NodeConfig, identity: Identity, given_up: int) -> None:
     if not identity.issued:
-        raise AnewError(f"--found-anew: there is no member in {config.data_dir}: this disk is empty")
+        raise RecreateError(f"--found-anew: there is no member in {config.data_dir}: this disk is empty")
     if identity.cluster_id != given_up:
-        raise AnewError(
+        raise RecreateError(
             f"--found-anew: this disk is of cluster {identity.cluster_id:016x}, not of {given_up:016x}, which was "
             "given up; nothing was changed"
         )
     if not identity.operated or identity.number != config.number:
-        raise AnewError(
+        raise RecreateError(
             f"--found-anew: this disk is of number {identity.number}, not {config.number}; nothing was changed"
         )
 
@@ -126,8 +128,8 @@ def _finish(config: NodeConfig, identity: Identity) -> Identity:
     # mistake.
     is_copy = True
     if not adoption_begun(old_options, new_options.identity):
-        old_options, is_copy = _as_it_was(old_options)
-        _settle(config, identity, new, old_options)
+        old_options, is_copy = _original_options(old_options)
+        _rewrite_state(config, identity, new, old_options)
     adopt_log(old_options, new_options.identity)
     identities.save(config.data_dir, new)
     for name in (openings.FILE_NAME, LOSS_FILE):
@@ -138,7 +140,7 @@ def _finish(config: NodeConfig, identity: Identity) -> Identity:
     return new
 
 
-def _as_it_was(options: LogOptions) -> tuple[LogOptions, bool]:
+def _original_options(options: LogOptions) -> tuple[LogOptions, bool]:
     """Returns the options for opening the log one last time under its old IDs, and whether the disk is a copy."""
     options = replace(options, accept_loss=True)
     owner = recorded_owner(options)
@@ -149,12 +151,12 @@ def _as_it_was(options: LogOptions) -> tuple[LogOptions, bool]:
     return replace(options, identity=place, adr_path=None, minimum_durability=Level.PROCESS), True
 
 
-def _settle(config: NodeConfig, old: Identity, new: Identity, options: LogOptions) -> None:
+def _rewrite_state(config: NodeConfig, old: Identity, new: Identity, options: LogOptions) -> None:
     """Applies the log, stores the new configuration and revision, and restarts the log after them (steps 2 and 3)."""
     with contextlib.ExitStack() as stack:
         log, recovered = Log.open(options)
         stack.callback(log.close)
-        settle_snapshot(Files(), config.data_dir, recovered)
+        resolve_snapshot_install(Files(), config.data_dir, recovered)
         founding = Configuration.decode(old.founding) if old.founding else Configuration()
         store = Store.open(config.data_dir / install.BACKEND, quota_backend_bytes=config.quota_backend_bytes)
         try:
@@ -162,14 +164,14 @@ def _settle(config: NodeConfig, old: Identity, new: Identity, options: LogOption
             if not store.configuration or Configuration.decode(store.configuration).voters != {new.member_id}:
                 if store.applied_index <= recovered.last_index:
                     for entry in initial_state(recovered, log, store, founding).entries:
-                        _wait_for_room(store)
+                        _wait_for_backend(store)
                         apply_offline(store, entry)
-                alone = alone_configuration(known, new)
+                single = single_member_configuration(known, new)
                 store.begin_anew(
                     store.applied_index + 1,
                     max(recovered.hard_state.term, store.applied_term) + 1,
-                    alone.encode(),
-                    sorted(alone.removed),
+                    single.encode(),
+                    sorted(single.removed),
                     store.revision + REVISION_STEP,
                 )
             store.set_durable_index(store.applied_index)
@@ -188,6 +190,6 @@ def _settle(config: NodeConfig, old: Identity, new: Identity, options: LogOption
             )
 
 
-def _wait_for_room(store: Store) -> None:
+def _wait_for_backend(store: Store) -> None:
     while store.backpressure and store.failed is None:
         sleep(_WAIT_SECONDS)

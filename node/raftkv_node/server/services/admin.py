@@ -24,17 +24,17 @@ from raftkv_node.server.membership.configuration_changes import is_caught_up
 from raftkv_node.server.membership.members import (
     attributes,
     bootstrap_configuration,
+    desired_settings,
     encode_attributes,
     encode_settings,
     from_proto,
     role_settings,
     settings,
     to_proto,
-    wished_settings,
     zones,
 )
 from raftkv_node.server.membership.preference import MAX_ZONE_CHARACTERS, LeaderPreference
-from raftkv_node.server.membership.roles import wished_number
+from raftkv_node.server.membership.roles import desired_voter_count
 from raftkv_node.server.membership.tickets import HOLD_SECONDS, VALID_SECONDS
 from raftkv_node.server.runtime import versions
 from raftkv_node.server.runtime.calls import Call
@@ -172,7 +172,7 @@ class AdminService(UnaryService):
         initial_configuration = b""
         if request.identity.member_id:
             initial_configuration = bootstrap_configuration(
-                request.identity, wished_settings(request.settings, b"")
+                request.identity, desired_settings(request.settings, b"")
             ).encode()
         self._issue(call, from_proto(request.identity, initial_configuration), admin_pb2.BootstrapResponse())
 
@@ -227,14 +227,14 @@ class AdminService(UnaryService):
             return
 
         if member.feature_level < SINCE_0_2:  # below this level, the log also has no timestamps
-            call.error(member.too_early("ReadLog", SINCE_0_2))
+            call.error(member.feature_level_error("ReadLog", SINCE_0_2))
             return
 
         def respond(error: EtcdError | None) -> None:
             if error is not None:
                 call.error(error)
             else:
-                member.archives.entries(call, request, member.store, milliseconds)
+                member.admin_reads.entries(call, request, member.store, milliseconds)
 
         member.reads.add(respond, now)
 
@@ -243,7 +243,7 @@ class AdminService(UnaryService):
         if member is None:
             call.error(NO_LEADER)
         else:
-            member.archives.snapshot(call, request, now)
+            member.admin_reads.snapshot(call, request, now)
 
     def _change(self, call: Call, change: ConfigurationChange, decided_at: int, now: float) -> None:
         member = self._require_leader(call)
@@ -283,7 +283,7 @@ class AdminService(UnaryService):
         member = self._require_leader(call)
         if member is None:
             return
-        desired = wished_settings(request.settings, member.configuration.settings)
+        desired = desired_settings(request.settings, member.configuration.settings)
         if desired.max_voters > 9 or (desired.max_voters and desired.max_voters % 2 == 0):
             call.error(EtcdError(INVALID_ARGUMENT, "raftkv: max_voters is odd, 1 to 9"))
             return
@@ -314,7 +314,7 @@ class AdminService(UnaryService):
             call.error(NO_LEADER)
             return
         watched = member.watches.watched(MAX_EXAMINED_WATCHES)
-        member.archives.contents(call, request, member.store, watched, member.watches.hub.watchers_total)
+        member.admin_reads.contents(call, request, member.store, watched, member.watches.hub.watchers_total)
 
     def _restart_ticket(self, call: Call, request: admin_pb2.RestartTicketRequest, now: float) -> None:
         """Grants permission to restart a member, or responds with the reason for denying it (M11)."""
@@ -438,12 +438,14 @@ def configuration_response(member: Member, now: float) -> admin_pb2.GetConfigura
         commit_index=raft.commit_index,
         removed=sorted(committed.removed),
         settings=settings(committed.settings),
-        wished_voters=wished_number(desired, committed.ids),
+        wished_voters=desired_voter_count(desired, committed.ids),
     )
     if response.settings.HasField("restart"):
         response.restart.CopyFrom(response.settings.restart)
         response.settings.ClearField("restart")
-    response.next_feature_level, response.level_waits_for, response.level_rises_in_seconds = member.levels.outlook(now)
+    response.next_feature_level, response.level_waits_for, response.level_rises_in_seconds = member.levels.level_status(
+        now
+    )
     states, runs = raft.status().members, member.admission.runs
     election_ticks = raft.config.election_ticks
     zone_of = zones(committed)
@@ -471,5 +473,5 @@ def _role(member: Member, configuration: Configuration, member_id: int) -> admin
     if configuration.is_voter(member_id):
         return admin_pb2.ROLE_VOTER
     desired = role_settings(configuration.settings)
-    waiting = desired.replicas > 0 and wished_number(desired, configuration.ids) <= len(configuration.voters)
+    waiting = desired.replicas > 0 and desired_voter_count(desired, configuration.ids) <= len(configuration.voters)
     return admin_pb2.ROLE_STANDBY if member_id in configuration.standbys or waiting else admin_pb2.ROLE_LEARNER

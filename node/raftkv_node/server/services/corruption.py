@@ -22,7 +22,7 @@ from raftkv_node.api.errors import TIMEOUT
 from raftkv_node.api.methods import Method
 from raftkv_node.config import NodeConfig
 from raftkv_node.pb import rpc_pb2
-from raftkv_node.server.consensus.writes import NOBODY
+from raftkv_node.server.consensus.writes import NO_CALL
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.runtime.calls import Call, respond_with
 from raftkv_node.server.runtime.log import Logger
@@ -220,7 +220,7 @@ class CorruptionChecks:
             request = rpc_pb2.AlarmRequest(
                 action=rpc_pb2.AlarmRequest.ACTIVATE, memberID=member_id, alarm=rpc_pb2.CORRUPT
             ).SerializeToString()
-            member.writes.accept(commands.ALARM, [NOBODY], [request], monotonic(), member.as_root)
+            member.writes.accept(commands.ALARM, [NO_CALL], [request], monotonic(), member.as_root)
 
     # -- check at startup ----------------------------------------------------------------------------------------------
 

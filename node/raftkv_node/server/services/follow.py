@@ -21,7 +21,7 @@ KEYS_PER_PAGE: Final = 2000
 def propose_step(member: Member, call: Call, step: admin_pb2.FollowStep, now: float) -> None:
     """Proposes a replication step. The call is answered when the step is applied."""
     if member.feature_level < commands.LEVELS[commands.FOLLOW]:
-        call.error(member.too_early("Follow", commands.LEVELS[commands.FOLLOW]))
+        call.error(member.feature_level_error("Follow", commands.LEVELS[commands.FOLLOW]))
     elif isinstance(call, ClientCall):
         step.DiscardUnknownFields()
         if member.writes.accept(commands.FOLLOW, [call.call_id], [step.SerializeToString()], now):

@@ -207,7 +207,7 @@ class KVService:
         """Hands a read that needs the backend to a worker thread, which sends the response."""
         job = cold_job(cold, method, call_id, self._answers)
         if isinstance(request, rpc_pb2.RangeRequest):
-            job = self._member.range_answers.job_for(job, cold, call_id, request, user)
+            job = self._member.chunked_ranges.job_for(job, cold, call_id, request, user)
         try:
             self._workers.submit(job)
             self._metrics.handled(method, 0)

@@ -97,7 +97,7 @@ class LeaseService(UnaryService):
             return
         response = rpc_pb2.LeaseTimeToLiveResponse(ID=lease, TTL=-1)
         if lease in leases:
-            response.TTL = self._member.lessor.whole_seconds_left(lease, now)
+            response.TTL = self._member.lessor.remaining_ttl(lease, now)
             response.grantedTTL = leases.ttls[lease]
             if request.keys:
                 response.keys.extend(leases.keys(lease))
@@ -121,7 +121,7 @@ class LeaseService(UnaryService):
         except EtcdError as denied:
             call.error(denied)
             return
-        leases = self._member.lessor.by_end(now)
+        leases = self._member.lessor.by_expiry(now)
         keys = [] if permissions is None else list(self._member.store.leases.lease_of)
         if len(leases) + len(keys) <= MAX_INLINE_ITEMS:
             if _may_read_all(permissions, keys):

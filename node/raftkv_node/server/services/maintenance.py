@@ -99,7 +99,7 @@ class MaintenanceService(MemberService):
     def _errors(self) -> list[str]:
         """Returns the errors for a Status response, in etcd's exact format."""
         errors = [] if self._member.leader_id else [NO_LEADER.message]
-        alarms = sorted(self._member.alarms.standing)
+        alarms = sorted(self._member.alarms.active)
         return errors + [f"memberID:{member} alarm:{alarm_name(alarm)} " for alarm, member in alarms]
 
     def _hash(self, call: Call, _request: rpc_pb2.HashRequest, _now: float) -> None:
@@ -152,7 +152,7 @@ class MaintenanceService(MemberService):
 
     def _alarms(self, alarm_type: int) -> rpc_pb2.AlarmResponse:
         """Returns the active alarms of type `alarm_type`, or all of them if `alarm_type` is NONE."""
-        active = self._member.alarms.standing
+        active = self._member.alarms.active
         return alarm_response([alarm for alarm in active if alarm_type in (rpc_pb2.NONE, alarm[0])])
 
     def _change_below_level(self, call: Call, request: rpc_pb2.AlarmRequest, received_at: float) -> None:
@@ -166,7 +166,7 @@ class MaintenanceService(MemberService):
         elif in_time and self._member.level_may_rise and len(self._deferred_alarms) < MAX_DEFERRED_ALARMS:
             self._deferred_alarms.append((call, request, received_at))
         else:
-            call.error(self._member.too_early("Alarm", commands.LEVELS[commands.ALARM]))
+            call.error(self._member.feature_level_error("Alarm", commands.LEVELS[commands.ALARM]))
 
     # -- operations that etcd needs and RaftKV does not ----------------------------------------------------------------
 

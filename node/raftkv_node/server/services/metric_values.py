@@ -10,8 +10,8 @@ from raftkv_node.releases import FEATURE_LEVEL
 from raftkv_node.server.consensus.alarms import alarm_name
 from raftkv_node.server.member.member import Member
 from raftkv_node.server.membership.members import role_settings
-from raftkv_node.server.membership.preference import MoveCause
-from raftkv_node.server.membership.roles import Cause, wished_number
+from raftkv_node.server.membership.preference import TransferCause
+from raftkv_node.server.membership.roles import Cause, desired_voter_count
 from raftkv_node.server.metrics.collector import ETCD_BUCKETS, Gauges, Histogram
 from raftkv_node.server.runtime import versions
 from raftkv_node.server.services.admin import log_buffer_bytes, own_role
@@ -118,18 +118,18 @@ def _roles(result: Gauges, member: Member) -> None:
         {(name,): float(own == role) for name, role in _ROLES.items()},
     )
     result.values["raftkv_voters"] = float(len(configuration.voters))
-    result.values["raftkv_voters_wished"] = float(wished_number(wanted, configuration.ids))
+    result.values["raftkv_voters_wished"] = float(desired_voter_count(wanted, configuration.ids))
     result.values["raftkv_standbys"] = float(len(configuration.standbys))
-    promotions, moves = member.changes.promotions, member.moves
+    promotions, transfers = member.changes.promotions, member.transfers
     result.labelled_counters["raftkv_role_changes"] = (
         ("cause",),
         {(str(cause),): float(promotions.get(cause, 0)) for cause in Cause},
     )
     result.labelled_counters["raftkv_leader_moves"] = (
         ("cause",),
-        {(str(cause),): float(moves.moved.get(cause, 0)) for cause in MoveCause},
+        {(str(cause),): float(transfers.moved.get(cause, 0)) for cause in TransferCause},
     )
-    result.counters["raftkv_leader_moves_failed"] = float(moves.failed)
+    result.counters["raftkv_leader_moves_failed"] = float(transfers.failed)
 
 
 def _log(result: Gauges, member: Member) -> None:
@@ -217,17 +217,17 @@ def _store(result: Gauges, member: Member) -> None:
     result.values["raftkv_follows_silent_seconds"] = monotonic() - store.following.heard_at if store.follows else 0.0
     result.labelled["raftkv_alarm"] = (
         ("Alarm", "Member"),
-        {(alarm_name(alarm), f"{one:x}"): 1.0 for alarm, one in member.alarms.standing},
+        {(alarm_name(alarm), f"{one:x}"): 1.0 for alarm, one in member.alarms.active},
     )
     result.counters["raftkv_corruption_checks"] = float(member.metrics.corruption_checks)
     result.values["raftkv_leases"] = float(len(store.leases))
     result.counters["etcd_debugging_lease_granted"] = float(store.leases.granted_total)
-    result.counters["etcd_debugging_lease_revoked"] = float(store.leases.ended_total)
+    result.counters["etcd_debugging_lease_revoked"] = float(store.leases.expired_total)
     result.counters["etcd_debugging_lease_renewed"] = float(member.lessor.renewed_total)
-    result.counters["etcd_debugging_server_lease_expired"] = float(member.lessor.ended_total)
+    result.counters["etcd_debugging_server_lease_expired"] = float(member.lessor.expired_total)
     result.counters["etcd_debugging_mvcc_events"] = float(hub.events_total)
     result.counters["raftkv_apply_cache_misses"] = float(store.cache_misses_total)
-    result.counters["raftkv_apply_fetched_records"] = float(member.ahead.fetched_total)
+    result.counters["raftkv_apply_fetched_records"] = float(member.prefetcher.fetched_total)
 
 
 def _prefixes(result: Gauges, stats: dict[bytes, PrefixStats]) -> None:

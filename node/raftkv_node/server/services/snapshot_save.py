@@ -88,7 +88,9 @@ class SnapshotService:
 
         The empty request may arrive much later, so `authorize` is called then to check the user again.
         """
-        self._member.stepped.begin(stream, self._save(stream, authorize), may_wait=True, needs_leader=needs_leader)
+        self._member.multi_step_calls.begin(
+            stream, self._save(stream, authorize), may_wait=True, needs_leader=needs_leader
+        )
 
     def _save(self, stream: ServerStream, authorize: Callable[[], EtcdError | None]) -> Steps[bytes]:
         yield stream.request

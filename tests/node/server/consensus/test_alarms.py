@@ -15,7 +15,7 @@ import grpc
 import pytest
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from raftkv_node.raft import ConfigurationChange, Entry, EntryType, initial_configuration
-from raftkv_node.server.consensus.alarms import AGAIN_SECONDS, SILENT_SECONDS, ClusterAlarms
+from raftkv_node.server.consensus.alarms import DISCONNECTED_SECONDS, RETRY_SECONDS, ClusterAlarms
 from raftkv_node.server.consensus.applier import Applier
 from raftkv_node.server.consensus.quota import Quota
 from raftkv_node.server.metrics.collector import Metrics
@@ -152,7 +152,7 @@ def applying(store: Store) -> Callable[[EntryType, bytes], None]:
     """A member's applier as it is when its process begins."""
     replica: Any = SimpleNamespace(committed=deque(), applied=lambda index: None, installing=False)
     nobody: Any = SimpleNamespace(find=lambda seq: None, settle=lambda seq: None, passed=lambda index, term: [])
-    ahead: Any = SimpleNamespace(ready=lambda entry: True, take=lambda entry: (None, {}))
+    prefetcher: Any = SimpleNamespace(ready=lambda entry: True, take=lambda entry: (None, {}))
     applier = Applier(
         1,
         store=store,
@@ -160,10 +160,10 @@ def applying(store: Store) -> Callable[[EntryType, bytes], None]:
         writes=nobody,
         answers=nobody,
         metrics=Metrics(),
-        ahead=ahead,
+        prefetcher=prefetcher,
         notify=lambda events: None,
         count_origin=lambda origin, number: None,
-        term_begins=lambda term: None,
+        on_new_term=lambda term: None,
     )
 
     def apply(kind: EntryType, data: bytes) -> None:
@@ -216,7 +216,7 @@ def test_nothing_is_proposed_before_the_cluster_is_there(turns: Turns) -> None:
 
 def test_a_lost_alarm_is_proposed_again_but_not_with_every_tick(turns: Turns) -> None:
     turns.quota.exceeded = turns.lost = True
-    for tenth in range(int(AGAIN_SECONDS * 20) + 2):
+    for tenth in range(int(RETRY_SECONDS * 20) + 2):
         turns.alarms.tick(1 + tenth / 10, 1, False, ())
     assert len(turns.proposed) == 3
 
@@ -249,8 +249,8 @@ def test_the_leader_withdraws_what_a_silent_member_has_raised(turns: Turns) -> N
     turns.raised(4, commands.ALARM)
     look: Callable[[float, bool], None] = lambda now, leads: turns.alarms.tick(now, 1, leads, {2})  # noqa: E731
     look(1, True)
-    look(1 + SILENT_SECONDS - 0.1, True)
-    look(1 + SILENT_SECONDS, False)
+    look(1 + DISCONNECTED_SECONDS - 0.1, True)
+    look(1 + DISCONNECTED_SECONDS, False)
     assert turns.proposed == []
-    look(1 + SILENT_SECONDS, True)
+    look(1 + DISCONNECTED_SECONDS, True)
     assert [(one.memberID, one.action) for one in turns.proposed] == [(3, Alarm.DEACTIVATE)]

@@ -260,10 +260,10 @@ def test_a_commit_that_a_member_cannot_be_told_costs_one_try(lone: Lone, monkeyp
     member = lone.member
     monkeypatch.setattr(type(member.raft), "commit_untold", property(lambda _raft: True))
     lone.put()
-    assert member.tell_commit_at is not None
+    assert member.send_commit_at is not None
     lone.turn(0.01)
     for _ in range(3):
-        assert member.tell_commit_at is None, "it would be due at once, again and again"
+        assert member.send_commit_at is None, "it would be due at once, again and again"
         lone.turn(0.01)
     lone.put()
-    assert member.tell_commit_at is not None, "the next commit is another one"
+    assert member.send_commit_at is not None, "the next commit is another one"

@@ -17,7 +17,7 @@ from raftkv_node.pb import rpc_pb2
 from raftkv_node.raft import Entry, EntryType
 from raftkv_node.server.consensus import prefetch as server_ahead
 from raftkv_node.server.consensus.applier import Applier
-from raftkv_node.server.consensus.prefetch import Ahead
+from raftkv_node.server.consensus.prefetch import Prefetcher
 from raftkv_node.server.consensus.writes import WriteLimits, Writes
 from raftkv_node.server.metrics.collector import Metrics
 from raftkv_node.store import Store, commands
@@ -88,7 +88,7 @@ class Bench:
         self.replica: Any = SimpleNamespace(committed=deque(), applied=lambda index: None, installing=False)
         pool: Any = self.pool
         answers: Any = self.answers
-        self.ahead = Ahead(OWN, self.store, self.writes, pool, lambda: self.now)
+        self.prefetcher = Prefetcher(OWN, self.store, self.writes, pool, lambda: self.now)
         self.applier = Applier(
             OWN,
             store=self.store,
@@ -96,10 +96,10 @@ class Bench:
             writes=self.writes,
             answers=answers,
             metrics=Metrics(),
-            ahead=self.ahead,
+            prefetcher=self.prefetcher,
             notify=self.events.extend,
             count_origin=lambda origin, number: None,
-            term_begins=lambda term: None,
+            on_new_term=lambda term: None,
         )
         self.index = 0
         self.calls = 0
@@ -137,7 +137,7 @@ class Bench:
             self.writes.accept(KINDS[type(request)], [self.calls], [request.SerializeToString()], 0.0)
         proposal = self.writes.take(0.0)
         entry = self.entry(OWN, proposal.first_seq, requests)
-        self.ahead.look([entry])
+        self.prefetcher.examine([entry])
         self.replica.committed.append((entry, monotonic()))
         return ids
 
@@ -180,7 +180,7 @@ def test_d17_a_cold_previous_value_is_fetched_before_its_turn(bench: Bench) -> N
     assert not bench.apply()
     assert put(bench.answers.answers[call]).prev_kv.value == VALUE
     assert bench.misses == 0
-    assert bench.ahead.held_bytes == 0
+    assert bench.prefetcher.held_bytes == 0
 
 
 def test_d17_apply_waits_for_a_fetch_and_turns_go_on(bench: Bench) -> None:
@@ -315,11 +315,11 @@ def test_d17_nothing_is_parsed_while_everything_fits_the_cache(tmp_path: Path) -
     try:
         assert not store.may_be_cold
         pool: Any = Pool()
-        ahead = Ahead(OWN, store, Writes(1, WriteLimits(), 5.0), pool)
+        prefetcher = Prefetcher(OWN, store, Writes(1, WriteLimits(), 5.0), pool)
         entry = Entry(1, 1, EntryType.NORMAL, b"not even a batch")
-        ahead.look([entry])
-        assert ahead.ready(entry)
-        assert ahead.take(entry) == (None, None)
+        prefetcher.examine([entry])
+        assert prefetcher.ready(entry)
+        assert prefetcher.take(entry) == (None, None)
     finally:
         store.close(commit=False)
 
@@ -363,7 +363,7 @@ def test_d17_apply_does_not_wait_for_ever(bench: Bench) -> None:
     assert put(bench.answers.answers[call]).prev_kv.value == VALUE
     assert bench.misses == 1
     bench.pool.run()
-    assert bench.ahead.held_bytes == 0, "what comes too late is thrown away"
+    assert bench.prefetcher.held_bytes == 0, "what comes too late is thrown away"
 
 
 def test_d17_a_read_that_has_begun_is_waited_for_longer(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -402,22 +402,22 @@ def test_d17_a_full_pool_is_no_reason_to_wait(bench: Bench) -> None:
 def test_d17_fetching_ahead_is_bounded(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
     entries = [
         bench.entry(OTHER, 1, [rpc_pb2.PutRequest(key=b"k%03d" % (n % KEYS), ignore_value=True)])
-        for n in range(2 * server_ahead.MAX_ENTRIES_AHEAD)
+        for n in range(2 * server_ahead.MAX_PREFETCH_ENTRIES)
     ]
-    bench.ahead.look(entries)
+    bench.prefetcher.examine(entries)
     assert bench.pool.fetches == server_ahead.MAX_FETCHES
     bench.pool.run()
     monkeypatch.setattr(server_ahead, "MAX_HELD_BYTES", 1)
-    bench.ahead.look(entries)
+    bench.prefetcher.examine(entries)
     assert bench.pool.fetches == server_ahead.MAX_FETCHES
     monkeypatch.undo()
     bench.replica.committed.extend((entry, monotonic()) for entry in entries)
     while bench.replica.committed:
         bench.apply()
-        assert len(bench.ahead._plans) <= server_ahead.MAX_ENTRIES_AHEAD
+        assert len(bench.prefetcher._plans) <= server_ahead.MAX_PREFETCH_ENTRIES
         bench.pool.run()
     assert bench.misses == 0
-    assert bench.ahead.held_bytes == 0
+    assert bench.prefetcher.held_bytes == 0
 
 
 def test_d17_one_entry_is_bounded_in_records_and_bytes(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -440,7 +440,7 @@ def test_d17_one_entry_is_bounded_in_records_and_bytes(bench: Bench, monkeypatch
 
 def test_d17_an_entry_that_was_replaced_is_looked_at_again(bench: Bench) -> None:
     old = bench.entry(OTHER, 1, [rpc_pb2.PutRequest(key=b"k003", ignore_value=True)])
-    bench.ahead.look([old])
+    bench.prefetcher.examine([old])
     bench.pool.run()
     request = rpc_pb2.PutRequest(key=b"k004", ignore_value=True)
     data = commands.encode_batch(OTHER, 1, [commands.PUT], [request.SerializeToString()])
@@ -452,7 +452,7 @@ def test_d17_an_entry_that_was_replaced_is_looked_at_again(bench: Bench) -> None
     versions = [bench.store.mvcc.index.entries[key].version for key in (b"k003", b"k004")]
     assert versions == [1, 2], "the old entry was not applied, neither by its bytes nor by its parsed requests"
     assert bench.misses == 0
-    assert bench.ahead.held_bytes == 0
+    assert bench.prefetcher.held_bytes == 0
 
 
 def test_d17_what_waits_for_its_commit_is_taken_along(bench: Bench) -> None:

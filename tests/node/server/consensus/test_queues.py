@@ -14,8 +14,8 @@ from raftkv_node.api.errors import (
     TIMEOUT_WAITING_FOR_APPLIED_INDEX,
 )
 from raftkv_node.raft import ReadFailureReason
-from raftkv_node.server.consensus.reads import MAX_TRIES_IN_FLIGHT, Reads
-from raftkv_node.server.consensus.writes import NOBODY, WriteLimits, Writes
+from raftkv_node.server.consensus.reads import MAX_ATTEMPTS_IN_FLIGHT, Reads
+from raftkv_node.server.consensus.writes import NO_CALL, WriteLimits, Writes
 from raftkv_node.store.commands import CALLER, DELETE_RANGE, PUT
 from raftkv_node.store.errors import TOO_MANY_REQUESTS, EtcdError
 
@@ -58,11 +58,11 @@ def test_an_entry_says_whose_requests_it_has() -> None:
     queue.accept(PUT, [4, 5, 6, 7], [b"d", b"e", b"f", b"g"], 0.0)
     first = queue.take(0.0)
     assert (first.call_ids, first.payloads) == (
-        [NOBODY, 1, 2, NOBODY, 3, NOBODY, 4, 5, 6], [b"ann", b"a", b"b", b"bob", b"c", b"", b"d", b"e", b"f"],
+        [NO_CALL, 1, 2, NO_CALL, 3, NO_CALL, 4, 5, 6], [b"ann", b"a", b"b", b"bob", b"c", b"", b"d", b"e", b"f"],
     )  # fmt: skip
     assert first.kinds == bytes((CALLER, PUT, DELETE_RANGE, CALLER, PUT, CALLER, PUT, PUT, PUT))
     assert (queue.waiting, queue.pending) == (1, 9)
-    queue.propose_again(first.first_seq)
+    queue.requeue(first.first_seq)
     assert (queue.waiting, queue.pending) == (7, 0)
     again = queue.take(0.0)
     assert (again.call_ids, again.kinds, again.payloads) == (first.call_ids, first.kinds, first.payloads)
@@ -128,7 +128,7 @@ def test_m16_what_a_later_term_passes_over_is_proposed_again_and_nothing_else() 
     queue.accept(PUT, [1, 2], [b"a", b"b"], 0.0)
     queue.accept(DELETE_RANGE, [3], [b"c"], 0.0)
     forwarded = queue.take(0.0)
-    forwarded.handed_term = 3
+    forwarded.submitted_term = 3
     queue.accept(PUT, [4], [b"d"], 1.0)
     own = queue.take(1.0)
     queue.appended(own, term=3, index=12)
@@ -152,7 +152,7 @@ def test_m16_what_was_handed_over_in_this_term_or_not_yet_waits_for_its_fate() -
     queue.accept(PUT, [1], [b"a"], 0.0)
     entry = queue.take(0.0)
     assert queue.passed(1, term=8) == []
-    entry.handed_term = 8
+    entry.submitted_term = 8
     assert queue.passed(2, term=8) == []
     assert queue.settle(entry.first_seq) is entry
 
@@ -163,7 +163,7 @@ def test_m16_where_entries_are_skipped_nobody_can_know_the_fate() -> None:
     queue.passed_index = 9
     queue.accept(PUT, [1, 2], [b"a", b"b"], 0.0)
     entry = queue.take(0.0)
-    entry.handed_term = 3
+    entry.submitted_term = 3
     assert queue.passed(50, term=4) == [(1, TIMEOUT_LEADER_FAILURE), (2, TIMEOUT_LEADER_FAILURE)]
     assert (queue.pending, queue.waiting) == (0, 0)
     assert queue.settle(entry.first_seq) is None
@@ -213,9 +213,9 @@ def test_reads_of_a_turn_share_one_question_and_wait_for_the_applied_index() -> 
     reads, first, second = Reads(7.0), Answered(), Answered()
     reads.add(first, 0.0)
     reads.add(second, 0.0)
-    context = reads.next_try(0.0, has_leader=True)
+    context = reads.next_attempt(0.0, has_leader=True)
     assert context is not None
-    assert reads.next_try(0.0, has_leader=True) is None
+    assert reads.next_attempt(0.0, has_leader=True) is None
     assert reads.confirmed(context, index=5, now=0.25) == 0.25
     reads.serve(applied=4)
     assert first.told == []
@@ -228,10 +228,10 @@ def test_a_late_answer_to_an_earlier_try_is_nobodys() -> None:
     """A context is never used twice: an answer may be older than the read that it would be taken for."""
     reads, answered = Reads(7.0), Answered()
     reads.add(answered, 0.0)
-    first = reads.next_try(0.0, has_leader=True)
+    first = reads.next_attempt(0.0, has_leader=True)
     assert first is not None
     reads.failed(first, ReadFailureReason.LEADER_CHANGED, 0.0)
-    second = reads.next_try(0.0, has_leader=True)
+    second = reads.next_attempt(0.0, has_leader=True)
     assert second is not None
     assert second != first
     assert reads.confirmed(first, index=1, now=0.0) is None
@@ -245,11 +245,11 @@ def test_a_late_answer_to_an_earlier_try_is_nobodys() -> None:
 def test_reads_are_asked_again_until_their_time_is_up() -> None:
     reads, answered = Reads(7.0), Answered()
     reads.add(answered, 0.0)
-    assert reads.next_try(0.0, has_leader=False) is None
+    assert reads.next_attempt(0.0, has_leader=False) is None
     contexts = set()
     for second in range(7):
         reads.expire(float(second))
-        context = reads.next_try(float(second), has_leader=True)
+        context = reads.next_attempt(float(second), has_leader=True)
         assert context is not None
         contexts.add(context)
     assert len(contexts) == 7
@@ -261,15 +261,15 @@ def test_reads_are_asked_again_until_their_time_is_up() -> None:
 
 def test_few_questions_are_under_way_at_once() -> None:
     reads = Reads(7.0)
-    for number in range(MAX_TRIES_IN_FLIGHT + 2):
+    for number in range(MAX_ATTEMPTS_IN_FLIGHT + 2):
         reads.add(Answered(), 0.0)
-        assert (reads.next_try(0.0, has_leader=True) is not None) == (number < MAX_TRIES_IN_FLIGHT)
+        assert (reads.next_attempt(0.0, has_leader=True) is not None) == (number < MAX_ATTEMPTS_IN_FLIGHT)
 
 
 def test_reads_that_wait_for_the_applied_index_end_in_time_too() -> None:
     reads, answered = Reads(7.0), Answered()
     reads.add(answered, 0.0)
-    context = reads.next_try(0.0, has_leader=True)
+    context = reads.next_attempt(0.0, has_leader=True)
     assert context is not None
     reads.confirmed(context, index=100, now=0.0)
     reads.expire(7.0)
@@ -285,7 +285,7 @@ def test_a_call_ends_by_its_own_time_and_not_by_that_of_one_long_before_it() -> 
         reads.add(partial(ended.__setitem__, name), came)
     reads.expire(7.0)
     assert ended == {"first": TIMEOUT, "with it": TIMEOUT}
-    context = reads.next_try(7.1, True)
+    context = reads.next_attempt(7.1, True)
     assert context is not None
     reads.confirmed(context, 1, 7.2)
     reads.serve(1)

@@ -77,28 +77,28 @@ def test_the_alarm_stands_until_what_was_refused_would_be_taken() -> None:
     store: Any = SimpleNamespace(quota_bytes=100_000, db_size_in_use_bytes=0)
     store.exceeds_quota = lambda cost: cost > room
     quota = Quota(store, Logger(stream=lines))
-    quota.look()
+    quota.check()
     assert (quota.exceeded, lines.getvalue()) == (False, "")
     quota.refused(1200)
     assert quota.exceeded
     room = 1199
-    quota.look()
+    quota.check()
     assert quota.exceeded, "a client that tries again is refused again"
     room = 1200
-    quota.look()
+    quota.check()
     assert not quota.exceeded
     room = 1100
-    quota.look()
+    quota.check()
     assert not quota.exceeded, "what was refused once does not count for ever"
     room = -1
-    quota.look()
+    quota.check()
     assert quota.exceeded, "full before anybody was refused"
     assert len(lines.getvalue().splitlines()) == 3
     room = 0
-    quota.look()
+    quota.check()
     quota.refused(store.quota_bytes)
     room = store.quota_bytes // 5
-    quota.look()
+    quota.check()
     assert not quota.exceeded, "a request that no empty backend would take does not keep it up"
 
 

@@ -21,7 +21,7 @@ from raftkv_node.raft import (
     initial_configuration,
 )
 from raftkv_node.raft.messages import EntryBlock
-from raftkv_node.server.consensus.replica import FOLLOWER_WINDOW_BYTES, EntriesGone, Replica
+from raftkv_node.server.consensus.replica import FOLLOWER_WINDOW_BYTES, EntriesUnavailable, Replica
 from raftkv_node.server.metrics.collector import Metrics
 
 from tests.support.server.processes import wait_until
@@ -157,7 +157,7 @@ def test_old_entries_are_found_however_large_the_one_before_them_is(tmp_path: Pa
             found = replica._read(FetchRequest(2, first, 1000))
             assert found.previous_term == (1 if first > 1 else 0)
             assert [one.index for one in found.entries] == [first]
-        with pytest.raises(EntriesGone, match="entry 5"):
+        with pytest.raises(EntriesUnavailable, match="entry 5"):
             replica._read(FetchRequest(2, 5, 1000))
     finally:
         log.close(clean=False)

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from raftkv_node.raft import NotLeaderError
 from raftkv_node.server.consensus import timestamps
-from raftkv_node.server.consensus.timestamps import TimeMarks
+from raftkv_node.server.consensus.timestamps import Timestamps
 from raftkv_node.store import commands
 
 
@@ -39,7 +39,7 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> SimpleNamespace:
 
 def test_the_time_is_told_behind_what_is_new_and_once_a_second(clock: SimpleNamespace) -> None:
     raft, store = _Raft(), SimpleNamespace(applied_term=2, newest_time=0)
-    marks = TimeMarks(raft, store)  # type: ignore[arg-type]
+    marks = Timestamps(raft, store)  # type: ignore[arg-type]
     marks.tick(1.0, 1)
     assert raft.proposed == []  # what the leader before has said may not be applied here yet
     store.applied_term = 3
@@ -60,7 +60,7 @@ def test_the_time_is_told_behind_what_is_new_and_once_a_second(clock: SimpleName
 
 def test_the_time_never_goes_back(clock: SimpleNamespace) -> None:
     raft, store = _Raft(), SimpleNamespace(applied_term=3, newest_time=5000)
-    marks = TimeMarks(raft, store)  # type: ignore[arg-type]
+    marks = Timestamps(raft, store)  # type: ignore[arg-type]
     marks.tick(1.0, 1)
     assert raft.proposed == []
     clock.milliseconds = 5001
@@ -73,4 +73,4 @@ def test_the_time_never_goes_back(clock: SimpleNamespace) -> None:
 def test_a_leader_that_was_deposed_is_no_error(clock: SimpleNamespace) -> None:
     raft, store = _Raft(), SimpleNamespace(applied_term=3, newest_time=0)
     raft.leads = False
-    TimeMarks(raft, store).tick(1.0, 1)  # type: ignore[arg-type]
+    Timestamps(raft, store).tick(1.0, 1)  # type: ignore[arg-type]

@@ -182,8 +182,8 @@ def test_bad_input_and_clients_that_take_no_answers_end_their_own_stream_only(
 def test_a_round_of_another_member_is_answered_in_its_order_or_refused(member: Follower) -> None:
     answers: list[Any] = []
     call: Any = SimpleNamespace(ok=answers.append, error=answers.append)
-    member.streams.renew_for(call, pack_numbers([8, 7]), 10.0)
-    member.streams.renew_for(call, pack_numbers([8, 7])[:-1], 10.0)
+    member.streams.renew_forwarded(call, pack_numbers([8, 7]), 10.0)
+    member.streams.renew_forwarded(call, pack_numbers([8, 7])[:-1], 10.0)
     assert answers == [MALFORMED_REQUEST]
     (leases, answer), answers[:] = member.asked[0], []
     assert leases == [8, 7]

@@ -15,7 +15,7 @@ from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.consensus.reads import Reads
 from raftkv_node.server.consensus.writes import WriteLimits, Writes
 from raftkv_node.server.leases import lessor as lessor_module
-from raftkv_node.server.leases.lessor import ENDS_PER_SECOND, TOLD_SECONDS, Lessor
+from raftkv_node.server.leases.lessor import CHECKPOINT_SECONDS, EXPIRIES_PER_SECOND, Lessor
 from raftkv_node.server.runtime.responses import Responses
 from raftkv_node.store import Batch, Store, commands
 from raftkv_node.store.lease.apply import CHECKPOINT, LEADER_STAMP
@@ -74,7 +74,7 @@ class Leader:
         while more:
             more = self.lessor.advance()
             if self.has_quorum:
-                while (context := self.reads.next_try(self.now, True)) is not None:
+                while (context := self.reads.next_attempt(self.now, True)) is not None:
                     self.reads.confirmed(context, self.store.applied_index, self.now)
                 self.reads.serve(self.store.applied_index)
             if self.has_log:
@@ -128,7 +128,7 @@ def test_a_lease_ends_when_its_time_is_over_and_its_keys_with_it(leader: Leader)
     assert 5 <= leader.ended[8] - granted <= 5 + LATE - ELECTION
     assert 10 <= leader.ended[7] - granted <= 10 + LATE - ELECTION
     assert leader.store.keys_total == 0
-    assert leader.lessor.ended_total == 2
+    assert leader.lessor.expired_total == 2
 
 
 def test_a_lease_that_is_kept_alive_lives_on(leader: Leader) -> None:
@@ -169,7 +169,7 @@ def test_e4_a_new_leader_gives_all_leases_their_time_and_an_election_timeout(lea
     assert not leader.ended
     leader.live(2 + LATE)
     assert len(leader.ended) == 2000
-    assert max(leader.ended.values()) - elected <= 10 + LATE + 2000 / ENDS_PER_SECOND
+    assert max(leader.ended.values()) - elected <= 10 + LATE + 2000 / EXPIRIES_PER_SECOND
 
 
 def test_e4_no_lease_ends_because_the_process_was_paused_or_had_no_quorum(leader: Leader) -> None:
@@ -255,13 +255,13 @@ def test_e7_leases_that_end_together_end_one_after_the_other_and_a_later_one_doe
     leader.live(4)
     assert len(leader.ended) == 5000
     first, last = min(leader.ended.values()), max(leader.ended.values())
-    assert last - first >= 5000 / ENDS_PER_SECOND - 1
+    assert last - first >= 5000 / EXPIRIES_PER_SECOND - 1
 
 
 def test_e6_what_is_left_of_a_long_lease_is_known_to_the_next_leader(leader: Leader) -> None:
     leader.grant(7, 8, ttl=3600)
     leader.live(2000)
-    assert leader.store.leases.remaining[7] <= 3600 - 2000 + max(TOLD_SECONDS, 3600 // 8) + 10
+    assert leader.store.leases.remaining[7] <= 3600 - 2000 + max(CHECKPOINT_SECONDS, 3600 // 8) + 10
     leader.keep_alive(8)
     assert leader.answered == {}, "another leader would let it end early"
     leader.live(TICK)
@@ -270,7 +270,7 @@ def test_e6_what_is_left_of_a_long_lease_is_known_to_the_next_leader(leader: Lea
     kept = leader.now - TICK
     leader.elect()
     elected = leader.now
-    leader.live(3600 - 2000 + max(TOLD_SECONDS, 3600 // 8) + 10 + LATE)
+    leader.live(3600 - 2000 + max(CHECKPOINT_SECONDS, 3600 // 8) + 10 + LATE)
     assert leader.ended[7] - 1000 >= 3600
     assert 8 not in leader.ended
     leader.live(4000)
@@ -296,13 +296,13 @@ def test_e6_a_new_leader_believes_what_the_log_says_last(leader: Leader) -> None
 def test_leases_are_listed_by_their_end(leader: Leader) -> None:
     for lease, ttl in ((1, 30), (2, 10), (3, 20), (4, 20)):
         leader.grant(lease, ttl=ttl)
-    assert leader.lessor.by_end(leader.now) == [2, 3, 4, 1]
+    assert leader.lessor.by_expiry(leader.now) == [2, 3, 4, 1]
     leader.live(1)
-    assert leader.lessor.by_end(leader.now) == [2, 3, 4, 1]
-    assert leader.lessor.whole_seconds_left(2, leader.now) in (8, 9)
+    assert leader.lessor.by_expiry(leader.now) == [2, 3, 4, 1]
+    assert leader.lessor.remaining_ttl(2, leader.now) in (8, 9)
     leader.keep_alive(2)
     leader.apply((commands.LEASE_REVOKE, rpc_pb2.LeaseRevokeRequest(ID=4)))
-    assert leader.lessor.by_end(leader.now) == [2, 3, 1]
+    assert leader.lessor.by_expiry(leader.now) == [2, 3, 1]
 
 
 def test_an_id_that_is_granted_again_has_the_new_time(leader: Leader) -> None:
@@ -365,4 +365,4 @@ def test_a_lease_that_was_just_granted_anew_has_its_new_time(leader: Leader) -> 
     leader.live(1)
     leader.apply((commands.LEASE_REVOKE, rpc_pb2.LeaseRevokeRequest(ID=1)))
     leader.grant(1, ttl=5000)
-    assert leader.lessor.whole_seconds_left(1, leader.now) in (4999, 5000)
+    assert leader.lessor.remaining_ttl(1, leader.now) in (4999, 5000)

@@ -52,12 +52,17 @@ class Early:
             removed_from_cluster=False,
             feature_level=0,
             level_may_rise=True,
-            too_early=lambda _rpc, _level: REFUSAL,
+            feature_level_error=lambda _rpc, _level: REFUSAL,
             store=SimpleNamespace(accounts=SimpleNamespace(enabled=False), follows=False),
         )
         self.node = cast(Any, object.__new__(Node))
-        self.node.metrics, self.node.member, self.node.stopping, self.node._early = Metrics(), self.member, False, []
-        self.node._gone = set()
+        self.node.metrics, self.node.member, self.node.stopping, self.node._waiting_for_level = (
+            Metrics(),
+            self.member,
+            False,
+            [],
+        )
+        self.node._cancelled_while_waiting = set()
         self.node.corruption = SimpleNamespace(serves=True)
         self.node.answers = SimpleNamespace(errors=self.refused.extend)
         cluster = SimpleNamespace(dispatch=lambda _call, message, _now: self.served.append(message))
@@ -79,10 +84,10 @@ def early(monkeypatch: pytest.MonkeyPatch) -> Early:
 @pytest.mark.interpreted("a stand-in for the member")
 def test_l5_a_call_of_a_later_level_waits_only_where_the_level_may_rise_at_any_moment(early: Early) -> None:
     early.call(1, 99.0)
-    early.node._try_early()
+    early.node._retry_waiting_for_level()
     assert (early.refused, early.served) == ([], [])
     early.member.level_may_rise = False
-    early.node._try_early()
+    early.node._retry_waiting_for_level()
     assert (early.refused, early.served) == ([(1, REFUSAL)], [])
 
 
@@ -92,17 +97,17 @@ def test_l5_a_call_that_waited_is_served_once_the_level_is_there_and_not_for_eve
     early.call(2, 92.0)
     assert early.refused == [(2, REFUSAL)], "it has waited for as long as a request may"
     early.member.feature_level = 1
-    early.node._try_early()
+    early.node._retry_waiting_for_level()
     assert early.served == [b"request"]
-    early.node._try_early()
+    early.node._retry_waiting_for_level()
     assert early.served == [b"request"]
 
 
 @pytest.mark.interpreted("a stand-in for the member")
 def test_l5_so_many_wait_and_no_more(early: Early) -> None:
-    for call_id in range(1, node_module._EARLY_CALLS + 2):
+    for call_id in range(1, node_module._MAX_WAITING_FOR_LEVEL + 2):
         early.call(call_id, 99.0)
-    assert early.refused == [(node_module._EARLY_CALLS + 1, REFUSAL)]
+    assert early.refused == [(node_module._MAX_WAITING_FOR_LEVEL + 1, REFUSAL)]
 
 
 @pytest.mark.interpreted("a stand-in for the member")
@@ -110,7 +115,7 @@ def test_a_call_whose_client_gave_up_meanwhile_is_not_served(early: Early) -> No
     """A lock would be held for nobody."""
     for call_id in (1, 2):
         early.call(call_id, 99.0)
-    early.node._gone = {1}
+    early.node._cancelled_while_waiting = {1}
     early.member.feature_level = 1
-    early.node._try_early()
+    early.node._retry_waiting_for_level()
     assert early.served == [b"request"] and not early.refused

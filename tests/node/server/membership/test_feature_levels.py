@@ -12,16 +12,16 @@ from raftkv_node.raft import Configuration, ConfigurationChange, Message, Messag
 from raftkv_node.releases import FEATURE_LEVEL, Runs
 from raftkv_node.server.membership.feature_levels import (
     CHANGING,
-    GOING_BACK,
     HELD,
     RESTARTING,
+    ROLLBACK_PERIOD,
     FeatureLevels,
-    Outlook,
-    Scene,
-    outlook,
-    too_early,
+    LevelStatus,
+    ObservedState,
+    feature_level_error,
+    level_status,
 )
-from raftkv_node.server.membership.members import encode_settings, settings, wished_settings
+from raftkv_node.server.membership.members import desired_settings, encode_settings, settings
 from raftkv_node.server.membership.tickets import HOLD_SECONDS, Tickets
 
 from tests.node.server.membership.test_configuration_changes import ELECTION_TICKS, TICK_SECONDS, Leader
@@ -41,61 +41,61 @@ def configuration(voters: int = 3, level: int = 0, standbys: tuple[int, ...] = (
     )
 
 
-SCENE = Scene(configuration(), 1, dict.fromkeys((1, 2, 3, 9), PRESENT), {1, 2, 3, 9}, DAY)
+SCENE = ObservedState(configuration(), 1, dict.fromkeys((1, 2, 3, 9), PRESENT), {1, 2, 3, 9}, DAY)
 
 
 def test_l2_the_level_rises_when_every_member_could_do_more_for_the_time_that_is_set() -> None:
-    assert outlook(SCENE, DAY) == Outlook(1)
-    assert outlook(SCENE, DAY - 1.5) == Outlook(1, GOING_BACK, 2)
-    assert outlook(replace(SCENE, configuration=configuration(level=1)), DAY) == Outlook()
+    assert level_status(SCENE, DAY) == LevelStatus(1)
+    assert level_status(SCENE, DAY - 1.5) == LevelStatus(1, ROLLBACK_PERIOD, 2)
+    assert level_status(replace(SCENE, configuration=configuration(level=1)), DAY) == LevelStatus()
 
 
 @pytest.mark.parametrize("member", [2, 9])
 def test_l2_an_older_release_keeps_it_down_also_as_a_standby(member: int) -> None:
     old = replace(SCENE, runs={**SCENE.runs, member: OLD})
-    assert outlook(old, DAY) == Outlook(1, f"member {member:x} runs release 0.1.0")
+    assert level_status(old, DAY) == LevelStatus(1, f"member {member:x} runs release 0.1.0")
 
 
 def test_l2_silence_keeps_it_down() -> None:
     gone = replace(SCENE, runs=dict.fromkeys((1, 2, 9), PRESENT))
-    assert outlook(gone, DAY) == Outlook(1, "member 3 does not answer")
-    assert outlook(replace(SCENE, answering={1, 9}), DAY) == Outlook(1, "member 2 does not answer, and 1 more")
+    assert level_status(gone, DAY) == LevelStatus(1, "member 3 does not answer")
+    assert level_status(replace(SCENE, answering={1, 9}), DAY) == LevelStatus(1, "member 2 does not answer, and 1 more")
 
 
 def test_l2_a_change_or_a_restart_that_is_under_way_goes_first() -> None:
-    assert outlook(replace(SCENE, changing=True), DAY) == Outlook(1, CHANGING)
-    assert outlook(replace(SCENE, restarting=True), DAY) == Outlook(1, RESTARTING)
+    assert level_status(replace(SCENE, changing=True), DAY) == LevelStatus(1, CHANGING)
+    assert level_status(replace(SCENE, restarting=True), DAY) == LevelStatus(1, RESTARTING)
 
 
 def test_l2_it_can_be_held_for_ever() -> None:
-    assert outlook(replace(SCENE, finalize_after_seconds=None), 1000 * DAY) == Outlook(1, HELD)
+    assert level_status(replace(SCENE, finalize_after_seconds=None), 1000 * DAY) == LevelStatus(1, HELD)
 
 
 def test_l2_it_goes_to_the_highest_that_all_can_do_in_one_step() -> None:
-    assert outlook(replace(SCENE, runs=dict.fromkeys((1, 2, 3, 9), LATER)), DAY) == Outlook(2)
+    assert level_status(replace(SCENE, runs=dict.fromkeys((1, 2, 3, 9), LATER)), DAY) == LevelStatus(2)
     mixed = replace(SCENE, runs={1: LATER, 2: PRESENT, 3: LATER, 9: LATER})
-    assert outlook(mixed, DAY) == Outlook(1)
+    assert level_status(mixed, DAY) == LevelStatus(1)
     there = replace(mixed, configuration=configuration(level=1))
-    assert outlook(there, DAY) == Outlook(2, "member 2 runs release 0.2.0")
-    assert outlook(replace(there, leader_id=2), DAY) == Outlook(), "a leader knows no more than it can do"
+    assert level_status(there, DAY) == LevelStatus(2, "member 2 runs release 0.2.0")
+    assert level_status(replace(there, leader_id=2), DAY) == LevelStatus(), "a leader knows no more than it can do"
 
 
 def test_l2_who_is_no_member_counts_for_nothing() -> None:
-    assert outlook(replace(SCENE, runs={**SCENE.runs, 77: OLD}), DAY) == Outlook(1)
-    assert outlook(replace(SCENE, runs={**dict.fromkeys(SCENE.runs, LATER), 77: PRESENT}), DAY) == Outlook(2)
+    assert level_status(replace(SCENE, runs={**SCENE.runs, 77: OLD}), DAY) == LevelStatus(1)
+    assert level_status(replace(SCENE, runs={**dict.fromkeys(SCENE.runs, LATER), 77: PRESENT}), DAY) == LevelStatus(2)
 
 
 def test_l3_a_new_cluster_waits_for_nothing() -> None:
     new = replace(SCENE, runs=dict.fromkeys((1, 2, 3, 9), Runs("0.2.0", 1, new=True)), finalize_after_seconds=None)
-    assert outlook(new, 0.0) == Outlook(1)
-    assert outlook(replace(new, runs={**new.runs, 2: PRESENT}), 0.0) == Outlook(1, HELD)
+    assert level_status(new, 0.0) == LevelStatus(1)
+    assert level_status(replace(new, runs={**new.runs, 2: PRESENT}), 0.0) == LevelStatus(1, HELD)
     replaced = replace(new, configuration=configuration(removed=4))
-    assert outlook(replaced, 0.0) == Outlook(1, HELD), "all members are new, but not what they hold"
+    assert level_status(replaced, 0.0) == LevelStatus(1, HELD), "all members are new, but not what they hold"
 
 
 RUNS = st.builds(Runs, st.sampled_from(("0.1.0", "0.2.0", "0.3.0")), st.integers(0, 3), st.booleans())
 SCENES = st.builds(
-    Scene,
+    ObservedState,
     st.builds(
         configuration,
         st.integers(1, 4),
@@ -115,11 +115,11 @@ SCENES = st.builds(
 
 
 @given(SCENES, st.floats(0, 100))
-def test_l2_l3_whenever_it_rises_all_that_the_rules_ask_for_is_so(scene: Scene, able_seconds: float) -> None:
-    found = outlook(scene, able_seconds)
+def test_l2_l3_whenever_it_rises_all_that_the_rules_ask_for_is_so(scene: ObservedState, ready_seconds: float) -> None:
+    found = level_status(scene, ready_seconds)
     present = settings(scene.configuration.settings).feature_level
     if not found.level:
-        assert found == Outlook()
+        assert found == LevelStatus()
         assert scene.runs[scene.leader_id].level <= present
         return
     assert present < found.level <= scene.runs[scene.leader_id].level
@@ -130,7 +130,7 @@ def test_l2_l3_whenever_it_rises_all_that_the_rules_ask_for_is_so(scene: Scene, 
     assert min(scene.runs[one].level for one in members) == found.level
     assert not scene.changing and not scene.restarting
     new = not scene.configuration.removed and all(scene.runs[one].new for one in members)
-    assert new or (scene.finalize_after_seconds is not None and able_seconds >= scene.finalize_after_seconds)
+    assert new or (scene.finalize_after_seconds is not None and ready_seconds >= scene.finalize_after_seconds)
 
 
 # -- on the core -------------------------------------------------------------------------------------------------------
@@ -171,10 +171,10 @@ class Upgraded(Leader):
 def test_l2_the_leader_raises_it_after_the_time_by_its_ticks() -> None:
     leader = Upgraded()
     assert not leader.rises(20)
-    assert leader.levels.outlook(leader.now) == Outlook(1, GOING_BACK, 1)
+    assert leader.levels.level_status(leader.now) == LevelStatus(1, ROLLBACK_PERIOD, 1)
     leader.now += 3600.0  # it was stopped, and has seen nothing
     assert leader.rises(1)
-    assert leader.levels.outlook(leader.now) == Outlook()
+    assert leader.levels.level_status(leader.now) == LevelStatus()
 
 
 def test_l2_silence_and_an_older_release_begin_the_time_anew() -> None:
@@ -207,7 +207,7 @@ def test_l2_a_restart_ticket_goes_first_and_does_not_begin_the_time_anew() -> No
     leader.tickets.grant(2, leader.raft.configuration_index, leader.now, leader.done)
     leader.deliver()
     assert not leader.rises(20)
-    assert leader.levels.outlook(leader.now) == Outlook(1, RESTARTING)
+    assert leader.levels.level_status(leader.now) == LevelStatus(1, RESTARTING)
     leader.now += HOLD_SECONDS
     assert leader.rises(1)
 
@@ -216,19 +216,19 @@ def test_l4_settings_never_change_the_level() -> None:
     leader = Upgraded()
     assert leader.rises(22)
     for wanted in (admin_pb2.Settings(), admin_pb2.Settings(feature_level=7)):
-        kept = wished_settings(wanted, leader.raft.configuration.settings)
+        kept = desired_settings(wanted, leader.raft.configuration.settings)
         leader.propose(ConfigurationChange(settings=encode_settings(kept)))
         leader.deliver()
         assert leader.level == 1
-    assert wished_settings(admin_pb2.Settings(feature_level=7), b"").feature_level == 0
+    assert desired_settings(admin_pb2.Settings(feature_level=7), b"").feature_level == 0
 
 
 def test_l5_a_call_that_comes_too_early_is_told_who_runs_what() -> None:
     runs = {1: LATER, 2: PRESENT, 3: LATER, 9: LATER}
-    error = too_early("Lease/LeaseGrant", 2, 1, configuration(level=1), runs)
+    error = feature_level_error("Lease/LeaseGrant", 2, 1, configuration(level=1), runs)
     assert error.message == (
         "raftkv: Lease/LeaseGrant needs feature level 2 (a release of feature level 2), and this cluster is at 1: "
         "member 2 runs release 0.2.0"
     )
-    waiting = too_early("Lease/LeaseGrant", 2, 1, configuration(level=1), dict.fromkeys(runs, LATER))
+    waiting = feature_level_error("Lease/LeaseGrant", 2, 1, configuration(level=1), dict.fromkeys(runs, LATER))
     assert waiting.message.endswith("every member can, but it has not risen yet")

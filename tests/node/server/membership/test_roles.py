@@ -10,10 +10,10 @@ from raftkv_node.server.membership.roles import (
     Candidate,
     Cause,
     RoleSettings,
+    desired_voter_count,
+    desired_voters,
     largest_odd,
     surplus_learners,
-    wished_number,
-    wished_voters,
 )
 
 LONG_AGO = 1e9
@@ -40,7 +40,7 @@ def members(
 
 
 def wish(one: RoleSettings, candidates: list[Candidate], leader: int = 1) -> set[int] | None:
-    change = wished_voters(one, candidates, leader, LONG_AGO)
+    change = desired_voters(one, candidates, leader, LONG_AGO)
     return None if change is None else set(change.voters)
 
 
@@ -92,14 +92,14 @@ def test_m14_a_live_voter_is_never_swapped() -> None:
 def test_m14_a_silent_voter_is_swapped_for_a_standby_one_at_a_time() -> None:
     candidates = members([1, 2, 3], ready=[4, 5], silent=[2, 3])
     assert wish(settings(3, after=30), candidates) == {1, 2, 4}
-    assert wished_voters(settings(3, after=30), candidates, 1, 29.0) is None
+    assert desired_voters(settings(3, after=30), candidates, 1, 29.0) is None
     assert wish(settings(3, after=90), candidates) is None
     assert wish(settings(3, after=30), members([1, 2, 3], late=[4], silent=[2])) is None
 
 
 def test_m7_who_is_leaving_does_not_count_for_the_number_of_voters() -> None:
-    assert wished_number(settings(5), range(1, 6)) == 5
-    assert wished_number(settings(5, leaving=[4, 5]), range(1, 6)) == 3
+    assert desired_voter_count(settings(5), range(1, 6)) == 5
+    assert desired_voter_count(settings(5, leaving=[4, 5]), range(1, 6)) == 3
 
 
 def test_m14_the_leader_is_never_swapped_for_silence() -> None:
@@ -133,7 +133,7 @@ def test_a_vacancy_goes_to_the_most_caught_up() -> None:
 
 def test_the_cause_of_a_change_is_named() -> None:
     def cause(one: RoleSettings, candidates: list[Candidate]) -> Cause | None:
-        change = wished_voters(one, candidates, 1, LONG_AGO)
+        change = desired_voters(one, candidates, 1, LONG_AGO)
         return None if change is None else change.cause
 
     assert cause(settings(3, leaving=[3]), members([1, 2, 3], ready=[4])) == Cause.VACANCY
@@ -156,7 +156,7 @@ def placed(voters: dict[int, str], ready: dict[int, str]) -> list[Candidate]:
 
 
 def spread(candidates: list[Candidate], leader: int = 1, since: float = 300.0, calm: float = 300.0) -> set[int] | None:
-    change = wished_voters(
+    change = desired_voters(
         settings(15, max_voters=sum(one.voter for one in candidates), after=30.0), candidates, leader, since, calm
     )
     assert change is None or change.cause == Cause.SPREAD

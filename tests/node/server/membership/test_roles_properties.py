@@ -9,15 +9,15 @@ from dataclasses import replace
 from hypothesis import assume, given
 from hypothesis import strategies as st
 from raftkv_node.server.membership.roles import (
-    CALM_FACTOR,
+    STABLE_PERIOD_FACTOR,
     Candidate,
     Cause,
     RoleChange,
     RoleSettings,
+    desired_voter_count,
+    desired_voters,
     surplus_learners,
     survives_zone_loss,
-    wished_number,
-    wished_voters,
 )
 
 LONG_AGO = 1e9
@@ -73,12 +73,12 @@ def applied(candidates: list[Candidate], change: RoleChange) -> list[Candidate]:
 def test_m7_m8_what_is_wished_is_odd_within_the_bounds_and_of_members_that_are_fit(
     wanted: RoleSettings, candidates: list[Candidate], since: float, calm: float
 ) -> None:
-    change = wished_voters(wanted, candidates, LEADER, since, calm)
+    change = desired_voters(wanted, candidates, LEADER, since, calm)
     if change is None:
         return
     ids = [one.member_id for one in candidates]
     assert len(change.voters) % 2 == 1
-    assert len(change.voters) <= max(wished_number(wanted, ids), 1)
+    assert len(change.voters) <= max(desired_voter_count(wanted, ids), 1)
     added = [one for one in candidates if one.member_id in change.voters and not one.voter]
     assert all(one.caught_up and one.active and one.member_id not in wanted.leaving for one in added), "M12"
     assert change.voters != voters(candidates)
@@ -86,7 +86,7 @@ def test_m7_m8_what_is_wished_is_odd_within_the_bounds_and_of_members_that_are_f
 
 @given(wishes(), pictures(), st.sampled_from([0.0, LONG_AGO]))
 def test_m9_a_dead_quorum_is_never_wished(wanted: RoleSettings, candidates: list[Candidate], calm: float) -> None:
-    change = wished_voters(wanted, candidates, LEADER, LONG_AGO, calm)
+    change = desired_voters(wanted, candidates, LEADER, LONG_AGO, calm)
     if change is not None:
         live = [one for one in candidates if one.member_id in change.voters and one.active]
         assert len(live) > len(change.voters) // 2
@@ -96,16 +96,16 @@ def test_m9_a_dead_quorum_is_never_wished(wanted: RoleSettings, candidates: list
 def test_m14_one_step_is_enough_and_nothing_flaps(
     wanted: RoleSettings, candidates: list[Candidate], calm: float
 ) -> None:
-    change = wished_voters(wanted, candidates, LEADER, LONG_AGO, calm)
+    change = desired_voters(wanted, candidates, LEADER, LONG_AGO, calm)
     assume(change is not None)
     assert change is not None
-    assert wished_voters(wanted, applied(candidates, change), LEADER, 0.0, 0.0) is None
+    assert desired_voters(wanted, applied(candidates, change), LEADER, 0.0, 0.0) is None
 
 
 @given(wishes(), pictures())
 def test_m14_a_live_voter_keeps_its_vote_while_it_is_needed(wanted: RoleSettings, candidates: list[Candidate]) -> None:
     """Without ten times the calm only silence costs a vote, or a smaller number of voters; the leader's never."""
-    change = wished_voters(wanted, candidates, LEADER, LONG_AGO)
+    change = desired_voters(wanted, candidates, LEADER, LONG_AGO)
     if change is None or change.cause is Cause.SURPLUS:
         return
     lost = [one for one in candidates if one.voter and one.member_id not in change.voters | wanted.leaving]
@@ -115,7 +115,7 @@ def test_m14_a_live_voter_keeps_its_vote_while_it_is_needed(wanted: RoleSettings
 
 @given(wishes(), pictures(), st.floats(0, AFTER - 0.001))
 def test_m14_one_swap_per_promote_after(wanted: RoleSettings, candidates: list[Candidate], since: float) -> None:
-    change = wished_voters(wanted, candidates, LEADER, since, LONG_AGO)
+    change = desired_voters(wanted, candidates, LEADER, since, LONG_AGO)
     if change is None or change.cause is Cause.SURPLUS:
         return
     assert not voters(candidates) - change.voters - wanted.leaving, "filling a vacancy takes nobody's vote"
@@ -128,8 +128,8 @@ def test_the_order_of_what_is_known_does_not_matter(
     shuffled = list(candidates)
     order.shuffle(shuffled)
     for calm in (0.0, LONG_AGO):
-        first = wished_voters(wanted, candidates, LEADER, LONG_AGO, calm)
-        assert wished_voters(wanted, shuffled, LEADER, LONG_AGO, calm) == first
+        first = desired_voters(wanted, candidates, LEADER, LONG_AGO, calm)
+        assert desired_voters(wanted, shuffled, LEADER, LONG_AGO, calm) == first
 
 
 @given(st.integers(3, 15), st.sampled_from([3, 5, 7, 9]), st.integers(1, 5), st.data())
@@ -139,7 +139,7 @@ def test_votes_are_spread_over_the_zones_as_evenly_as_the_members_allow(
     """One voter, all others ready: the first step gives the most even spread that there is."""
     where = {one: f"z{data.draw(st.integers(1, zones))}" for one in range(1, members + 1)}
     candidates = [Candidate(one, one, one == LEADER, True, 0.0, zone=where[one]) for one in where]
-    change = wished_voters(RoleSettings(members, most, AFTER, frozenset()), candidates, LEADER, LONG_AGO)
+    change = desired_voters(RoleSettings(members, most, AFTER, frozenset()), candidates, LEADER, LONG_AGO)
     if change is None:
         assert members < 3
         return
@@ -156,15 +156,15 @@ def test_m14_votes_move_for_the_spread_only_in_calm_and_only_to_an_end(candidate
     move would help."""
     wanted = RoleSettings(len(candidates), most, AFTER, frozenset())
     candidates = [replace(one, caught_up=True, active=True, silent_seconds=0.0) for one in candidates]
-    calm = CALM_FACTOR * AFTER
-    change = wished_voters(wanted, candidates, LEADER, LONG_AGO, 0.0)
+    calm = STABLE_PERIOD_FACTOR * AFTER
+    change = desired_voters(wanted, candidates, LEADER, LONG_AGO, 0.0)
     if change is not None:
         candidates = applied(candidates, change)
-    assert wished_voters(wanted, candidates, LEADER, LONG_AGO, calm - 1) is None
+    assert desired_voters(wanted, candidates, LEADER, LONG_AGO, calm - 1) is None
     zone = {one.member_id: one.zone for one in candidates}
     weight = LONG_AGO
     for _ in range(20):
-        change = wished_voters(wanted, candidates, LEADER, calm, calm)
+        change = desired_voters(wanted, candidates, LEADER, calm, calm)
         if change is None:
             break
         assert change.cause is Cause.SPREAD
@@ -195,7 +195,7 @@ def test_m7_m13_learners_become_standbys_only_where_there_is_no_vacancy(
             assert one.caught_up
             assert not one.standby
     if surplus:
-        assert len(voters(candidates)) >= wished_number(wanted, [one.member_id for one in candidates])
+        assert len(voters(candidates)) >= desired_voter_count(wanted, [one.member_id for one in candidates])
         after = [replace(one, standby=one.standby or one.member_id in surplus) for one in candidates]
         assert not surplus_learners(wanted, after)
 
@@ -208,7 +208,7 @@ def test_the_example_of_the_documentation() -> None:
 
     def step(since: float = LONG_AGO, calm: float = 0.0) -> list[int] | None:
         nonlocal now
-        change = wished_voters(wanted, now, 1, since, calm)
+        change = desired_voters(wanted, now, 1, since, calm)
         if change is None:
             return None
         now = applied(now, change)
@@ -226,5 +226,5 @@ def test_the_example_of_the_documentation() -> None:
     assert step() is None
     now = [replace(one, silent_seconds=0.0, active=True, caught_up=True) for one in now]
     assert step() is None
-    assert step(calm=CALM_FACTOR * AFTER) == [1, 2, 2]
+    assert step(calm=STABLE_PERIOD_FACTOR * AFTER) == [1, 2, 2]
     assert step(calm=LONG_AGO) is None

@@ -8,8 +8,8 @@ import pytest
 from raftkv_node.pb import admin_pb2
 from raftkv_node.raft import Configuration, MemberStatus
 from raftkv_node.raft.progress import ProgressState
-from raftkv_node.server.membership.members import encode_settings, settings, wished_settings
-from raftkv_node.server.membership.tickets import HOLD_SECONDS, VALID_SECONDS, Scene, denial
+from raftkv_node.server.membership.members import desired_settings, encode_settings, settings
+from raftkv_node.server.membership.tickets import HOLD_SECONDS, VALID_SECONDS, ObservedState, denial
 
 LEADER, SECOND, THIRD, STANDBY = 1, 2, 3, 9
 LIVE = MemberStatus(100, 101, ProgressState.REPLICATE, 0, 0, 0, 0, 0)
@@ -31,10 +31,10 @@ def configuration(voters: int = 3, ticket: admin_pb2.Ticket | None = None) -> Co
     )
 
 
-SCENE = Scene(configuration(), LEADER, dict.fromkeys((1, 2, 3, STANDBY), LIVE), 10, {}, 0.0)
+SCENE = ObservedState(configuration(), LEADER, dict.fromkeys((1, 2, 3, STANDBY), LIVE), 10, {}, 0.0)
 
 
-def with_states(**states: MemberStatus) -> Scene:
+def with_states(**states: MemberStatus) -> ObservedState:
     return replace(SCENE, states={**SCENE.states, **{int(name[1:]): state for name, state in states.items()}})
 
 
@@ -103,7 +103,7 @@ def test_m11_the_ticket_of_a_removed_member_holds_nobody() -> None:
 def test_m11_settings_keep_the_ticket_and_nobody_else_writes_it() -> None:
     ticket = admin_pb2.Ticket(member_id=SECOND, generation=4, number=8)
     wished = admin_pb2.Settings(replicas=5, restart=admin_pb2.Ticket(member_id=THIRD, number=99))
-    kept = wished_settings(wished, configuration(3, ticket).settings)
+    kept = desired_settings(wished, configuration(3, ticket).settings)
     assert (kept.replicas, kept.restart) == (5, ticket)
-    assert not wished_settings(wished, b"").HasField("restart")
+    assert not desired_settings(wished, b"").HasField("restart")
     assert settings(encode_settings(kept)).restart == ticket

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from raftkv_node import _engine
 from raftkv_node.raft import Message, MessageType, encode_message
 from raftkv_node.server.datadir.identity import Identity
-from raftkv_node.server.membership.members import founders
+from raftkv_node.server.membership.members import initial_cluster_of
 from raftkv_node.server.metrics.collector import Metrics
 from raftkv_node.server.peers.discovery import Discovery
 from raftkv_node.server.peers.generations import GenerationReport
@@ -365,13 +365,13 @@ def test_an_asking_node_finds_itself_by_its_url() -> None:
     discovery = Discovery(config, Identity(bytes(16)), transport, Logger(stream=log))  # type: ignore[arg-type]
     discovery.tick(0.0)
     (link,) = transport.links
-    only = founders([("n1", ("http://a:1",))], "t")
+    only = initial_cluster_of([("n1", ("http://a:1",))], "t")
     kind = bytes((FrameKind.MEMBERS,))
     assert discovery.receive([(link, [kind + members_frame(0xC1, only.configuration.encode())])]) is None
     assert "member add first" in log.getvalue()
     discovery.tick(5.0)
     (link,) = transport.links
-    both = founders([("n1", ("http://a:1",)), ("n2", ("http://b:2",))], "t")
+    both = initial_cluster_of([("n1", ("http://a:1",)), ("n2", ("http://b:2",))], "t")
     found = discovery.receive([(link, [kind + members_frame(0xC1, both.configuration.encode())])])
     assert found is not None
     assert (found.cluster_id, found.member_id) == (0xC1, both.ids["n2"])

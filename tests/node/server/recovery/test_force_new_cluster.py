@@ -27,10 +27,10 @@ from raftkv_node.raft import Configuration, ConfigurationChange, EntryType, Raft
 from raftkv_node.server.consensus.replica import initial_state, raft_config
 from raftkv_node.server.datadir.identity import Identity, load_or_format, save
 from raftkv_node.server.member.member import log_options
-from raftkv_node.server.membership.members import encode_attributes, founders, peer_url
+from raftkv_node.server.membership.members import encode_attributes, initial_cluster_of, peer_url
 from raftkv_node.server.peers.hello import Hello, HelloKind, HelloValidator
 from raftkv_node.server.recovery import force_new_cluster as forcing
-from raftkv_node.server.recovery.force_new_cluster import ForceError, alone_configuration, finish, force
+from raftkv_node.server.recovery.force_new_cluster import ForceError, finish, force, single_member_configuration
 from raftkv_node.store import Batch, commands
 from raftkv_node.store.backend import install
 from raftkv_node.store.backend.snapshot import SnapshotSink, SnapshotSource
@@ -214,7 +214,7 @@ def member(tmp_path: Path) -> tuple[NodeConfig, Identity]:
         ],
         {},
     )
-    derived = founders(config.initial_cluster, config.initial_cluster_token)
+    derived = initial_cluster_of(config.initial_cluster, config.initial_cluster_token)
     identity = replace(
         load_or_format(data, 0, "n1"),
         cluster_id=derived.cluster_id,
@@ -273,7 +273,7 @@ def test_m6_it_is_said_first_and_nothing_is_done_without_consent(member: tuple[N
     (report,) = said
     for words in ("index 5 of term 3", "known to be committed here: index 4", "1 later entries may never"):
         assert words in report
-    ids = founders(config.initial_cluster, config.initial_cluster_token).ids
+    ids = initial_cluster_of(config.initial_cluster, config.initial_cluster_token).ids
     assert f"acknowledged more: {', '.join(f'{one:x}' for one in sorted((ids['n2'], ids['n3'])))}" in report
     assert load_or_format(config.data_dir, 0, "") == identity
     core = started(config, identity)
@@ -427,7 +427,7 @@ def test_m6_planted_bug_is_found(
 
 
 def test_m6_settings_and_everyone_ever_named_are_carried_over() -> None:
-    first = founders([("n1", ("http://a:1",)), ("n2", ("http://b:1",))], "t").configuration
+    first = initial_cluster_of([("n1", ("http://a:1",)), ("n2", ("http://b:1",))], "t").configuration
     ids = sorted(first.ids)
     later = Configuration(
         voters=frozenset({ids[0], 77}),
@@ -436,7 +436,7 @@ def test_m6_settings_and_everyone_ever_named_are_carried_over() -> None:
         settings=first.settings,
     )
     new = Identity(bytes(16), name="n1", cluster_id=5, member_id=6, peer_url="http://a:1")
-    made = alone_configuration([first, later], new)
+    made = single_member_configuration([first, later], new)
     assert made.removed == {*ids, 66, 77}
     assert Configuration.decode(made.encode()) == made
     assert made.settings == first.settings

@@ -18,7 +18,7 @@ from raftkv_node.server.consensus.replica import initial_state, raft_config
 from raftkv_node.server.datadir.identity import Identity, load_or_format, save
 from raftkv_node.server.member.member import log_options
 from raftkv_node.server.membership.members import bootstrap_configuration
-from raftkv_node.server.recovery.recreate import REVISION_STEP, AnewError, found_anew
+from raftkv_node.server.recovery.recreate import REVISION_STEP, RecreateError, found_anew
 from raftkv_node.store import Store, commands
 from raftkv_node.store.backend import install
 
@@ -256,12 +256,12 @@ def test_m6_killed_at_any_step_it_is_finished_by_the_next_start(
 def test_m6_only_the_disk_that_was_meant(member: tuple[NodeConfig, Identity], tmp_path: Path) -> None:
     config, identity = member
     other = configured(config.data_dir, "--found-anew", FLAG.replace(f"from={CLUSTER_ID:x}", "from=1"))
-    with pytest.raises(AnewError, match="not of 0000000000000001"):
+    with pytest.raises(RecreateError, match="not of 0000000000000001"):
         found_anew(other, identity, print)
-    with pytest.raises(AnewError, match="number 2, not 3"):
+    with pytest.raises(RecreateError, match="number 2, not 3"):
         found_anew(replace(config, number=3), identity, print)
-    with pytest.raises(AnewError, match="this disk is empty"):
+    with pytest.raises(RecreateError, match="this disk is empty"):
         found_anew(config, Identity(bytes(16)), print)
-    assert AnewError.exit_code == EXIT_MISMATCH
+    assert RecreateError.exit_code == EXIT_MISMATCH
     assert load_or_format(config.data_dir, 0, "") == identity
     assert found_anew(replace(config, found_anew=None), identity, print) is identity

@@ -37,7 +37,7 @@ def _node(error: Exception) -> tuple[Node, _Recorder]:
     node.metrics, node.logger, node.answers, node.engine = Metrics(), recorder, recorder, recorder
     node.stopping, node._cancelled, node._health_streams, node._opening = False, set(), {}, {}
     node.corruption = SimpleNamespace(serves=True)
-    node.key_space = node.probes = node.admin = SimpleNamespace(handle=fail)
+    node.kv = node.probes = node.admin = SimpleNamespace(handle=fail)
     node.member = SimpleNamespace(
         is_learner=False,
         opened=True,

@@ -29,7 +29,7 @@ def dispatch(*, is_learner: bool, leader_id: int) -> tuple[list[int], list[tuple
     refused: list[tuple[int, EtcdError]] = []
     went_on: list[tuple[int, bytes, bytes]] = []
 
-    def door(_method: int, calls: list[int], messages: list[bytes], found: list[Any], _now: float) -> None:
+    def auth_gate(_method: int, calls: list[int], messages: list[bytes], found: list[Any], _now: float) -> None:
         went_on.extend(zip(calls, messages, (one[TOKEN] for one in found), strict=True))
 
     node = cast(Any, object.__new__(Node))
@@ -45,7 +45,7 @@ def dispatch(*, is_learner: bool, leader_id: int) -> tuple[list[int], list[tuple
     )
     node.corruption = SimpleNamespace(serves=True)
     node.answers = SimpleNamespace(errors=refused.extend)
-    node.door = SimpleNamespace(dispatch=door)
+    node.auth_gate = SimpleNamespace(dispatch=auth_gate)
     stale, sure = (rpc_pb2.RangeRequest(key=b"k", serializable=one).SerializeToString() for one in (True, False))
     node._unary(
         int(Method.RANGE),
@@ -72,10 +72,10 @@ def test_a_read_that_has_waited_for_the_quorum_is_that_of_whose_token_it_is_now(
         revision=5, enabled=True, sessions=SimpleNamespace(user_of=lambda t: sessions.get(t, ""))
     )
     member = cast(Any, SimpleNamespace(store=SimpleNamespace(accounts=accounts)))
-    door = AuthGate(member, cast(Any, None), cast(Any, None), cast(Any, None), cast(Any, None))
+    auth_gate = AuthGate(member, cast(Any, None), cast(Any, None), cast(Any, None), cast(Any, None))
     calls = CallBatch(int(Method.RANGE))
     calls.add(7, b"", metadata(b"of ann"))
-    look = door.current_user_of(calls, "ann")
+    look = auth_gate.current_user_of(calls, "ann")
     assert look(7) == "ann"
     accounts.revision = 6
     assert look(7) == "ann", "another user was changed"

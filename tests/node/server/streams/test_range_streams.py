@@ -112,7 +112,7 @@ def test_a_linearizable_stream_waits_for_the_quorum(server: Server) -> None:
     request = rpc_pb2.RangeRequest(key=b"k", range_end=b"l")
     server.open(7, request)
     assert server.work() == 0 and server.reads.waiting == 1
-    context = server.reads.next_try(0.0, True)
+    context = server.reads.next_attempt(0.0, True)
     assert context is not None
     server.reads.confirmed(context, 90, 0.1)
     server.reads.serve(90)
