@@ -220,7 +220,7 @@ async def _edit(client: ApiClient, options: argparse.Namespace) -> None:
             edit = edits.replace(cluster, options.after)
     await client.edit(cluster, edit.patch, dry_run=options.dry_run)
     if options.output == "json":
-        told = {"patch": edit.patch, "effect": edit.effect, "remark": edits.remark(cluster)}
+        told = {"patch": edit.patch, "outlook": edit.effect, "remark": edits.remark(cluster)}
         _print_json(options, {"dryRun": options.dry_run, **told, "command": edit.command(cluster)})
         return
     lines = [*edit.effect.splitlines(), edits.remark(cluster)]

@@ -20,8 +20,8 @@ from raftkv_operator.resources.common import Owner
 from tests.support.operator.world import World, settled
 
 
-def parsed(initial_defaults: Object, version: str = options.RELEASE, **groups: Any) -> NodeOptions:
-    return NodeOptions.parse({"replicas": 3, "options": initial_defaults, **groups}, version)
+def parsed(given: Object, version: str = options.RELEASE, **groups: Any) -> NodeOptions:
+    return NodeOptions.parse({"replicas": 3, "options": given, **groups}, version)
 
 
 GOOD = {
@@ -133,8 +133,8 @@ def test_settings_for_directories_identity_and_certificates_are_refused_for_ever
         (["--peer-tls=both"], "0.4.0", "--peer-tls is set by tls"),
     ],
 )
-def test_what_is_said_of_extra_arguments(initial_defaults: list[str], version: str, words: str) -> None:
-    validation_error = parsed({"extraArgs": initial_defaults}, version).validation_error
+def test_what_is_said_of_extra_arguments(given: list[str], version: str, words: str) -> None:
+    validation_error = parsed({"extraArgs": given}, version).validation_error
     assert words in validation_error
     assert bool(words) == bool(validation_error)
 
@@ -150,14 +150,14 @@ def test_a_request_fits_into_the_log_buffer() -> None:
 
 
 def test_fields_reach_the_node() -> None:
-    initial_defaults = {
+    given = {
         "maxRequestBytes": "2Mi",
         "maxTxnOperations": 500,
         "logRetention": {"entries": 1000, "size": "1G"},
         "logLevel": "debug",
         "extraArgs": ["--pre-vote=false"],
     }
-    spec = ClusterSpec.parse({"replicas": 3, "options": initial_defaults})
+    spec = ClusterSpec.parse({"replicas": 3, "options": given})
     body = member_objects.stateful_set(spec, Owner(Names("default", "demo"), "uid", 1), 1)
     (container,) = body["spec"]["template"]["spec"]["containers"]
     config = parse_arguments([], {one["name"]: one["value"] for one in container["env"] if "value" in one})
