@@ -120,7 +120,7 @@ class Health:
         self.standby = ""
         """A message naming the operator that holds the Lease while this one is on standby. A standby counts as
         ready."""
-        self.silent = ""
+        self.stalled = ""
         """A description of the change that a stalled watch has failed to deliver, if any."""
         self.lag_seconds = 0.0
         self._measured = time.monotonic()
@@ -136,12 +136,12 @@ class Health:
 
     def problem(self) -> str:
         """Returns the reason why the liveness probe should fail, or an empty string if the operator is healthy."""
-        silent = time.monotonic() - self._measured
-        if max(self.lag_seconds, silent) > LOOP_LAG_LIMIT_SECONDS:
-            return f"the event loop is {max(self.lag_seconds, silent):.0f} s late"
-        return "" if self.waiting else self.silent
+        stalled = time.monotonic() - self._measured
+        if max(self.lag_seconds, stalled) > LOOP_LAG_LIMIT_SECONDS:
+            return f"the event loop is {max(self.lag_seconds, stalled):.0f} s late"
+        return "" if self.waiting else self.stalled
 
-    def words(self) -> str:
+    def message(self) -> str:
         """Returns a one-line description of the operator's state, for the body of probe responses."""
         return self.problem() or (f"waiting: {self.waiting}" if self.waiting else self.standby or "ok")
 
@@ -210,7 +210,7 @@ async def logged_in(registry: kopf.OperatorRegistry, connection: ApiConnection) 
 
 def _watch(registry: kopf.OperatorRegistry, clusters: Clusters, resource: Resource) -> None:
     @kopf.on.event(resource.group, resource.version, resource.plural, registry=registry, id=f"see-{resource.plural}")
-    async def seen(event: Any, **_: Any) -> None:
+    async def observed(event: Any, **_: Any) -> None:
         metrics.WATCH_LAST_EVENT.labels(resource.plural).set_to_current_time()
         # One malformed object must not stop the cache from being updated.
         with contextlib.suppress(KeyError, TypeError, ValueError):
@@ -222,14 +222,14 @@ def quiet(record: logging.LogRecord) -> bool:
     return STILL_DELETING not in record.getMessage()
 
 
-def from_outside(error: BaseException | None) -> bool:
+def is_api_error(error: BaseException | None) -> bool:
     """Returns True if kopf or aiohttp raised the error, which indicates an API or network failure and not a bug."""
     return type(error).__module__.startswith(("kopf.", "aiohttp."))
 
 
-def untold(record: logging.LogRecord) -> bool:
+def drop_watch_tracebacks(record: logging.LogRecord) -> bool:
     """A log filter that drops kopf's tracebacks for failed watches, because ``serving`` logs the cause in one line."""
-    return record.exc_info is None or not from_outside(record.exc_info[1])
+    return record.exc_info is None or not is_api_error(record.exc_info[1])
 
 
 def configure(settings: kopf.OperatorSettings) -> None:

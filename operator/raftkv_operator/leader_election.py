@@ -1,6 +1,6 @@
 """Leader election among operator replicas. Only the holder of the Lease acts, and the others wait to take over.
 
-An operator that loses the Lease stops making changes immediately (``act.permission``), closes its watches and returns
+An operator that loses the Lease stops making changes immediately (``act.guard``), closes its watches and returns
 to waiting.
 """
 
@@ -14,9 +14,9 @@ from collections.abc import Awaitable, Callable
 
 from raftkv_operator import handlers, metrics
 from raftkv_operator.clients.lease import RENEWAL_DEADLINE_SECONDS, RETRY_SECONDS, Lease
-from raftkv_operator.clients.write_guard import Permission
+from raftkv_operator.clients.write_guard import WriteGuard
 from raftkv_operator.observe.interfaces import KubeError
-from raftkv_operator.watches import heed_signals, pass_on, unless
+from raftkv_operator.watches import forward_stop, install_signal_handlers, run_until_stopped
 
 log = logging.getLogger(__name__)
 
@@ -24,36 +24,34 @@ Serve = Callable[[asyncio.Event], Awaitable[None]]
 """The operator's main function. It runs until the event is set or a signal arrives."""
 
 
-async def lead(
-    serve: Serve, lease: Lease, permission: Permission, health: handlers.Health, stop: asyncio.Event
-) -> None:
+async def lead(serve: Serve, lease: Lease, guard: WriteGuard, health: handlers.Health, stop: asyncio.Event) -> None:
     """Runs `serve` whenever this operator holds the Lease, until `stop` is set or a signal arrives."""
-    permission.withdraw()
+    guard.withdraw()
     while True:
-        heed_signals(stop)
-        if not await unless(stop, _taken(lease, permission, health)):
+        install_signal_handlers(stop)
+        if not await run_until_stopped(stop, _acquire(lease, guard, health)):
             return
         log.info("leading: %s", lease)
         metrics.LEADER.set(1)
         ended = asyncio.Event()
-        helpers = [asyncio.create_task(one) for one in (_renew(lease, permission, ended), pass_on(stop, ended))]
+        helpers = [asyncio.create_task(one) for one in (_renew(lease, guard, ended), forward_stop(stop, ended))]
         try:
             await serve(ended)
         finally:
             for helper in helpers:
                 helper.cancel()
             metrics.LEADER.set(0)
-            kept = permission.holds()
-            permission.withdraw()
+            kept = guard.holds()
+            guard.withdraw()
             if kept:
-                await _give_back(lease)
+                await _release(lease)
         if kept:  # the Lease was still held, so `serve` returned because of a shutdown request
             return
         metrics.forget_clusters()
         log.warning("the Lease %s is lost: waiting for it", lease)
 
 
-async def _taken(lease: Lease, permission: Permission, health: handlers.Health) -> None:
+async def _acquire(lease: Lease, guard: WriteGuard, health: handlers.Health) -> None:
     """Waits until this operator acquires the Lease.
 
     While waiting, the process reports itself as ready, unless its requests for the Lease fail.
@@ -68,14 +66,14 @@ async def _taken(lease: Lease, permission: Permission, health: handlers.Health) 
             held, health.waiting = False, str(error)
         health.standby = "" if held or health.waiting else f"standing by: {lease.leader or 'another one'} leads"
         if held:
-            permission.extend(began + RENEWAL_DEADLINE_SECONDS)
+            guard.extend(began + RENEWAL_DEADLINE_SECONDS)
             return
         await asyncio.sleep(RETRY_SECONDS * random.uniform(0.8, 1.0))
 
 
-async def _renew(lease: Lease, permission: Permission, ended: asyncio.Event) -> None:
+async def _renew(lease: Lease, guard: WriteGuard, ended: asyncio.Event) -> None:
     """Renews the Lease periodically. Sets `ended` when the renewal deadline passes or another operator holds it."""
-    while permission.holds():
+    while guard.holds():
         await asyncio.sleep(RETRY_SECONDS)
         began = time.monotonic()
         try:
@@ -85,13 +83,13 @@ async def _renew(lease: Lease, permission: Permission, ended: asyncio.Event) -> 
             log.warning("the Lease %s is not renewed: %s", lease, str(error) or "no answer")
             continue
         if held:
-            permission.extend(began + RENEWAL_DEADLINE_SECONDS)
-        elif lease.is_anothers():
-            permission.withdraw()
+            guard.extend(began + RENEWAL_DEADLINE_SECONDS)
+        elif lease.held_by_other():
+            guard.withdraw()
     ended.set()
 
 
-async def _give_back(lease: Lease) -> None:
+async def _release(lease: Lease) -> None:
     try:
         await lease.release()
     except KubeError as error:

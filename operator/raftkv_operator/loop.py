@@ -29,31 +29,31 @@ from datetime import UTC, datetime
 from typing import Final
 
 from raftkv_operator import metrics
-from raftkv_operator.act.backoff import PASSING_TRIES, Setbacks, lost_race
-from raftkv_operator.act.executor import Executor, NameTakenError, NotNowError
-from raftkv_operator.act.follower import FollowerKeeper
-from raftkv_operator.act.network_policy import PolicyKeeper
-from raftkv_operator.act.reporter import Teller
-from raftkv_operator.act.users import AccountKeeper
+from raftkv_operator.act.backoff import MAX_TRANSIENT_FAILURES, Backoff, is_conflict
+from raftkv_operator.act.executor import ActionDeniedError, Executor, NameTakenError
+from raftkv_operator.act.follower import FollowerReconciler
+from raftkv_operator.act.network_policy import NetworkPolicyReconciler
+from raftkv_operator.act.reporter import Reporter
+from raftkv_operator.act.users import UserReconciler
 from raftkv_operator.api.cluster_defaults import IMAGE, initial_defaults
 from raftkv_operator.api.pods import ServiceSettings
 from raftkv_operator.api.types import ClusterSpec, Names, Object
 from raftkv_operator.clients.admin_tokens import Tokens
 from raftkv_operator.decide import Action, Decision, Rest, Stall, Wait, rules
-from raftkv_operator.decide.actions.identity import WriteLatch
+from raftkv_operator.decide.actions.identity import WriteIdentity
 from raftkv_operator.decide.actions.objects import RestartMember
 from raftkv_operator.decide.bootstrap.replica_cluster import RunFollower, StopFollower
-from raftkv_operator.decide.cluster_view import Picture
+from raftkv_operator.decide.cluster_view import ClusterView
 from raftkv_operator.decide.membership.evidence import remember
 from raftkv_operator.decide.rollout.versions import startable, usable
 from raftkv_operator.decide.security.network_policy import SyncNetworkPolicy
 from raftkv_operator.decide.security.tls_modes import staged
 from raftkv_operator.decide.security.users import ChangeAccounts
-from raftkv_operator.decide.storage.resize import kept_size
+from raftkv_operator.decide.storage.resize import effective_size
 from raftkv_operator.observe.access_modes import AccessModes
 from raftkv_operator.observe.cache import Cache, Key
-from raftkv_operator.observe.certificate_reader import Certified
-from raftkv_operator.observe.destinations import Room
+from raftkv_operator.observe.certificate_reader import CertificateReader
+from raftkv_operator.observe.destinations import Destinations
 from raftkv_operator.observe.hosts import Hosts
 from raftkv_operator.observe.interfaces import (
     CLAIMS,
@@ -69,11 +69,11 @@ from raftkv_operator.observe.interfaces import (
 )
 from raftkv_operator.observe.object_views import ClaimView, controller_uid
 from raftkv_operator.observe.probes import Prober
-from raftkv_operator.observe.reader import Extras, Objects, observe, read_latch
+from raftkv_operator.observe.reader import ExtraState, Objects, observe, read_cluster_identity
 from raftkv_operator.observe.restore_sources import last_backup, located
 from raftkv_operator.observe.secret_reader import SecretReader
 from raftkv_operator.observe.state import Observed
-from raftkv_operator.observe.warning_events import Complaints
+from raftkv_operator.observe.warning_events import WarningEvents
 from raftkv_operator.observe.zones import Zones
 from raftkv_operator.resources.client_settings import accepts_tls
 from raftkv_operator.resources.common import Owner, selector_text
@@ -90,9 +90,9 @@ RESYNC_SECONDS: Final = 10.0
 REPAIR_SECONDS: Final = 600.0
 """Interval between full reads from the API server. They repair drift that no watch reported, such as a changed Secret
 or a lost event."""
-AWAITED_SECONDS: Final = 5.0
+WAITING_REFRESH_SECONDS: Final = 5.0
 """Interval between full reads while the operator waits for a change that a watch should report."""
-FOLLOWED_SECONDS: Final = 15.0
+REPLICA_REFRESH_SECONDS: Final = 15.0
 """Interval between full reads for a replica cluster, so that the status shows current replication progress."""
 PROGRESS_SECONDS: Final = 0.5
 """Interval between passes, each of which queries the members, while the operator waits for a change."""
@@ -132,24 +132,24 @@ class ClusterLoop:
     _read_due: float = 0.0
     """The monotonic time at which the next full read is due, regardless of the cache."""
     _taken: frozenset[int] = frozenset()
-    _led_at: datetime | None = None
-    _last_words: str = ""
-    _setbacks: Setbacks = field(default_factory=Setbacks)
+    _leader_seen_at: datetime | None = None
+    _last_message: str = ""
+    _backoff: Backoff = field(default_factory=Backoff)
     _zones: Zones | None = None
     _hosts: Hosts | None = None
-    _complaints: Complaints | None = None
+    _warning_events: WarningEvents | None = None
     _known_drift: frozenset[str] = frozenset()
     """Shared objects that appear drifted in the cache but for which a full read found nothing to do."""
 
     def __post_init__(self) -> None:
-        self._teller = Teller(self.kube, self.key)
-        self._accounts = AccountKeeper(self.kube)
-        self._follower = FollowerKeeper(self.kube)
+        self._reporter = Reporter(self.kube, self.key)
+        self._users = UserReconciler(self.kube)
+        self._follower = FollowerReconciler(self.kube)
         self._secrets = SecretReader(self.kube, Names(*self.key))
-        self._certified = Certified(self.kube, Names(*self.key))
-        self._policy = PolicyKeeper(self.kube)
+        self._certificates = CertificateReader(self.kube, Names(*self.key))
+        self._policy = NetworkPolicyReconciler(self.kube)
         self._access_modes = AccessModes(self.kube, self.clock)
-        self._room = Room(self.kube, self.clock)
+        self._destinations = Destinations(self.kube, self.clock)
         self._prober = Prober()
 
     async def step(self) -> Pass:
@@ -164,43 +164,45 @@ class ClusterLoop:
             # An operator bug that affects one cluster must be logged and must not stop that cluster's loop.
             log.exception("%s/%s: pass failed", *self.key)
             result = self._failed(repr(error))
-        if self._errors > PASSING_TRIES:
-            await self._teller.tell_failure(result.error, self.clock())
+        if self._errors > MAX_TRANSIENT_FAILURES:
+            await self._reporter.report_failure(result.error, self.clock())
         metrics.RECONCILE_SECONDS.observe(time.monotonic() - started)
         metrics.RECONCILES.labels(_result_name(result)).inc()
         return result
 
     async def _step(self) -> Pass:
-        nothing_new = await self._nothing_new()
+        nothing_new = await self._cached_pass()
         if nothing_new is not None:
             return nothing_new
         objects = await self._fresh_objects()
         if objects is None:
             return Pass(None, RESYNC_SECONDS, gone=True)
-        spec, seen = await self._observe(objects, fresh=True)
+        spec, observed = await self._observe(objects, fresh=True)
         self._settled = None
         if spec is None:
-            return await self._tell_unreadable(objects, seen)
-        self._setbacks.heed(seen.generation)
-        decision = rules(spec, self._with_setbacks(seen))
+            return await self._report_invalid_spec(objects, observed)
+        self._backoff.reset_on_new_generation(observed.generation)
+        decision = rules(spec, self._with_backoff(observed))
         if not isinstance(decision, Action):
-            self._setbacks.settle(seen.now)
-        elif self._setbacks.repeats(decision):
+            self._backoff.drop_obsolete(observed.now)
+        elif self._backoff.repeats(decision):
             # The first attempt already reported this action. Reporting it again would write the status on every retry.
-            return await self._act(spec, seen, decision)
-        told = await self._teller.tell(spec, seen, objects.cluster.get("status") or {}, self._outlook(decision))
+            return await self._act(spec, observed, decision)
+        reported = await self._reporter.report(
+            spec, observed, objects.cluster.get("status") or {}, self._summarize(decision)
+        )
         if isinstance(decision, Action):
-            return await self._act(spec, told, decision) if told is not None else Pass(decision, 0.0)
-        self._say(decision)
+            return await self._act(spec, reported, decision) if reported is not None else Pass(decision, 0.0)
+        self._log_decision(decision)
         self._settled = decision
-        keep = AWAITED_SECONDS if _awaits(decision) else REPAIR_SECONDS * random.uniform(0.75, 1.0)
-        if seen.following is not None and seen.following.under_way:
-            keep = min(keep, FOLLOWED_SECONDS)
+        keep = WAITING_REFRESH_SECONDS if _awaits(decision) else REPAIR_SECONDS * random.uniform(0.75, 1.0)
+        if observed.following is not None and observed.following.in_progress:
+            keep = min(keep, REPLICA_REFRESH_SECONDS)
         self._read_due = time.monotonic() + keep
-        self._known_drift = self._cached_drift(spec, seen)
+        self._known_drift = self._cached_drift(spec, observed)
         return Pass(decision, _pause(decision))
 
-    async def _nothing_new(self) -> Pass | None:
+    async def _cached_pass(self) -> Pass | None:
         """Runs a pass on the watch cache. Returns its result if nothing has changed, or None if a full read is needed.
 
         Nothing has changed if the decision equals that of the last full read and the status is up to date.
@@ -210,71 +212,73 @@ class ClusterLoop:
             return None
         if await self._secrets.changed(self.clock()):
             return None
-        spec, seen = await self._observe(cached, fresh=False)
-        drift = self._cached_drift(spec, seen)
+        spec, observed = await self._observe(cached, fresh=False)
+        drift = self._cached_drift(spec, observed)
         news, self._known_drift = drift - self._known_drift, self._known_drift & drift
         if spec is None or news:
             return None
-        decision, status = rules(spec, self._with_setbacks(seen)), cached.cluster.get("status") or {}
-        if decision != self._settled or changes(build_status(spec, seen, self._outlook(decision), status), status):
+        decision, status = rules(spec, self._with_backoff(observed)), cached.cluster.get("status") or {}
+        if decision != self._settled or changes(
+            build_status(spec, observed, self._summarize(decision), status), status
+        ):
             return None
-        self._teller.show(spec, seen, status)
+        self._reporter.update_metrics(spec, observed, status)
         return Pass(decision, _pause(decision))
 
-    async def _act(self, spec: ClusterSpec, seen: Observed, action: Action) -> Pass:
-        self._say(action)
+    async def _act(self, spec: ClusterSpec, observed: Observed, action: Action) -> Pass:
+        self._log_decision(action)
         started, result = time.monotonic(), "ok"
-        if isinstance(action, RestartMember) and action.pauses and not self._setbacks.repeats(action):
-            await self._teller.record(Event("ClusterPauses", _sentence(action.describe()), warning=True), seen)
+        if isinstance(action, RestartMember) and action.pauses and not self._backoff.repeats(action):
+            await self._reporter.record(Event("ClusterPauses", _sentence(action.describe()), warning=True), observed)
         try:
             if isinstance(action, ChangeAccounts):
-                await self._accounts.run(action.step, self._members(), _leader(spec, seen))
+                await self._users.run(action.step, self._members(), _leader(spec, observed))
             elif isinstance(action, SyncNetworkPolicy):
-                await self._policy.sync(spec, self._owner(seen))
+                await self._policy.sync(spec, self._owner(observed))
             elif isinstance(action, (RunFollower, StopFollower)):
-                await self._follower.run(action, spec, self._owner(seen))
+                await self._follower.run(action, spec, self._owner(observed))
             else:
-                await Executor(self.kube, self._members(), spec, seen, self._tokens.present).run(action)
+                await Executor(self.kube, self._members(), spec, observed, self._tokens.present).run(action)
         except NameTakenError as error:
             self._taken |= {error.number}
             return Pass(action, 0.0)
-        except NotNowError as error:
+        except ActionDeniedError as error:
             result = "denied"
-            self._setbacks.denied(action, str(error), seen.now)
+            self._backoff.denied(action, str(error), observed.now)
             return Pass(action, 0.0)
         except (KubeError, MemberError) as error:
-            result = "conflict" if lost_race(error) else "error"
-            return self._set_back(action, error, seen)
+            result = "conflict" if is_conflict(error) else "error"
+            return self._record_failure(action, error, observed)
         except Exception as error:
             # An operator bug in one action must be logged and must not block the other actions.
             log.exception("%s/%s: %s", *self.key, action.describe())
             result = "error"
-            return self._set_back(action, error, seen)
+            return self._record_failure(action, error, observed)
         finally:
             metrics.ACTIONS.labels(action.kind, result).inc()
             metrics.ACTION_SECONDS.labels(action.kind).observe(time.monotonic() - started)
-        self._setbacks.done(action)
-        if isinstance(action, WriteLatch) and action.replaced:
+        self._backoff.done(action)
+        if isinstance(action, WriteIdentity) and action.replaced:
             metrics.REPLACEMENTS.labels(action.replaced).inc()
-        if action.event or action.kind in _LATCH_EVENTS:
-            reason, warning = _LATCH_EVENTS.get(action.kind, (action.event, action.warning))
-            await self._teller.record(Event(reason, _sentence(action.describe()), warning), seen)
+        if action.event or action.kind in _IDENTITY_EVENTS:
+            reason, warning = _IDENTITY_EVENTS.get(action.kind, (action.event, action.warning))
+            await self._reporter.record(Event(reason, _sentence(action.describe()), warning), observed)
         return Pass(action, 0.0)
 
-    def _set_back(self, action: Action, error: Exception, seen: Observed) -> Pass:
+    def _record_failure(self, action: Action, error: Exception, observed: Observed) -> Pass:
         """Records a failed action. The returned pass either retries it after a pause or lets other actions run
         first."""
-        found = self._setbacks.failed(action, error, seen.now)
-        if lost_race(error) and not found.aside:
+        found = self._backoff.failed(action, error, observed.now)
+        if is_conflict(error) and not found.deferred:
             return Pass(action, PROGRESS_SECONDS)
-        log.log(logging.WARNING if found.news else logging.INFO, "%s/%s: %s", *self.key, found.words)
-        return Pass(action, 0.0 if found.aside else found.pause_seconds, error=found.words)
+        log.log(logging.WARNING if found.news else logging.INFO, "%s/%s: %s", *self.key, found.message)
+        return Pass(action, 0.0 if found.deferred else found.pause_seconds, error=found.message)
 
-    def _with_setbacks(self, seen: Observed) -> Observed:
-        return replace(seen, set_aside=self._setbacks.aside(seen.now))
+    def _with_backoff(self, observed: Observed) -> Observed:
+        return replace(observed, deferred_actions=self._backoff.deferred(observed.now))
 
-    def _outlook(self, decision: Decision) -> DecisionSummary:
-        return replace(_outlook(decision), errors=self._setbacks.errors())
+    def _summarize(self, decision: Decision) -> DecisionSummary:
+        return replace(_summarize(decision), errors=self._backoff.errors())
 
     # --- reading ---
 
@@ -284,17 +288,17 @@ class ClusterLoop:
         cluster = self.cache.cluster(self.key)
         if cluster is None:
             return None
-        cluster = self._teller.restore(cluster)
+        cluster = self._reporter.restore(cluster)
         return Objects(cluster, *(self.cache.children(self.key, r) for r in (STATEFUL_SETS, PODS, CLAIMS)))
 
-    def _cached_drift(self, spec: ClusterSpec | None, seen: Observed) -> frozenset[str]:
+    def _cached_drift(self, spec: ClusterSpec | None, observed: Observed) -> frozenset[str]:
         """Returns the keys of the shared objects that are missing or drifted according to the watch cache.
 
         The result only triggers a full read. It never causes an action directly.
         """
-        if self.cache is None or seen.cluster_identity is None or spec is None:
+        if self.cache is None or observed.cluster_identity is None or spec is None:
             return frozenset()
-        owner = Owner(Names(*self.key), seen.uid, seen.cluster_identity.cluster_id)
+        owner = Owner(Names(*self.key), observed.uid, observed.cluster_identity.cluster_id)
         watched = [one for one in shared_objects(owner, "", spec.service) if one.resource is not SECRETS]
         return frozenset(
             one.key for one in watched if not in_place(self.cache.child(self.key, one.resource, one.name), one)
@@ -309,13 +313,13 @@ class ClusterLoop:
         pods = await self.kube.select(PODS, namespace, text)
         claims = await self.kube.select(CLAIMS, namespace, text)
         cluster = await self.kube.get(CLUSTERS, namespace, name)
-        return Objects(self._teller.restore(cluster), sets, pods, claims) if cluster is not None else None
+        return Objects(self._reporter.restore(cluster), sets, pods, claims) if cluster is not None else None
 
     async def _observe(self, objects: Objects, *, fresh: bool) -> tuple[ClusterSpec | None, Observed]:
         spec: ClusterSpec | None
         try:
             claims = filter(None, map(ClaimView.read, objects.claims))
-            cluster_identity = read_latch(objects.cluster.get("status") or {}, claims)
+            cluster_identity = read_cluster_identity(objects.cluster.get("status") or {}, claims)
             spec = ClusterSpec.completed(
                 objects.cluster["spec"], cluster_identity.defaults if cluster_identity is not None else {}
             )
@@ -324,7 +328,7 @@ class ClusterLoop:
         if self._zones is None:
             self._zones = Zones(self.kube)
         zones = await self._zones.of(host for host in map(_host, objects.pods) if host)
-        extras = Extras(taken_numbers=self._taken, zones=zones)
+        extras = ExtraState(taken_numbers=self._taken, zones=zones)
         if fresh and spec is not None:
             extras = await self._extras(objects.cluster, extras)
         elif self.cache is not None:
@@ -332,93 +336,95 @@ class ClusterLoop:
             extras = replace(extras, evictions=evictions(budget))
         if fresh and spec is not None:
             await self._secrets.read(spec, objects.cluster, objects.claims, self.clock())
-            await self._certified.read(spec, objects.cluster, objects.pods, self._secrets.inherited)
+            await self._certificates.read(spec, objects.cluster, objects.pods, self._secrets.inherited)
         members = self._members() if self._tokens.present else None
         if self._hosts is None:
             self._hosts = Hosts(self.kube, self.clock)
-        if self._complaints is None:
-            self._complaints = Complaints(self.kube)
-        seen = await observe(objects, members, self.clock(), extras, self._prober)
-        seen = await self._hosts.look(seen, spec.leave_hosts if spec is not None else ())
-        seen = replace(seen, complaints=await self._complaints.of(seen))
+        if self._warning_events is None:
+            self._warning_events = WarningEvents(self.kube)
+        observed = await observe(objects, members, self.clock(), extras, self._prober)
+        observed = await self._hosts.observe(observed, spec.leave_hosts if spec is not None else ())
+        observed = replace(observed, warning_events=await self._warning_events.of(observed))
         if spec is None:
-            return None, seen
-        seen = await self._room.look(spec, seen)
-        seen = await self._access_modes.look(spec, seen)
-        if fresh and seen.cluster_identity is not None:
-            seen = replace(seen, policy_differs=await self._policy.differs(spec, self._owner(seen)))
-        spec, refused = startable(await located(self.kube, spec, objects.cluster), seen)
+            return None, observed
+        observed = await self._destinations.observe(spec, observed)
+        observed = await self._access_modes.observe(spec, observed)
+        if fresh and observed.cluster_identity is not None:
+            observed = replace(observed, policy_differs=await self._policy.differs(spec, self._owner(observed)))
+        spec, refused = startable(await located(self.kube, spec, objects.cluster), observed)
         saved = await last_backup(self.kube, spec, objects.cluster)
-        seen = replace(seen, last_backup=saved, certificates=self._certified.look(spec, objects.cluster, seen.now))
-        spec, too_small = kept_size(staged(spec, seen), seen)
-        spec, validation_error = usable(spec, seen)
-        seen = replace(
-            seen,
+        observed = replace(
+            observed, last_backup=saved, certificates=self._certificates.observe(spec, objects.cluster, observed.now)
+        )
+        spec, too_small = effective_size(staged(spec, observed), observed)
+        spec, validation_error = usable(spec, observed)
+        observed = replace(
+            observed,
             template=template(spec),
-            refused_version=refused,
-            refused_size=too_small,
-            refused_options=validation_error,
+            rejected_version=refused,
+            rejected_size=too_small,
+            rejected_options=validation_error,
             defaults=initial_defaults(objects.cluster["spec"], self.node_image),
         )
         if fresh:
-            await self._look_at_follower(spec, seen, objects.cluster)
-        seen = replace(seen, following=self._follower.found)
+            await self._observe_follower(spec, observed, objects.cluster)
+        observed = replace(observed, following=self._follower.found)
         if fresh:
-            await self._look_at_accounts(spec, seen, objects.cluster)
-        seen = replace(seen, accounts_due=self._accounts.due, accounts_problem=self._accounts.problem)
-        seen = replace(seen, auth_enabled=self._accounts.enabled, secrets=self._secrets.views)
-        if seen.configuration is not None and seen.unled_since is None:
-            self._led_at = seen.now
-        return spec, remember(spec, replace(seen, led_at=self._led_at))
+            await self._observe_users(spec, observed, objects.cluster)
+        observed = replace(observed, pending_auth_steps=self._users.due, auth_problem=self._users.problem)
+        observed = replace(observed, auth_enabled=self._users.enabled, secrets=self._secrets.views)
+        if observed.configuration is not None and observed.leaderless_since is None:
+            self._leader_seen_at = observed.now
+        return spec, remember(spec, replace(observed, leader_seen_at=self._leader_seen_at))
 
-    async def _look_at_follower(self, spec: ClusterSpec, seen: Observed, cluster: Object) -> None:
+    async def _observe_follower(self, spec: ClusterSpec, observed: Observed, cluster: Object) -> None:
         """Observes how far this cluster lags behind its source, if it is a replica cluster that will replace the
         source."""
         if (
             spec.paused
-            or seen.deleting_since is not None
-            or seen.cluster_identity is None
-            or seen.cluster_identity.phase != "Opened"
+            or observed.deleting_since is not None
+            or observed.cluster_identity is None
+            or observed.cluster_identity.phase != "Opened"
         ):
             self._follower.found = None
             return
         status = cluster.get("status") or {}
-        await self._follower.look(spec, self._owner(seen), status, self._members(), _leader(spec, seen))
+        await self._follower.observe(spec, self._owner(observed), status, self._members(), _leader(spec, observed))
 
-    async def _look_at_accounts(self, spec: ClusterSpec, seen: Observed, cluster: Object) -> None:
+    async def _observe_users(self, spec: ClusterSpec, observed: Observed, cluster: Object) -> None:
         """Compares users and roles with ``spec.auth``, provided that the cluster is active and has a leader.
 
         Without ``spec.auth``, it only checks whether authentication is enabled.
         """
-        cluster_identity, leader = seen.cluster_identity, _leader(spec, seen)
-        self._accounts.due, self._accounts.problem = (), ""
-        at_work = not spec.paused and not spec.hibernates and seen.deleting_since is None
+        cluster_identity, leader = observed.cluster_identity, _leader(spec, observed)
+        self._users.due, self._users.problem = (), ""
+        active = not spec.paused and not spec.hibernates and observed.deleting_since is None
         # A replica cluster has its source's users until it stops following the source.
-        at_work = at_work and (seen.following is None or not seen.following.under_way)
-        at_work = at_work and cluster_identity is not None and cluster_identity.phase == "Opened" and bool(leader)
-        if spec.auth is None and at_work:
-            await self._accounts.probe(self._members(), leader)
-        elif spec.auth is not None and at_work:
-            owner = self._owner(seen)
+        active = active and (observed.following is None or not observed.following.in_progress)
+        active = active and cluster_identity is not None and cluster_identity.phase == "Opened" and bool(leader)
+        if spec.auth is None and active:
+            await self._users.probe(self._members(), leader)
+        elif spec.auth is not None and active:
+            owner = self._owner(observed)
             by_tls = accepts_tls(spec, (cluster.get("status") or {}).get("members") or ())
             try:
-                await self._accounts.look(spec.auth, owner, self._members(), leader, by_tls=by_tls)
+                await self._users.observe(spec.auth, owner, self._members(), leader, by_tls=by_tls)
             except (KubeError, MemberError) as error:
                 # This failure must not block the reconciliation of members.
-                self._accounts.due, self._accounts.problem = (), f"waiting to see users and roles: {error}"
+                self._users.due, self._users.problem = (), f"waiting to see users and roles: {error}"
 
-    def _owner(self, seen: Observed) -> Owner:
-        if seen.cluster_identity is None:
+    def _owner(self, observed: Observed) -> Owner:
+        if observed.cluster_identity is None:
             raise AssertionError("only a cluster with an identity has objects")
-        return Owner(Names(*self.key), seen.uid, seen.cluster_identity.cluster_id)
+        return Owner(Names(*self.key), observed.uid, observed.cluster_identity.cluster_id)
 
     def _members(self) -> Members:
-        tls = self._certified.credentials
+        tls = self._certificates.credentials
         return self._tokens.members(
             lambda token: self.members_for(token, tls) if tls is not None else self.members_for(token)
         )
 
-    async def _extras(self, cluster: Object, extras: Extras) -> Extras:
+    async def _extras(self, cluster: Object, extras: ExtraState) -> ExtraState:
         """Reads the cluster's shared objects and returns their drift, ownership conflicts and allowed evictions.
 
         As a side effect, it loads the admin token from the Secret.
@@ -431,21 +437,21 @@ class ClusterLoop:
         ours: list[str] = []
         conflict = ""
         allowed: int | None = None
-        for wished in shared_objects(owner, "", ServiceSettings.parse(cluster["spec"])):
-            actual = await self.kube.get(wished.resource, self.key[0], wished.name)
+        for desired in shared_objects(owner, "", ServiceSettings.parse(cluster["spec"])):
+            actual = await self.kube.get(desired.resource, self.key[0], desired.name)
             if actual is not None and controller_uid(actual) != bare.uid:
-                conflict = conflict or f"{wished.key} exists and belongs to another owner"
+                conflict = conflict or f"{desired.key} exists and belongs to another owner"
                 continue
             if actual is not None:
-                ours.append(wished.key)
-                if wished.resource is SECRETS:
+                ours.append(desired.key)
+                if desired.resource is SECRETS:
                     self._tokens.learn(read_token(actual))
-            if not in_place(actual, wished):
-                drift.append(wished.key)
-            if wished.resource is DISRUPTION_BUDGETS:
+            if not in_place(actual, desired):
+                drift.append(desired.key)
+            if desired.resource is DISRUPTION_BUDGETS:
                 allowed = evictions(actual)
         deleting = bare.deleting_since is not None
-        return Extras(
+        return ExtraState(
             drift=() if deleting else tuple(drift),
             shared=tuple(ours) if deleting else (),
             taken_numbers=extras.taken_numbers,
@@ -456,25 +462,27 @@ class ClusterLoop:
 
     # --- telling ---
 
-    async def _tell_unreadable(self, objects: Objects, seen: Observed) -> Pass:
+    async def _report_invalid_spec(self, objects: Objects, observed: Observed) -> Pass:
         decision = Stall("InvalidSpec", "the spec cannot be read: apply this version's CRD, then this object again")
-        await self._teller.tell(None, seen, objects.cluster.get("status") or {}, self._outlook(decision))
+        await self._reporter.report(None, observed, objects.cluster.get("status") or {}, self._summarize(decision))
         return Pass(decision, RESYNC_SECONDS)
 
-    def _say(self, decision: Decision) -> None:
-        words = "as wished" if isinstance(decision, Rest) else decision.describe()
-        if words != self._last_words:
-            log.info("%s/%s: %s", *self.key, words)
-            self._last_words = words
+    def _log_decision(self, decision: Decision) -> None:
+        message = "as wished" if isinstance(decision, Rest) else decision.describe()
+        if message != self._last_message:
+            log.info("%s/%s: %s", *self.key, message)
+            self._last_message = message
 
     def _failed(self, error: str) -> Pass:
         self._errors += 1
-        log.log(logging.WARNING if self._errors > PASSING_TRIES else logging.INFO, "%s/%s: %s", *self.key, error)
+        log.log(
+            logging.WARNING if self._errors > MAX_TRANSIENT_FAILURES else logging.INFO, "%s/%s: %s", *self.key, error
+        )
         pause = min(ERROR_FIRST_SECONDS * 2 ** (self._errors - 1), ERROR_LIMIT_SECONDS)
         return Pass(None, pause, error=error)
 
 
-_LATCH_EVENTS: Final[dict[str, tuple[str, bool]]] = {
+_IDENTITY_EVENTS: Final[dict[str, tuple[str, bool]]] = {
     "IssueIdentity": ("ClusterCreated", False),
     "AdoptIdentity": ("ClusterAdopted", False),
     "NoteOrigin": ("ClusterBootstrapped", False),
@@ -491,9 +499,11 @@ _LATCH_EVENTS: Final[dict[str, tuple[str, bool]]] = {
 }
 
 
-def _leader(spec: ClusterSpec, seen: Observed) -> str:
+def _leader(spec: ClusterSpec, observed: Observed) -> str:
     """Returns the leader's address, or an empty string if no leader is known."""
-    leader = Picture(spec, seen, seen.cluster_identity).leader if seen.cluster_identity is not None else None
+    leader = (
+        ClusterView(spec, observed, observed.cluster_identity).leader if observed.cluster_identity is not None else None
+    )
     return leader.address if leader is not None else ""
 
 
@@ -502,7 +512,7 @@ def _host(pod: Object) -> str:
     return (pod.get("spec") or {}).get("nodeName") or ""
 
 
-def _outlook(decision: Decision) -> DecisionSummary:
+def _summarize(decision: Decision) -> DecisionSummary:
     if isinstance(decision, Rest):
         return DecisionSummary(rest=True)
     if isinstance(decision, Stall):

@@ -18,14 +18,14 @@ from prometheus_client.exposition import generate_latest
 
 from raftkv_operator import handlers, logs, metrics, readiness_check
 from raftkv_operator.arguments import parser
-from raftkv_operator.clients.api_connection import NoAccessError
+from raftkv_operator.clients.api_connection import KubeconfigError
 from raftkv_operator.clients.kube import KubeClient
 from raftkv_operator.clients.lease import Lease
 from raftkv_operator.clients.members import Channels
-from raftkv_operator.clients.write_guard import Permission
+from raftkv_operator.clients.write_guard import WriteGuard
 from raftkv_operator.leader_election import lead
 from raftkv_operator.resources.network_policy import OPERATOR_PODS_VARIABLE, operator_peer
-from raftkv_operator.watches import Serving, WatchesEndedError
+from raftkv_operator.watches import WatchFailureError, WatchSupervisor
 
 log = logging.getLogger(__name__)
 
@@ -46,22 +46,22 @@ def main(argv: Sequence[str] | None = None) -> int:
         if options.log_level != "debug":
             logging.getLogger(noisy).setLevel(max(logging.WARNING, logging.getLogger().level))
     logging.getLogger("kopf.objects").addFilter(handlers.quiet)
-    for guarding in ("orchestration", "running"):
-        logging.getLogger(f"kopf._core.reactor.{guarding}").addFilter(handlers.untold)
+    for module in ("orchestration", "running"):
+        logging.getLogger(f"kopf._core.reactor.{module}").addFilter(handlers.drop_watch_tracebacks)
     try:
         if options.check:
             return asyncio.run(check(options))
-        log.info("starts %s", " ".join((f"version={version('raftkv')}", *_set(options))))
+        log.info("starts %s", " ".join((f"version={version('raftkv')}", *_non_default_options(options))))
         asyncio.run(run(options))
     except KeyboardInterrupt:
         pass
-    except (OSError, NoAccessError, WatchesEndedError) as error:
+    except (OSError, KubeconfigError, WatchFailureError) as error:
         log.error("%s", error)
         return 1
     return 0
 
 
-def _set(options: argparse.Namespace) -> Iterator[str]:
+def _non_default_options(options: argparse.Namespace) -> Iterator[str]:
     """Yields ``name=value`` for each option that is set and differs from its default, for the startup log line."""
     for name, value in vars(options).items():
         if value and value != parser().get_default(name):
@@ -72,25 +72,25 @@ def _set(options: argparse.Namespace) -> Iterator[str]:
 async def check(options: argparse.Namespace) -> int:
     """Runs ``--check``, which tests the readiness of the operator pods. Returns 0 if they are ready, or else 1."""
     async with await KubeClient.connect(options.kubeconfig) as kube:
-        wrong = await readiness_check.problem(kube, options.namespace[0], options.check)
-    print(wrong or "the operator is ready")
-    return 1 if wrong else 0
+        problem = await readiness_check.problem(kube, options.namespace[0], options.check)
+    print(problem or "the operator is ready")
+    return 1 if problem else 0
 
 
 async def run(options: argparse.Namespace, stop: asyncio.Event | None = None) -> None:
     """Runs the operator until `stop` is set or a signal arrives."""
-    permission = Permission()
-    channels = Channels(permission)
+    guard = WriteGuard()
+    channels = Channels(guard)
     health = handlers.Health()
     stop = stop or asyncio.Event()
     async with contextlib.AsyncExitStack() as stack:
-        kube = await stack.enter_async_context(await KubeClient.connect(options.kubeconfig, permission=permission))
+        kube = await stack.enter_async_context(await KubeClient.connect(options.kubeconfig, guard=guard))
         stack.push_async_callback(channels.close)
         if options.listen:
             stack.push_async_callback((await _serve(options.listen, health)).cleanup)
         measuring = asyncio.create_task(health.run())
         stack.callback(measuring.cancel)
-        serving = Serving(kube, channels.for_cluster, options.namespace, health)
+        serving = WatchSupervisor(kube, channels.for_cluster, options.namespace, health)
         if not options.lease:
             metrics.LEADER.set(1)
             await serving.run(stop)
@@ -98,24 +98,24 @@ async def run(options: argparse.Namespace, stop: asyncio.Event | None = None) ->
         # Lease renewals use a separate client, so that reconcile requests cannot delay them.
         renewing = await stack.enter_async_context(await KubeClient.connect(options.kubeconfig))
         holder = f"{socket.gethostname()}_{uuid.uuid4()}"
-        await lead(serving.run, Lease(renewing, options.lease, holder), permission, health, stop)
+        await lead(serving.run, Lease(renewing, options.lease, holder), guard, health, stop)
 
 
 async def _serve(listen: str, health: handlers.Health) -> web.AppRunner:
     async def healthz(_: web.Request) -> web.Response:
-        return web.Response(text=health.words(), status=503 if health.problem() else 200)
+        return web.Response(text=health.message(), status=503 if health.problem() else 200)
 
     async def readyz(_: web.Request) -> web.Response:
-        return web.Response(text=health.words(), status=503 if health.problem() or health.waiting else 200)
+        return web.Response(text=health.message(), status=503 if health.problem() or health.waiting else 200)
 
-    async def show(_: web.Request) -> web.Response:
+    async def serve_metrics(_: web.Request) -> web.Response:
         return web.Response(
             body=generate_latest(metrics.REGISTRY), headers={"Content-Type": "text/plain; version=0.0.4; charset=utf-8"}
         )
 
     host, _, port = listen.rpartition(":")
     app = web.Application()
-    app.add_routes([web.get("/healthz", healthz), web.get("/readyz", readyz), web.get("/metrics", show)])
+    app.add_routes([web.get("/healthz", healthz), web.get("/readyz", readyz), web.get("/metrics", serve_metrics)])
     runner = web.AppRunner(app, access_log=None)
     await runner.setup()
     await web.TCPSite(runner, host.strip("[]") or "0.0.0.0", int(port)).start()

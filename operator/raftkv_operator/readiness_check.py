@@ -10,9 +10,9 @@ from raftkv_operator.api.types import Object
 from raftkv_operator.clients.kube import KubeClient
 from raftkv_operator.observe.interfaces import PODS
 
-PATIENCE_SECONDS = 60.0
+TIMEOUT_SECONDS = 60.0
 _PAUSE_SECONDS = 1.0
-_ANSWER_SECONDS = 5.0
+_REQUEST_SECONDS = 5.0
 _PORT_NAME = "http"
 
 
@@ -27,29 +27,32 @@ def address(pod: Object) -> str:
     return f"[{host}]:{ports[0]['containerPort']}" if ":" in host else f"{host}:{ports[0]['containerPort']}"
 
 
-async def _ask(session: aiohttp.ClientSession, place: str) -> str:
+async def _probe(session: aiohttp.ClientSession, endpoint: str) -> str:
     try:
-        async with session.get(f"http://{place}/readyz") as answer:
+        async with session.get(f"http://{endpoint}/readyz") as answer:
             text = (await answer.text()).strip()
             return "" if answer.status == 200 else text
     except (aiohttp.ClientError, TimeoutError) as error:
         return str(error) or "no answer"
 
 
-async def problem(kube: KubeClient, namespace: str, selector: str, patience_seconds: float = PATIENCE_SECONDS) -> str:
+async def problem(kube: KubeClient, namespace: str, selector: str, timeout_seconds: float = TIMEOUT_SECONDS) -> str:
     """Waits until at least one operator pod exists and all are ready, and then returns an empty string.
 
-    If that does not happen within `patience_seconds`, returns a description of the problem.
+    If that does not happen within `timeout_seconds`, returns a description of the problem.
     """
-    deadline = asyncio.get_running_loop().time() + patience_seconds
-    timeout = aiohttp.ClientTimeout(total=_ANSWER_SECONDS)
+    deadline = asyncio.get_running_loop().time() + timeout_seconds
+    timeout = aiohttp.ClientTimeout(total=_REQUEST_SECONDS)
     async with aiohttp.ClientSession(timeout=timeout) as session:
         while True:
-            places = {pod["metadata"]["name"]: address(pod) for pod in await kube.select(PODS, namespace, selector)}
-            said = {name: await _ask(session, place) if place else "does not run" for name, place in places.items()}
-            wrong = "; ".join(f"{name}: {text}" for name, text in said.items() if text)
-            if places and not wrong:
+            endpoints = {pod["metadata"]["name"]: address(pod) for pod in await kube.select(PODS, namespace, selector)}
+            errors = {
+                name: await _probe(session, endpoint) if endpoint else "does not run"
+                for name, endpoint in endpoints.items()
+            }
+            problems = "; ".join(f"{name}: {text}" for name, text in errors.items() if text)
+            if endpoints and not problems:
                 return ""
             if asyncio.get_running_loop().time() > deadline:
-                return wrong or f"no pod in {namespace} has the labels {selector}"
+                return problems or f"no pod in {namespace} has the labels {selector}"
             await asyncio.sleep(_PAUSE_SECONDS)

@@ -34,16 +34,16 @@ RETRY_SECONDS: Final = 2.0
 """Polling interval while waiting for the API server or for a resource."""
 COMPARE_SECONDS: Final = 60.0
 """Interval at which the watch cache is compared with a fresh list of the clusters."""
-MAX_SHORT_LIVES: Final = 5
+MAX_QUICK_FAILURES: Final = 5
 """The process exits after this many consecutive watch failures that each occur within ``COMPARE_SECONDS`` of
 starting."""
 
 
-class WatchesEndedError(Exception):
+class WatchFailureError(Exception):
     """The watches fail repeatedly, although the API server serves all required resources."""
 
 
-class Serving:
+class WatchSupervisor:
     """Runs the watches and reconcile loops for the given namespaces, or for all namespaces if none is given."""
 
     def __init__(
@@ -56,26 +56,26 @@ class Serving:
 
     async def run(self, stop: asyncio.Event) -> None:
         """Runs the watches, restarting them as needed, until `stop` is set or a signal arrives."""
-        short_lives = 0
+        quick_failures = 0
         while True:
             clusters = handlers.Clusters(self._kube, self._members_for)
-            heed_signals(stop)
-            if not await unless(stop, self._until_served(clusters)):
+            install_signal_handlers(stop)
+            if not await run_until_stopped(stop, self._until_served(clusters)):
                 return
             started, ended, backups = time.monotonic(), asyncio.Event(), Backups(self._kube, self._namespaces)
             await backups.look()
-            work = (self._compare(clusters, ended), pass_on(stop, ended), backups.run(ended))
+            work = (self._compare(clusters, ended), forward_stop(stop, ended), backups.run(ended))
             helpers = [asyncio.create_task(one) for one in work]
             try:
                 await self._watch(clusters, backups, ended)
             except Exception as error:
-                if not handlers.from_outside(error):
+                if not handlers.is_api_error(error):
                     raise
-                short_lives = short_lives + 1 if time.monotonic() - started < COMPARE_SECONDS else 1
-                words = error.args[0] if error.args else type(error).__name__
-                log.warning("the watches have ended: %s", words)
-                if short_lives >= MAX_SHORT_LIVES:
-                    raise WatchesEndedError(f"the watches end again and again: {words}") from error
+                quick_failures = quick_failures + 1 if time.monotonic() - started < COMPARE_SECONDS else 1
+                message = error.args[0] if error.args else type(error).__name__
+                log.warning("the watches have ended: %s", message)
+                if quick_failures >= MAX_QUICK_FAILURES:
+                    raise WatchFailureError(f"the watches end again and again: {message}") from error
                 await asyncio.sleep(RETRY_SECONDS)
                 continue
             finally:
@@ -111,25 +111,25 @@ class Serving:
                 lists = [await self._kube.versions(CLUSTERS, one) for one in self._namespaces or ("",)]
             except KubeError:
                 continue
-            there = {key: version for found in lists for key, version in found.items()}
-            unseen = {key: version for key, version in there.items() if clusters.cache.version(key) != version}
-            silent = sorted(key for key, version in unseen.items() if before.get(key) == version)
-            self._health.silent = f"the watch does not show {'/'.join(silent[0])} as it is" if silent else ""
-            if silent:
-                log.warning("%s: watching anew", self._health.silent)
+            listed = {key: version for found in lists for key, version in found.items()}
+            missed = {key: version for key, version in listed.items() if clusters.cache.version(key) != version}
+            stalled = sorted(key for key, version in missed.items() if before.get(key) == version)
+            self._health.stalled = f"the watch does not show {'/'.join(stalled[0])} as it is" if stalled else ""
+            if stalled:
+                log.warning("%s: watching anew", self._health.stalled)
                 ended.set()
-            before = unseen
+            before = missed
 
     # --- before the watches ---
 
     async def _until_served(self, clusters: handlers.Clusters) -> None:
         """Waits until the API server serves all watched resources. Logs the reason for waiting whenever it changes."""
         while True:
-            words = await self._missing(clusters)
-            if words and words != self._health.waiting:
-                log.warning("waiting: %s", words)
-            self._health.waiting = words
-            if not words:
+            message = await self._missing(clusters)
+            if message and message != self._health.waiting:
+                log.warning("waiting: %s", message)
+            self._health.waiting = message
+            if not message:
                 return
             await asyncio.sleep(RETRY_SECONDS)
 
@@ -143,7 +143,7 @@ class Serving:
             if not verbs:
                 return "the custom resource definition is not installed"
             if "patch" not in verbs:
-                await self._take_away(clusters)
+                await self._tear_down(clusters)
                 return "the custom resource definition is being deleted"
             for resource in (CLUSTERS, *CHILDREN):
                 for namespace in self._namespaces or ("",):
@@ -152,11 +152,11 @@ class Serving:
             return str(error)
         return ""
 
-    async def _take_away(self, clusters: handlers.Clusters) -> None:
+    async def _tear_down(self, clusters: handlers.Clusters) -> None:
         """Tears down the clusters that are being deleted together with the CRD, and removes their finalizers."""
         for namespace in self._namespaces or ("",):
             for key in await self._kube.versions(CLUSTERS, namespace):
-                if not await self._goes(key) or not await clusters.delete(key):
+                if not await self._is_being_deleted(key) or not await clusters.delete(key):
                     continue
                 meta = ((await self._kube.get(CLUSTERS, *key)) or {"metadata": {}})["metadata"]
                 rest = [one for one in meta.get("finalizers") or [] if one != constants.FINALIZER]
@@ -164,13 +164,13 @@ class Serving:
                     patch = {"metadata": {"resourceVersion": meta["resourceVersion"], "finalizers": rest}}
                     await self._kube.merge(CLUSTERS, *key, patch)
 
-    async def _goes(self, key: Key) -> bool:
+    async def _is_being_deleted(self, key: Key) -> bool:
         """Returns True if a cluster is being deleted and still has the operator's finalizer."""
         meta = ((await self._kube.get(CLUSTERS, *key)) or {"metadata": {}})["metadata"]
         return "deletionTimestamp" in meta and constants.FINALIZER in (meta.get("finalizers") or [])
 
 
-def heed_signals(stop: asyncio.Event) -> None:
+def install_signal_handlers(stop: asyncio.Event) -> None:
     """Installs SIGINT and SIGTERM handlers that set `stop`.
 
     They are needed before kopf installs its own handlers, and again after kopf exits, when its handlers have no effect.
@@ -180,13 +180,13 @@ def heed_signals(stop: asyncio.Event) -> None:
             asyncio.get_running_loop().add_signal_handler(number, stop.set)
 
 
-async def pass_on(stop: asyncio.Event, ended: asyncio.Event) -> None:
+async def forward_stop(stop: asyncio.Event, ended: asyncio.Event) -> None:
     """Sets `ended` as soon as `stop` is set."""
     await stop.wait()
     ended.set()
 
 
-async def unless(stop: asyncio.Event, work: Coroutine[Any, Any, None]) -> bool:
+async def run_until_stopped(stop: asyncio.Event, work: Coroutine[Any, Any, None]) -> bool:
     """Runs `work` and cancels it if `stop` is set first. Returns True if the work completed."""
     doing, stopping = asyncio.create_task(work), asyncio.create_task(stop.wait())
     await asyncio.wait([doing, stopping], return_when=asyncio.FIRST_COMPLETED)

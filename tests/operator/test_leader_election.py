@@ -15,7 +15,7 @@ from raftkv_operator import leader_election
 from raftkv_operator.clients.kube import KubeClient
 from raftkv_operator.clients.lease import DURATION_SECONDS, RENEWAL_DEADLINE_SECONDS, Lease
 from raftkv_operator.clients.members import Channels
-from raftkv_operator.clients.write_guard import Permission
+from raftkv_operator.clients.write_guard import WriteGuard
 from raftkv_operator.handlers import Health
 from raftkv_operator.observe.interfaces import LEASES, PODS, Kube, KubeError, MemberError, Resource
 
@@ -96,7 +96,7 @@ async def test_a_lease_has_one_holder_until_it_is_silent_for_too_long() -> None:
     clock.now += 1
     assert await two.hold()
     assert not await one.hold()
-    assert one.is_anothers()
+    assert one.held_by_other()
     assert api.lease is not None
     assert api.lease["spec"]["leaseTransitions"] == 1
 
@@ -133,11 +133,11 @@ async def _until(true: Callable[[], object]) -> None:
 
 
 @asynccontextmanager
-async def _operator(api: Api, name: str, working: Working) -> AsyncIterator[tuple[Permission, Health, asyncio.Event]]:
-    permission, health, stop = Permission(), Health(), asyncio.Event()
-    task = asyncio.create_task(leader_election.lead(working, _lease(api, name), permission, health, stop))
+async def _operator(api: Api, name: str, working: Working) -> AsyncIterator[tuple[WriteGuard, Health, asyncio.Event]]:
+    guard, health, stop = WriteGuard(), Health(), asyncio.Event()
+    task = asyncio.create_task(leader_election.lead(working, _lease(api, name), guard, health, stop))
     try:
-        yield permission, health, stop
+        yield guard, health, stop
     finally:
         stop.set()
         await asyncio.wait_for(task, 10)
@@ -154,23 +154,23 @@ async def test_one_works_and_the_other_takes_over_at_a_clean_end(quick: None) ->
     api, first, second = Api(), Working(), Working()
     async with _operator(api, "one", first) as (_, _, stop):
         await _until(lambda: first.active)
-        async with _operator(api, "two", second) as (permission, health, _):
+        async with _operator(api, "two", second) as (guard, health, _):
             await _until(lambda: health.standby)
-            assert (health.words(), health.waiting, permission.holds()) == ("standing by: one leads", "", False)
+            assert (health.words(), health.waiting, guard.holds()) == ("standing by: one leads", "", False)
             assert (first.active, second.times) == (1, 0)
             stop.set()
             await _until(lambda: second.active)
             assert first.active == 0
-            assert (health.words(), permission.holds()) == ("ok", True)
+            assert (health.words(), guard.holds()) == ("ok", True)
 
 
 @run
 async def test_who_loses_the_lease_stops_working_and_works_again_with_it(quick: None) -> None:
     api, working = Api(), Working()
-    async with _operator(api, "one", working) as (permission, health, _):
+    async with _operator(api, "one", working) as (guard, health, _):
         await _until(lambda: working.active)
         api.away = True
-        await _until(lambda: not permission.holds())
+        await _until(lambda: not guard.holds())
         await _until(lambda: not working.active)
         await _until(lambda: "no answer" in health.waiting)
         api.away = False
@@ -179,7 +179,7 @@ async def test_who_loses_the_lease_stops_working_and_works_again_with_it(quick: 
         assert api.lease is not None
         api.lease["spec"]["holderIdentity"] = "two"
         await _until(lambda: not working.active)
-        assert not permission.holds()
+        assert not guard.holds()
 
 
 @run
@@ -189,17 +189,17 @@ async def test_who_fails_gives_the_lease_back(quick: None) -> None:
 
     api = Api()
     with pytest.raises(OSError, match="out of luck"):
-        await leader_election.lead(fail, _lease(api, "one"), Permission(), Health(), asyncio.Event())
+        await leader_election.lead(fail, _lease(api, "one"), WriteGuard(), Health(), asyncio.Event())
     assert await _lease(api, "two").hold()
 
 
 @run
 async def test_without_permission_nothing_is_changed() -> None:
     clock = Clock()
-    permission = Permission(clock)
-    kube, channels = KubeClient(None, permission), Channels(permission)  # type: ignore[arg-type]
-    permission.extend(clock.now + RENEWAL_DEADLINE_SECONDS)
-    assert permission.holds()
+    guard = WriteGuard(clock)
+    kube, channels = KubeClient(None, guard), Channels(guard)  # type: ignore[arg-type]
+    guard.extend(clock.now + RENEWAL_DEADLINE_SECONDS)
+    assert guard.holds()
     clock.now += 3600  # a process that was stopped meanwhile
     with pytest.raises(KubeError, match="does not lead"):
         await kube.delete(PODS, "default", "demo-1-0", "uid")

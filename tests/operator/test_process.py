@@ -243,11 +243,11 @@ class Discovered(FakeKube):
         return {(meta["namespace"], meta["name"]): meta["resourceVersion"] for meta in bodies}
 
 
-def _serving(world: World) -> tuple[watches.Serving, Discovered, Clusters, Health]:
+def _serving(world: World) -> tuple[watches.WatchSupervisor, Discovered, Clusters, Health]:
     kube: Any = Discovered(world)
     health = Health()
     members = lambda _token: FakeMembers(world)  # noqa: E731
-    return watches.Serving(kube, members, (), health), kube, Clusters(kube, members), health
+    return watches.WatchSupervisor(kube, members, (), health), kube, Clusters(kube, members), health
 
 
 def test_clusters_that_are_deleted_with_their_definition_are_taken_away() -> None:

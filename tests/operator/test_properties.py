@@ -14,7 +14,7 @@ from typing import Any
 import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
-from raftkv_operator.act.executor import Executor, NameTakenError, NotNowError
+from raftkv_operator.act.executor import ActionDeniedError, Executor, NameTakenError
 from raftkv_operator.api import constants
 from raftkv_operator.api.types import Object
 from raftkv_operator.decide import Action, rules
@@ -279,7 +279,7 @@ class Life:
         self.world.tick()
         try:
             asyncio.run(executor.run(action))
-        except (KubeError, MemberError, NameTakenError, NotNowError):
+        except (KubeError, MemberError, NameTakenError, ActionDeniedError):
             pass
         except OperatorCrash:
             self.world.crash_at = None

@@ -25,7 +25,7 @@ def _pod(port: int, ip: str = "127.0.0.1") -> dict[str, Any]:
     return {"metadata": {"name": "it"}, "spec": {"containers": [container]}, "status": {"podIP": ip}}
 
 
-def _ask(answer: tuple[int, str], *, runs: bool = True) -> str:
+def _probe(answer: tuple[int, str], *, runs: bool = True) -> str:
     async def scenario() -> str:
         async def readyz(_: web.Request) -> web.Response:
             return web.Response(status=answer[0], text=answer[1])
@@ -38,7 +38,7 @@ def _ask(answer: tuple[int, str], *, runs: bool = True) -> str:
             site = web.TCPSite(runner, "127.0.0.1", 0)
             await site.start()
             kube = _Kube(_pod(runner.addresses[0][1], "127.0.0.1" if runs else ""))
-            return await readiness_check.problem(cast(KubeClient, kube), "here", "a=b", patience_seconds=0)
+            return await readiness_check.problem(cast(KubeClient, kube), "here", "a=b", timeout_seconds=0)
         finally:
             await runner.cleanup()
 
@@ -46,16 +46,16 @@ def _ask(answer: tuple[int, str], *, runs: bool = True) -> str:
 
 
 def test_an_operator_that_is_ready_is_well() -> None:
-    assert _ask((200, "ok")) == ""
+    assert _probe((200, "ok")) == ""
 
 
 def test_what_an_operator_waits_for_is_said() -> None:
-    assert _ask((503, "waiting: the CRD")) == "it: waiting: the CRD"
-    assert _ask((200, "ok"), runs=False) == "it: does not run"
+    assert _probe((503, "waiting: the CRD")) == "it: waiting: the CRD"
+    assert _probe((200, "ok"), runs=False) == "it: does not run"
 
 
 def test_no_operator_is_no_success() -> None:
-    found = asyncio.run(readiness_check.problem(cast(KubeClient, _Kube()), "here", "a=b", patience_seconds=0))
+    found = asyncio.run(readiness_check.problem(cast(KubeClient, _Kube()), "here", "a=b", timeout_seconds=0))
     assert found == "no pod in here has the labels a=b"
 
 

@@ -24,18 +24,18 @@ LIMIT_SECONDS: Final = 60.0
 DENIED_LIMIT_SECONDS: Final = 5.0
 """Maximum backoff for an action that only lacks permission for now. It is short because permission may come at any
 time."""
-PASSING_TRIES: Final = 3
+MAX_TRANSIENT_FAILURES: Final = 3
 """Consecutive failures allowed before the error is reported and other actions run first."""
-LOST_RACES: Final = 10
+MAX_CONFLICTS: Final = 10
 """The same limit for write conflicts. More conflicts suggest a constant writer, or an error code with another
 meaning."""
 ERROR_LIMIT_CHARACTERS: Final = 800
 """Maximum length of an error in the status. An Event allows 1,024 characters, including the surrounding text."""
-TOLD_ERRORS: Final = 3
+MAX_REPORTED_ERRORS: Final = 3
 """Maximum number of distinct errors in one status message."""
 
 
-def lost_race(error: Exception) -> bool:
+def is_conflict(error: Exception) -> bool:
     """Returns whether an error means that the action was based on stale state.
 
     The operator then observes the cluster again, and does not report the error.
@@ -45,119 +45,119 @@ def lost_race(error: Exception) -> bool:
     return isinstance(error, KubeError) and error.code in (404, 409)
 
 
-def refused(error: Exception) -> bool:
+def is_rejected(error: Exception) -> bool:
     """Returns whether the API server rejected a request with a client error that an early retry will not fix."""
     return isinstance(error, KubeError) and 400 <= error.code < 500 and error.code not in (404, 408, 409, 429)
 
 
 @dataclass(frozen=True, slots=True)
-class Setback:
+class Failure:
     """Failure and backoff state of one action."""
 
     action: Action
     error: str
-    noted: datetime
+    failed_at: datetime
     pause_seconds: float
-    tries: int = 1
-    aside: bool = True
+    attempts: int = 1
+    deferred: bool = True
     """Whether the action is deferred: other actions run first during its backoff, and the failure is reported."""
-    news: bool = False
+    newly_deferred: bool = False
     """Whether this failure is the one that caused the action to be deferred."""
     denied: bool = False
     """Whether the action only lacks permission for now, from the leader or a disruption budget. This is not an
     error."""
 
     @property
-    def words(self) -> str:
+    def message(self) -> str:
         """The action and its error, as one sentence without a final period."""
         return f"{self.action.describe()}: {self.error}"
 
-    def waits(self, now: datetime) -> bool:
+    def is_waiting(self, now: datetime) -> bool:
         """Returns whether the backoff is still in effect. It ends if the clock is set back past the failure."""
-        return self.noted <= now < self.noted + timedelta(seconds=self.pause_seconds)
+        return self.failed_at <= now < self.failed_at + timedelta(seconds=self.pause_seconds)
 
 
-class Setbacks:
+class Backoff:
     """The failing actions of one cluster, oldest first."""
 
     def __init__(self) -> None:
-        self._known: dict[str, Setback] = {}
+        self._failures: dict[str, Failure] = {}
         self._generation = 0
 
-    def heed(self, generation: int) -> None:
+    def reset_on_new_generation(self, generation: int) -> None:
         """Resets all backoffs if the spec's generation has changed, because the actions may now succeed."""
         if generation != self._generation:
             self._generation = generation
-            self._known = {task: replace(one, pause_seconds=0.0, tries=0) for task, one in self._known.items()}
+            self._failures = {task: replace(one, pause_seconds=0.0, attempts=0) for task, one in self._failures.items()}
 
-    def failed(self, action: Action, error: Exception, now: datetime) -> Setback:
+    def failed(self, action: Action, error: Exception, now: datetime) -> Failure:
         """Records a failure, and returns the resulting backoff state, including whether the action is deferred."""
         before = self._before(action, denied=False)
-        tries = before.tries + 1 if before is not None else 1
-        known = before is not None and before.aside
-        hopeless = refused(error) or not isinstance(error, KubeError | MemberError)
-        aside = known or hopeless or tries > (LOST_RACES if lost_race(error) else PASSING_TRIES)
-        return self._note(
-            Setback(
+        attempts = before.attempts + 1 if before is not None else 1
+        known = before is not None and before.deferred
+        permanent = is_rejected(error) or not isinstance(error, KubeError | MemberError)
+        deferred = known or permanent or attempts > (MAX_CONFLICTS if is_conflict(error) else MAX_TRANSIENT_FAILURES)
+        return self._record(
+            Failure(
                 action,
                 (str(error) if isinstance(error, KubeError | MemberError) else repr(error))[:ERROR_LIMIT_CHARACTERS],
                 now,
-                _pause(tries, LIMIT_SECONDS),
-                tries,
-                aside,
-                news=aside and not known,
+                _pause(attempts, LIMIT_SECONDS),
+                attempts,
+                deferred,
+                newly_deferred=deferred and not known,
             )
         )
 
-    def denied(self, action: Action, reason: str, now: datetime) -> Setback:
+    def denied(self, action: Action, reason: str, now: datetime) -> Failure:
         """Records that an action is not permitted at the moment, and returns its backoff state."""
         before = self._before(action, denied=True)
-        tries = before.tries + 1 if before is not None else 1
-        return self._note(Setback(action, reason, now, _pause(tries, DENIED_LIMIT_SECONDS), tries, denied=True))
+        attempts = before.attempts + 1 if before is not None else 1
+        return self._record(Failure(action, reason, now, _pause(attempts, DENIED_LIMIT_SECONDS), attempts, denied=True))
 
     def done(self, action: Action) -> None:
         """Clears the failure record of an action that has succeeded."""
-        self._known.pop(action.task, None)
+        self._failures.pop(action.task, None)
 
-    def settle(self, now: datetime) -> None:
+    def drop_obsolete(self, now: datetime) -> None:
         """Drops obsolete failure records after a pass that found no action to run.
 
         An action that was eligible for a retry but was not chosen is no longer needed. Nothing is dropped while a
         deferred action has ``founding`` set, because it blocks all later actions, so those were not evaluated.
         """
-        waiting = {task: one for task, one in self._known.items() if one.aside and one.waits(now)}
+        waiting = {task: one for task, one in self._failures.items() if one.deferred and one.is_waiting(now)}
         if not any(one.action.founding for one in waiting.values()):
-            self._known = waiting
+            self._failures = waiting
 
-    def aside(self, now: datetime) -> Mapping[str, str]:
+    def deferred(self, now: datetime) -> Mapping[str, str]:
         """Returns a status message for each deferred action that is still backing off, keyed by ``Action.task``."""
         return {
-            task: f"waiting for leave, {one.words}" if one.denied else one.action.describe()
-            for task, one in self._known.items()
-            if one.aside and one.waits(now)
+            task: f"waiting for leave, {one.message}" if one.denied else one.action.describe()
+            for task, one in self._failures.items()
+            if one.deferred and one.is_waiting(now)
         }
 
     def repeats(self, action: Action) -> bool:
         """Returns whether the action has a failure record."""
-        return action.task in self._known
+        return action.task in self._failures
 
     def errors(self) -> tuple[str, ...]:
         """Returns the errors to report. An error that affects several members is reported only for the first."""
         found: dict[str, str] = {}
-        for one in self._known.values():
-            if one.aside and not one.denied:
+        for one in self._failures.values():
+            if one.deferred and not one.denied:
                 subject = one.action.subject
-                found.setdefault(one.error.replace(subject, "") if subject else one.error, one.words)
-        return tuple(found.values())[:TOLD_ERRORS]
+                found.setdefault(one.error.replace(subject, "") if subject else one.error, one.message)
+        return tuple(found.values())[:MAX_REPORTED_ERRORS]
 
-    def _before(self, action: Action, *, denied: bool) -> Setback | None:
-        before = self._known.get(action.task)
+    def _before(self, action: Action, *, denied: bool) -> Failure | None:
+        before = self._failures.get(action.task)
         return before if before is not None and before.denied == denied else None
 
-    def _note(self, setback: Setback) -> Setback:
-        self._known[setback.action.task] = setback
-        return setback
+    def _record(self, failure: Failure) -> Failure:
+        self._failures[failure.action.task] = failure
+        return failure
 
 
-def _pause(tries: int, limit_seconds: float) -> float:
-    return float(min(FIRST_SECONDS * 2 ** min(tries - 1, 16), limit_seconds))
+def _pause(attempts: int, limit_seconds: float) -> float:
+    return float(min(FIRST_SECONDS * 2 ** min(attempts - 1, 16), limit_seconds))

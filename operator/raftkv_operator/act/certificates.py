@@ -14,7 +14,7 @@ from raftkv_operator.certificates.secret_format import CertificateSecret, data
 from raftkv_operator.observe.interfaces import CERTIFICATES, SECRETS, Kube, KubeError
 from raftkv_operator.resources import common
 
-MOST_CROSSED: Final = 4
+MAX_CROSS_SIGNED: Final = 4
 """Maximum number of cross-signed CA certificates, one per CA rotation, in a certificate's chain. The oldest are
 dropped."""
 
@@ -38,20 +38,20 @@ class CertificateWriter:
         Raises ``KubeError`` 409 if the Secret or its source changed concurrently. The caller must then observe again.
         """
         desired = DesiredTls(self.tls, self._names)
-        stored = await self._read(change.secret, change.seen)
+        stored = await self._read(change.secret, change.observed)
         if change.role == "authority":
-            content = self._authority(stored)
+            content = self._ca(stored)
         else:
             name = desired.external(change.role) or desired.secret("authority")
             source = await self._read(name, change.source)
             if source is None:
                 raise KubeError(409, "Conflict", f"Secret {name} is gone")
             content = self._leaf(desired, change, stored, source)
-        notes = dict(change.notes)
+        annotations = dict(change.annotations)
         if stored is None:
-            await self.kube.create(SECRETS, self._names.namespace, self._new(change.secret, content, notes))
+            await self.kube.create(SECRETS, self._names.namespace, self._new(change.secret, content, annotations))
             return
-        meta = {"uid": stored.uid, "resourceVersion": stored.resource_version, "annotations": notes}
+        meta = {"uid": stored.uid, "resourceVersion": stored.resource_version, "annotations": annotations}
         await self.kube.merge(SECRETS, self._names.namespace, change.secret, {"metadata": meta, "data": content})
 
     async def _read(self, name: str, version: str) -> CertificateSecret | None:
@@ -60,15 +60,17 @@ class CertificateWriter:
             raise KubeError(409, "Conflict", f"Secret {name} has changed")
         return CertificateSecret.read(raw) if raw is not None else None
 
-    def _authority(self, stored: CertificateSecret | None) -> dict[str, str]:
+    def _ca(self, stored: CertificateSecret | None) -> dict[str, str]:
         known = stored is not None and stored.chain and pem.fits(stored.chain[0], stored.key)
         old = (stored.chain[0], stored.key) if stored is not None and known else None
         name = f"RaftKV {self._names.namespace}/{self._names.cluster}"
         certificate, key, cross_signed = pem.new_ca(name, self.now, old)
         before = stored.cross_signed if stored is not None else ()
         # A client that trusts only an earlier CA reaches the new CA through the cross-signed certificates in between.
-        way = tuple(one for one in (cross_signed, *before) if one is not None and one.not_valid_after_utc > self.now)
-        return data((certificate,), key, cross_signed=way[:MOST_CROSSED])
+        intermediates = tuple(
+            one for one in (cross_signed, *before) if one is not None and one.not_valid_after_utc > self.now
+        )
+        return data((certificate,), key, cross_signed=intermediates[:MAX_CROSS_SIGNED])
 
     def _leaf(
         self, desired: DesiredTls, change: Change, stored: CertificateSecret | None, source: CertificateSecret
@@ -82,21 +84,21 @@ class CertificateWriter:
         certificate, key = pem.issue(source.chain[0], source.key, name, hosts, self.now)
         return data((certificate, *source.cross_signed), key, change.authorities)
 
-    def _new(self, name: str, content: dict[str, str], notes: dict[str, str]) -> Object:
+    def _new(self, name: str, content: dict[str, str], annotations: dict[str, str]) -> Object:
         return {
             "apiVersion": "v1",
             "kind": "Secret",
-            "metadata": self._meta(name, notes),
+            "metadata": self._meta(name, annotations),
             "type": "kubernetes.io/tls",
             "data": content,
         }
 
-    def _meta(self, name: str, notes: dict[str, str]) -> Object:
+    def _meta(self, name: str, annotations: dict[str, str]) -> Object:
         return {
             "name": name,
             "namespace": self._names.namespace,
             "labels": common.labels(self.owner),
-            "annotations": notes,
+            "annotations": annotations,
             "ownerReferences": [common.owner_reference(self.owner)],
         }
 

@@ -22,7 +22,7 @@ from raftkv_operator.decide.actions.admin import (
     SetSettings,
     StopWrites,
 )
-from raftkv_operator.decide.actions.identity import WriteLatch
+from raftkv_operator.decide.actions.identity import WriteIdentity
 from raftkv_operator.decide.actions.objects import (
     AllowEvictions,
     ApplyShared,
@@ -71,28 +71,28 @@ class NameTakenError(Exception):
         self.number = number
 
 
-class NotNowError(Exception):
+class ActionDeniedError(Exception):
     """The leader or a disruption budget does not permit an action at the moment. The message gives the reason."""
 
 
 @dataclass(frozen=True, slots=True)
 class Executor:
-    """Executes actions for one cluster, based on its observed state ``seen``."""
+    """Executes actions for one cluster, based on its observed state ``observed``."""
 
     kube: Kube
     members: Members
     spec: ClusterSpec
-    seen: Observed
+    observed: Observed
     token: str = ""
     """The admin token that the members know, used to re-create its Secret. If empty, a random token is generated."""
 
     async def run(self, action: Action) -> None:
         """Executes one action.
 
-        Raises ``KubeError``, ``MemberError``, ``NameTakenError`` or ``NotNowError`` on failure.
+        Raises ``KubeError``, ``MemberError``, ``NameTakenError`` or ``ActionDeniedError`` on failure.
         """
-        if isinstance(action, WriteLatch):
-            await self._write_latch(action.cluster_identity)
+        if isinstance(action, WriteIdentity):
+            await self._write_identity(action.cluster_identity)
         elif isinstance(action, (ApplyShared, DeleteShared)):
             await self._shared(action)
         elif isinstance(action, (WriteCertificate, AskForCertificate)):
@@ -100,9 +100,9 @@ class Executor:
         elif isinstance(action, SetSecretOwners):
             await self._set_secret_owners(action)
         elif isinstance(action, AllowEvictions):
-            name = Names(self.seen.namespace, self.seen.name).disruption_budget
+            name = Names(self.observed.namespace, self.observed.name).disruption_budget
             patch = {"spec": {"maxUnavailable": action.number}}
-            await self.kube.merge(DISRUPTION_BUDGETS, self.seen.namespace, name, patch)
+            await self.kube.merge(DISRUPTION_BUDGETS, self.observed.namespace, name, patch)
         elif isinstance(action, MakeLastBackup):
             await self._make_last_backup(action)
         elif isinstance(action, MemberAction) and await self._on_kubernetes(action):
@@ -110,41 +110,41 @@ class Executor:
         else:
             await self._on_members(action)
 
-    async def _write_latch(self, cluster_identity: ClusterIdentity) -> None:
+    async def _write_identity(self, cluster_identity: ClusterIdentity) -> None:
         """Writes ``status.identity`` by compare-and-swap on the resourceVersion that the decision was based on (M2)."""
-        seen = self.seen
+        observed = self.observed
         patch = [
-            {"op": "test", "path": "/metadata/resourceVersion", "value": seen.resource_version},
-            {"op": "test", "path": "/metadata/uid", "value": seen.uid},
-            *([] if seen.has_status else [{"op": "add", "path": "/status", "value": {}}]),
+            {"op": "test", "path": "/metadata/resourceVersion", "value": observed.resource_version},
+            {"op": "test", "path": "/metadata/uid", "value": observed.uid},
+            *([] if observed.has_status else [{"op": "add", "path": "/status", "value": {}}]),
             {"op": "add", "path": "/status/identity", "value": cluster_identity.to_status()},
         ]
         try:
-            await self.kube.json_patch(CLUSTERS, seen.namespace, seen.name, patch, "status")
+            await self.kube.json_patch(CLUSTERS, observed.namespace, observed.name, patch, "status")
         except KubeError as error:
             if error.code != 422:
                 raise
             # 422 means either a failed patch test, which is a write conflict, or a value that the CRD rejects.
-            actual = await self.kube.get(CLUSTERS, seen.namespace, seen.name)
-            if actual is None or actual["metadata"]["resourceVersion"] != seen.resource_version:
-                raise KubeError(409, "Conflict", f"{seen.name} has changed") from error
+            actual = await self.kube.get(CLUSTERS, observed.namespace, observed.name)
+            if actual is None or actual["metadata"]["resourceVersion"] != observed.resource_version:
+                raise KubeError(409, "Conflict", f"{observed.name} has changed") from error
             raise
 
     async def _shared(self, action: ApplyShared | DeleteShared) -> None:
-        wished = next(
+        desired = next(
             s
             for s in shared_objects(self._owner(), self.token or secrets.token_urlsafe(32), self.spec.service)
             if s.key == action.key
         )
-        namespace = self.seen.namespace
-        actual = await self.kube.get(wished.resource, namespace, wished.name)
+        namespace = self.observed.namespace
+        actual = await self.kube.get(desired.resource, namespace, desired.name)
         if isinstance(action, DeleteShared):
             if actual is not None:
-                await self.kube.delete(wished.resource, namespace, wished.name, actual["metadata"]["uid"])
+                await self.kube.delete(desired.resource, namespace, desired.name, actual["metadata"]["uid"])
         elif actual is None:
-            await self.kube.create(wished.resource, namespace, wished.body)
-        elif not in_place(actual, wished):
-            await self.kube.merge(wished.resource, namespace, wished.name, _correction(wished, actual))
+            await self.kube.create(desired.resource, namespace, desired.body)
+        elif not in_place(actual, desired):
+            await self.kube.merge(desired.resource, namespace, desired.name, _correction(desired, actual))
 
     async def _set_secret_owners(self, action: SetSecretOwners) -> None:
         owners = [
@@ -153,20 +153,20 @@ class Executor:
             *action.secret.other_owners,
         ]
         patch = {"metadata": {"resourceVersion": action.secret.resource_version, "ownerReferences": owners}}
-        await self.kube.merge(SECRETS, self.seen.namespace, action.secret.name, patch)
+        await self.kube.merge(SECRETS, self.observed.namespace, action.secret.name, patch)
 
     async def _make_last_backup(self, action: MakeLastBackup) -> None:
         owner = self._owner()
-        place = {"name": self.seen.name, "namespace": self.seen.namespace}
-        notes = {last_backup.OPENED if action.opened else last_backup.OPENS: action.goal}
-        body = last_backup.manifest(place, hex_id(owner.cluster_id), action.number, action.to, notes)
-        await self.kube.create(BACKUPS, self.seen.namespace, body)
+        place = {"name": self.observed.name, "namespace": self.observed.namespace}
+        values = {last_backup.OPENED if action.opened else last_backup.OPENS: action.goal}
+        body = last_backup.manifest(place, hex_id(owner.cluster_id), action.number, action.to, values)
+        await self.kube.create(BACKUPS, self.observed.namespace, body)
 
     async def _certificate(self, action: WriteCertificate | AskForCertificate) -> None:
-        tls, found = self.spec.tls, self.seen.certificates
+        tls, found = self.spec.tls, self.observed.certificates
         if tls is None or found is None:
             raise AssertionError("certificates are written only for a cluster that is to have them")
-        writer = CertificateWriter(self.kube, self._owner(), tls, self.seen.now)
+        writer = CertificateWriter(self.kube, self._owner(), tls, self.observed.now)
         if isinstance(action, AskForCertificate):
             await writer.ask(action.role)
         else:
@@ -174,10 +174,12 @@ class Executor:
 
     async def _on_kubernetes(self, action: MemberAction) -> bool:
         """Executes an action on a Kubernetes object. Returns False, and does nothing, for any other action."""
-        namespace = self.seen.namespace
+        namespace = self.observed.namespace
         match action:
             case CreateClaim(number=number):
-                body = member_objects.claim(self.spec, self._owner(), number, claims.access_mode(self.spec, self.seen))
+                body = member_objects.claim(
+                    self.spec, self._owner(), number, claims.access_mode(self.spec, self.observed)
+                )
                 await self._create_claim(number, body)
             case CreateStatefulSet(number=number, preparation=preparation):
                 body = member_objects.stateful_set(self.spec, self._owner(), number, preparation=preparation)
@@ -185,43 +187,43 @@ class Executor:
             case UpdateStatefulSet():
                 await self._update_set(action)
             case StampClaim():
-                name = Names(namespace, self.seen.name).claim(action.number)
-                notes = {
+                name = Names(namespace, self.observed.name).claim(action.number)
+                values = {
                     constants.ANNOTATION_CLUSTER_ID: hex_id(action.cluster_id),
                     constants.ANNOTATION_MEMBER_ID: hex_id(action.member_id),
                     constants.ANNOTATION_DISK_UUID: action.disk_uuid,
-                    constants.ANNOTATION_ISSUED_FOR: self.seen.uid,
+                    constants.ANNOTATION_ISSUED_FOR: self.observed.uid,
                 }
                 if action.supersedes:
-                    notes[constants.ANNOTATION_SUPERSEDES] = ",".join(map(hex_id, action.supersedes))
-                if self.seen.cluster_identity is not None and self.seen.cluster_identity.defaults:
-                    notes[constants.ANNOTATION_DEFAULTS] = json.dumps(dict(self.seen.cluster_identity.defaults))
-                patch = {"metadata": {"uid": action.claim_uid, "annotations": notes}}
+                    values[constants.ANNOTATION_SUPERSEDES] = ",".join(map(hex_id, action.supersedes))
+                if self.observed.cluster_identity is not None and self.observed.cluster_identity.defaults:
+                    values[constants.ANNOTATION_DEFAULTS] = json.dumps(dict(self.observed.cluster_identity.defaults))
+                patch = {"metadata": {"uid": action.claim_uid, "annotations": values}}
                 await self.kube.merge(CLAIMS, namespace, name, patch)
             case NoteRecovery(claim_uid=uid, declined=declined, abandoned=abandoned):
-                name = Names(namespace, self.seen.name).claim(action.number)
-                words = {
+                name = Names(namespace, self.observed.name).claim(action.number)
+                outcome = {
                     constants.ANNOTATION_DECLINED: declined or None,
                     constants.ANNOTATION_ABANDONED: hex_id(abandoned) if abandoned else None,
                 }
-                await self.kube.merge(CLAIMS, namespace, name, {"metadata": {"uid": uid, "annotations": words}})
+                await self.kube.merge(CLAIMS, namespace, name, {"metadata": {"uid": uid, "annotations": outcome}})
             case NoteConfiguration(claim_uid=uid, configuration=configuration, oldest_version=oldest):
-                name = Names(namespace, self.seen.name).claim(action.number)
-                notes = {constants.ANNOTATION_CONFIGURATION: configuration.encode()}
+                name = Names(namespace, self.observed.name).claim(action.number)
+                values = {constants.ANNOTATION_CONFIGURATION: configuration.encode()}
                 if oldest:
-                    notes[constants.ANNOTATION_OLDEST] = oldest
+                    values[constants.ANNOTATION_OLDEST] = oldest
                 if action.clients:
-                    notes[constants.ANNOTATION_CLIENTS] = action.clients
-                await self.kube.merge(CLAIMS, namespace, name, {"metadata": {"uid": uid, "annotations": notes}})
+                    values[constants.ANNOTATION_CLIENTS] = action.clients
+                await self.kube.merge(CLAIMS, namespace, name, {"metadata": {"uid": uid, "annotations": values}})
             case RecordBootstrapRequests(claim_uid=uid, requests=requests):
-                name = Names(namespace, self.seen.name).claim(action.number)
-                notes = {constants.ANNOTATION_BOOTSTRAP_REQUESTS: encode_requests(requests)}
-                await self.kube.merge(CLAIMS, namespace, name, {"metadata": {"uid": uid, "annotations": notes}})
+                name = Names(namespace, self.observed.name).claim(action.number)
+                values = {constants.ANNOTATION_BOOTSTRAP_REQUESTS: encode_requests(requests)}
+                await self.kube.merge(CLAIMS, namespace, name, {"metadata": {"uid": uid, "annotations": values}})
             case claims.ProtectClaim(uid=uid, annotations=annotations):
-                name = Names(namespace, self.seen.name).claim(action.number)
+                name = Names(namespace, self.observed.name).claim(action.number)
                 await self.kube.merge(CLAIMS, namespace, name, {"metadata": {"uid": uid, "annotations": annotations}})
             case claims.DeleteUnboundClaim(uid=uid, resource_version=version):
-                name = Names(namespace, self.seen.name).claim(action.number)
+                name = Names(namespace, self.observed.name).claim(action.number)
                 await self.kube.delete(CLAIMS, namespace, name, uid, version)
             case GrowDisk():
                 await self._grow(action)
@@ -241,76 +243,78 @@ class Executor:
         The request is attempted without a prior check, because an operator that is confined to namespaces may not read
         StorageClasses.
         """
-        place = self.seen.namespace, Names(self.seen.namespace, self.seen.name).claim(action.number)
+        place = self.observed.namespace, Names(self.observed.namespace, self.observed.name).claim(action.number)
         requests = {"requests": {"storage": action.size}}
         try:
             patch = {"metadata": {"uid": action.claim_uid}, "spec": {"resources": requests}}
             await self.kube.merge(CLAIMS, *place, patch)
         except KubeError as error:
-            if not any(error.code == code and words in error.message for code, words in _NO_GROWTH):
+            if not any(error.code == code and outcome in error.message for code, outcome in _RESIZE_REJECTIONS):
                 raise
-            notes = {constants.ANNOTATION_CANNOT_GROW: action.size}
-            await self.kube.merge(CLAIMS, *place, {"metadata": {"uid": action.claim_uid, "annotations": notes}})
+            values = {constants.ANNOTATION_CANNOT_GROW: action.size}
+            await self.kube.merge(CLAIMS, *place, {"metadata": {"uid": action.claim_uid, "annotations": values}})
 
     async def _restart(self, action: RestartMember) -> None:
         """Restarts a member by evicting or deleting its pod (M11).
 
         The decision may be stale. An eviction therefore requires a restart ticket from the leader, and a disruption
-        budget may still reject it. Either denial raises ``NotNowError``.
+        budget may still reject it. Either denial raises ``ActionDeniedError``.
 
-        An action without ``wish`` needs no ticket, for example because the member is not running. Its pod is deleted
+        An action without ``ticket_request`` needs no ticket, for example because the member is not running. Its pod is deleted
         only if the pod's resourceVersion is unchanged since the decision.
         """
-        namespace = self.seen.namespace
-        name = Names(namespace, self.seen.name).pod(action.number)
-        if action.wish is None:
-            pod = self.seen.pods.get(action.number)
+        namespace = self.observed.namespace
+        name = Names(namespace, self.observed.name).pod(action.number)
+        if action.ticket_request is None:
+            pod = self.observed.pods.get(action.number)
             version = pod.resource_version if pod is not None else ""
             await self.kube.delete(PODS, namespace, name, action.pod_uid, version)
             return
-        wish, asked = action.wish, time.monotonic()
-        ticket = await self.members.restart_ticket(wish.address, wish.decided_at, wish.member_id)
+        ticket_request, requested_at = action.ticket_request, time.monotonic()
+        ticket = await self.members.restart_ticket(
+            ticket_request.address, ticket_request.decided_at, ticket_request.member_id
+        )
         if not ticket.granted:
-            raise NotNowError(ticket.reason)
-        if time.monotonic() - asked >= ticket.valid_seconds:
-            raise NotNowError("the leader's leave came too late")
+            raise ActionDeniedError(ticket.reason)
+        if time.monotonic() - requested_at >= ticket.valid_seconds:
+            raise ActionDeniedError("the leader's leave came too late")
         try:
             await self.kube.evict(namespace, name, action.pod_uid)
         except KubeError as error:
             if error.code != 429:
                 raise
-            raise NotNowError(f"a disruption budget forbids it: {error.message}") from error
+            raise ActionDeniedError(f"a disruption budget forbids it: {error.message}") from error
 
     async def _create_claim(self, number: int, body: Object) -> None:
         try:
-            await self.kube.create(CLAIMS, self.seen.namespace, body)
+            await self.kube.create(CLAIMS, self.observed.namespace, body)
         except KubeError as error:
             if error.code != 409:
                 raise
             name = body["metadata"]["name"]
-            actual = await self.kube.get(CLAIMS, self.seen.namespace, name)
+            actual = await self.kube.get(CLAIMS, self.observed.namespace, name)
             labels = (actual or {"metadata": {}})["metadata"].get("labels") or {}
-            if actual is not None and labels.get(constants.LABEL_CLUSTER) != self.seen.name:
+            if actual is not None and labels.get(constants.LABEL_CLUSTER) != self.observed.name:
                 raise NameTakenError(number, f"claim {name}") from error
 
     async def _create_set(self, number: int, body: Object) -> None:
         try:
-            await self.kube.create(STATEFUL_SETS, self.seen.namespace, body)
+            await self.kube.create(STATEFUL_SETS, self.observed.namespace, body)
         except KubeError as error:
             if error.code != 409:
                 raise
             name = body["metadata"]["name"]
-            actual = await self.kube.get(STATEFUL_SETS, self.seen.namespace, name)
+            actual = await self.kube.get(STATEFUL_SETS, self.observed.namespace, name)
             owners = (actual or {"metadata": {}})["metadata"].get("ownerReferences") or ()
-            if actual is not None and not any(o.get("uid") == self.seen.uid for o in owners):
+            if actual is not None and not any(o.get("uid") == self.observed.uid for o in owners):
                 raise NameTakenError(number, f"StatefulSet {name}") from error
 
     async def _update_set(self, action: UpdateStatefulSet) -> None:
-        name = Names(self.seen.namespace, self.seen.name).member(action.number)
-        actual = await self.kube.get(STATEFUL_SETS, self.seen.namespace, name)
+        name = Names(self.observed.namespace, self.observed.name).member(action.number)
+        actual = await self.kube.get(STATEFUL_SETS, self.observed.namespace, name)
         if actual is None or actual["metadata"]["resourceVersion"] != action.resource_version:
             raise KubeError(409, "Conflict", f"StatefulSet {name} has changed")
-        wished = member_objects.stateful_set(
+        desired = member_objects.stateful_set(
             self.spec,
             self._owner(),
             action.number,
@@ -320,13 +324,13 @@ class Executor:
             pinned=action.pinned,
             preparation=action.preparation,
         )
-        notes = {k: v for k, v in (actual["metadata"].get("annotations") or {}).items() if k not in _OUR_NOTES}
-        actual["metadata"]["annotations"] = {**notes, **wished["metadata"]["annotations"]}
-        actual["metadata"]["labels"] = {**(actual["metadata"].get("labels") or {}), **wished["metadata"]["labels"]}
+        values = {k: v for k, v in (actual["metadata"].get("annotations") or {}).items() if k not in _OWN_ANNOTATIONS}
+        actual["metadata"]["annotations"] = {**values, **desired["metadata"]["annotations"]}
+        actual["metadata"]["labels"] = {**(actual["metadata"].get("labels") or {}), **desired["metadata"]["labels"]}
         actual["spec"]["replicas"] = action.replicas
-        actual["spec"]["template"] = wished["spec"]["template"]
-        actual["spec"]["updateStrategy"] = wished["spec"]["updateStrategy"]
-        await self.kube.replace(STATEFUL_SETS, self.seen.namespace, name, actual)
+        actual["spec"]["template"] = desired["spec"]["template"]
+        actual["spec"]["updateStrategy"] = desired["spec"]["updateStrategy"]
+        await self.kube.replace(STATEFUL_SETS, self.observed.namespace, name, actual)
 
     async def _on_members(self, action: Action) -> None:
         match action:
@@ -352,23 +356,23 @@ class Executor:
                 raise AssertionError(f"no executor for {action!r}")
 
     def _owner(self) -> Owner:
-        cluster_identity = self.seen.cluster_identity
+        cluster_identity = self.observed.cluster_identity
         if cluster_identity is None:
             raise AssertionError("objects are made only for a cluster with an identity")
-        return Owner(Names(self.seen.namespace, self.seen.name), self.seen.uid, cluster_identity.cluster_id)
+        return Owner(Names(self.observed.namespace, self.observed.name), self.observed.uid, cluster_identity.cluster_id)
 
 
-_NO_GROWTH = ((403, "must support resize"), (422, "can not be less than"))
+_RESIZE_REJECTIONS = ((403, "must support resize"), (422, "can not be less than"))
 """API errors, as (HTTP status, part of the message), that permanently reject a resize: the storage class does not allow
 expansion, or a claim may not lower its request. Other errors, such as an exceeded quota, may be temporary."""
-_OUR_NOTES = (constants.ANNOTATION_TEMPLATE, constants.ANNOTATION_HOST, constants.ANNOTATION_HALTED)
+_OWN_ANNOTATIONS = (constants.ANNOTATION_TEMPLATE, constants.ANNOTATION_HOST, constants.ANNOTATION_HALTED)
 
 
-def _correction(wished: Shared, actual: Object) -> Object:
-    body: Object = {key: wished.body[key] for key in ("spec", "data") if key in wished.body}
-    if wished.resource is DISRUPTION_BUDGETS:
+def _correction(desired: Shared, actual: Object) -> Object:
+    body: Object = {key: desired.body[key] for key in ("spec", "data") if key in desired.body}
+    if desired.resource is DISRUPTION_BUDGETS:
         # The API server accepts only one of maxUnavailable and minAvailable, and a user may have set minAvailable.
         body["spec"] = {**body["spec"], "minAvailable": None}
-    meta, gone = wished.body["metadata"], removed_metadata(actual, wished)
+    meta, gone = desired.body["metadata"], removed_metadata(actual, desired)
     parts = ("labels", "annotations")
     return {**body, "metadata": {part: {**meta.get(part, {}), **gone.get(part, {})} for part in parts if part in meta}}

@@ -19,21 +19,21 @@ from raftkv_operator.observe.containers import (
 )
 from raftkv_operator.observe.credentials import ANNOTATION_CREDENTIALS, digest
 from raftkv_operator.observe.interfaces import DEPLOYMENTS, PODS, Kube, KubeError, MemberError, Members
-from raftkv_operator.observe.object_views import controller_uid, held_up, one_line
-from raftkv_operator.observe.replication import REFUSED, FollowerView, Following, FollowPhase, FollowState, done
+from raftkv_operator.observe.object_views import blocked_reason, controller_uid, one_line
+from raftkv_operator.observe.replication import EXIT_FAILED, FollowerView, Following, FollowPhase, FollowState, done
 from raftkv_operator.resources.client_settings import accepts_tls
 from raftkv_operator.resources.common import Owner, selector_text
 from raftkv_operator.resources.follower import CONTAINER, follower, selector
 
-_NEVER: Final = ("UNIMPLEMENTED", "FAILED_PRECONDITION")
+_UNSUPPORTED: Final = ("UNIMPLEMENTED", "FAILED_PRECONDITION")
 """gRPC codes with which a member reports that its release or its cluster cannot replicate another cluster."""
 
-_LASTING: Final = (403, 409)
+_PERMANENT_ERRORS: Final = (403, 409)
 """HTTP statuses that need a user's attention: access is forbidden, or the Deployment belongs to another owner."""
 
 
 @dataclass
-class FollowerKeeper:
+class FollowerReconciler:
     """Holds one cluster's last observed replication state, and manages its `raftkv follow` pod."""
 
     kube: Kube
@@ -44,7 +44,7 @@ class FollowerKeeper:
     _credentials: str = ""
     """Digest of the Secrets for the next `raftkv follow` pod."""
 
-    async def look(
+    async def observe(
         self, spec: ClusterSpec, owner: Owner, status: Mapping[str, Any], members: Members, leader: str
     ) -> None:
         """Observes the replication state and the Deployment, and stores the result in ``found``.
@@ -62,11 +62,11 @@ class FollowerKeeper:
             try:
                 state = await members.follow_state(leader)
             except MemberError as error:
-                problem = error.message if error.code in _NEVER else ""
+                problem = error.message if error.code in _UNSUPPORTED else ""
         try:
             self.found = Following(state, await self._follower(spec, owner, state), problem)
         except KubeError as error:
-            if error.code not in _LASTING:
+            if error.code not in _PERMANENT_ERRORS:
                 raise
             # Not raised, so that the members are still reconciled.
             self.found = Following(None, None, one_line(str(error)))
@@ -77,31 +77,32 @@ class FollowerKeeper:
         if raw is not None and controller_uid(raw) != owner.uid:
             raise KubeError(409, "Conflict", f"Deployment {names.follower} exists and belongs to another owner")
         current = None
-        if spec.follow is not None and Following(state).under_way:
+        if spec.follow is not None and Following(state).in_progress:
             self._member_pods = await self.kube.select(PODS, names.namespace, selector_text(names.cluster))
             pod_spec = self._deployment(spec, owner, FollowerPlan())["spec"]["template"]["spec"]
             current = await digest(self.kube, names.namespace, pod_spec)
         if raw is None:
             self._credentials = current or ""
             return None
-        meta, notes = raw["metadata"], raw["metadata"].get("annotations") or {}
-        plan = FollowerPlan.decode(notes.get(constants.ANNOTATION_FOLLOWER, ""))
+        meta, annotations = raw["metadata"], raw["metadata"].get("annotations") or {}
+        plan = FollowerPlan.decode(annotations.get(constants.ANNOTATION_FOLLOWER, ""))
         text = ",".join(f"{key}={value}" for key, value in selector(names.cluster).items())
         pod = _newest(await self.kube.select(PODS, names.namespace, text), plan)
-        trouble = _trouble(pod) or _not_created(raw)
+        pod_error = _pod_error(pod) or _not_created(raw)
         # A restart would discard a snapshot or abort a cutover, so a pod that is working on either keeps running.
-        busy = not trouble and (plan.cutover or state is None or state.phase is not FollowPhase.FOLLOWING)
+        busy = not pod_error and (plan.cutover or state is None or state.phase is not FollowPhase.FOLLOWING)
         present = (raw["spec"]["template"]["metadata"].get("annotations") or {}).get(ANNOTATION_CREDENTIALS, "")
         self._credentials = present if current is None or busy else current
         outdated = False
         if spec.follow is not None and any(map(_runs, self._member_pods)):  # otherwise the image to use is unknown
             desired = self._deployment(spec, owner, plan)
             outdated = (
-                notes.get(constants.ANNOTATION_POD) != desired["metadata"]["annotations"][constants.ANNOTATION_POD]
+                annotations.get(constants.ANNOTATION_POD)
+                != desired["metadata"]["annotations"][constants.ANNOTATION_POD]
             )
-            if plan.cutover and not trouble and _is_upgrade(raw["spec"]["template"], desired["spec"]["template"]):
+            if plan.cutover and not pod_error and _is_upgrade(raw["spec"]["template"], desired["spec"]["template"]):
                 outdated = False
-        return FollowerView(meta["uid"], meta["resourceVersion"], plan, outdated, trouble, *_refusals(pod))
+        return FollowerView(meta["uid"], meta["resourceVersion"], plan, outdated, pod_error, *_failures(pod))
 
     def _deployment(self, spec: ClusterSpec, owner: Owner, plan: FollowerPlan) -> Object:
         if spec.follow is None:
@@ -142,27 +143,29 @@ def _newest(pods: Sequence[Object], plan: FollowerPlan) -> Object:
     """Returns the newest pod that runs ``plan`` and is not being deleted, or an empty dict if there is none."""
 
     def is_current(meta: Object) -> bool:
-        noted = (meta.get("annotations") or {}).get(constants.ANNOTATION_FOLLOWER)
-        return "deletionTimestamp" not in meta and (noted is None or FollowerPlan.decode(noted) == plan)
+        recorded = (meta.get("annotations") or {}).get(constants.ANNOTATION_FOLLOWER)
+        return "deletionTimestamp" not in meta and (recorded is None or FollowerPlan.decode(recorded) == plan)
 
     current = [one for one in pods if is_current(one["metadata"])]
     return max(current, key=lambda one: str(one["metadata"].get("creationTimestamp", "")), default={})
 
 
-def _trouble(pod: Object) -> str:
+def _pod_error(pod: Object) -> str:
     """Returns why the `raftkv follow` pod is not running, or an empty string if no problem is reported."""
     ended = current_termination(container_status(pod, CONTAINER))
-    return held_up(pod.get("status") or {}) or (exit_message(pod, CONTAINER, ended) if ended.get("exitCode") else "")
+    return blocked_reason(pod.get("status") or {}) or (
+        exit_message(pod, CONTAINER, ended) if ended.get("exitCode") else ""
+    )
 
 
-def _refusals(pod: Object) -> tuple[int, str]:
-    """Returns the restart count and the exit message if the container's last exit code was ``REFUSED``.
+def _failures(pod: Object) -> tuple[int, str]:
+    """Returns the restart count and the exit message if the container's last exit code was ``EXIT_FAILED``.
 
     That code means that the attempt failed without leaving a partial change. Returns ``(0, "")`` otherwise.
     """
     status = container_status(pod, CONTAINER)
     ended = (status.get("state") or {}).get("terminated") or (status.get("lastState") or {}).get("terminated") or {}
-    if ended.get("exitCode") != REFUSED:
+    if ended.get("exitCode") != EXIT_FAILED:
         return 0, ""
     return int(status.get("restartCount", 0)), exit_message(pod, CONTAINER, ended)
 

@@ -15,7 +15,7 @@ from raftkv_operator.resources.common import Owner
 from raftkv_operator.resources.network_policy import OPERATOR_PODS_VARIABLE, network_policy, operator_peer, policy_name
 
 
-class PolicyKeeper:
+class NetworkPolicyReconciler:
     """Compares the NetworkPolicy with ``spec.networkPolicy``, and applies the difference."""
 
     def __init__(self, kube: Kube) -> None:

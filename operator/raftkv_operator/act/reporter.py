@@ -14,7 +14,7 @@ from raftkv_operator.act.backoff import record_rejection
 from raftkv_operator.api.types import ClusterSpec, Object
 from raftkv_operator.observe.cache import Key
 from raftkv_operator.observe.interfaces import CLUSTERS, EVENTS, Kube, KubeError
-from raftkv_operator.observe.reader import Extras, Objects, observe, read_latch
+from raftkv_operator.observe.reader import ExtraState, Objects, observe, read_cluster_identity
 from raftkv_operator.observe.state import Observed
 from raftkv_operator.status.builder import build_status, changes, unobserved_status
 from raftkv_operator.status.events import Event, event_object, transitions
@@ -24,33 +24,33 @@ from raftkv_operator.status.summary import DecisionSummary
 log = logging.getLogger(__name__)
 
 
-class Teller:
+class Reporter:
     """Writes the status, Events and metrics of one cluster."""
 
     def __init__(self, kube: Kube, key: Key) -> None:
         self._kube = kube
         self._key = key
-        self._unkept = PrunedFields()
+        self._pruned = PrunedFields()
 
     def restore(self, cluster: Object) -> Object:
         """Returns the custom resource with its status as written, including fields that an older CRD pruned."""
-        return self._unkept.restore(cluster)
+        return self._pruned.restore(cluster)
 
-    async def tell(
-        self, spec: ClusterSpec | None, seen: Observed, old: Mapping[str, Any], outlook: DecisionSummary
+    async def report(
+        self, spec: ClusterSpec | None, observed: Observed, old: Mapping[str, Any], summary: DecisionSummary
     ) -> Observed | None:
         """Writes the changed status fields, and records an Event for each notable change.
 
-        The response to the write is as current as a fresh read. Returns ``seen`` with the response's resourceVersion,
+        The response to the write is as current as a fresh read. Returns ``observed`` with the response's resourceVersion,
         for use in a compare-and-swap. Returns None if the object is gone, or if its cluster identity, spec or deletion
         state no longer match those that the decision was based on.
         """
-        status = build_status(spec, seen, outlook, old)
+        status = build_status(spec, observed, summary, old)
         if spec is not None:
-            self.show(spec, seen, {**old, **status})
+            self.update_metrics(spec, observed, {**old, **status})
         patch = changes(status, old)
         if not patch:
-            return seen
+            return observed
         try:
             answer = await self._kube.merge(CLUSTERS, *self._key, {"status": patch}, "status")
         except KubeError as error:
@@ -60,51 +60,51 @@ class Teller:
                 raise
             # A rejected status write need not block the action. The observed state is still valid.
             log.warning("%s/%s: the status is refused: %s", *self._key, error)
-            self._unkept.record_rejection(status, patch, old)
-            return seen
-        self._unkept.record_write(status, patch, answer.get("status") or {})
+            self._pruned.record_rejection(status, patch, old)
+            return observed
+        self._pruned.record_write(status, patch, answer.get("status") or {})
         for event in transitions(status, old):
-            await self.record(event, seen)
+            await self.record(event, observed)
         meta = answer["metadata"]
         same = (
-            meta["uid"] == seen.uid
-            and int(meta.get("generation", 1)) == seen.generation
-            and ("deletionTimestamp" in meta) == (seen.deleting_since is not None)
-            and read_latch(answer.get("status") or {}, seen.claims.values()) == seen.cluster_identity
+            meta["uid"] == observed.uid
+            and int(meta.get("generation", 1)) == observed.generation
+            and ("deletionTimestamp" in meta) == (observed.deleting_since is not None)
+            and read_cluster_identity(answer.get("status") or {}, observed.claims.values()) == observed.cluster_identity
         )
-        return replace(seen, resource_version=meta["resourceVersion"], has_status=True) if same else None
+        return replace(observed, resource_version=meta["resourceVersion"], has_status=True) if same else None
 
-    async def tell_failure(self, words: str, now: datetime) -> None:
-        """Tries to report in the status that the cluster cannot be observed. ``words`` is the reason."""
+    async def report_failure(self, message: str, now: datetime) -> None:
+        """Tries to report in the status that the cluster cannot be observed. ``message`` is the reason."""
         try:
             raw = await self._kube.get(CLUSTERS, *self._key)
             if raw is None:
                 return
             old = raw.get("status") or {}
-            seen = await observe(Objects(raw, [], [], []), None, now, Extras())
-            status = unobserved_status(seen, words, old)
+            observed = await observe(Objects(raw, [], [], []), None, now, ExtraState())
+            status = unobserved_status(observed, message, old)
             patch = changes(status, old)
             if patch:
                 await self._kube.merge(CLUSTERS, *self._key, {"status": patch}, "status")
                 for event in transitions(status, old):
-                    await self.record(event, seen)
+                    await self.record(event, observed)
         except Exception:
             # The original failure is already logged. An error in reporting it must not stop the loop.
             log.debug("%s/%s: not told", *self._key, exc_info=True)
 
-    async def record(self, event: Event, seen: Observed) -> None:
+    async def record(self, event: Event, observed: Observed) -> None:
         """Creates an Event. An API error is logged and not raised."""
         try:
-            await self._kube.create(EVENTS, seen.namespace, event_object(event, seen, seen.now))
+            await self._kube.create(EVENTS, observed.namespace, event_object(event, observed, observed.now))
         except KubeError as error:
             if error.code != 409:
                 log.warning("%s/%s: event %s not recorded: %s", *self._key, event.reason, error)
 
-    def show(self, spec: ClusterSpec, seen: Observed, status: Mapping[str, Any]) -> None:
+    def update_metrics(self, spec: ClusterSpec, observed: Observed, status: Mapping[str, Any]) -> None:
         """Updates the cluster's metrics."""
-        conf = seen.configuration
-        unled = math.nan if seen.shut_out else -1  # NaN matches no alert's comparison.
-        margin = conf.live_voters - conf.quorum if conf is not None else unled
+        conf = observed.configuration
+        no_leader_margin = math.nan if observed.token_rejected else -1  # NaN matches no alert's comparison.
+        margin = conf.live_voters - conf.quorum if conf is not None else no_leader_margin
         metrics.update_cluster(
-            *self._key, status, spec_replicas=spec.replicas, generation=seen.generation, margin=margin
+            *self._key, status, spec_replicas=spec.replicas, generation=observed.generation, margin=margin
         )

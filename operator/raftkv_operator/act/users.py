@@ -16,25 +16,25 @@ from raftkv_node.pb import auth_pb2, rpc_pb2
 
 from raftkv_operator.api.auth import ACCESSES, ROOT, Auth, Permission, Step, User
 from raftkv_operator.api.types import Object
-from raftkv_operator.decide.security.users import Accounts, steps
+from raftkv_operator.decide.security.users import AuthState, steps
 from raftkv_operator.observe.interfaces import SECRETS, Kube, MemberError, Members
 from raftkv_operator.observe.object_views import controller_uid
 from raftkv_operator.resources.common import Owner, covers
 from raftkv_operator.resources.connection_secret import connection, password_in
 
 NOT_ENABLED: Final = "authentication is not enabled"
-WRONG: Final = "authentication failed"
+WRONG_PASSWORD: Final = "authentication failed"
 _LOGIN_REQUIRED: Final = ("user name is empty", "permission denied", "user name not found", "invalid auth token")
-TRY_AGAIN_SECONDS: Final = 300.0
+PASSWORD_RECHECK_SECONDS: Final = 300.0
 """Interval after which a verified password is checked again, because someone may have changed it."""
-TRIED_AGAIN: Final = 20
+MAX_PASSWORD_RECHECKS: Final = 20
 """Maximum number of passwords that are checked again in one pass. Each check costs the leader about 50 ms."""
 _WITH_PASSWORD: Final = ("AddUser", "SetPassword")
 """Kinds of step that must wait until the user's Secret holds the password."""
 
 
 @dataclass
-class AccountKeeper:
+class UserReconciler:
     """Observes one cluster's users and roles, holds the steps that the last observation found due, and runs them."""
 
     kube: Kube
@@ -47,10 +47,10 @@ class AccountKeeper:
     _passwords: dict[str, str] = field(default_factory=dict, repr=False)
     _writes: dict[str, tuple[Object | None, Object]] = field(default_factory=dict, repr=False)
     """Pending Secret writes by user name, as (existing Secret or None, desired Secret)."""
-    _known: dict[str, tuple[int, str, float]] = field(default_factory=dict, repr=False)
+    _verified: dict[str, tuple[int, str, float]] = field(default_factory=dict, repr=False)
     """Verified passwords by user name, as (cluster ID, password, time of the check)."""
 
-    async def look(self, auth: Auth | None, owner: Owner, members: Members, leader: str, *, by_tls: bool) -> None:
+    async def observe(self, auth: Auth | None, owner: Owner, members: Members, leader: str, *, by_tls: bool) -> None:
         """Compares the Secrets, users and roles with ``auth``, and stores the result in ``due`` and ``problem``.
 
         Steps that set a user's password wait until that user's Secret is up to date. All Auth calls wait for root's
@@ -93,9 +93,9 @@ class AccountKeeper:
             password = password_in(await self.kube.get(SECRETS, namespace, user.password_secret))
             if not password:
                 return f"waiting for Secret {user.password_secret} with the key password, for user {user.name}"
-        wished: Object = connection(owner, user.name, password, tls)
-        if present is None or not covers(present.get("data"), wished["data"]):
-            self._writes[user.name] = (present, wished)
+        desired: Object = connection(owner, user.name, password, tls)
+        if present is None or not covers(present.get("data"), desired["data"]):
+            self._writes[user.name] = (present, desired)
         self._passwords[user.name] = password
         return ""
 
@@ -110,15 +110,15 @@ class AccountKeeper:
         except MemberError as error:
             if NOT_ENABLED in error.message:
                 return ""
-            if WRONG in error.message:
+            if WRONG_PASSWORD in error.message:
                 return None
             raise
         return token
 
-    async def _accounts(self, ready: set[str], cluster_id: int, members: Members, leader: str) -> Accounts:
+    async def _accounts(self, ready: set[str], cluster_id: int, members: Members, leader: str) -> AuthState:
         token = await self._login(members, leader, ROOT)
         if token is None:
-            return Accounts(enabled=True, wrong_passwords=(ROOT,))
+            return AuthState(enabled=True, wrong_passwords=(ROOT,))
 
         async def ask(rpc: str, request: Any) -> Any:
             return await members.auth(leader, rpc, request, token)
@@ -131,38 +131,40 @@ class AccountKeeper:
             roles[name] = frozenset(Permission(one.key, one.range_end, ACCESSES[one.permType]) for one in granted)
         wrong = []
         others = sorted(users.keys() & ready - {ROOT})
-        for name in self._to_try(others, cluster_id) if token else ():
+        for name in self._passwords_to_check(others, cluster_id) if token else ():
             if await self._login(members, leader, name) is None:
                 wrong.append(name)
-                self._known.pop(name, None)
+                self._verified.pop(name, None)
             else:
-                self._known[name] = (cluster_id, self._passwords[name], self.clock())
-        return Accounts(bool(token), users, roles, tuple(wrong))
+                self._verified[name] = (cluster_id, self._passwords[name], self.clock())
+        return AuthState(bool(token), users, roles, tuple(wrong))
 
-    def _to_try(self, names: Collection[str], cluster_id: int) -> list[str]:
+    def _passwords_to_check(self, names: Collection[str], cluster_id: int) -> list[str]:
         """Returns the users whose passwords to check now.
 
-        These are all users with an unverified password, plus up to ``TRIED_AGAIN`` of those whose last check has
+        These are all users with an unverified password, plus up to ``MAX_PASSWORD_RECHECKS`` of those whose last check has
         expired.
         """
         worked = {
-            name: self._known[name][2]
+            name: self._verified[name][2]
             for name in names
-            if name in self._known and self._known[name][:2] == (cluster_id, self._passwords[name])
+            if name in self._verified and self._verified[name][:2] == (cluster_id, self._passwords[name])
         }
-        old = [name for name, when in worked.items() if self.clock() - when >= TRY_AGAIN_SECONDS]
-        return [name for name in names if name not in worked] + sorted(old, key=worked.__getitem__)[:TRIED_AGAIN]
+        old = [name for name, when in worked.items() if self.clock() - when >= PASSWORD_RECHECK_SECONDS]
+        return [name for name in names if name not in worked] + sorted(old, key=worked.__getitem__)[
+            :MAX_PASSWORD_RECHECKS
+        ]
 
     async def run(self, step: Step, members: Members, leader: str) -> None:
         """Runs one step. Raises ``MemberError`` if the leader rejects it."""
         if step.kind == "WriteSecret":
-            present, wished = self._writes[step.name]
-            namespace, name = wished["metadata"]["namespace"], wished["metadata"]["name"]
+            present, desired = self._writes[step.name]
+            namespace, name = desired["metadata"]["namespace"], desired["metadata"]["name"]
             if present is None:
-                await self.kube.create(SECRETS, namespace, wished)
+                await self.kube.create(SECRETS, namespace, desired)
             else:
                 unchanged = {"uid": present["metadata"]["uid"]}
-                await self.kube.merge(SECRETS, namespace, name, {"metadata": unchanged, "data": wished["data"]})
+                await self.kube.merge(SECRETS, namespace, name, {"metadata": unchanged, "data": desired["data"]})
             return
         # Root's password is set with the admin token, because the old password may be unknown.
         token = "" if step == Step("SetPassword", ROOT) else await self._login(members, leader, ROOT)

@@ -19,7 +19,7 @@ from raftkv_operator.backups.spec import ArchiveSpec, ScheduleSpec, duration
 from raftkv_operator.observe.containers import container_spec, container_status, current_termination, exit_message
 from raftkv_operator.observe.credentials import ANNOTATION_CREDENTIALS
 from raftkv_operator.observe.interfaces import DEPLOYMENTS
-from raftkv_operator.observe.object_views import controller_uid, held_up, one_line
+from raftkv_operator.observe.object_views import blocked_reason, controller_uid, one_line
 from raftkv_operator.observe.timestamps import format_time, parse_time
 from raftkv_operator.resources import images
 from raftkv_operator.resources.common import covers
@@ -84,10 +84,10 @@ def address(pod: Object | None) -> str:
 
 
 def reconcile(
-    schedule: Object, spec: ScheduleSpec, cluster: Cluster | None, seen: Archive
+    schedule: Object, spec: ScheduleSpec, cluster: Cluster | None, observed: Archive
 ) -> Create | Replace | Delete | None:
     """Returns the action that creates, updates or deletes the archive's Deployment, or None if none is needed now."""
-    actual = seen.deployment
+    actual = observed.deployment
     if actual is not None and not _manageable(schedule, actual):
         return None
     if spec.archive is None or spec.suspend:
@@ -100,7 +100,7 @@ def reconcile(
     # The hash reveals removed fields, which a comparison with the server's defaulted copy cannot.
     notes[constants.ANNOTATION_POD] = hashlib.sha256(json.dumps(template, sort_keys=True).encode()).hexdigest()[:16]
     previous = actual["spec"]["template"]["metadata"].get("annotations") or {} if actual is not None else {}
-    credentials = seen.credentials or previous.get(ANNOTATION_CREDENTIALS)
+    credentials = observed.credentials or previous.get(ANNOTATION_CREDENTIALS)
     if credentials:
         notes[ANNOTATION_CREDENTIALS] = credentials
     if actual is None:
@@ -129,17 +129,19 @@ def _up_to_date(actual: Object, body: Object) -> bool:
     return covers(actual.get("spec"), wanted)
 
 
-def archiving(schedule: Object, spec: ArchiveSpec, seen: Archive) -> Condition:
+def archiving(schedule: Object, spec: ArchiveSpec, observed: Archive) -> Condition:
     """Returns the ``Archiving`` condition, which is True only while the newest archived revision is recent."""
-    progress = seen.progress
-    if seen.deployment is not None and not _manageable(schedule, seen.deployment):
-        name = seen.deployment["metadata"]["name"]
+    progress = observed.progress
+    if observed.deployment is not None and not _manageable(schedule, observed.deployment):
+        name = observed.deployment["metadata"]["name"]
         message = f"the Deployment {name} has another owner: delete it, or rename this schedule"
         return Condition(ARCHIVING, "False", "NotRunning", message)
     if progress is None:
-        if seen.probe_error and not _pod_failure(seen.pod):
-            return Condition(ARCHIVING, "Unknown", "Unreachable", f"the archiver does not answer: {seen.probe_error}")
-        return Condition(ARCHIVING, "False", "NotRunning", f"the archiver is not running: {_not_running(seen)}")
+        if observed.probe_error and not _pod_failure(observed.pod):
+            return Condition(
+                ARCHIVING, "Unknown", "Unreachable", f"the archiver does not answer: {observed.probe_error}"
+            )
+        return Condition(ARCHIVING, "False", "NotRunning", f"the archiver is not running: {_not_running(observed)}")
     cause = f": {progress.error}" if progress.error else ""
     if progress.age_seconds is None:
         message = f"nothing can be restored until a snapshot is stored{cause}"
@@ -156,32 +158,32 @@ def _pod_failure(pod: Object | None) -> str:
     if pod is None:
         return ""
     state = container_status(pod, ARCHIVE_CONTAINER)
-    return exit_message(pod, ARCHIVE_CONTAINER, current_termination(state)) or held_up(pod.get("status") or {})
+    return exit_message(pod, ARCHIVE_CONTAINER, current_termination(state)) or blocked_reason(pod.get("status") or {})
 
 
-def _not_running(seen: Archive) -> str:
-    if seen.pod is not None:
-        return _pod_failure(seen.pod) or "its pod is starting"
-    for one in ((seen.deployment or {}).get("status") or {}).get("conditions") or ():
+def _not_running(observed: Archive) -> str:
+    if observed.pod is not None:
+        return _pod_failure(observed.pod) or "its pod is starting"
+    for one in ((observed.deployment or {}).get("status") or {}).get("conditions") or ():
         if (one.get("type"), one.get("status")) == ("ReplicaFailure", "True"):
             return one_line(one.get("message") or "its pod was rejected")
     return "it has no pod yet"
 
 
-def last_drill(spec: ScheduleSpec, cluster: Cluster, seen: Archive, previous: Mapping[str, Any]) -> Object | None:
+def last_drill(spec: ScheduleSpec, cluster: Cluster, observed: Archive, previous: Mapping[str, Any]) -> Object | None:
     """Returns ``status.restoreDrill``.
 
     The last success is kept while the archiver is down, but only for the same archive.
     """
     place = spec.to.shown(objects.archive_path(cluster))
-    if seen.progress is None or seen.progress.drill_time is None:
+    if observed.progress is None or observed.progress.drill_time is None:
         return dict(previous) if previous.get("archive") == place else None
-    time = format_time(seen.progress.drill_time)
-    return {"archive": place, "lastSuccessTime": time, "revision": seen.progress.drill_revision}
+    time = format_time(observed.progress.drill_time)
+    return {"archive": place, "lastSuccessTime": time, "revision": observed.progress.drill_revision}
 
 
 def restore_verified(
-    every: str, cluster: Cluster, seen: Archive, last: Object | None, previous: Mapping[str, Any], now: datetime
+    every: str, cluster: Cluster, observed: Archive, last: Object | None, previous: Mapping[str, Any], now: datetime
 ) -> Condition:
     """Returns the ``RestoreVerified`` condition, which is True only while the latest drill succeeded and is recent.
 
@@ -195,12 +197,12 @@ def restore_verified(
     first_overdue = Condition(RESTORE_VERIFIED, "False", "DrillOverdue", text)
     # The report stays until a drill ends, or each restart of the archiver would reset the deadline.
     reported = last is None and previous.get("message") == text
-    if seen.progress is None:
+    if observed.progress is None:
         if reported:
             return first_overdue
         return Condition(RESTORE_VERIFIED, "Unknown", "NotRunning", "drills run in the archiver, which does not report")
-    if seen.progress.drill_error:
-        message = f"the restore drill failed: {seen.progress.drill_error}"
+    if observed.progress.drill_error:
+        message = f"the restore drill failed: {observed.progress.drill_error}"
         return Condition(RESTORE_VERIFIED, "False", "DrillFailed", message)
     time = parse_time(last["lastSuccessTime"]) if last is not None else None
     if last is None or time is None:

@@ -23,7 +23,7 @@ from raftkv_operator.backups.objects import CONTAINER, FINALIZER, LABEL_BACKUP, 
 from raftkv_operator.backups.record import Record
 from raftkv_operator.observe.containers import container_spec, container_status, exit_message
 from raftkv_operator.observe.interfaces import PODS
-from raftkv_operator.observe.object_views import controller_uid, held_up
+from raftkv_operator.observe.object_views import blocked_reason, controller_uid
 from raftkv_operator.observe.timestamps import parse_time
 from raftkv_operator.resources import helper_pods
 from raftkv_operator.status.condition import Condition
@@ -103,12 +103,12 @@ class ObservedBackup:
         return self.now - (parse_time(moment) or self.now)
 
 
-def report(seen: ObservedBackup, phase: str, message: str, reason: str = "", **more: Any) -> Object:
+def report(observed: ObservedBackup, phase: str, message: str, reason: str = "", **more: Any) -> Object:
     """Returns a backup's status, with the conditions ``Complete`` and ``Failed`` as a Job has them."""
-    generation = int(seen.raw["metadata"].get("generation", 1))
+    generation = int(observed.raw["metadata"].get("generation", 1))
     conditions = [
         with_transition_time(
-            Condition(kind, str(phase == ended), reason or phase, message), seen.status, generation, seen.now
+            Condition(kind, str(phase == ended), reason or phase, message), observed.status, generation, observed.now
         )
         for kind, ended in (("Complete", "Completed"), ("Failed", "Failed"))
     ]
@@ -116,33 +116,35 @@ def report(seen: ObservedBackup, phase: str, message: str, reason: str = "", **m
     return {"observedGeneration": generation, "phase": phase, "message": message, **kept, **more}
 
 
-def set_finalizer(seen: ObservedBackup, *, wanted: bool) -> Decision:
+def set_finalizer(observed: ObservedBackup, *, wanted: bool) -> Decision:
     """Adds or removes the finalizer that deletes the file with the object."""
-    if seen.has_finalizer == wanted:
+    if observed.has_finalizer == wanted:
         return Decision({})
-    others = [one for one in seen.raw["metadata"].get("finalizers") or () if one != FINALIZER]
+    others = [one for one in observed.raw["metadata"].get("finalizers") or () if one != FINALIZER]
     patch = {"metadata": {"finalizers": [*others, *([FINALIZER] if wanted else [])]}}
-    return Decision({}, Edit(seen.name, patch), AFTER_ACTION_SECONDS)
+    return Decision({}, Edit(observed.name, patch), AFTER_ACTION_SECONDS)
 
 
-def annotate(seen: ObservedBackup, annotations: Mapping[str, str]) -> Decision:
+def annotate(observed: ObservedBackup, annotations: Mapping[str, str]) -> Decision:
     """Adds annotations to the backup."""
-    return Decision({}, Edit(seen.name, {"metadata": {"annotations": dict(annotations)}}), AFTER_ACTION_SECONDS)
+    return Decision({}, Edit(observed.name, {"metadata": {"annotations": dict(annotations)}}), AFTER_ACTION_SECONDS)
 
 
-def removable(seen: ObservedBackup) -> bool:
+def removable(observed: ObservedBackup) -> bool:
     """Returns whether the pod is this backup's own, or an ownerless copy of it such as Velero restores."""
-    if seen.pod is None:
+    if observed.pod is None:
         return False
-    labels = seen.pod["metadata"].get("labels") or {}
-    labelled = labels.get(LABEL_BACKUP) == seen.name and labels.get(constants.LABEL_MANAGED_BY) == constants.MANAGED_BY
-    return bool(seen.task) or (labelled and not controller_uid(seen.pod))
+    labels = observed.pod["metadata"].get("labels") or {}
+    labelled = (
+        labels.get(LABEL_BACKUP) == observed.name and labels.get(constants.LABEL_MANAGED_BY) == constants.MANAGED_BY
+    )
+    return bool(observed.task) or (labelled and not controller_uid(observed.pod))
 
 
-def remove_pod(seen: ObservedBackup, requeue_seconds: float = AFTER_ACTION_SECONDS) -> Decision:
+def remove_pod(observed: ObservedBackup, requeue_seconds: float = AFTER_ACTION_SECONDS) -> Decision:
     """Deletes the backup's pod. ``requeue_seconds`` is the delay until the next pass if there is no pod to delete."""
-    pod = seen.pod
-    if pod is None or not removable(seen):
+    pod = observed.pod
+    if pod is None or not removable(observed):
         return Decision({}, None, requeue_seconds)
     if "deletionTimestamp" in pod["metadata"]:
         return Decision({}, None, POLL_SECONDS)
@@ -193,5 +195,5 @@ def failure(pod: Object) -> str:
     if succeeded(pod):
         return "the pod exited without a result: its image is too old, or is not a RaftKV image"
     container = OPEN_CONTAINER if termination(pod, OPEN_CONTAINER).get("exitCode") else CONTAINER
-    cause = exit_message(pod, container, termination(pod, container)) or held_up(pod["status"])
+    cause = exit_message(pod, container, termination(pod, container)) or blocked_reason(pod["status"])
     return cause or "the pod failed without a message"

@@ -91,7 +91,7 @@ class BackupReconciler:
         self._good: dict[tuple[str, str], dict[str, datetime]] = {}
         """Completion time of each completed backup, by namespace and cluster name, and then by backup name."""
 
-    def seen(self, resource: Resource, raw: Object, deleted: bool) -> None:
+    def observed(self, resource: Resource, raw: Object, deleted: bool) -> None:
         """Handles a watch event for a backup, a schedule or a pod, and schedules passes for the affected objects."""
         meta = raw["metadata"]
         labels = meta.get("labels") or {}
@@ -170,27 +170,27 @@ class BackupReconciler:
         if raw is None:
             return math.inf
         last_error = self._failures.get(key, (0, ""))[1]
-        seen = ObservedBackup(
+        observed = ObservedBackup(
             raw, self._clock(), pod, await self._cluster(raw), last_error, default_repository=self._repository
         )
-        if seen.status.get("phase") in (*TERMINAL_PHASES, "Deleting"):
-            return await self._advance(seen)
-        seen = replace(seen, waiting=[one for one in await self._clusters(namespace) if one.waits_for(raw)])
-        if pod is not None or not seen.record.taken:
-            return await self._advance(seen)
+        if observed.status.get("phase") in (*TERMINAL_PHASES, "Deleting"):
+            return await self._advance(observed)
+        observed = replace(observed, waiting=[one for one in await self._clusters(namespace) if one.waits_for(raw)])
+        if pod is not None or not observed.record.taken:
+            return await self._advance(observed)
         async with self._starting_verification:
             verifying = await self._kube.select(PODS, namespace, f"{LABEL_TASK}=verify")
-            return await self._advance(replace(seen, verifying=len(verifying)))
+            return await self._advance(replace(observed, verifying=len(verifying)))
 
-    async def _advance(self, seen: ObservedBackup) -> float:
+    async def _advance(self, observed: ObservedBackup) -> float:
         try:
-            return await self._do(BACKUPS, seen.raw, backup.decide(seen))
+            return await self._do(BACKUPS, observed.raw, backup.decide(observed))
         except KubeError as error:
             terminating = error.code == 403 and "being terminated" in error.message
-            if not terminating or seen.status.get("phase") != "Deleting":
+            if not terminating or observed.status.get("phase") != "Deleting":
                 raise
-        verdict = removal.leave_file(seen, BackupSpec.parse(seen.raw["spec"]), "the namespace is being deleted")
-        return await self._do(BACKUPS, seen.raw, verdict)
+        verdict = removal.leave_file(observed, BackupSpec.parse(observed.raw["spec"]), "the namespace is being deleted")
+        return await self._do(BACKUPS, observed.raw, verdict)
 
     async def _schedule(self, key: Key) -> float:
         _, namespace, name = key
@@ -201,32 +201,32 @@ class BackupReconciler:
         # An earlier schedule with this name may have backed up another cluster.
         made = [retention.ScheduledBackup(one) for one in labelled if one["spec"]["cluster"] == raw["spec"]["cluster"]]
         last_error = self._failures.get(key, (0, ""))[1]
-        seen = schedule.ObservedSchedule(raw, self._clock(), made, await self._cluster(raw), last_error=last_error)
+        observed = schedule.ObservedSchedule(raw, self._clock(), made, await self._cluster(raw), last_error=last_error)
         try:
             spec = ScheduleSpec.parse(raw["spec"])
         except (KeyError, TypeError, ValueError):
             spec = None  # the decision reports it
         if spec is not None:
-            seen = replace(seen, archive=await self._archive(namespace, name, spec, seen.cluster))
-            if retention.expired(made, spec, seen.now):
-                seen = replace(seen, clusters=await self._clusters(namespace))
-        metrics.backup_due(namespace, raw["spec"]["cluster"], name, schedule.late_since(seen))
-        return await self._do(SCHEDULES, raw, schedule.decide(seen))
+            observed = replace(observed, archive=await self._archive(namespace, name, spec, observed.cluster))
+            if retention.expired(made, spec, observed.now):
+                observed = replace(observed, clusters=await self._clusters(namespace))
+        metrics.backup_due(namespace, raw["spec"]["cluster"], name, schedule.late_since(observed))
+        return await self._do(SCHEDULES, raw, schedule.decide(observed))
 
     async def _archive(self, namespace: str, name: str, spec: ScheduleSpec, cluster: Cluster | None) -> Archive:
-        seen = Archive(await self._kube.get(DEPLOYMENTS, namespace, archive_name(name)))
+        observed = Archive(await self._kube.get(DEPLOYMENTS, namespace, archive_name(name)))
         if spec.archive is None or cluster is None:
-            return seen
+            return observed
         pods = await self._kube.select(PODS, namespace, f"{LABEL_SCHEDULE}={name}")
-        seen = replace(seen, pod=archiving.current_pod(pods, spec, cluster))
+        observed = replace(observed, pod=archiving.current_pod(pods, spec, cluster))
         if not images.supports(cluster.runs_as, FILE_CHECKS_VERSION):
             pod_spec = archive_pod_spec(spec.to, spec.archive, cluster)
-            seen = replace(seen, credentials=await credentials.digest(self._kube, namespace, pod_spec))
-        host = archiving.address(seen.pod)
+            observed = replace(observed, credentials=await credentials.digest(self._kube, namespace, pod_spec))
+        host = archiving.address(observed.pod)
         try:
-            return replace(seen, progress=await self._probe(host, METRICS_PORT)) if host else seen
+            return replace(observed, progress=await self._probe(host, METRICS_PORT)) if host else observed
         except ProbeError as error:
-            return replace(seen, probe_error=one_line(str(error)))
+            return replace(observed, probe_error=one_line(str(error)))
 
     async def _cluster(self, raw: Object) -> Cluster | None:
         namespace, name = raw["metadata"]["namespace"], raw["spec"]["cluster"]

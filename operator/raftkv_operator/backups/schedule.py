@@ -86,107 +86,112 @@ class ObservedSchedule:
         return max((one for one in known if one is not None), default=None)
 
 
-def decide(seen: ObservedSchedule) -> Decision:
+def decide(observed: ObservedSchedule) -> Decision:
     """Returns a schedule's status and next action."""
-    if "deletionTimestamp" in seen.raw["metadata"]:
+    if "deletionTimestamp" in observed.raw["metadata"]:
         return Decision({})
     try:
-        spec = ScheduleSpec.parse(seen.raw["spec"])
+        spec = ScheduleSpec.parse(observed.raw["spec"])
         times = CronSchedule(spec.schedule, spec.time_zone) if spec.schedule else None
     except (KeyError, TypeError, ValueError) as error:
-        return Decision(_status(seen, [Condition("Ready", "False", "InvalidSchedule", str(error))]))
-    due = _due(seen, spec, times) if times else None
-    state, message = _state(seen, spec, due)
-    following = times.after(seen.now) if times and not spec.suspend else None
-    of_archive, drill = _archive_conditions(seen, spec, state, message)
-    ready = _ready(seen, state, message, of_archive)
-    status = {**_status(seen, [ready, *of_archive], following), "restoreDrill": drill}
-    starts = objects.scheduled_backup(seen.raw, spec.backup, due, seen.now) if due and state == "Scheduled" else None
+        return Decision(_status(observed, [Condition("Ready", "False", "InvalidSchedule", str(error))]))
+    due = _due(observed, spec, times) if times else None
+    state, message = _state(observed, spec, due)
+    following = times.after(observed.now) if times and not spec.suspend else None
+    of_archive, drill = _archive_conditions(observed, spec, state, message)
+    ready = _ready(observed, state, message, of_archive)
+    status = {**_status(observed, [ready, *of_archive], following), "restoreDrill": drill}
+    starts = (
+        objects.scheduled_backup(observed.raw, spec.backup, due, observed.now) if due and state == "Scheduled" else None
+    )
     # Expiry frees quota for the due backup, and a rejected Deployment must not prevent that backup.
     action = (
-        retention.expire(retention.expired(seen.backups, spec, seen.now), seen.clusters)
+        retention.expire(retention.expired(observed.backups, spec, observed.now), observed.clusters)
         or (Create(BACKUPS, starts) if starts else None)
-        or archiving.reconcile(seen.raw, spec, seen.cluster, seen.archive)
-        or _request_check(seen, spec)
+        or archiving.reconcile(observed.raw, spec, observed.cluster, observed.archive)
+        or _request_check(observed, spec)
     )
     if action is not None:
         return Decision(status, action, AFTER_ACTION_SECONDS)
     looks = [_LOOKS_SECONDS.get(state, LOOK_SECONDS)]
     if following is not None:
-        looks.append(max((following - seen.now).total_seconds(), 0.0))
-    if seen.running:
+        looks.append(max((following - observed.now).total_seconds(), 0.0))
+    if observed.running:
         looks.append(_ARCHIVE_LOOK_SECONDS)
     if of_archive and state in _ACTIVE:
         looks.append(_ARCHIVE_LOOK_SECONDS if all(one.status == "True" for one in of_archive) else POLL_SECONDS)
     return Decision(status, None, min(looks))
 
 
-def late_since(seen: ObservedSchedule) -> datetime | None:
+def late_since(observed: ObservedSchedule) -> datetime | None:
     """Returns the time at which the first backup after the last completed one is or was due.
 
     Returns None if no backup is expected.
     """
     try:
-        spec = ScheduleSpec.parse(seen.raw["spec"])
+        spec = ScheduleSpec.parse(observed.raw["spec"])
         times = CronSchedule(spec.schedule, spec.time_zone) if spec.schedule else None
     except (KeyError, TypeError, ValueError):
         return None
-    if times is None or spec.suspend or seen.cluster is None or seen.cluster.spec.hibernates:
+    if times is None or spec.suspend or observed.cluster is None or observed.cluster.spec.hibernates:
         return None
-    good = seen.good
-    return times.after((good[0].due if good else None) or seen.created)
+    good = observed.good
+    return times.after((good[0].due if good else None) or observed.created)
 
 
-def _due(seen: ObservedSchedule, spec: ScheduleSpec, times: CronSchedule) -> datetime | None:
+def _due(observed: ObservedSchedule, spec: ScheduleSpec, times: CronSchedule) -> datetime | None:
     """Returns the scheduled time for which a backup should be created now, or None if there is none."""
-    last = seen.last_run
+    last = observed.last_run
     if last is None and spec.immediate:
-        return seen.created
-    found = times.before(seen.now)
-    if found is None or found <= (last or seen.created):
+        return observed.created
+    found = times.before(observed.now)
+    if found is None or found <= (last or observed.created):
         return None
-    too_late = spec.starting_deadline is not None and seen.now - found > spec.starting_deadline
+    too_late = spec.starting_deadline is not None and observed.now - found > spec.starting_deadline
     return None if too_late else found
 
 
-def _state(seen: ObservedSchedule, spec: ScheduleSpec, due: datetime | None) -> tuple[str, str]:
+def _state(observed: ObservedSchedule, spec: ScheduleSpec, due: datetime | None) -> tuple[str, str]:
     """Returns the schedule's state and a message. The state is ``Scheduled`` if a due backup may start."""
-    if seen.cluster is None:
+    if observed.cluster is None:
         return "ClusterMissing", f"there is no RaftKVCluster {spec.cluster} in this namespace"
-    if seen.cluster.spec.hibernates:
+    if observed.cluster.spec.hibernates:
         return "ClusterHibernates", f"{spec.cluster} hibernates"
     if spec.suspend:
         return "Suspended", "no backup is begun while suspend is set"
-    if due is not None and seen.running:
-        return "BackupRunning", f"the next one waits for {seen.running[0].name}"
+    if due is not None and observed.running:
+        return "BackupRunning", f"the next one waits for {observed.running[0].name}"
     return "Scheduled", "backups run as specified"
 
 
 def _archive_conditions(
-    seen: ObservedSchedule, spec: ScheduleSpec, state: str, message: str
+    observed: ObservedSchedule, spec: ScheduleSpec, state: str, message: str
 ) -> tuple[list[Condition], Object | None]:
     """Returns the conditions of the archive, and ``status.restoreDrill``."""
     if spec.archive is None:
         return [], None
-    every, previous = spec.archive.drill_every, seen.status.get("restoreDrill")
-    if seen.cluster is None or state not in _ACTIVE:
+    every, previous = spec.archive.drill_every, observed.status.get("restoreDrill")
+    if observed.cluster is None or state not in _ACTIVE:
         stopped = "the archive is stopped while suspend is set" if state == "Suspended" else message
         unverified = [Condition(RESTORE_VERIFIED, "Unknown", "NotRunning", stopped)] if every else []
         return [Condition(ARCHIVING, "False", "NotRunning", stopped), *unverified], previous if every else None
-    progress = archiving.archiving(seen.raw, spec.archive, seen.archive)
+    progress = archiving.archiving(observed.raw, spec.archive, observed.archive)
     if not every:
         return [progress], None
-    drill = archiving.last_drill(spec, seen.cluster, seen.archive, previous or {})
-    before = condition(seen.status, RESTORE_VERIFIED)
-    return [progress, archiving.restore_verified(every, seen.cluster, seen.archive, drill, before, seen.now)], drill
+    drill = archiving.last_drill(spec, observed.cluster, observed.archive, previous or {})
+    before = condition(observed.status, RESTORE_VERIFIED)
+    return [
+        progress,
+        archiving.restore_verified(every, observed.cluster, observed.archive, drill, before, observed.now),
+    ], drill
 
 
-def _ready(seen: ObservedSchedule, state: str, message: str, of_archive: Sequence[Condition]) -> Condition:
+def _ready(observed: ObservedSchedule, state: str, message: str, of_archive: Sequence[Condition]) -> Condition:
     if state not in _ACTIVE:
         return Condition("Ready", "False", state, message)
-    if seen.last_error:
-        return Condition("Ready", "False", "ReconcileError", seen.last_error)
-    if seen.raw["spec"].get("schedule") and (failure := _backup_failure(seen)):
+    if observed.last_error:
+        return Condition("Ready", "False", "ReconcileError", observed.last_error)
+    if observed.raw["spec"].get("schedule") and (failure := _backup_failure(observed)):
         return Condition("Ready", "False", _BACKUP_FAILED, failure)
     for one in of_archive:
         if one.type == ARCHIVING and one.status != "True":
@@ -196,41 +201,41 @@ def _ready(seen: ObservedSchedule, state: str, message: str, of_archive: Sequenc
     return Condition("Ready", "True", state, message)
 
 
-def _backup_failure(seen: ObservedSchedule) -> str:
+def _backup_failure(observed: ObservedSchedule) -> str:
     """Returns the reason why the latest backup failed or is stuck. Empty if a later one completed."""
-    ended = [one for one in seen.backups if one.phase in TERMINAL_PHASES]
-    latest = max(ended, key=lambda one: one.due or seen.created, default=None)
+    ended = [one for one in observed.backups if one.phase in TERMINAL_PHASES]
+    latest = max(ended, key=lambda one: one.due or observed.created, default=None)
     if latest is not None and latest.phase == "Failed":
         return f"backup {latest.name} failed: {latest.status.get('message', '')}"
-    for one in seen.running:
-        age = seen.now - (parse_time(one.raw["metadata"]["creationTimestamp"]) or seen.now)
+    for one in observed.running:
+        age = observed.now - (parse_time(one.raw["metadata"]["creationTimestamp"]) or observed.now)
         if age > MAX_PENDING and (one.phase != "Running" or one.status.get("failures")):
             return f"backup {one.name} is not making progress: {one.status.get('message', '')}"
     # Deleting the failed backup is no evidence that the next one will succeed.
-    previous = condition(seen.status, "Ready")
-    succeeded_since = latest is not None and latest.due == seen.last_run
+    previous = condition(observed.status, "Ready")
+    succeeded_since = latest is not None and latest.due == observed.last_run
     still_failing = previous.get("reason") == _BACKUP_FAILED and not succeeded_since
     return str(previous["message"]) if still_failing else ""
 
 
-def _request_check(seen: ObservedSchedule, spec: ScheduleSpec) -> Edit | None:
+def _request_check(observed: ObservedSchedule, spec: ScheduleSpec) -> Edit | None:
     """Asks each backup once per drill interval, one at a time, to check that its file still exists."""
     if spec.archive is None or not spec.archive.drill_every or spec.suspend:
         return None
-    if any(check_pending(one.raw) for one in seen.good):
+    if any(check_pending(one.raw) for one in observed.good):
         return None
-    for one in seen.good:
-        checked = parse_time(one.status.get("checkedFor")) or one.completed(seen.now)
-        if seen.now - checked >= duration(spec.archive.drill_every):
-            request = {ANNOTATION_CHECK: format_time(seen.now)}
+    for one in observed.good:
+        checked = parse_time(one.status.get("checkedFor")) or one.completed(observed.now)
+        if observed.now - checked >= duration(spec.archive.drill_every):
+            request = {ANNOTATION_CHECK: format_time(observed.now)}
             return Edit(one.name, {"metadata": {"uid": one.raw["metadata"]["uid"], "annotations": request}})
     return None
 
 
-def _status(seen: ObservedSchedule, conditions: Sequence[Condition], following: datetime | None = None) -> Object:
+def _status(observed: ObservedSchedule, conditions: Sequence[Condition], following: datetime | None = None) -> Object:
     """Returns the schedule's status. ``conditions`` starts with ``Ready``."""
-    generation = int(seen.raw["metadata"].get("generation", 1))
-    good, last = seen.good, seen.last_run
+    generation = int(observed.raw["metadata"].get("generation", 1))
+    good, last = observed.good, observed.last_run
     newest = good[0].status if good else {}
     return {
         "observedGeneration": generation,
@@ -238,8 +243,8 @@ def _status(seen: ObservedSchedule, conditions: Sequence[Condition], following: 
         "backups": len(good),
         "lastScheduleTime": format_time(last) if last else None,
         "nextScheduleTime": format_time(following) if following else None,
-        "lastSuccessfulTime": newest.get("completedAt") or seen.status.get("lastSuccessfulTime"),
+        "lastSuccessfulTime": newest.get("completedAt") or observed.status.get("lastSuccessfulTime"),
         "lastBackup": good[0].name if good else None,
         "lastRevision": newest.get("revision"),
-        "conditions": [with_transition_time(one, seen.status, generation, seen.now) for one in conditions],
+        "conditions": [with_transition_time(one, observed.status, generation, observed.now) for one in conditions],
     }

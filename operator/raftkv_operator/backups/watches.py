@@ -86,8 +86,8 @@ def _watch(registry: kopf.OperatorRegistry, keeper: BackupReconciler, resource: 
     group, version, plural = resource.group, resource.version, resource.plural
 
     @kopf.on.event(group, version, plural, registry=registry, id=f"see-{plural}-of-backups")
-    async def seen(event: Any, **_: Any) -> None:
+    async def observed(event: Any, **_: Any) -> None:
         metrics.WATCH_LAST_EVENT.labels(plural).set_to_current_time()
         # A malformed object must not prevent the other objects from being handled.
         with contextlib.suppress(KeyError, TypeError, ValueError):
-            keeper.seen(resource, dict(event["object"]), event["type"] == "DELETED")
+            keeper.observed(resource, dict(event["object"]), event["type"] == "DELETED")

@@ -42,7 +42,7 @@ class Change:
     role: Role
     secret: str
     why: str
-    seen: str = ""
+    observed: str = ""
     """The Secret's resourceVersion. Empty if the Secret does not exist."""
     source: str = ""
     """The resourceVersion of the source: the CA's Secret, or the Secret that is copied."""
@@ -192,16 +192,16 @@ def _distrust(desired: DesiredTls, secrets: Mapping[Role, CertificateSecret]) ->
 
 
 def _authority(desired: DesiredTls, stored: CertificateSecret | None, now: datetime) -> Iterator[Change]:
-    secret, seen = desired.secret("authority"), stored.resource_version if stored is not None else ""
+    secret, observed = desired.secret("authority"), stored.resource_version if stored is not None else ""
     notes = ((constants.ANNOTATION_LAST_REQUEST, desired.rotate),) if desired.rotate else ()
     if stored is None or stored.expires is None or not pem.fits(stored.chain[0], stored.key):
-        yield Change("authority", secret, "the cluster needs an authority", seen, notes=notes)
+        yield Change("authority", secret, "the cluster needs an authority", observed, notes=notes)
     elif desired.rotate and stored.notes.get(constants.ANNOTATION_LAST_REQUEST) != desired.rotate:
         yield Change(
-            "authority", secret, f"{constants.ANNOTATION_ROTATE} asks for another authority", seen, notes=notes
+            "authority", secret, f"{constants.ANNOTATION_ROTATE} asks for another authority", observed, notes=notes
         )
     elif stored.expires - now < CA_RENEW_BEFORE:
-        yield Change("authority", secret, f"the authority expires on {stored.expires:%Y-%m-%d}", seen, notes=notes)
+        yield Change("authority", secret, f"the authority expires on {stored.expires:%Y-%m-%d}", observed, notes=notes)
 
 
 def _leaf(
@@ -216,14 +216,14 @@ def _leaf(
     current = source.chain[:1] if own else source.authorities
     secret, noted = desired.secret(role), ((constants.ANNOTATION_LAST_REQUEST, desired.renew),) if desired.renew else ()
     if stored is None or not stored.chain:
-        seen = stored.resource_version if stored is not None else ""
+        observed = stored.resource_version if stored is not None else ""
         why, first = f"{role} need a certificate", dict(noted)
         # A Secret that was deleted during a change of CA must go on trusting the old CA, as the other Secret does.
         old = _former(other, current, now) if own and other is not None else ()
         if other is not None and old:
             end = _time(other.notes.get(constants.ANNOTATION_TRUSTED_UNTIL)) or now + OLD_CA_TRUSTED_FOR
             first[constants.ANNOTATION_TRUSTED_UNTIL] = end.isoformat(timespec="seconds")
-        yield Change(role, secret, why, seen, source.resource_version, True, (*current, *old), tuple(first.items()))
+        yield Change(role, secret, why, observed, source.resource_version, True, (*current, *old), tuple(first.items()))
         return
     why = _outdated(desired, role, stored, source, now) if own else _renewed(stored, source)
     arrives = any(one not in stored.authorities for one in current)

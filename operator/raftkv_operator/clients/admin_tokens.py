@@ -11,7 +11,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, cast
 
-from raftkv_operator.observe.interfaces import REFUSED, MemberError, Members
+from raftkv_operator.observe.interfaces import TOKEN_REJECTED, MemberError, Members
 
 
 @dataclass
@@ -19,7 +19,7 @@ class Tokens:
     """The current admin token and the previous one.
 
     An operator that has just started knows only the current token. Some members reject it until their kubelets have
-    delivered the updated Secret (``Observed.refusing``).
+    delivered the updated Secret (``Observed.rejecting_token``).
     """
 
     present: str = ""
@@ -34,10 +34,10 @@ class Tokens:
         """Returns a client for members that know either token. ``make`` creates the client for one token."""
         if not self.former:
             return make(self.present)
-        return cast(Members, _Either(make(self.present), make(self.former)))
+        return cast(Members, _FallbackClient(make(self.present), make(self.former)))
 
 
-class _Either:
+class _FallbackClient:
     """A client that retries a call with the second client if the member rejects the first client's token.
 
     The retry is safe because a rejected call has no effect.
@@ -53,7 +53,7 @@ class _Either:
             try:
                 return await first(*arguments, **keywords)
             except MemberError as error:
-                if error.code != REFUSED:
+                if error.code != TOKEN_REJECTED:
                     raise
             return await second(*arguments, **keywords)
 

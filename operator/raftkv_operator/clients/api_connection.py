@@ -34,7 +34,7 @@ RELOAD_INTERVAL_SECONDS: Final = 2.0
 _UNUSABLE: Final = (config.ConfigException, yaml.YAMLError, LookupError, TypeError, ValueError, OSError, AttributeError)
 
 
-class NoAccessError(Exception):
+class KubeconfigError(Exception):
     """The API server's address or the credentials for it cannot be determined."""
 
 
@@ -60,7 +60,7 @@ class ApiConnection:
 
     @classmethod
     async def open(cls, kubeconfig: str | None, context: str | None) -> Self:
-        """Reads the given kubeconfig, else ``KUBECONFIG``, else the pod's service account. Raises ``NoAccessError``."""
+        """Reads the given kubeconfig, else ``KUBECONFIG``, else the pod's service account. Raises ``KubeconfigError``."""
         return cls(await _load(kubeconfig, context), kubeconfig, context)
 
     def session(self, max_connections: int) -> aiohttp.ClientSession:
@@ -104,9 +104,9 @@ class ApiConnection:
                 try:
                     loaded = await _load(*self._source)
                     if loaded.settings.host.rstrip("/") != self.server:
-                        raise NoAccessError("the kubeconfig now names another server; restart to use it")
+                        raise KubeconfigError("the kubeconfig now names another server; restart to use it")
                     self._credentials = loaded
-                except NoAccessError as error:
+                except KubeconfigError as error:
                     log.warning("cannot renew the credentials for the API server: %s", error)
                 self._next_reload = time.monotonic() + RELOAD_INTERVAL_SECONDS
             return self._credentials is not used
@@ -120,14 +120,14 @@ async def _load(kubeconfig: str | None, context: str | None) -> _Credentials:
     named = named or HOME_CONFIG
     files = [str(Path(one).expanduser()) for one in named.split(os.pathsep)]
     if not any(Path(one).is_file() for one in files):
-        raise NoAccessError(f"no kubeconfig ({', '.join(files)}), and not in a pod: name one by --kubeconfig FILE")
+        raise KubeconfigError(f"no kubeconfig ({', '.join(files)}), and not in a pod: name one by --kubeconfig FILE")
     try:
         merged = config.kube_config.KubeConfigMerger(named).config
         await _Loader(config_dict=merged, active_context=context, config_base_path=None).load_and_set(settings)
         return _Credentials(settings, _tls_context(settings))
     except _UNUSABLE as error:
-        words = " ".join(str(error).split())
-        raise NoAccessError(f"cannot use {', '.join(files)}: {words}; name another by --kubeconfig FILE") from error
+        message = " ".join(str(error).split())
+        raise KubeconfigError(f"cannot use {', '.join(files)}: {message}; name another by --kubeconfig FILE") from error
 
 
 def _load_service_account(settings: Any) -> bool:

@@ -14,7 +14,7 @@ from raftkv_operator import metrics
 from raftkv_operator.api import constants
 from raftkv_operator.api.types import Object
 from raftkv_operator.clients.api_connection import ApiConnection
-from raftkv_operator.clients.write_guard import NOT_LEADING, Permission
+from raftkv_operator.clients.write_guard import NOT_LEADING, WriteGuard
 from raftkv_operator.observe.interfaces import EVENTS, PODS, KubeError, Resource
 
 REQUEST_TIMEOUT_SECONDS = 30.0
@@ -32,20 +32,20 @@ class KubeClient:
     agent = constants.FIELD_MANAGER
     """The User-Agent header, which identifies this client in the API server's log."""
 
-    def __init__(self, connection: ApiConnection, permission: Permission | None = None) -> None:
+    def __init__(self, connection: ApiConnection, guard: WriteGuard | None = None) -> None:
         self.connection = connection
         self._session: aiohttp.ClientSession | None = None
-        self._permission = permission or Permission()
+        self._guard = guard or WriteGuard()
 
     @classmethod
     async def connect(
-        cls, kubeconfig: str | None = None, context: str | None = None, permission: Permission | None = None
+        cls, kubeconfig: str | None = None, context: str | None = None, guard: WriteGuard | None = None
     ) -> Self:
         """Creates a client from the given kubeconfig, else ``KUBECONFIG``, else the pod's service account.
 
-        Raises ``NoAccessError`` if none of them is usable.
+        Raises ``KubeconfigError`` if none of them is usable.
         """
-        return cls(await ApiConnection.open(kubeconfig, context), permission)
+        return cls(await ApiConnection.open(kubeconfig, context), guard)
 
     async def __aenter__(self) -> Self:
         return self
@@ -178,7 +178,7 @@ class KubeClient:
         content_type: str = JSON,
         accept: str = JSON,
     ) -> Object:
-        if method != "GET" and not self._permission.holds():
+        if method != "GET" and not self._guard.holds():
             raise KubeError(0, "NotLeading", NOT_LEADING)
         started, code = time.monotonic(), 0
         try:

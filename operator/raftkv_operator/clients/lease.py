@@ -35,8 +35,8 @@ class Lease:
         self.leader = ""
         """Identity of the holder when the Lease was last read. Empty if there was none."""
         self._kube, self._place, self._holder, self._clock = kube, place, holder, clock
-        self._seen: Any = None
-        self._seen_at = 0.0
+        self._last_spec: Any = None
+        self._last_spec_at = 0.0
 
     def __str__(self) -> str:
         return "/".join(self._place)
@@ -52,7 +52,7 @@ class Lease:
             if found is None:
                 body = {"apiVersion": "coordination.k8s.io/v1", "kind": "Lease", "metadata": {"name": name}}
                 await self._kube.create(LEASES, namespace, {**body, "spec": self._spec({})})
-            elif self._taken(found.get("spec") or {}):
+            elif self._held_unexpired(found.get("spec") or {}):
                 return False
             else:
                 await self._kube.replace(
@@ -65,7 +65,7 @@ class Lease:
         self.leader = self._holder
         return True
 
-    def is_anothers(self) -> bool:
+    def held_by_other(self) -> bool:
         """Returns whether another candidate held the Lease when it was last read."""
         return self.leader not in ("", self._holder)
 
@@ -75,26 +75,26 @@ class Lease:
         found = await self._kube.get(LEASES, namespace, name)
         spec = (found or {}).get("spec") or {}
         if found is not None and spec.get("holderIdentity") == self._holder:
-            given = {**self._spec(spec), "holderIdentity": "", "leaseDurationSeconds": _RELEASED_SECONDS}
-            await self._kube.replace(LEASES, namespace, name, {**found, "spec": given})
+            released = {**self._spec(spec), "holderIdentity": "", "leaseDurationSeconds": _RELEASED_SECONDS}
+            await self._kube.replace(LEASES, namespace, name, {**found, "spec": released})
 
-    def _taken(self, spec: Object) -> bool:
+    def _held_unexpired(self, spec: Object) -> bool:
         """Records the observed ``spec``, and returns whether another candidate holds an unexpired Lease."""
         self.leader = spec.get("holderIdentity") or ""
-        if spec != self._seen:
-            self._seen, self._seen_at = spec, self._clock()
-        patience = float(spec.get("leaseDurationSeconds") or DURATION_SECONDS)
-        return self.is_anothers() and self._clock() < self._seen_at + patience
+        if spec != self._last_spec:
+            self._last_spec, self._last_spec_at = spec, self._clock()
+        duration_seconds = float(spec.get("leaseDurationSeconds") or DURATION_SECONDS)
+        return self.held_by_other() and self._clock() < self._last_spec_at + duration_seconds
 
     def _spec(self, before: Object) -> Object:
         """Returns the Lease spec with this candidate as the holder. Its timestamps are local and only informational."""
         now = datetime.now(UTC).strftime("%Y-%m-%dT%H:%M:%S.%fZ")
-        mine = before.get("holderIdentity") == self._holder
+        held_before = before.get("holderIdentity") == self._holder
         return {
             **before,
             "holderIdentity": self._holder,
             "leaseDurationSeconds": DURATION_SECONDS,
-            "acquireTime": before.get("acquireTime") or now if mine else now,
+            "acquireTime": before.get("acquireTime") or now if held_before else now,
             "renewTime": now,
-            "leaseTransitions": int(before.get("leaseTransitions") or 0) + (not mine and bool(before)),
+            "leaseTransitions": int(before.get("leaseTransitions") or 0) + (not held_before and bool(before)),
         }

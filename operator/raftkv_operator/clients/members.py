@@ -20,7 +20,7 @@ from raftkv_node.pb import admin_pb2_grpc, rpc_pb2, rpc_pb2_grpc
 
 from raftkv_operator import metrics
 from raftkv_operator.api import constants
-from raftkv_operator.clients.write_guard import NOT_LEADING, Permission
+from raftkv_operator.clients.write_guard import NOT_LEADING, WriteGuard
 from raftkv_operator.observe.admin_types import (
     Configuration,
     MemberState,
@@ -39,7 +39,7 @@ READ_TIMEOUT_SECONDS: Final = 2.0
 CHANGE_TIMEOUT_SECONDS: Final = 10.0
 MAX_CALLS: Final = 400
 """Maximum number of calls in flight across all clusters. Further calls wait."""
-MAX_CALLS_OF_CLUSTER: Final = 16
+MAX_CALLS_PER_CLUSTER: Final = 16
 """Maximum number of calls in flight for one cluster, so that its hung members cannot block other clusters."""
 MAX_CHANNELS: Final = 2000
 """Maximum number of open channels. At the limit, the least recently used channel is closed."""
@@ -76,8 +76,8 @@ class Channel:
 class Channels:
     """The pool of channels, shared by all clusters."""
 
-    def __init__(self, permission: Permission | None = None) -> None:
-        self._permission = permission or Permission()
+    def __init__(self, guard: WriteGuard | None = None) -> None:
+        self._guard = guard or WriteGuard()
         self._channels: dict[tuple[str, Credentials | None], Channel] = {}
         self._slots = asyncio.Semaphore(MAX_CALLS)
 
@@ -101,7 +101,7 @@ class Channels:
         self, rpc: str, address: str, invoke: Callable[[Channel], Awaitable[T]], tls: Credentials | None = None
     ) -> T:
         """Makes one call and records its metrics. Raises ``MemberError`` if the call fails."""
-        if rpc not in READS and not self._permission.holds():
+        if rpc not in READS and not self._guard.holds():
             raise MemberError("CANCELLED", NOT_LEADING)
         started, code = time.monotonic(), "OK"
         async with self._slots:
@@ -133,7 +133,7 @@ class MemberClient:
         self._channels = channels
         self._tls = tls
         self._metadata = (("authorization", f"Bearer {token}"),)
-        self._slots = asyncio.Semaphore(MAX_CALLS_OF_CLUSTER)
+        self._slots = asyncio.Semaphore(MAX_CALLS_PER_CLUSTER)
 
     async def describe(self, address: str, peers: Mapping[str, str] | None = None) -> NodeView:
         """Returns the member's local state. ``peers`` sends it the members' current IP addresses, by host name."""

@@ -13,7 +13,7 @@ from collections.abc import Callable
 NOT_LEADING = "this operator does not lead any more: nothing is changed"
 
 
-class Permission:
+class WriteGuard:
     """Time-limited permission to write, checked before every write.
 
     It expires without any action by the process, so a process that was suspended no longer has it when it resumes.

@@ -9,35 +9,41 @@ from functools import cached_property
 from raftkv_operator.api import constants
 from raftkv_operator.api.types import ClusterIdentity, ClusterSpec, Names
 from raftkv_operator.api.versions import older
-from raftkv_operator.decide.member_view import MemberView, configuration_of, join, keeps_up, votes
-from raftkv_operator.decide.membership.evidence import ELECTION, Ground, due, named, outgrown
+from raftkv_operator.decide.member_view import MemberView, configuration_of, is_caught_up, join, votes
+from raftkv_operator.decide.membership.evidence import (
+    ELECTION_GRACE_PERIOD,
+    ReplacementCause,
+    due,
+    named,
+    needs_new_disk,
+)
 from raftkv_operator.decide.membership.removal import replaceable, surplus
 from raftkv_operator.observe.admin_types import Configuration, NodeIdentity, Settings
 from raftkv_operator.observe.state import Observed
 
 
 @dataclass(frozen=True)
-class Picture:
+class ClusterView:
     """The input of the rules: the spec, the observed state and the identity of a cluster that has one."""
 
     spec: ClusterSpec
-    seen: Observed
+    observed: Observed
     cluster_identity: ClusterIdentity
 
     @cached_property
     def names(self) -> Names:
         """The names of the cluster's Kubernetes objects."""
-        return Names(self.seen.namespace, self.seen.name)
+        return Names(self.observed.namespace, self.observed.name)
 
     @cached_property
     def configuration(self) -> Configuration | None:
         """The committed Raft configuration. None if no leader responded or it belongs to another cluster."""
-        return configuration_of(self.seen, self.cluster_identity)
+        return configuration_of(self.observed, self.cluster_identity)
 
     @cached_property
     def members(self) -> tuple[MemberView, ...]:
         """All members in the cluster identity, ordered by number."""
-        return join(self.seen, self.cluster_identity)
+        return join(self.observed, self.cluster_identity)
 
     @cached_property
     def present(self) -> tuple[MemberView, ...]:
@@ -45,21 +51,21 @@ class Picture:
         return tuple(m for m in self.members if not m.removed)
 
     @cached_property
-    def sound(self) -> tuple[MemberView, ...]:
+    def unmarked(self) -> tuple[MemberView, ...]:
         """The members that are neither removed nor marked for replacement (``replacement_reason``)."""
         return tuple(m for m in self.present if not m.entry.replacement_reason)
 
     @cached_property
-    def doomed(self) -> Mapping[int, Ground]:
-        """The reasons, by member number, why unmarked members (``sound``) are due for replacement.
+    def due_for_replacement(self) -> Mapping[int, ReplacementCause]:
+        """The reasons, by member number, why unmarked members (``unmarked``) are due for replacement.
 
         A listed member may still have to wait until another replacement has finished.
         """
-        grounds = {m.number: due(self.spec, self.seen, m) for m in self.sound}
-        return {number: why for number, why in grounds.items() if why is not None}
+        causes = {m.number: due(self.spec, self.observed, m) for m in self.unmarked}
+        return {number: why for number, why in causes.items() if why is not None}
 
     @cached_property
-    def replaced(self) -> Mapping[int, Ground]:
+    def replaced(self) -> Mapping[int, ReplacementCause]:
         """The reasons, by member number, for the replacements in progress of unmarked members (J5).
 
         These members may still be running. A replacement is not a stored decision. It holds only while the cause
@@ -68,52 +74,55 @@ class Picture:
         """
         if self.configuration is None:
             return {}
-        found: dict[int, Ground] = {}
-        under_way = any(m.entry.replacement_reason and votes(m) for m in self.present)
-        for member in sorted(self.sound, key=lambda m: m.active):
-            why = self.doomed.get(member.number)
-            if why is None or why.final or (under_way and votes(member)):
+        found: dict[int, ReplacementCause] = {}
+        in_progress = any(m.entry.replacement_reason and votes(m) for m in self.present)
+        for member in sorted(self.unmarked, key=lambda m: m.active):
+            why = self.due_for_replacement.get(member.number)
+            if why is None or why.final or (in_progress and votes(member)):
                 continue
-            under_way = under_way or votes(member)
+            in_progress = in_progress or votes(member)
             found[member.number] = why
-        return found or self._renewed
+        return found or self._healthy_replacement
 
     @cached_property
-    def outgrown(self) -> Mapping[int, Ground]:
-        """The reasons, by member number, why unmarked members (``sound``) need another disk."""
-        grounds = {m.number: outgrown(self.spec, self.seen, m) for m in self.sound}
-        return {number: why for number, why in grounds.items() if why is not None}
+    def needs_new_disk(self) -> Mapping[int, ReplacementCause]:
+        """The reasons, by member number, why unmarked members (``unmarked``) need another disk."""
+        causes = {m.number: needs_new_disk(self.spec, self.observed, m) for m in self.unmarked}
+        return {number: why for number, why in causes.items() if why is not None}
 
     @cached_property
-    def _renewed(self) -> Mapping[int, Ground]:
+    def _healthy_replacement(self) -> Mapping[int, ReplacementCause]:
         """The healthy member, if any, that is being replaced now to get another disk, with the reason.
 
         The leader is replaced last. A replacement starts only while all members are healthy, to avoid unnecessary risk.
         A member in ``spec.replaceMembers`` need not be healthy itself, and is replaced first if it is not (J12).
         """
-        conf, under_way = self.configuration, len(self.sound) > self.spec.replicas
-        if conf is None or not self.outgrown or self.cluster_identity.phase != "Opened":
+        conf, in_progress = self.configuration, len(self.unmarked) > self.spec.replicas
+        if conf is None or not self.needs_new_disk or self.cluster_identity.phase != "Opened":
             return {}
-        if any(m.entry.replacement_reason for m in self.present) or not (under_way or self._all_well(conf)):
+        if any(m.entry.replacement_reason for m in self.present) or not (in_progress or self._all_healthy(conf)):
             return {}
-        some = (m for m in self.sound if m.number in self.outgrown)
-        first = min(some, key=lambda m: (not self._ails(m), m.entry.member_id == conf.leader_id, m.number))
-        return {first.number: self.outgrown[first.number]}
+        candidates = (m for m in self.unmarked if m.number in self.needs_new_disk)
+        first = min(
+            candidates,
+            key=lambda m: (not self._is_named_and_unhealthy(m), m.entry.member_id == conf.leader_id, m.number),
+        )
+        return {first.number: self.needs_new_disk[first.number]}
 
-    def _all_well(self, conf: Configuration) -> bool:
+    def _all_healthy(self, conf: Configuration) -> bool:
         return (
             not conf.changing
-            and len(self.sound) == len(self.members) == self.spec.replicas
-            and all(keeps_up(m) or named(self.spec, m) for m in self.sound)
+            and len(self.unmarked) == len(self.members) == self.spec.replicas
+            and all(is_caught_up(m) or named(self.spec, m) for m in self.unmarked)
         )
 
-    def _ails(self, member: MemberView) -> bool:
-        return named(self.spec, member) and not keeps_up(member)
+    def _is_named_and_unhealthy(self, member: MemberView) -> bool:
+        return named(self.spec, member) and not is_caught_up(member)
 
     @cached_property
     def counted(self) -> tuple[MemberView, ...]:
         """The members that count toward ``spec.replicas``."""
-        return tuple(m for m in self.sound if m.number not in self.replaced)
+        return tuple(m for m in self.unmarked if m.number not in self.replaced)
 
     @cached_property
     def leader(self) -> MemberView | None:
@@ -124,11 +133,11 @@ class Picture:
         return next((m for m in self.members if m.entry.member_id == wanted and m.address), None)
 
     @cached_property
-    def unled(self) -> bool:
+    def leaderless(self) -> bool:
         """Whether the cluster is open to clients and has had no leader for longer than an election takes."""
-        since = self.seen.unled_since
+        since = self.observed.leaderless_since
         opened = self.cluster_identity.phase == "Opened" and self.configuration is None
-        return opened and since is not None and self.seen.now - since > ELECTION
+        return opened and since is not None and self.observed.now - since > ELECTION_GRACE_PERIOD
 
     def may_vote(self, member: MemberView) -> bool:
         """Returns whether a member is a voter, or may be one if there is no leader.
@@ -142,13 +151,15 @@ class Picture:
 
     @cached_property
     def _voters(self) -> frozenset[int]:
-        claims = [c for c in self.seen.claims.values() if c.cluster_id == self.cluster_identity.cluster_id]
-        noted = max((c.configuration for c in claims if c.configuration), key=lambda one: one.index, default=None)
-        said = [node.voters for node in self.seen.nodes.values() if node.cluster_id == self.cluster_identity.cluster_id]
-        if not any(said):
+        claims = [c for c in self.observed.claims.values() if c.cluster_id == self.cluster_identity.cluster_id]
+        recorded = max((c.configuration for c in claims if c.configuration), key=lambda one: one.index, default=None)
+        reported = [
+            node.voters for node in self.observed.nodes.values() if node.cluster_id == self.cluster_identity.cluster_id
+        ]
+        if not any(reported):
             # The claims alone may be stale, because the leader changes voters while no operator is running.
             return frozenset()
-        return frozenset[int]().union(noted.voters if noted is not None else (), *said)
+        return frozenset[int]().union(recorded.voters if recorded is not None else (), *reported)
 
     @cached_property
     def leaving(self) -> tuple[MemberView, ...]:
@@ -156,18 +167,18 @@ class Picture:
         conf = self.configuration
         if conf is None:
             return ()
-        abandoned = [m for m in self.present if m.entry.replacement_reason or m.number in self.replaced]
-        going = (
-            *surplus(self.spec, conf, self.counted, self.doomed.keys(), self.outgrown.keys()),
-            *replaceable(self.spec, conf, self.counted, abandoned),
+        being_replaced = [m for m in self.present if m.entry.replacement_reason or m.number in self.replaced]
+        departing = (
+            *surplus(self.spec, conf, self.counted, self.due_for_replacement.keys(), self.needs_new_disk.keys()),
+            *replaceable(self.spec, conf, self.counted, being_replaced),
         )
-        return tuple(sorted(going, key=lambda m: m.number))
+        return tuple(sorted(departing, key=lambda m: m.number))
 
     @cached_property
     def staying(self) -> tuple[MemberView, ...]:
         """The members that count toward ``spec.replicas`` and are not leaving."""
-        going = {m.number for m in self.leaving}
-        return tuple(m for m in self.counted if m.number not in going)
+        departing = {m.number for m in self.leaving}
+        return tuple(m for m in self.counted if m.number not in departing)
 
     @cached_property
     def settings(self) -> Settings | None:
@@ -203,7 +214,7 @@ class Picture:
             if member.state is None:
                 continue
             host = member.pod.host if member.pod is not None else ""
-            zone = self.seen.zones.get(host) or conf.settings.zone(member.entry.member_id)
+            zone = self.observed.zones.get(host) or conf.settings.zone(member.entry.member_id)
             if zone:
                 found[member.entry.member_id] = zone
         return tuple(sorted(found.items()))
@@ -219,8 +230,8 @@ class Picture:
         node = self.leader.node if self.leader is not None else None
         if node is None or not node.highest_feature_level:
             return conf.settings.finalize_after_seconds
-        goes_back = any(older(self.spec.version, pod.version) for pod in self.seen.pods.values())
-        return 0 if goes_back else self.spec.finalize_after_seconds
+        rolling_back = any(older(self.spec.version, pod.version) for pod in self.observed.pods.values())
+        return 0 if rolling_back else self.spec.finalize_after_seconds
 
     def identity(self, member: MemberView) -> NodeIdentity:
         """Returns the identity of a bound member. The result is the same in every pass."""

@@ -100,7 +100,7 @@ class MemberAction(Action):
         return self.member
 
 
-Answer = Action | Wait | Stall
+RuleResult = Action | Wait | Stall
 """The results that a rule can produce."""
 
-Decision = Rest | Answer
+Decision = Rest | RuleResult

@@ -20,41 +20,41 @@ from typing import Final
 from raftkv_operator.api.types import ClusterSpec, Names
 from raftkv_operator.decide.actions.admin import Retire
 from raftkv_operator.decide.actions.objects import DeleteClaim, DeleteShared, DeleteStatefulSet
-from raftkv_operator.decide.decisions import Answer, Decision, Wait
+from raftkv_operator.decide.decisions import Decision, RuleResult, Wait
 from raftkv_operator.decide.security import secret_owners
 from raftkv_operator.decide.selection import first
 from raftkv_operator.observe.admin_types import NodePhase, Retirement
 from raftkv_operator.observe.object_views import StatefulSetView
 from raftkv_operator.observe.state import Observed
 
-WIPE_PATIENCE: Final = timedelta(seconds=30)
+WIPE_TIMEOUT: Final = timedelta(seconds=30)
 """Maximum time after the deletion to wait for members to wipe themselves. They are then stopped without wiping."""
-STOP_PATIENCE: Final = timedelta(minutes=3)
+STOP_TIMEOUT: Final = timedelta(minutes=3)
 """Time after the deletion at which a remaining pod is assumed to be on an unresponsive host.
 
 Only a user can determine whether such a pod is still running.
 """
 
 
-def decide_deletion(spec: ClusterSpec, seen: Observed) -> Decision:
+def decide_deletion(spec: ClusterSpec, observed: Observed) -> Decision:
     """Returns the next step in deleting a cluster.
 
     Returns ``Rest`` when only the objects that the retention policy keeps are left.
     """
-    return first(seen, _steps(spec, seen))
+    return first(observed, _steps(spec, observed))
 
 
-def _steps(spec: ClusterSpec, seen: Observed) -> Iterator[Answer]:
+def _steps(spec: ClusterSpec, observed: Observed) -> Iterator[RuleResult]:
     """Yields the steps of the first unfinished stage. A stage starts only when the previous stage has no steps left."""
-    names = Names(seen.namespace, seen.name)
+    names = Names(observed.namespace, observed.name)
     destroy = spec.when_deleted == "Delete"
-    ours = {n: s for n, s in sorted(seen.sets.items()) if s.owner_uid == seen.uid}
+    ours = {n: s for n, s in sorted(observed.sets.items()) if s.owner_uid == observed.uid}
     stages = (
-        _wipe(names, seen, set(ours)) if destroy else (),
-        _stop(names, seen, ours),
-        _delete_claims(names, seen, destroy=destroy),
-        secret_owners.release(seen) if seen.cluster_identity is not None else (),
-        (DeleteShared(key) for key in seen.shared),
+        _wipe(names, observed, set(ours)) if destroy else (),
+        _stop(names, observed, ours),
+        _delete_claims(names, observed, destroy=destroy),
+        secret_owners.release(observed) if observed.cluster_identity is not None else (),
+        (DeleteShared(key) for key in observed.shared),
     )
     for stage in stages:
         steps = list(stage)
@@ -63,14 +63,14 @@ def _steps(spec: ClusterSpec, seen: Observed) -> Iterator[Answer]:
             return
 
 
-def _wipe(names: Names, seen: Observed, numbers: set[int]) -> Iterator[Answer]:
+def _wipe(names: Names, observed: Observed, numbers: set[int]) -> Iterator[RuleResult]:
     """Yields ``Retire`` for each reachable member, and a wait for each other member that has not wiped itself yet."""
-    cluster_identity, since = seen.cluster_identity, seen.deleting_since
+    cluster_identity, since = observed.cluster_identity, observed.deleting_since
     if cluster_identity is None or since is None:
         return
     for entry in sorted(cluster_identity.members, key=lambda e: e.number):
         number, name = entry.number, names.member(entry.number)
-        workload, pod, node = seen.sets.get(number), seen.pods.get(number), seen.nodes.get(number)
+        workload, pod, node = observed.sets.get(number), observed.pods.get(number), observed.nodes.get(number)
         if (
             not entry.bound
             or entry.replacement_reason
@@ -81,38 +81,38 @@ def _wipe(names: Names, seen: Observed, numbers: set[int]) -> Iterator[Answer]:
             continue
         if node is not None and node.phase in (NodePhase.WAITING, NodePhase.RETIRED):
             continue
-        if workload.replicas == 0 or seen.now - since > WIPE_PATIENCE:
+        if workload.replicas == 0 or observed.now - since > WIPE_TIMEOUT:
             continue
         same = node is not None and (node.member_id, node.disk_uuid) == (entry.member_id, entry.disk_uuid)
         if same and pod is not None and pod.ip:
-            ground = Retirement(cluster_identity.cluster_id, entry.member_id, entry.disk_uuid, cluster_deleted=True)
-            yield Retire(number, name, pod.client_address, ground)
+            retirement = Retirement(cluster_identity.cluster_id, entry.member_id, entry.disk_uuid, cluster_deleted=True)
+            yield Retire(number, name, pod.client_address, retirement)
         else:
             yield Wait("Retire", f"waiting for {name} to wipe its disk and log buffer", name)
 
 
-def _stop(names: Names, seen: Observed, ours: Mapping[int, StatefulSetView]) -> Iterator[Answer]:
+def _stop(names: Names, observed: Observed, ours: Mapping[int, StatefulSetView]) -> Iterator[RuleResult]:
     for number, workload in ours.items():
         if not workload.deleting:
             yield DeleteStatefulSet(number, names.member(number), workload.name, workload.uid)
-    late = seen.deleting_since is not None and seen.now - seen.deleting_since > STOP_PATIENCE
-    for number in sorted({*ours, *seen.pods}):
-        words = f"waiting for {names.member(number)} to stop"
-        if late and number in seen.pods:
-            words += (
+    late = observed.deleting_since is not None and observed.now - observed.deleting_since > STOP_TIMEOUT
+    for number in sorted({*ours, *observed.pods}):
+        message = f"waiting for {names.member(number)} to stop"
+        if late and number in observed.pods:
+            message += (
                 f"; if its host is switched off for good: kubectl delete pod {names.pod(number)} "
                 f"--namespace {names.namespace} --force"
             )
-        yield Wait("Stop", words, names.member(number))
+        yield Wait("Stop", message, names.member(number))
 
 
-def _delete_claims(names: Names, seen: Observed, *, destroy: bool) -> Iterator[Answer]:
-    cluster_identity = seen.cluster_identity
-    for number, claim in sorted(seen.claims.items()):
+def _delete_claims(names: Names, observed: Observed, *, destroy: bool) -> Iterator[RuleResult]:
+    cluster_identity = observed.cluster_identity
+    for number, claim in sorted(observed.claims.items()):
         if cluster_identity is None:
             continue
         entry = cluster_identity.member(number)
-        empty = claim.unused_by(seen.uid) and (destroy or entry is None or not entry.bound)
+        empty = claim.unused_by(observed.uid) and (destroy or entry is None or not entry.bound)
         unwanted = destroy and claim.cluster_id == cluster_identity.cluster_id
         kept = entry is not None and entry.replacement_reason == "Corrupt"
         if kept or not (empty or unwanted):

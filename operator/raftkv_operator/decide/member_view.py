@@ -56,7 +56,7 @@ class MemberView:
         )
 
     @property
-    def carries_identity(self) -> bool:
+    def runs_with_identity(self) -> bool:
         """Whether the member process is running with the member ID and disk UUID that were issued to it."""
         node = self.node
         return (
@@ -72,7 +72,7 @@ class MemberView:
         return self.state is not None and self.state.recent_active
 
     @property
-    def stamped(self) -> bool:
+    def annotated(self) -> bool:
         """Whether the member's claim is annotated with the member's identity (M3)."""
         claim, entry = self.claim, self.entry
         if claim is None or not entry.bound:
@@ -80,23 +80,23 @@ class MemberView:
         return (claim.member_id, claim.disk_uuid) == (entry.member_id, entry.disk_uuid)
 
 
-def configuration_of(seen: Observed, cluster_identity: ClusterIdentity) -> Configuration | None:
+def configuration_of(observed: Observed, cluster_identity: ClusterIdentity) -> Configuration | None:
     """Returns the committed Raft configuration, or None if no leader responded or it belongs to another cluster."""
-    conf = seen.configuration
+    conf = observed.configuration
     return conf if conf is not None and conf.cluster_id == cluster_identity.cluster_id else None
 
 
-def join(seen: Observed, cluster_identity: ClusterIdentity) -> tuple[MemberView, ...]:
+def join(observed: Observed, cluster_identity: ClusterIdentity) -> tuple[MemberView, ...]:
     """Returns a view of each member in the cluster identity, ordered by number."""
-    names, conf = Names(seen.namespace, seen.name), configuration_of(seen, cluster_identity)
+    names, conf = Names(observed.namespace, observed.name), configuration_of(observed, cluster_identity)
     return tuple(
         MemberView(
             entry=entry,
             name=names.member(entry.number),
-            claim=seen.claims.get(entry.number),
-            set=seen.sets.get(entry.number),
-            pod=seen.pods.get(entry.number),
-            node=seen.nodes.get(entry.number),
+            claim=observed.claims.get(entry.number),
+            set=observed.sets.get(entry.number),
+            pod=observed.pods.get(entry.number),
+            node=observed.nodes.get(entry.number),
             state=conf.member(entry.member_id) if conf is not None and entry.bound else None,
             removed=conf is not None and entry.bound and entry.member_id in conf.removed,
         )
@@ -109,7 +109,7 @@ def votes(member: MemberView) -> bool:
     return member.state is not None and member.state.role is Role.VOTER
 
 
-def keeps_up(member: MemberView) -> bool:
+def is_caught_up(member: MemberView) -> bool:
     """Returns whether a member is in contact with the leader and is caught up."""
     return member.active and member.state is not None and member.state.caught_up
 

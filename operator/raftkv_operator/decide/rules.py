@@ -8,7 +8,7 @@ order and then observes the cluster again, so no rule acts on state that an earl
 has an action, the first stall is the decision, and otherwise the first wait. If there is neither, the cluster matches
 its spec. A member that cannot start therefore never blocks the reconciliation of the others.
 
-A failing action does not block the others either. While it is backing off (``Observed.set_aside``), it is skipped and
+A failing action does not block the others either. While it is backing off (``Observed.deferred_actions``), it is skipped and
 the next action runs. The exception is an action marked ``founding``, which writes the cluster identity or records it on
 a claim. Its failure ends the search, because all later steps depend on that write.
 
@@ -33,8 +33,8 @@ from raftkv_operator.decide.bootstrap import (
     replica_cluster,
     restore_placement,
 )
-from raftkv_operator.decide.cluster_view import Picture
-from raftkv_operator.decide.decisions import Answer, Decision, Rest, Wait
+from raftkv_operator.decide.cluster_view import ClusterView
+from raftkv_operator.decide.decisions import Decision, Rest, RuleResult, Wait
 from raftkv_operator.decide.membership import reconfiguration, relocation, replacement
 from raftkv_operator.decide.recovery import quorum_loss, restore_in_place
 from raftkv_operator.decide.rollout import disruption_budget, restarts
@@ -44,7 +44,7 @@ from raftkv_operator.decide.storage import claims, resize
 from raftkv_operator.decide.workloads import misplaced, workloads
 from raftkv_operator.observe.state import Observed
 
-Rule = Callable[[Picture], Answer | Iterable[Answer] | None]
+Rule = Callable[[ClusterView], RuleResult | Iterable[RuleResult] | None]
 
 RULES: Final[tuple[Rule, ...]] = (
     maintenance.shared_objects,
@@ -54,32 +54,32 @@ RULES: Final[tuple[Rule, ...]] = (
     tls_modes.certificates,
     disruption_budget.hold,
     new_cluster.numbers,
-    quorum_loss.tried,
-    quorum_loss.note,
-    quorum_loss.forget_declined,
-    quorum_loss.stamp,
+    quorum_loss.record_first_start,
+    quorum_loss.record_outcome,
+    quorum_loss.clear_declined,
+    quorum_loss.annotate_first_claim,
     restore_in_place.prepare,
-    from_backup.note_origin,
+    from_backup.record_origin,
     repeated_requests.record,
-    from_backup.note_steps,
-    maintenance.stamps,
-    maintenance.witnesses,
+    from_backup.record_revision_steps,
+    maintenance.restore_annotations,
+    maintenance.record_configuration,
     maintenance.orphans,
     claims.protect,
     claims.correct_access_mode,
-    replacement.pardon,
+    replacement.unmark,
     workloads,
     misplaced,
     reconfiguration.clean_up,
-    replacement.condemn,
+    replacement.mark,
     replacement.missing,
-    relocation.held,
-    reconfiguration.recall,
+    relocation.blocked_moves,
+    reconfiguration.restore_entries,
     new_cluster.bind,
     restore_placement.change_first_member,
     disk_preparation.prepare,
     new_cluster.bootstrap,
-    reconfiguration.leader_stays,
+    reconfiguration.transfer_from_leaving_leader,
     reconfiguration.remove,
     reconfiguration.join,
     reconfiguration.add,
@@ -95,35 +95,35 @@ RULES: Final[tuple[Rule, ...]] = (
     restarts.restart,
     maintenance.failing,
     replacement.postponed,
-    reconfiguration.leader_wished,
+    reconfiguration.requested_leader,
     reconfiguration.roles_reached,
     maintenance.all_ready,
     resize.growing,
 )
 
 
-def decide(spec: ClusterSpec, seen: Observed) -> Decision:
+def decide(spec: ClusterSpec, observed: Observed) -> Decision:
     """Returns the next step for a cluster. This function is pure."""
-    if seen.deleting_since is not None:
-        return deletion.decide_deletion(spec, seen)
+    if observed.deleting_since is not None:
+        return deletion.decide_deletion(spec, observed)
     if spec.paused:
         return Wait("Paused", "paused by spec.paused")
-    stalled = identity.conflict(seen)
+    stalled = identity.conflict(observed)
     if stalled is not None:
         return stalled
-    if seen.cluster_identity is None:
-        return Rest() if spec.hibernates else first(seen, [identity.establish(spec, seen)])
-    picture = Picture(spec, seen, seen.cluster_identity)
+    if observed.cluster_identity is None:
+        return Rest() if spec.hibernates else first(observed, [identity.establish(spec, observed)])
+    view = ClusterView(spec, observed, observed.cluster_identity)
     if spec.hibernates:
-        return first(seen, answers(picture, (secret_owners.adopt, *hibernation.ASLEEP, secret_owners.retain)))
-    if quorum_loss.wanted(picture):
-        return first(seen, answers(picture, quorum_loss.RULES))
-    return first(seen, answers(picture, hibernation.WAKING if seen.cluster_identity.hibernated else RULES))
+        return first(observed, rule_results(view, (secret_owners.adopt, *hibernation.ASLEEP, secret_owners.retain)))
+    if quorum_loss.is_requested(view):
+        return first(observed, rule_results(view, quorum_loss.RULES))
+    return first(observed, rule_results(view, hibernation.WAKING if observed.cluster_identity.hibernated else RULES))
 
 
-def answers(picture: Picture, rules: Sequence[Rule]) -> Iterator[Answer]:
+def rule_results(view: ClusterView, rules: Sequence[Rule]) -> Iterator[RuleResult]:
     """Yields the results of the rules in order. A rule is evaluated only when its results are needed."""
     for rule in rules:
-        found = rule(picture)
-        for answer in (found,) if isinstance(found, Answer) else found or ():
-            yield from disruption_budget.first_hold(picture, answer)
+        found = rule(view)
+        for result in (found,) if isinstance(found, RuleResult) else found or ():
+            yield from disruption_budget.block_evictions_first(view, result)

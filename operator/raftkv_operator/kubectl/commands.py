@@ -15,7 +15,7 @@ from typing import Final, TypeVar
 
 from raftkv_operator.api import constants
 from raftkv_operator.api.types import Names, Object
-from raftkv_operator.clients.api_connection import NoAccessError
+from raftkv_operator.clients.api_connection import KubeconfigError
 from raftkv_operator.kubectl import (
     backups,
     bug_report,
@@ -45,7 +45,7 @@ class BackupFailedError(Exception):
 
 
 FAILURES: Final = (
-    *(NoAccessError, KubeError, NotFoundError, edits.EditRejectedError, bug_report.FileError),
+    *(KubeconfigError, KubeError, NotFoundError, edits.EditRejectedError, bug_report.FileError),
     *(backups.DestinationError, BackupFailedError),
 )
 _BACKUP_LOOK_SECONDS: Final = 1.0

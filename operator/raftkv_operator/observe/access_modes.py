@@ -31,12 +31,12 @@ class AccessModes:
         self._offered = ""
         self._listed_at: datetime | None = None
 
-    async def look(self, spec: ClusterSpec, seen: Observed) -> Observed:
+    async def observe(self, spec: ClusterSpec, observed: Observed) -> Observed:
         """Returns the observed state with the offered mode. Lists volumes only until the first claim is bound."""
-        claims = list(seen.claims.values())
-        if spec.access_mode or any(claim.volume or claim.stamped for claim in claims):
+        claims = list(observed.claims.values())
+        if spec.access_mode or any(claim.volume or claim.annotated for claim in claims):
             self._offered, self._listed_at = "", None
-            return seen
+            return observed
         now = self._clock()
         if claims and (self._listed_at is None or not timedelta(0) <= now - self._listed_at < LIST_INTERVAL):
             self._listed_at = now
@@ -47,11 +47,11 @@ class AccessModes:
             modes = {
                 mode
                 for volume in volumes
-                if any(_could_bind(volume, claim, seen.namespace) for claim in claims)
+                if any(_could_bind(volume, claim, observed.namespace) for claim in claims)
                 for mode in volume["spec"].get("accessModes") or ()
             }
             self._offered = next((one for one in (READ_WRITE_ONCE, READ_WRITE_ONCE_POD) if one in modes), "")
-        return replace(seen, offered_access_mode=self._offered)
+        return replace(observed, offered_access_mode=self._offered)
 
 
 def _could_bind(volume: Object, claim: ClaimView, namespace: str) -> bool:

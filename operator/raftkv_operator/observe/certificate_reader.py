@@ -17,12 +17,12 @@ from raftkv_operator.observe.interfaces import CERTIFICATES, SECRETS, Credential
 
 
 @dataclass
-class Certified:
+class CertificateReader:
     """One cluster's certificates as of the last read from the API server."""
 
     kube: Kube
     names: Names
-    _held: ObservedSecrets = field(default_factory=ObservedSecrets)
+    _secrets: ObservedSecrets = field(default_factory=ObservedSecrets)
 
     async def read(
         self, spec: ClusterSpec, cluster: Object, pods: Iterable[Object], inherited: Collection[str] = ()
@@ -31,9 +31,9 @@ class Certified:
 
         Secrets named in ``inherited`` are treated as owned by this cluster even though it has not adopted them yet.
         """
-        desired, uid = self._wish(spec, cluster), cluster["metadata"]["uid"]
-        if spec.tls is None and not any(map(_speaks_tls, pods)):
-            self._held = ObservedSecrets()
+        desired, uid = self._desired(spec, cluster), cluster["metadata"]["uid"]
+        if spec.tls is None and not any(map(_uses_tls, pods)):
+            self._secrets = ObservedSecrets()
             return
         requests: dict[Role, Object] = {}
         for role in LEAVES if desired.tls.issuer is not None else ():
@@ -44,35 +44,36 @@ class Certified:
         managed = {role: await self._secret(desired.secret(role), uid) for role in everything}
         external = {role: await self._secret(desired.external(role), "") for role in LEAVES if desired.external(role)}
         own = {
-            role: replace(one, foreign=False) if one.name in inherited else one for role, one in _there(managed).items()
+            role: replace(one, foreign=False) if one.name in inherited else one
+            for role, one in _existing(managed).items()
         }
-        self._held = ObservedSecrets(own, _there(external), requests)
+        self._secrets = ObservedSecrets(own, _existing(external), requests)
 
     async def _secret(self, name: str, uid: str) -> CertificateSecret | None:
         raw = await self.kube.get(SECRETS, self.names.namespace, name)
         return CertificateSecret.read(raw, uid) if raw is not None else None
 
-    def _wish(self, spec: ClusterSpec, cluster: Object) -> DesiredTls:
-        notes = cluster["metadata"].get("annotations") or {}
-        asked = (notes.get(name, "") for name in (constants.ANNOTATION_ROTATE, constants.ANNOTATION_RENEW))
-        return DesiredTls(spec.tls or Tls(), self.names, *asked)
+    def _desired(self, spec: ClusterSpec, cluster: Object) -> DesiredTls:
+        annotations = cluster["metadata"].get("annotations") or {}
+        requested = (annotations.get(name, "") for name in (constants.ANNOTATION_ROTATE, constants.ANNOTATION_RENEW))
+        return DesiredTls(spec.tls or Tls(), self.names, *requested)
 
     def look(self, spec: ClusterSpec, cluster: Object, now: datetime) -> Certificates | None:
         """Returns the certificates' state and the changes that are due, or None if ``spec.tls`` is unset."""
-        return look(self._wish(spec, cluster), self._held, now) if spec.tls is not None else None
+        return look(self._desired(spec, cluster), self._secrets, now) if spec.tls is not None else None
 
     @property
     def credentials(self) -> Credentials | None:
         """The operator's client certificate and the CAs that verify members. None without a usable client Secret."""
-        found = self._held.managed.get("clients")
+        found = self._secrets.managed.get("clients")
         if found is None or found.foreign or not found.chain:
             return None
         return Credentials(pem.write(found.authorities), pem.write(found.chain), found.key, self.names.service_host)
 
 
-def _speaks_tls(pod: Object) -> bool:
+def _uses_tls(pod: Object) -> bool:
     return bool(Stage.read(Template.read(pod["metadata"].get("annotations") or {}).settings))
 
 
-def _there(found: Mapping[Role, CertificateSecret | None]) -> dict[Role, CertificateSecret]:
+def _existing(found: Mapping[Role, CertificateSecret | None]) -> dict[Role, CertificateSecret]:
     return {role: one for role, one in found.items() if one is not None}

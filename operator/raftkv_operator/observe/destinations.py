@@ -22,14 +22,14 @@ from raftkv_operator.observe.interfaces import NODES, PERSISTENT_VOLUMES, Kube, 
 from raftkv_operator.observe.spread import critical_host, voter_hosts
 from raftkv_operator.observe.state import Observed
 
-KEEP: Final = timedelta(seconds=30)
+CACHE_TTL: Final = timedelta(seconds=30)
 """How long the list of Nodes is cached. There may be thousands of them."""
-KEEP_FOR_SPREADING: Final = timedelta(minutes=2)
+SPREAD_CACHE_TTL: Final = timedelta(minutes=2)
 """How long the list is cached when it is needed only to spread voters. Voters may share a host for months, and nothing
 waits for the result. A change of the spec invalidates the list."""
 
 
-class Room:
+class Destinations:
     """Finds the hosts that one cluster's members could move to."""
 
     def __init__(self, kube: Kube, clock: Callable[[], datetime]) -> None:
@@ -42,61 +42,61 @@ class Room:
         """The latest permission error from listing Nodes, and its time. It is cached so that an operator that is
         confined to namespaces does not repeat the request at every step."""
 
-    async def look(self, spec: ClusterSpec, seen: Observed) -> Observed:
-        """Returns ``seen`` with ``ways_out`` and ``can_spread`` filled in.
+    async def observe(self, spec: ClusterSpec, observed: Observed) -> Observed:
+        """Returns ``observed`` with ``destinations`` and ``can_spread`` filled in.
 
         These are the destinations of members that must leave their hosts, and the voters that could leave a crowded
         host.
         """
-        crowded = critical_host(seen) if spec.log_buffer_path else ""
+        crowded = critical_host(observed) if spec.log_buffer_path else ""
         leaving = [
             e.number
-            for e in (seen.cluster_identity.members if seen.cluster_identity else ())
-            if _leaves(spec, seen, e.number)
+            for e in (observed.cluster_identity.members if observed.cluster_identity else ())
+            if _leaves(spec, observed, e.number)
         ]
         if not leaving and not crowded:
             self._volumes.clear()
             self._hosts, self._read_for = [], None
-            return seen
+            return observed
         found: dict[int, frozenset[str]] = {}
         for number in leaving:
             try:
-                found[number] = await self._ways_out(spec, seen, number)
+                found[number] = await self._destinations(spec, observed, number)
             except KubeError:
                 continue
         try:
-            can_spread = await self._can_spread(spec, seen, crowded) if crowded else frozenset()
+            can_spread = await self._can_spread(spec, observed, crowded) if crowded else frozenset()
         except KubeError:
             can_spread = frozenset()
-        return replace(seen, ways_out=found, can_spread=can_spread)
+        return replace(observed, destinations=found, can_spread=can_spread)
 
-    async def _can_spread(self, spec: ClusterSpec, seen: Observed, crowded: str) -> frozenset[int]:
+    async def _can_spread(self, spec: ClusterSpec, observed: Observed, crowded: str) -> frozenset[int]:
         """Returns the voters on the host ``crowded`` that could move to a host with at least two fewer members.
 
         That host must accept the cluster's new pods and be able to use the voter's volume.
         """
-        members = Counter(pod.host for pod in seen.pods.values())
-        hosts = await self._list(spec, seen, KEEP_FOR_SPREADING)
+        members = Counter(pod.host for pod in observed.pods.values())
+        hosts = await self._list(spec, observed, SPREAD_CACHE_TTL)
         better = [one for one in hosts if members[one["metadata"]["name"]] < members[crowded] - 1]
         better = [one for one in better if _is_open(spec, one)]
         found = set()
-        for number, host in voter_hosts(seen).items():
-            claim = seen.claims.get(number) if better and host == crowded else None
+        for number, host in voter_hosts(observed).items():
+            claim = observed.claims.get(number) if better and host == crowded else None
             volume = await self._volume(claim.volume) if claim is not None and claim.volume else None
             if volume is not None and any(reaches(volume, one) for one in better):
                 found.add(number)
         return frozenset(found)
 
-    async def _ways_out(self, spec: ClusterSpec, seen: Observed, number: int) -> frozenset[str]:
-        claim = seen.claims.get(number)
+    async def _destinations(self, spec: ClusterSpec, observed: Observed, number: int) -> frozenset[str]:
+        claim = observed.claims.get(number)
         volume = await self._volume(claim.volume) if claim is not None and claim.volume else None
         if volume is None:
             return frozenset()
         # A host in leaveHosts is left even for a host that has another member, if anti-affinity allows it. A drain may
         # end soon, so it does not justify putting two members on one host.
-        shares = spec.anti_affinity != "Required" and _is_named(spec, seen, number)
-        taken = {pod.host for one, pod in seen.pods.items() if one != number and not shares}
-        hosts = await self._list(spec, seen, KEEP)
+        shares = spec.anti_affinity != "Required" and _is_named(spec, observed, number)
+        taken = {pod.host for one, pod in observed.pods.items() if one != number and not shares}
+        hosts = await self._list(spec, observed, CACHE_TTL)
         return frozenset(
             host["metadata"]["name"]
             for host in hosts
@@ -112,31 +112,31 @@ class Room:
             self._volumes[name] = found
         return self._volumes[name]
 
-    async def _list(self, spec: ClusterSpec, seen: Observed, keep: timedelta) -> list[Object]:
+    async def _list(self, spec: ClusterSpec, observed: Observed, ttl: timedelta) -> list[Object]:
         now, read = self._clock(), self._read_for
-        if self._forbidden is not None and timedelta(0) <= now - self._forbidden[1] < keep:
+        if self._forbidden is not None and timedelta(0) <= now - self._forbidden[1] < ttl:
             raise self._forbidden[0].with_traceback(None)
-        if read is None or read[1] != seen.generation or not timedelta(0) <= now - read[0] < keep:
-            wished = ",".join(f"{key}={value}" for key, value in sorted(spec.node_selector.items()))
+        if read is None or read[1] != observed.generation or not timedelta(0) <= now - read[0] < ttl:
+            desired = ",".join(f"{key}={value}" for key, value in sorted(spec.node_selector.items()))
             try:
-                self._hosts = await self._kube.select(NODES, "", wished)
+                self._hosts = await self._kube.select(NODES, "", desired)
             except KubeError as error:
                 if error.code in FORBIDDEN:
                     self._forbidden = error, now
                 raise
-            self._read_for = now, seen.generation
+            self._read_for = now, observed.generation
         return self._hosts
 
 
-def _leaves(spec: ClusterSpec, seen: Observed, number: int) -> bool:
+def _leaves(spec: ClusterSpec, observed: Observed, number: int) -> bool:
     """Returns whether a member must leave its host. A member that runs on a closed host stays until it is drained."""
-    workload = seen.sets.get(number)
-    view = seen.hosts.get(workload.host) if workload is not None and number not in seen.nodes else None
-    return _is_named(spec, seen, number) or (view is not None and bool(view.closed(spec)))
+    workload = observed.sets.get(number)
+    view = observed.hosts.get(workload.host) if workload is not None and number not in observed.nodes else None
+    return _is_named(spec, observed, number) or (view is not None and bool(view.closed(spec)))
 
 
-def _is_named(spec: ClusterSpec, seen: Observed, number: int) -> bool:
-    pod = seen.pods.get(number)
+def _is_named(spec: ClusterSpec, observed: Observed, number: int) -> bool:
+    pod = observed.pods.get(number)
     return pod is not None and pod.host in spec.leave_hosts
 
 

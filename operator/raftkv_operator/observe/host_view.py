@@ -10,7 +10,7 @@ from typing import Any, Final
 from raftkv_operator.api.types import ClusterSpec
 from raftkv_operator.observe.affinity import selects
 
-_CLOSED: Final = ("NoSchedule", "NoExecute")
+_BLOCKING_EFFECTS: Final = ("NoSchedule", "NoExecute")
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,11 +42,15 @@ class HostView:
             return "lacks labels that scheduling.nodeSelector wishes"
         if spec.pod.required_node_terms and not selects(spec.pod.required_node_terms, self.labels):
             return "does not match scheduling.nodeAffinity"
-        taints = (one for one in self.taints if one.get("effect") in _CLOSED and not _is_borne(one, spec.tolerations))
+        taints = (
+            one
+            for one in self.taints
+            if one.get("effect") in _BLOCKING_EFFECTS and not _is_tolerated(one, spec.tolerations)
+        )
         return next((f"has the taint {one['key']}" for one in taints), "")
 
 
-def _is_borne(taint: Mapping[str, Any], tolerations: Iterable[Mapping[str, Any]]) -> bool:
+def _is_tolerated(taint: Mapping[str, Any], tolerations: Iterable[Mapping[str, Any]]) -> bool:
     """Returns whether any of the tolerations matches the taint, by the rules of Kubernetes."""
     return any(
         one.get("effect") in (None, "", taint["effect"])

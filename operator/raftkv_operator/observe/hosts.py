@@ -20,14 +20,14 @@ from raftkv_operator.observe.interfaces import NODES, PERSISTENT_VOLUMES, Kube, 
 from raftkv_operator.observe.state import Observed
 from raftkv_operator.observe.timestamps import parse_time
 
-LOOK_AFTER: Final = timedelta(seconds=10)
+LOOKUP_DELAY: Final = timedelta(seconds=10)
 """How long a member must be unready before its host is read. Most unready members are only starting."""
-KEEP: Final = timedelta(seconds=5)
+CACHE_TTL: Final = timedelta(seconds=5)
 """How long the result of a lookup is cached."""
-KEEP_ON_ERROR: Final = timedelta(seconds=60)
+CACHE_TTL_ON_ERROR: Final = timedelta(seconds=60)
 """How long a cached result is used while the API server returns errors, so that a brief outage does not discard
 evidence."""
-KEEP_LABEL: Final = timedelta(minutes=5)
+LABEL_CACHE_TTL: Final = timedelta(minutes=5)
 """How long to cache whether a label key holds Node names. Determining that lists every Node."""
 FORBIDDEN: Final = (401, 403)
 
@@ -40,56 +40,56 @@ class Hosts:
     def __init__(self, kube: Kube, clock: Callable[[], datetime]) -> None:
         self._kube = kube
         self._clock = clock
-        self._known: dict[tuple[str, str], tuple[Any, datetime]] = {}
+        self._cache: dict[tuple[str, str], tuple[Any, datetime]] = {}
 
-    async def look(self, seen: Observed, leave: Collection[str] = ()) -> Observed:
-        """Returns ``seen`` with ``hosts`` and ``disk_hosts`` filled in.
+    async def observe(self, observed: Observed, leave: Collection[str] = ()) -> Observed:
+        """Returns ``observed`` with ``hosts`` and ``disk_hosts`` filled in.
 
-        They cover the members that have been unready for ``LOOK_AFTER``, and those that run on a host in ``leave``.
+        They cover the members that have been unready for ``LOOKUP_DELAY``, and those that run on a host in ``leave``.
         """
         hosts: dict[str, HostView] = {}
         disk_hosts: dict[int, str] = {}
-        to_leave = {number for number, pod in seen.pods.items() if pod.host in leave}
+        to_leave = {number for number, pod in observed.pods.items() if pod.host in leave}
         late = [
             e.number
-            for e in (seen.cluster_identity.members if seen.cluster_identity else ())
-            if seen.unready_for(e.number) >= LOOK_AFTER or e.number in to_leave
+            for e in (observed.cluster_identity.members if observed.cluster_identity else ())
+            if observed.unready_for(e.number) >= LOOKUP_DELAY or e.number in to_leave
         ]
         for number in late:
-            claim, pod, workload = seen.claims.get(number), seen.pods.get(number), seen.sets.get(number)
+            claim, pod, workload = observed.claims.get(number), observed.pods.get(number), observed.sets.get(number)
             if claim is not None and claim.volume:
-                place = await self._ask(("disk", claim.volume), self._disk_host)
+                place = await self._cached(("disk", claim.volume), self._disk_host)
                 if place is not None:
                     disk_hosts[number], hosts[place[0]] = place
             for host in {pod.host if pod is not None else "", workload.host if workload is not None else ""} - {""}:
-                found = await self._ask(("name", host), self._by_name)
+                found = await self._cached(("name", host), self._by_name)
                 if found is not None:
                     hosts[host] = found
         if not late:
-            self._known.clear()
-            return seen
-        return replace(seen, hosts=hosts, disk_hosts=disk_hosts)
+            self._cache.clear()
+            return observed
+        return replace(observed, hosts=hosts, disk_hosts=disk_hosts)
 
-    async def _ask(
-        self, key: tuple[str, str], read: Callable[[str], Awaitable[V | None]], keep: timedelta = KEEP
+    async def _cached(
+        self, key: tuple[str, str], read: Callable[[str], Awaitable[V | None]], ttl: timedelta = CACHE_TTL
     ) -> V | None:
-        """Returns the cached result for ``key`` if it is younger than ``keep``, and otherwise calls ``read``.
+        """Returns the cached result for ``key`` if it is younger than ``ttl``, and otherwise calls ``read``.
 
         Returns None if the result is unknown.
         """
         now = self._clock()
         value: V | None
-        value, read_at = self._known.get(key, (None, None))
+        value, read_at = self._cache.get(key, (None, None))
         age = now - read_at if read_at is not None else None
-        if age is not None and timedelta(0) <= age < keep:
+        if age is not None and timedelta(0) <= age < ttl:
             return value
         try:
             value = await read(key[1])
         except KubeError as error:
-            if error.code not in FORBIDDEN and age is not None and timedelta(0) <= age < KEEP_ON_ERROR:
+            if error.code not in FORBIDDEN and age is not None and timedelta(0) <= age < CACHE_TTL_ON_ERROR:
                 return value
             value = None
-        self._known[key] = (value, now)
+        self._cache[key] = (value, now)
         return value
 
     async def _by_name(self, host: str) -> HostView | None:
@@ -104,7 +104,7 @@ class Hosts:
 
         Returns None if several hosts can use it, or if its location is unknown.
         """
-        volume = await self._ask(("volume", volume_name), self._volume)
+        volume = await self._cached(("volume", volume_name), self._volume)
         labels = locating_labels(volume) if volume is not None else ()
         if volume is None or not labels:
             return None
@@ -124,7 +124,7 @@ class Hosts:
         The host counts as deleted only if the label identifies a single Node. Any other label may select a group of
         Nodes that is temporarily empty, and the disk may outlive those Nodes.
         """
-        if not is_node_key(key) and not await self._ask(("key", key), self._holds_node_names, KEEP_LABEL):
+        if not is_node_key(key) and not await self._cached(("key", key), self._holds_node_names, LABEL_CACHE_TTL):
             return None
         # A Node that has registered again lacks a CSI driver's labels until the driver runs. Its disks are still there.
         if await self._kube.get(NODES, "", value) is not None:

@@ -76,7 +76,7 @@ class KubeError(Exception):
         self.message = message
 
 
-REFUSED = "UNAUTHENTICATED"
+TOKEN_REJECTED = "UNAUTHENTICATED"
 """The gRPC code that a member returns if it expects a different admin token."""
 
 

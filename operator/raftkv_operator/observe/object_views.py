@@ -34,7 +34,7 @@ V = TypeVar("V", "ClaimView", "StatefulSetView", "PodView")
 
 
 @dataclass(frozen=True, slots=True)
-class NotedConfiguration:
+class RecordedConfiguration:
     """The configuration that is recorded in an annotation on each of a cluster's claims (M3).
 
     It lets the operator determine from the claims alone how many disks form a quorum and which member numbers have been
@@ -84,7 +84,7 @@ class ClaimView:
     """Whether a user has abandoned the claim's cluster."""
     bootstrap_requests: tuple[str, ...] | None = None
     """The requests in ``spec.bootstrap`` that produced the claim's data. None if they were not recorded."""
-    configuration: NotedConfiguration | None = None
+    configuration: RecordedConfiguration | None = None
     oldest_version: str = ""
     """The oldest version that could start on this disk, as last recorded."""
     clients: str = ""
@@ -103,7 +103,7 @@ class ClaimView:
     storage_class: str = ""
     class_named: bool = False
     """Whether the spec named ``storage_class``, as opposed to Kubernetes filling in its default."""
-    fixed_at: str = ""
+    denied_size: str = ""
     """A size that was requested for this claim and rejected. Empty if there is none."""
     resize: str = ""
     """The messages of the claim's conditions, which describe the progress of a resize."""
@@ -115,7 +115,7 @@ class ClaimView:
     created: datetime | None = None
 
     @property
-    def stamped(self) -> bool:
+    def annotated(self) -> bool:
         """Whether the claim is annotated with a cluster identity (M3)."""
         return self.cluster_id != 0
 
@@ -127,7 +127,7 @@ class ClaimView:
         """
         return min(self.size, self.capacity, key=quantity) if self.size and self.capacity else ""
 
-    def must_ask_for(self, size: str) -> bool:
+    def needs_resize_to(self, size: str) -> bool:
         """Returns whether the claim's request must be changed for the disk to reach ``size``.
 
         That is the case if ``granted`` is below ``size``, and the claim requests either less than ``size`` or a larger
@@ -141,8 +141,8 @@ class ClaimView:
         Deleting such a claim loses no data. A claim without any annotations does not qualify. It may hold a member's
         data, because tools that copy claims may drop annotations.
         """
-        noted = self.cluster_id or self.member_id or self.disk_uuid or self.configuration is not None
-        return bool(uid) and self.issued_for == uid and not noted
+        recorded = self.cluster_id or self.member_id or self.disk_uuid or self.configuration is not None
+        return bool(uid) and self.issued_for == uid and not recorded
 
     @classmethod
     def read(cls, raw: Object) -> Self | None:
@@ -151,39 +151,40 @@ class ClaimView:
         number = _number(meta)
         if number is None:
             return None
-        notes: Mapping[str, str] = meta.get("annotations") or {}
+        annotations: Mapping[str, str] = meta.get("annotations") or {}
         spec: Mapping[str, Any] = raw.get("spec") or {}
         status: Mapping[str, Any] = raw.get("status") or {}
         return cls(
             name=meta["name"],
             uid=meta["uid"],
             number=number,
-            cluster_id=int(notes.get(constants.ANNOTATION_CLUSTER_ID, "0"), 16),
-            member_id=int(notes.get(constants.ANNOTATION_MEMBER_ID, "0"), 16),
-            disk_uuid=notes.get(constants.ANNOTATION_DISK_UUID, ""),
-            issued_for=notes.get(constants.ANNOTATION_ISSUED_FOR, ""),
+            cluster_id=int(annotations.get(constants.ANNOTATION_CLUSTER_ID, "0"), 16),
+            member_id=int(annotations.get(constants.ANNOTATION_MEMBER_ID, "0"), 16),
+            disk_uuid=annotations.get(constants.ANNOTATION_DISK_UUID, ""),
+            issued_for=annotations.get(constants.ANNOTATION_ISSUED_FOR, ""),
             supersedes=frozenset(
-                int(one, 16) for one in notes.get(constants.ANNOTATION_SUPERSEDES, "").split(",") if one
+                int(one, 16) for one in annotations.get(constants.ANNOTATION_SUPERSEDES, "").split(",") if one
             ),
-            declined=notes.get(constants.ANNOTATION_DECLINED, ""),
-            abandoned=notes.get(constants.ANNOTATION_ABANDONED, "") == notes.get(constants.ANNOTATION_CLUSTER_ID),
-            bootstrap_requests=decode_requests(notes.get(constants.ANNOTATION_BOOTSTRAP_REQUESTS)),
-            configuration=NotedConfiguration.parse(notes.get(constants.ANNOTATION_CONFIGURATION, "")),
-            oldest_version=notes.get(constants.ANNOTATION_OLDEST, ""),
-            clients=notes.get(constants.ANNOTATION_CLIENTS, ""),
+            declined=annotations.get(constants.ANNOTATION_DECLINED, ""),
+            abandoned=annotations.get(constants.ANNOTATION_ABANDONED, "")
+            == annotations.get(constants.ANNOTATION_CLUSTER_ID),
+            bootstrap_requests=decode_requests(annotations.get(constants.ANNOTATION_BOOTSTRAP_REQUESTS)),
+            configuration=RecordedConfiguration.parse(annotations.get(constants.ANNOTATION_CONFIGURATION, "")),
+            oldest_version=annotations.get(constants.ANNOTATION_OLDEST, ""),
+            clients=annotations.get(constants.ANNOTATION_CLIENTS, ""),
             deleting="deletionTimestamp" in meta,
             volume=spec.get("volumeName") or "",
             lost=status.get("phase") == "Lost",
             size=str(((spec.get("resources") or {}).get("requests") or {}).get("storage", "")),
             capacity=str((status.get("capacity") or {}).get("storage", "")),
             storage_class=spec.get("storageClassName") or "",
-            class_named=constants.ANNOTATION_CLASS_NAMED in notes,
-            fixed_at=notes.get(constants.ANNOTATION_CANNOT_GROW, ""),
+            class_named=constants.ANNOTATION_CLASS_NAMED in annotations,
+            denied_size=annotations.get(constants.ANNOTATION_CANNOT_GROW, ""),
             resize="; ".join(one["message"] for one in status.get("conditions") or () if one.get("message")),
             access_mode=next(iter(spec.get("accessModes") or ()), ""),
-            missing_protection=missing_protection(notes),
+            missing_protection=missing_protection(annotations),
             resource_version=meta.get("resourceVersion", ""),
-            defaults=read_defaults(notes.get(constants.ANNOTATION_DEFAULTS, "")),
+            defaults=read_defaults(annotations.get(constants.ANNOTATION_DEFAULTS, "")),
             created=parse_time(meta.get("creationTimestamp")),
         )
 
@@ -207,12 +208,12 @@ class StatefulSetView:
     """The host that holds the member's log buffer."""
     pinned_to: str = ""
     """The only host on which the pod may run. Empty if the pod is not pinned."""
-    kept_off: frozenset[str] = frozenset()
+    excluded_hosts: frozenset[str] = frozenset()
     """Hosts that the pod's node affinity excludes."""
     halted: str = ""
     preparation: str = ""
     """``Preparation.title`` of the disk preparation that the next pod will run. Empty if there is none."""
-    heeded: bool = True
+    generation_observed: bool = True
     """Whether the StatefulSet controller has observed the current generation. Until then, it may still create a pod
     that is no longer desired."""
     deleting: bool = False
@@ -224,11 +225,11 @@ class StatefulSetView:
         number = _number(meta)
         if number is None:
             return None
-        notes: Mapping[str, str] = meta.get("annotations") or {}
+        annotations: Mapping[str, str] = meta.get("annotations") or {}
         pod: Mapping[str, Any] = raw["spec"].get("template") or {}
         # Release 0.1.0 preserves unknown annotations on a StatefulSet, but replaces those of its pod template.
-        made_from = {**((pod.get("metadata") or {}).get("annotations") or {})}
-        made_from[constants.ANNOTATION_TEMPLATE] = notes.get(constants.ANNOTATION_TEMPLATE, "")
+        pod_annotations = {**((pod.get("metadata") or {}).get("annotations") or {})}
+        pod_annotations[constants.ANNOTATION_TEMPLATE] = annotations.get(constants.ANNOTATION_TEMPLATE, "")
         return cls(
             name=meta["name"],
             uid=meta["uid"],
@@ -237,14 +238,14 @@ class StatefulSetView:
             owner_uid=controller_uid(raw),
             replicas=int(raw["spec"].get("replicas", 1)),
             cluster_id=int((meta.get("labels") or {}).get(constants.LABEL_CLUSTER_ID, "0"), 16),
-            template=Template.read(made_from),
+            template=Template.read(pod_annotations),
             version=_version(pod.get("spec") or {}),
-            host=notes.get(constants.ANNOTATION_HOST, ""),
+            host=annotations.get(constants.ANNOTATION_HOST, ""),
             pinned_to=next(iter(_named_hosts(pod.get("spec") or {}, "In")), ""),
-            kept_off=_named_hosts(pod.get("spec") or {}, "NotIn"),
-            halted=notes.get(constants.ANNOTATION_HALTED, ""),
-            preparation=made_from.get(constants.ANNOTATION_PREPARATION, ""),
-            heeded=(raw.get("status") or {}).get("observedGeneration", 0) >= meta.get("generation", 1),
+            excluded_hosts=_named_hosts(pod.get("spec") or {}, "NotIn"),
+            halted=annotations.get(constants.ANNOTATION_HALTED, ""),
+            preparation=pod_annotations.get(constants.ANNOTATION_PREPARATION, ""),
+            generation_observed=(raw.get("status") or {}).get("observedGeneration", 0) >= meta.get("generation", 1),
             deleting="deletionTimestamp" in meta,
         )
 
@@ -259,9 +260,9 @@ class PodView:
     host: str = ""
     pinned_to: str = ""
     """The only host on which the pod may run. Empty if the pod is not pinned."""
-    kept_off: frozenset[str] = frozenset()
+    excluded_hosts: frozenset[str] = frozenset()
     """Hosts that the pod's node affinity excludes."""
-    keeps_apart: bool = True
+    requires_own_host: bool = True
     """Whether the pod's anti-affinity forbids another member on the same host."""
     ip: str = ""
     ready: bool = False
@@ -270,7 +271,7 @@ class PodView:
     started: datetime | None = None
     """Start time of the member's container, if it is running."""
     deleting: bool = False
-    gone_by: datetime | None = None
+    deletion_deadline: datetime | None = None
     """The deletion timestamp, by which a terminating pod should have stopped."""
     template: Template = field(default_factory=Template)
     version: str = ""
@@ -279,7 +280,7 @@ class PodView:
     """Exit code of the member's container, while that exit is the reason why the member is down."""
     exit_message: str = ""
     oom_killed: bool = False
-    held_up: str = ""
+    blocked_reason: str = ""
     """Why the pod cannot run, as reported by the scheduler or the kubelet: for example, no suitable host, a failed
     image pull, or rejection by the host. Empty if no cause is reported, and for a member that ran and exited (see
     ``exit_code``)."""
@@ -287,9 +288,9 @@ class PodView:
     """``Preparation.title`` of the disk preparation that runs before the member starts. Empty if there is none."""
     preparing: bool = False
     """Whether the pod has a preparation init container that has not succeeded yet or is running again."""
-    borrows: bool = False
+    mounts_other_claim: bool = False
     """Whether the pod has a claim in addition to the member's own, for example for a preparation."""
-    unprepared: str = ""
+    preparation_error: str = ""
     """The error message of a failed preparation. Empty if the preparation has not failed."""
     resource_version: str = ""
 
@@ -309,8 +310,8 @@ class PodView:
         container = container_status(raw, MEMBER_CONTAINER)
         state: Mapping[str, Any] = container.get("state") or {}
         ready = any(c.get("type") == "Ready" and c.get("status") == "True" for c in status.get("conditions") or ())
-        ended = {} if ready else current_termination(container)
-        oom_killed = ended.get("reason") == OOM_KILLED
+        terminated = {} if ready else current_termination(container)
+        oom_killed = terminated.get("reason") == OOM_KILLED
         remedy = ". Raise the memory in spec.resources" if oom_killed else ""
         return cls(
             name=meta["name"],
@@ -318,26 +319,26 @@ class PodView:
             number=number,
             host=(raw.get("spec") or {}).get("nodeName") or "",
             pinned_to=next(iter(_named_hosts(raw.get("spec") or {}, "In")), ""),
-            kept_off=_named_hosts(raw.get("spec") or {}, "NotIn"),
-            keeps_apart=_keeps_apart(raw.get("spec") or {}),
+            excluded_hosts=_named_hosts(raw.get("spec") or {}, "NotIn"),
+            requires_own_host=_requires_own_host(raw.get("spec") or {}),
             ip=status.get("podIP") or "",
             ready=ready,
             running="running" in state,
             created=parse_time(meta.get("creationTimestamp")),
             started=parse_time((state.get("running") or {}).get("startedAt")),
             deleting="deletionTimestamp" in meta,
-            gone_by=parse_time(meta.get("deletionTimestamp")),
+            deletion_deadline=parse_time(meta.get("deletionTimestamp")),
             template=Template.read(meta.get("annotations") or {}),
             version=_version(raw.get("spec") or {}),
             restarts=int(container.get("restartCount", 0)),
-            exit_code=ended.get("exitCode"),
-            exit_message=exit_message(raw, MEMBER_CONTAINER, ended) + remedy,
+            exit_code=terminated.get("exitCode"),
+            exit_message=exit_message(raw, MEMBER_CONTAINER, terminated) + remedy,
             oom_killed=oom_killed,
-            held_up="" if ready else held_up(status),
+            blocked_reason="" if ready else blocked_reason(status),
             preparation=(meta.get("annotations") or {}).get(constants.ANNOTATION_PREPARATION, ""),
             preparing=_is_preparing(raw),
-            borrows=_claims(raw) > 1,
-            unprepared=_unprepared(raw),
+            mounts_other_claim=_claims(raw) > 1,
+            preparation_error=_preparation_error(raw),
             resource_version=meta.get("resourceVersion", ""),
         )
 
@@ -373,16 +374,16 @@ def _named_hosts(pod: Mapping[str, Any], operator: str) -> frozenset[str]:
     )
 
 
-def _keeps_apart(pod: Mapping[str, Any]) -> bool:
+def _requires_own_host(pod: Mapping[str, Any]) -> bool:
     anti_affinity = (pod.get("affinity") or {}).get("podAntiAffinity") or {}
     return bool(anti_affinity.get("requiredDuringSchedulingIgnoredDuringExecution"))
 
 
-_ON_ITS_WAY = ("", "ContainerCreating", "PodInitializing", "CrashLoopBackOff")
+_NORMAL_WAITING_REASONS = ("", "ContainerCreating", "PodInitializing", "CrashLoopBackOff")
 """Waiting reasons that do not indicate a blocked start: normal startup, or a backoff after an earlier exit."""
 
 
-def held_up(status: Mapping[str, Any]) -> str:
+def blocked_reason(status: Mapping[str, Any]) -> str:
     """Returns why a pod cannot run according to its status, or an empty string if nothing blocks it."""
     for condition in status.get("conditions") or ():
         if condition.get("type") == "PodScheduled" and condition.get("status") == "False":
@@ -390,11 +391,11 @@ def held_up(status: Mapping[str, Any]) -> str:
     for container in (*(status.get("initContainerStatuses") or ()), *(status.get("containerStatuses") or ())):
         waiting = (container.get("state") or {}).get("waiting") or {}
         reason, message = waiting.get("reason") or "", waiting.get("message") or ""
-        if reason not in _ON_ITS_WAY:
+        if reason not in _NORMAL_WAITING_REASONS:
             # The kubelet alternates between the error and "Back-off ...: the same error". Both yield the same message
             # here.
-            said = f"{reason}: {message}" if message else reason
-            return one_line(said[max(0, said.find("ErrImagePull: ")) :])
+            reported = f"{reason}: {message}" if message else reason
+            return one_line(reported[max(0, reported.find("ErrImagePull: ")) :])
     if status.get("phase") in ("Pending", "Failed"):
         # The kubelet has rejected or evicted the whole pod, for example because of resources, a taint or a volume.
         return one_line(status.get("message") or "")
@@ -406,18 +407,20 @@ def _claims(pod: Object) -> int:
 
 
 def _is_preparing(pod: Object) -> bool:
-    wished = bool(container_spec(pod.get("spec") or {}, constants.PREPARE))
-    ended = (container_status(pod, constants.PREPARE).get("state") or {}).get("terminated") or {}
-    return wished and ended.get("exitCode") != 0
+    desired = bool(container_spec(pod.get("spec") or {}, constants.PREPARE))
+    terminated = (container_status(pod, constants.PREPARE).get("state") or {}).get("terminated") or {}
+    return desired and terminated.get("exitCode") != 0
 
 
-def _unprepared(pod: Object) -> str:
+def _preparation_error(pod: Object) -> str:
     """Returns the error of a failed preparation, or an empty string. The last error is kept during a retry."""
     container = container_status(pod, constants.PREPARE)
-    ended = (container.get("state") or {}).get("terminated") or (container.get("lastState") or {}).get("terminated")
-    if not ended or not ended.get("exitCode"):
+    terminated = (container.get("state") or {}).get("terminated") or (container.get("lastState") or {}).get(
+        "terminated"
+    )
+    if not terminated or not terminated.get("exitCode"):
         return ""
-    return exit_message(pod, constants.PREPARE, ended) or f"it ended with code {ended['exitCode']}"
+    return exit_message(pod, constants.PREPARE, terminated) or f"it ended with code {terminated['exitCode']}"
 
 
 def one_line(text: str) -> str:

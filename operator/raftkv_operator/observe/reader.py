@@ -12,7 +12,7 @@ from raftkv_operator.api import constants
 from raftkv_operator.api.types import ClusterIdentity, Names, Object, hex_id
 from raftkv_operator.api.versions import latest
 from raftkv_operator.observe.admin_types import Configuration, NodeView
-from raftkv_operator.observe.interfaces import REFUSED, MemberError, Members
+from raftkv_operator.observe.interfaces import TOKEN_REJECTED, MemberError, Members
 from raftkv_operator.observe.object_views import ClaimView, PodView, StatefulSetView, by_number
 from raftkv_operator.observe.probes import Prober
 from raftkv_operator.observe.state import Observed
@@ -33,7 +33,7 @@ class Objects:
 
 
 @dataclass(frozen=True, slots=True)
-class Extras:
+class ExtraState:
     """Observations that the caller supplies, such as drift of shared objects and name conflicts."""
 
     drift: tuple[str, ...] = ()
@@ -46,7 +46,7 @@ class Extras:
 
 
 async def observe(
-    objects: Objects, members: Members | None, now: datetime, extras: Extras, prober: Prober | None = None
+    objects: Objects, members: Members | None, now: datetime, extras: ExtraState, prober: Prober | None = None
 ) -> Observed:
     """Returns the observed state of one cluster.
 
@@ -59,9 +59,11 @@ async def observe(
     pods = by_number(PodView.read(o) for o in objects.pods)
     nodes: dict[int, NodeView] = {}
     conf: Configuration | None = None
-    refusing = frozenset(number for number, pod in pods.items() if pod.ready)
+    rejecting_token = frozenset(number for number, pod in pods.items() if pod.ready)
     if members is not None:
-        nodes, refusing = await describe_all(members, pods, Names(meta["namespace"], meta["name"]), prober or Prober())
+        nodes, rejecting_token = await describe_all(
+            members, pods, Names(meta["namespace"], meta["name"]), prober or Prober()
+        )
         conf = await read_configuration(members, pods, nodes)
     return Observed(
         now=now,
@@ -70,14 +72,14 @@ async def observe(
         uid=meta["uid"],
         generation=int(meta.get("generation", 1)),
         resource_version=meta["resourceVersion"],
-        cluster_identity=read_latch(status, claims.values()),
+        cluster_identity=read_cluster_identity(status, claims.values()),
         has_status="status" in raw,
         deleting_since=parse_time(meta.get("deletionTimestamp")),
         claims=claims,
         sets=by_number(StatefulSetView.read(o) for o in objects.sets),
         pods=pods,
         nodes=nodes,
-        refusing=refusing,
+        rejecting_token=rejecting_token,
         configuration=conf,
         drift=extras.drift,
         shared=extras.shared,
@@ -88,15 +90,15 @@ async def observe(
         oldest_version=_oldest_version(status, claims, nodes, conf),
         unready_since=_unready_since(status),
         missing_since=_since(status, "missingSince"),
-        unled_since=_unled_since(status),
-        told_term=int(status.get("term", 0)),
+        leaderless_since=_leaderless_since(status),
+        recorded_term=int(status.get("term", 0)),
         removed_since=_since(status, "removedSince"),
-        restart_asked=(meta.get("annotations") or {}).get(constants.ANNOTATION_RESTART, ""),
+        restart_approval=(meta.get("annotations") or {}).get(constants.ANNOTATION_RESTART, ""),
         fresh_ids=tuple(secrets.randbits(64) or 1 for _ in range(FRESH_IDS)),
     )
 
 
-def read_latch(status: Mapping[str, Any], claims: Iterable[ClaimView]) -> ClusterIdentity | None:
+def read_cluster_identity(status: Mapping[str, Any], claims: Iterable[ClaimView]) -> ClusterIdentity | None:
     """Returns the cluster identity from the status, or None if none has been issued.
 
     Release 0.1.0 drops ``defaults`` and ``declined`` whenever it writes the identity. They are restored from the
@@ -105,11 +107,11 @@ def read_latch(status: Mapping[str, Any], claims: Iterable[ClaimView]) -> Cluste
     cluster_identity = ClusterIdentity.parse(status)
     if cluster_identity is None or cluster_identity.defaults:
         return cluster_identity
-    mine = [claim for claim in claims if claim.cluster_id == cluster_identity.cluster_id and not claim.deleting]
+    own_claims = [claim for claim in claims if claim.cluster_id == cluster_identity.cluster_id and not claim.deleting]
     return replace(
         cluster_identity,
-        defaults=next((claim.defaults for claim in mine if claim.defaults), {}),
-        declined=cluster_identity.declined or next((claim.declined for claim in mine if claim.declined), ""),
+        defaults=next((claim.defaults for claim in own_claims if claim.defaults), {}),
+        declined=cluster_identity.declined or next((claim.declined for claim in own_claims if claim.declined), ""),
     )
 
 
@@ -129,9 +131,9 @@ def _oldest_version(
     cluster_identity = ClusterIdentity.parse(status)
     if cluster_identity is None:
         return ""
-    said = [node for node in nodes.values() if node.cluster_id == cluster_identity.cluster_id]
-    found = [node.oldest_release for node in said]
-    led = conf is not None and any(node.member_id == conf.leader_id for node in said)
+    reported = [node for node in nodes.values() if node.cluster_id == cluster_identity.cluster_id]
+    found = [node.oldest_release for node in reported]
+    led = conf is not None and any(node.member_id == conf.leader_id for node in reported)
     if not led:
         found += [claim.oldest_version for claim in claims.values() if claim.cluster_id == cluster_identity.cluster_id]
         if status.get("clusterID") == hex_id(cluster_identity.cluster_id):
@@ -148,8 +150,10 @@ async def describe_all(
     """
     peers = {names.host(number): pod.ip for number, pod in pods.items() if pod.ip}
     answers = await prober.describe(members, pods, peers)
-    refusing = frozenset(n for n, one in answers.items() if isinstance(one, MemberError) and one.code == REFUSED)
-    return {n: one for n, one in answers.items() if isinstance(one, NodeView)}, refusing
+    rejecting_token = frozenset(
+        n for n, one in answers.items() if isinstance(one, MemberError) and one.code == TOKEN_REJECTED
+    )
+    return {n: one for n, one in answers.items() if isinstance(one, NodeView)}, rejecting_token
 
 
 async def read_configuration(
@@ -190,7 +194,7 @@ def _since(status: Mapping[str, Any], name: str) -> dict[int, datetime]:
     return {number: since for number, since in times if since is not None}
 
 
-def _unled_since(status: Mapping[str, Any]) -> datetime | None:
+def _leaderless_since(status: Mapping[str, Any]) -> datetime | None:
     """Returns the time since which no leader has responded, according to the status. None if it records no such outage.
 
     No member is ready without a leader, so the result is never earlier than the time at which the first member became

@@ -9,12 +9,12 @@ from typing import Any, Final, Literal
 
 from raftkv_operator.api.follow import Follow, FollowerPlan
 
-TRIES: Final = 3
+MAX_CUTOVER_ATTEMPTS: Final = 3
 """Maximum number of cutover attempts. If a cutover succeeded unexpectedly late, no client would have been
 redirected."""
-REFUSED: Final = 1
+EXIT_FAILED: Final = 1
 """Exit code of `raftkv follow` after a failure that changed nothing, or whose changes were rolled back."""
-SILENT_SECONDS: Final = 30
+PROGRESS_TIMEOUT_SECONDS: Final = 30
 """Seconds without a progress report after which replication counts as stalled.
 
 `raftkv follow` reports every five seconds while it can reach both clusters.
@@ -47,7 +47,7 @@ class FollowState:
     """Number of cutover attempts that have started."""
 
     @property
-    def own_data(self) -> bool:
+    def has_own_data(self) -> bool:
         """Whether the cluster accepted writes before replication started. Such a cluster can never become a replica."""
         return self.phase is FollowPhase.NONE and self.revision > 1
 
@@ -61,11 +61,11 @@ class FollowerView:
     plan: FollowerPlan
     outdated: bool = False
     """Whether the Deployment differs from the one that the spec now requires."""
-    trouble: str = ""
+    pod_error: str = ""
     """Why the pod is not running: what blocks its start, or its exit message. Empty if there is no problem."""
-    refusals: int = 0
-    """The container's restart count if its last exit code was ``REFUSED``, and 0 otherwise."""
-    refusal: str = ""
+    failures: int = 0
+    """The container's restart count if its last exit code was ``EXIT_FAILED``, and 0 otherwise."""
+    last_failure: str = ""
     """The message of that last exit."""
 
 
@@ -79,13 +79,13 @@ class Following:
     """The error that prevents replication, from the members or from the API server. Empty if there is none."""
 
     @property
-    def under_way(self) -> bool:
+    def in_progress(self) -> bool:
         """Whether replication may still be needed: the state is unknown, or the cluster is not independent yet."""
         state = self.state
-        return state is None or not (state.phase is FollowPhase.OPENED or state.own_data)
+        return state is None or not (state.phase is FollowPhase.OPENED or state.has_own_data)
 
 
-Word = Literal[
+StagePhase = Literal[
     "Ignored",
     "Waiting",
     "Loading",
@@ -103,9 +103,9 @@ Word = Literal[
 class Stage:
     """Stage of a migration for the status: a phase name, and a message that tells the user what to do next."""
 
-    word: Word
+    phase: StagePhase
     text: str
-    rests: bool = False
+    steady: bool = False
     """Whether this is a steady state: nothing is wrong, and nothing further happens without the user."""
 
 
@@ -115,27 +115,27 @@ def stage(follow: Follow | None, found: Following | None) -> Stage | None:
         problem = found.problem if found is not None and follow is not None else ""
         return Stage("Waiting", f"{follow.source} cannot be followed: {problem}") if follow and problem else None
     state, source = found.state, follow.source if follow is not None else "its source"
-    if state.own_data:
+    if state.has_own_data:
         text = "spec.bootstrap.follow is without effect: only an empty cluster can follow another one"
-        return Stage("Ignored", text, rests=True) if follow is not None else None
-    trouble = found.follower.trouble if found.follower is not None else ""
-    silent = state.silent_seconds > SILENT_SECONDS
+        return Stage("Ignored", text, steady=True) if follow is not None else None
+    pod_error = found.follower.pod_error if found.follower is not None else ""
+    silent = state.silent_seconds > PROGRESS_TIMEOUT_SECONDS
     match state.phase:
         case FollowPhase.NONE if follow is not None and follow.promote:
             text = f"this cluster has no data to promote: remove spec.bootstrap.follow.promote to follow {source}"
             return Stage("PromotionFailed", text)
         case FollowPhase.NONE:
             text = f"a snapshot of {source} is awaited"
-            return Stage("Waiting", _but(text, trouble)) if follow is not None else None
+            return Stage("Waiting", _with_pod_error(text, pod_error)) if follow is not None else None
         case FollowPhase.LOADING:
             text = f"a snapshot of {source} is taken in, and no member serves until that is done"
             if follow is not None and follow.promote:
                 text += ". The promotion waits for the complete snapshot"
-            return Stage("Loading", _but(text, trouble if silent else ""))
+            return Stage("Loading", _with_pod_error(text, pod_error if silent else ""))
         case FollowPhase.FOLLOWING if follow is not None and follow.promote:
-            return _promoting(found.follower, source, trouble)
+            return _promoting(found.follower, source, pod_error)
         case FollowPhase.FOLLOWING:
-            return _following(follow, found, source, trouble, silent)
+            return _following(follow, found, source, pod_error, silent)
         case FollowPhase.TAKING_OVER:
             text = (
                 f"this cluster takes writes and {source} refuses them: send the clients here, then close the client "
@@ -148,29 +148,32 @@ def stage(follow: Follow | None, found: Following | None) -> Stage | None:
                 )
             if follow is None and found.follower is None:
                 text = "this cluster takes writes, but no lease ends: put spec.bootstrap.follow back to end the cutover"
-            return Stage("TakingOver", _but(text, trouble))
+            return Stage("TakingOver", _with_pod_error(text, pod_error))
         case FollowPhase.OPENED:
-            return Stage("Done", f"this cluster has taken the place of {source}", rests=True)
+            return Stage("Done", f"this cluster has taken the place of {source}", steady=True)
 
 
-def _promoting(follower: FollowerView | None, source: str, trouble: str) -> Stage:
-    if follower is not None and follower.plan.promote and follower.refusals >= TRIES:
-        return Stage("PromotionFailed", _but("this cluster cannot be promoted and rejects writes", follower.refusal))
+def _promoting(follower: FollowerView | None, source: str, pod_error: str) -> Stage:
+    if follower is not None and follower.plan.promote and follower.failures >= MAX_CUTOVER_ATTEMPTS:
+        return Stage(
+            "PromotionFailed",
+            _with_pod_error("this cluster cannot be promoted and rejects writes", follower.last_failure),
+        )
     text = f"this cluster is being promoted: keep clients away from {source}, which is not fenced"
-    return Stage("Promoting", _but(text, trouble))
+    return Stage("Promoting", _with_pod_error(text, pod_error))
 
 
-def _following(follow: Follow | None, found: Following, source: str, trouble: str, silent: bool) -> Stage:
+def _following(follow: Follow | None, found: Following, source: str, pod_error: str, silent: bool) -> Stage:
     plan = found.follower.plan if found.follower is not None else FollowerPlan()
     if follow is None:
         text = (
             "this cluster goes on refusing writes, since it follows another one: put spec.bootstrap.follow back, "
             "with promote: true if it is to accept writes"
         )
-        return Stage("Following", text, rests=True)
+        return Stage("Following", text, steady=True)
     if follow.cutover and plan.failed:
         text = (
-            f"the cutover has failed {TRIES} times, and this cluster follows {source} as before ({plan.failed}): set "
+            f"the cutover has failed {MAX_CUTOVER_ATTEMPTS} times, and this cluster follows {source} as before ({plan.failed}): set "
             "spec.bootstrap.follow.cutover to false, and to true for another try"
         )
         return Stage("CutoverFailed", text)
@@ -178,20 +181,20 @@ def _following(follow: Follow | None, found: Following, source: str, trouble: st
         text = f"all keys are compared, then {source} refuses writes for a moment"
         if silent:
             text = f"the cutover begins when {source} answers, of which nothing has been heard. {_IF_LOST}"
-        return Stage("CuttingOver", _but(text, trouble))
+        return Stage("CuttingOver", _with_pod_error(text, pod_error))
     if silent:
         text = f"nothing has been heard of {source}: see the log of the follower. {_IF_LOST}"
-        return Stage("Following", _but(text, trouble))
-    abandoned = "; should that refuse writes since a cutover was given up, run etcdctl alarm disarm there"
+        return Stage("Following", _with_pod_error(text, pod_error))
+    disarm_hint = "; should that refuse writes since a cutover was given up, run etcdctl alarm disarm there"
     text = (
         f"it follows {source} and refuses writes: set spec.bootstrap.follow.cutover to true to take its place"
-        f"{abandoned if found.state is not None and found.state.claims else ''}"
+        f"{disarm_hint if found.state is not None and found.state.claims else ''}"
     )
-    return Stage("Following", text, rests=True)
+    return Stage("Following", text, steady=True)
 
 
-def _but(text: str, trouble: str) -> str:
-    return f"{text}; the follower says: {trouble}" if trouble else text
+def _with_pod_error(text: str, pod_error: str) -> str:
+    return f"{text}; the follower says: {pod_error}" if pod_error else text
 
 
 def done(status: Mapping[str, Any]) -> bool:

@@ -17,17 +17,19 @@ async def located(kube: Kube, spec: ClusterSpec, cluster: Object) -> ClusterSpec
     it applies to this cluster, or to its predecessor until this cluster is opened.
     """
     cluster_identity, namespace = ClusterIdentity.parse(cluster.get("status") or {}), cluster["metadata"]["namespace"]
-    opened, wish = cluster_identity is not None and cluster_identity.phase == "Opened", spec.recovery
+    opened, request = cluster_identity is not None and cluster_identity.phase == "Opened", spec.recovery
 
     async def found(restore: Restore) -> Restore:
         return restore.located(await kube.get(BACKUPS, namespace, restore.backup)) if restore.backup else restore
 
     if spec.restore is not None and not opened:
         spec = replace(spec, restore=await found(spec.restore))
-    if cluster_identity is None or wish is None or wish.back_to is None:
+    if cluster_identity is None or request is None or request.back_to is None:
         return spec
-    if wish.cluster_id == cluster_identity.cluster_id or (wish.cluster_id == cluster_identity.abandoned and not opened):
-        return replace(spec, recovery=replace(wish, back_to=await found(wish.back_to)))
+    if request.cluster_id == cluster_identity.cluster_id or (
+        request.cluster_id == cluster_identity.abandoned and not opened
+    ):
+        return replace(spec, recovery=replace(request, back_to=await found(request.back_to)))
     return spec
 
 
@@ -36,10 +38,10 @@ async def last_backup(kube: Kube, spec: ClusterSpec, cluster: Object) -> LastBac
 
     Returns None if there is none, or if ``spec.recovery.backTo`` does not apply to this cluster.
     """
-    cluster_identity, wish = ClusterIdentity.parse(cluster.get("status") or {}), spec.recovery
-    if cluster_identity is None or cluster_identity.phase != "Opened" or wish is None or wish.back_to is None:
+    cluster_identity, request = ClusterIdentity.parse(cluster.get("status") or {}), spec.recovery
+    if cluster_identity is None or cluster_identity.phase != "Opened" or request is None or request.back_to is None:
         return None
-    if wish.cluster_id != cluster_identity.cluster_id:
+    if request.cluster_id != cluster_identity.cluster_id:
         return None
     try:
         text = f"{LABEL}={hex_id(cluster_identity.cluster_id)}"

@@ -41,7 +41,7 @@ class Observed:
     sets: Mapping[int, StatefulSetView] = field(default_factory=dict)
     pods: Mapping[int, PodView] = field(default_factory=dict)
     nodes: Mapping[int, NodeView] = field(default_factory=dict)
-    refusing: frozenset[int] = frozenset()
+    rejecting_token: frozenset[int] = frozenset()
     """Numbers of running members that reject the operator's calls until they have read the Secret's current token."""
     configuration: Configuration | None = None
     drift: tuple[str, ...] = ()
@@ -60,7 +60,7 @@ class Observed:
     (J2)."""
     disk_hosts: Mapping[int, str] = field(default_factory=dict)
     """The host of each disk that only one host can use, by member number."""
-    ways_out: Mapping[int, frozenset[str]] = field(default_factory=dict)
+    destinations: Mapping[int, frozenset[str]] = field(default_factory=dict)
     """Possible destinations of each member that must leave its host, by member number. Each destination can use the
     member's disk. A member that is not listed has no known destination."""
     can_spread: frozenset[int] = frozenset()
@@ -77,9 +77,9 @@ class Observed:
     """The oldest version that can still start in this cluster. Empty if it is unknown."""
     defaults: Defaults = field(default_factory=dict)
     """Defaults for unset spec fields, to be written into the identity of a new cluster."""
-    accounts_due: tuple[Step, ...] = ()
+    pending_auth_steps: tuple[Step, ...] = ()
     """Pending steps that reconcile users and roles."""
-    accounts_problem: str = ""
+    auth_problem: str = ""
     """A problem that blocks reconciling users and roles, in one sentence. Empty if there is none."""
     auth_enabled: bool = False
     """Whether authentication is enabled. Determined only while ``spec.auth`` is unset."""
@@ -87,21 +87,21 @@ class Observed:
     """The existing Secrets with the cluster's certificates and passwords, by name."""
     following: Following | None = None
     """Replication state of a replica cluster. None for other clusters."""
-    refused_version: str = ""
+    rejected_version: str = ""
     """``spec.version``, if it was rejected as too old. The members keep their current version."""
-    refused_size: str = ""
+    rejected_size: str = ""
     """``spec.storage.size``, if it was rejected as smaller than the existing disks. New disks get the existing size."""
-    refused_options: str = ""
+    rejected_options: str = ""
     """Why members would not start with ``spec.options``, in one sentence. The members keep their current options."""
     unready_since: Mapping[int, datetime] = field(default_factory=dict)
     """The time since which each member has been unready, by member number, as recorded in the status."""
     missing_since: Mapping[int, datetime] = field(default_factory=dict)
     """The time since which there has been a reason to replace each member, as recorded in the status (J6)."""
-    unled_since: datetime | None = None
+    leaderless_since: datetime | None = None
     """The time since which no leader has responded, as recorded in the status."""
-    led_at: datetime | None = None
+    leader_seen_at: datetime | None = None
     """When this operator process last saw a leader. None if it has not seen one."""
-    told_term: int = 0
+    recorded_term: int = 0
     """The leader's term as recorded in the status."""
     removed_since: Mapping[int, datetime] = field(default_factory=dict)
     """The time since which each member has been known to be removed, by member number, as recorded in the status."""
@@ -109,11 +109,11 @@ class Observed:
     """The certificates' state and the changes that are due. None if ``spec.tls`` is unset."""
     last_backup: LastBackup | None = None
     """The newest final backup of this cluster, while a restore in place is requested."""
-    complaints: Mapping[int, str] = field(default_factory=dict)
+    warning_events: Mapping[int, str] = field(default_factory=dict)
     """Warning Event messages that explain why a member cannot start, by member number."""
-    set_aside: Mapping[str, str] = field(default_factory=dict)
+    deferred_actions: Mapping[str, str] = field(default_factory=dict)
     """Status messages for failed actions that are backing off, keyed by ``Action.task``."""
-    restart_asked: str = ""
+    restart_approval: str = ""
     """The user's approval to restart a member even if the quorum is lost, as ``MEMBER-TEMPLATE`` (J10)."""
     fresh_ids: tuple[int, ...] = ()
     """Random nonzero 64-bit IDs that a decision may assign."""
@@ -131,12 +131,12 @@ class Observed:
         ]
 
     @property
-    def shut_out(self) -> bool:
+    def token_rejected(self) -> bool:
         """Whether the operator cannot reach the leader only because members reject its token.
 
         A member that rejects the token but is ready proves that a leader exists.
         """
-        return self.configuration is None and any(self.pods[number].ready for number in self.refusing)
+        return self.configuration is None and any(self.pods[number].ready for number in self.rejecting_token)
 
     def too_old(self, version: str) -> bool:
         """Returns whether ``version`` can no longer start in this cluster.
@@ -162,7 +162,7 @@ class Observed:
         """Returns whether a member runs on ``host`` and anti-affinity forbids a second member there."""
         shared = self.template.settings.get("scheduling.antiAffinity") == "Preferred"
         running = (pod for number, pod in self.pods.items() if number in self.nodes and pod.host == host)
-        return any(pod.keeps_apart or not shared for pod in running)
+        return any(pod.requires_own_host or not shared for pod in running)
 
     def unready_for(self, number: int) -> timedelta:
         """Returns how long a member has been unready. Returns 0 if it is ready, or if the time is not recorded yet."""
@@ -173,7 +173,7 @@ class Observed:
         """Returns how long a member has been known to be removed, or 0 if no removal is recorded."""
         return self.now - self.removed_since.get(number, self.now)
 
-    def held_up(self, number: int) -> str:
+    def blocked_reason(self, number: int) -> str:
         """Returns why a member's pod cannot run, from Events or its status. Empty if no cause is reported."""
         pod = self.pods.get(number)
-        return self.complaints.get(number) or (pod.held_up if pod is not None else "")
+        return self.warning_events.get(number) or (pod.blocked_reason if pod is not None else "")

@@ -2,7 +2,7 @@
 
 If a policy or a quota forbids a pod, the only trace is a Warning Event on its StatefulSet. A failed mount leaves only
 Warning Events on the pod. Events are read only for members that have been unready for a while with no other known
-cause, and at most once per ``KEEP_SECONDS`` for each object. A healthy cluster therefore causes no requests.
+cause, and at most once per ``CACHE_SECONDS`` for each object. A healthy cluster therefore causes no requests.
 """
 
 from __future__ import annotations
@@ -17,60 +17,60 @@ from raftkv_operator.observe.interfaces import Kube, KubeError
 from raftkv_operator.observe.object_views import one_line
 from raftkv_operator.observe.state import Observed
 
-ASKED_AFTER: Final = timedelta(seconds=10)
+LOOKUP_DELAY: Final = timedelta(seconds=10)
 """How long a member must be unready before Events are read. Every starting member is briefly unready."""
-KEEP_SECONDS: Final = 60.0
+CACHE_SECONDS: Final = 60.0
 """How long the result of a lookup is cached."""
 MAX_OBJECTS: Final = 1000
 """Maximum number of cached results. At the limit, the cache is cleared."""
 
 
-class Complaints:
+class WarningEvents:
     """Looks up and caches the latest Warning Events for the objects of members that cannot start."""
 
     def __init__(self, kube: Kube, clock: Callable[[], float] = time.monotonic) -> None:
         self._kube = kube
         self._clock = clock
-        self._known: dict[str, tuple[str, float]] = {}
+        self._cache: dict[str, tuple[str, float]] = {}
 
-    async def of(self, seen: Observed) -> Mapping[int, str]:
-        """Returns the latest Warning message for each member that has been unready for ``ASKED_AFTER``, by number."""
+    async def of(self, observed: Observed) -> Mapping[int, str]:
+        """Returns the latest Warning message for each member that has been unready for ``LOOKUP_DELAY``, by number."""
         found = {}
-        for number in seen.sets:
-            uid = _to_ask(seen, number) if seen.unready_for(number) >= ASKED_AFTER else ""
-            words = await self._about(seen.namespace, uid) if uid else ""
-            if words:
-                found[number] = words
+        for number in observed.sets:
+            uid = _uid_to_inspect(observed, number) if observed.unready_for(number) >= LOOKUP_DELAY else ""
+            message = await self._about(observed.namespace, uid) if uid else ""
+            if message:
+                found[number] = message
         return found
 
     async def _about(self, namespace: str, uid: str) -> str:
         now = self._clock()
-        words, until = self._known.get(uid, ("", 0.0))
+        message, until = self._cache.get(uid, ("", 0.0))
         if now < until:
-            return words
+            return message
         try:
-            words = _latest(await self._kube.warnings(namespace, uid))
+            message = _latest(await self._kube.warnings(namespace, uid))
         except KubeError:
-            words = ""  # Events are optional, and the operator may lack permission to read them.
-        if len(self._known) >= MAX_OBJECTS:
-            self._known.clear()
-        self._known[uid] = (words, now + KEEP_SECONDS)
-        return words
+            message = ""  # Events are optional, and the operator may lack permission to read them.
+        if len(self._cache) >= MAX_OBJECTS:
+            self._cache.clear()
+        self._cache[uid] = (message, now + CACHE_SECONDS)
+        return message
 
 
-def _to_ask(seen: Observed, number: int) -> str:
+def _uid_to_inspect(observed: Observed, number: int) -> str:
     """Returns the UID of the member's StatefulSet, claim or pod whose Events may explain why it does not run.
 
     Returns an empty string if Events would add nothing to the pod's status.
     """
-    workload, pod, claim = seen.sets[number], seen.pods.get(number), seen.claims.get(number)
+    workload, pod, claim = observed.sets[number], observed.pods.get(number), observed.claims.get(number)
     if pod is None:
         return workload.uid if workload.replicas and not workload.deleting else ""
     if pod.running or pod.deleting or pod.exit_code is not None:
         return ""
     if not pod.host:
-        return claim.uid if claim is not None and "PersistentVolumeClaim" in pod.held_up else ""
-    return "" if pod.held_up else pod.uid
+        return claim.uid if claim is not None and "PersistentVolumeClaim" in pod.blocked_reason else ""
+    return "" if pod.blocked_reason else pod.uid
 
 
 def _latest(events: list[Object]) -> str:

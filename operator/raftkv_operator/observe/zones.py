@@ -13,9 +13,9 @@ from typing import Final
 from raftkv_operator.observe.interfaces import NODES, Kube, KubeError
 
 LABEL_ZONE: Final = "topology.kubernetes.io/zone"
-KEEP_SECONDS: Final = 600.0
+CACHE_SECONDS: Final = 600.0
 """How long a host's zone is cached. A zone changes only if someone edits the label."""
-KEEP_UNKNOWN_SECONDS: Final = 60.0
+FAILURE_CACHE_SECONDS: Final = 60.0
 """How long a failed lookup is cached, for example if the Node does not exist or may not be read."""
 MAX_HOSTS: Final = 1000
 """Maximum number of cached hosts. At the limit, the cache is cleared."""
@@ -27,7 +27,7 @@ class Zones:
     def __init__(self, kube: Kube, clock: Callable[[], float] = time.monotonic) -> None:
         self._kube = kube
         self._clock = clock
-        self._known: dict[str, tuple[str, float]] = {}
+        self._cache: dict[str, tuple[str, float]] = {}
 
     async def of(self, hosts: Iterable[str]) -> Mapping[str, str]:
         """Returns the zones by host name. Zones are optional, so a host that is unlabeled or unreadable is omitted."""
@@ -40,16 +40,16 @@ class Zones:
 
     async def _of(self, host: str) -> str:
         now = self._clock()
-        zone, until = self._known.get(host, ("", 0.0))
+        zone, until = self._cache.get(host, ("", 0.0))
         if now < until:
             return zone
-        keep = KEEP_SECONDS
+        ttl = CACHE_SECONDS
         try:
             node = await self._kube.get(NODES, "", host)
             zone = ((node or {}).get("metadata", {}).get("labels") or {}).get(LABEL_ZONE, "")
         except KubeError:
-            keep = KEEP_UNKNOWN_SECONDS
-        if len(self._known) >= MAX_HOSTS:
-            self._known.clear()
-        self._known[host] = (zone, now + (keep if zone else KEEP_UNKNOWN_SECONDS))
+            ttl = FAILURE_CACHE_SECONDS
+        if len(self._cache) >= MAX_HOSTS:
+            self._cache.clear()
+        self._cache[host] = (zone, now + (ttl if zone else FAILURE_CACHE_SECONDS))
         return zone

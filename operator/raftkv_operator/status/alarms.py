@@ -53,15 +53,15 @@ class Alarm:
         return self.reason != REASON_LOG_BUFFER_FULL
 
 
-def active_alarm(seen: Observed) -> Alarm | None:
+def active_alarm(observed: Observed) -> Alarm | None:
     """Returns the most serious alarm that a member reports, or None if there is none."""
-    cluster_identity = seen.cluster_identity
-    if cluster_identity is None or seen.deleting_since is not None:
+    cluster_identity = observed.cluster_identity
+    if cluster_identity is None or observed.deleting_since is not None:
         return None
-    members = {entry.member_id: f"{seen.name}-{entry.number}" for entry in cluster_identity.members}
+    members = {entry.member_id: f"{observed.name}-{entry.number}" for entry in cluster_identity.members}
     names = members | {0: "the cluster"}
     raised = {
-        one for node in seen.nodes.values() if node.cluster_id == cluster_identity.cluster_id for one in node.alarms
+        one for node in observed.nodes.values() if node.cluster_id == cluster_identity.cluster_id for one in node.alarms
     }
     for alarm, (reason, remedy) in _ALARMS.items():
         ids = {member_id for name, member_id in raised if name == alarm and member_id not in _FENCE_IDS}

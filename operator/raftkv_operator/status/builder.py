@@ -35,78 +35,80 @@ DURABILITY_ORDER: Final = ("process", "kernel", "power")
 """Durability levels from the weakest to the strongest (D12)."""
 
 
-def build_status(spec: ClusterSpec | None, seen: Observed, summary: DecisionSummary, old: Mapping[str, Any]) -> Object:
+def build_status(
+    spec: ClusterSpec | None, observed: Observed, summary: DecisionSummary, old: Mapping[str, Any]
+) -> Object:
     """Returns the whole status except ``identity``, which is state and not a report.
 
     Transition times are carried over from the ``old`` status. ``spec`` is None if it could not be parsed.
     """
-    quorum = "Unknown" if spec is not None and spec.hibernates else quorum_state(seen, old)
-    conf = seen.configuration
+    quorum = "Unknown" if spec is not None and spec.hibernates else quorum_state(observed, old)
+    conf = observed.configuration
     hibernated = spec is not None and spec.hibernates
-    members = member_list(seen, old, hibernated)
+    members = member_list(observed, old, hibernated)
     ready_count = sum(1 for m in members if m["ready"])
-    updated = upgrade.updated(spec, seen, old)
-    alarm = active_alarm(seen)
+    updated = upgrade.updated(spec, observed, old)
+    alarm = active_alarm(observed)
     if alarm is not None and summary.rest:
         summary = replace(summary, kind=alarm.reason, text=alarm.message, stalled=alarm.needs_action, rest=False)
-    recovery = recovery_report(spec, seen, members, old) if not hibernated else None
-    text = _sentence(spec, seen, summary, quorum, members, upgrade.progress(updated.reason, updated.message))
+    recovery = recovery_report(spec, observed, members, old) if not hibernated else None
+    text = _sentence(spec, observed, summary, quorum, members, upgrade.progress(updated.reason, updated.message))
     if alarm is not None and alarm.message not in text:
         text = f"{alarm.message}. {text}"
-    secrets = secret_list(spec, seen, old)
-    noticed = notices(spec, seen, secrets)
-    current_phase = phase(spec, seen, summary, old)
+    secrets = secret_list(spec, observed, old)
+    noticed = notices(spec, observed, secrets)
+    current_phase = phase(spec, observed, summary, old)
     conditions = [
-        *_conditions(spec, seen, summary, quorum, text, _degraded(seen, members, current_phase)),
-        voters_spread(seen, old),
+        *_conditions(spec, observed, summary, quorum, text, _degraded(observed, members, current_phase)),
+        voters_spread(observed, old),
         updated,
-        upgrade.final(spec, seen, old),
-        *tls.condition(seen),
+        upgrade.final(spec, observed, old),
+        *tls.condition(observed),
         *noticed,
     ]
     status: Object = {
-        "observedGeneration": seen.generation,
+        "observedGeneration": observed.generation,
         "phase": current_phase,
         # The recovery command comes last, so that it can be copied.
-        "message": ". ".join(filter(None, (with_notices(text, noticed), advice(spec, seen, recovery)))),
+        "message": ". ".join(filter(None, (with_notices(text, noticed), advice(spec, observed, recovery)))),
         "secrets": secrets,
         "replicas": len(members),
         "readyReplicas": ready_count,
-        "selector": f"{constants.LABEL_MANAGED_BY}={constants.MANAGED_BY},{constants.LABEL_CLUSTER}={seen.name}",
+        "selector": f"{constants.LABEL_MANAGED_BY}={constants.MANAGED_BY},{constants.LABEL_CLUSTER}={observed.name}",
         "quorum": quorum,
         "members": members,
-        "conditions": [_timed(c, seen, old) for c in conditions],
+        "conditions": [_timed(c, observed, old) for c in conditions],
     }
-    if seen.cluster_identity is not None:
-        status["clusterID"] = hex_id(seen.cluster_identity.cluster_id)
+    if observed.cluster_identity is not None:
+        status["clusterID"] = hex_id(observed.cluster_identity.cluster_id)
     if conf is not None:
         status["votingMembers"] = len(conf.voters)
         status["term"] = conf.term
         status["featureLevel"] = conf.feature_level
-    if seen.oldest_version:
-        status["oldestVersion"] = seen.oldest_version
+    if observed.oldest_version:
+        status["oldestVersion"] = observed.oldest_version
     leader = hex_id(conf.leader_id) if conf is not None else None
     status["leader"] = next((m["name"] for m in members if leader and m.get("id") == leader), "")
-    levels = [n.durability for n in seen.nodes.values() if n.durability in DURABILITY_ORDER]
+    levels = [n.durability for n in observed.nodes.values() if n.durability in DURABILITY_ORDER]
     if levels:
         status["durability"] = min(levels, key=DURABILITY_ORDER.index)
-    versions = sorted({n.version for n in seen.nodes.values() if n.version})
+    versions = sorted({n.version for n in observed.nodes.values() if n.version})
     if versions:
         status["version"] = ", ".join(versions)
-    status["follow"] = replication.report(spec, seen, old)
-    status["tls"] = tls.report(spec, seen)
+    status["follow"] = replication.report(spec, observed, old)
+    status["tls"] = tls.report(spec, observed)
     status["recovery"] = recovery
-    status["currentOperation"] = _operation(seen, summary, old)
+    status["currentOperation"] = _operation(observed, summary, old)
     return status
 
 
-def unobserved_status(seen: Observed, error: str, old: Mapping[str, Any]) -> Object:
+def unobserved_status(observed: Observed, error: str, old: Mapping[str, Any]) -> Object:
     """Returns the status for a cluster that could not be observed.
 
     The message and ``Ready`` report the error. All other conditions keep their previous values.
     """
     text = _upper(error)
-    ready = _timed(Condition("Ready", "False", RECONCILE_ERROR, text), seen, old)
+    ready = _timed(Condition("Ready", "False", RECONCILE_ERROR, text), observed, old)
     return {"message": text, "conditions": [ready, *(c for c in old.get("conditions", ()) if c["type"] != "Ready")]}
 
 
@@ -125,35 +127,35 @@ def _over(value: Any, old: Any) -> Any:
     return {**dict.fromkeys(old.keys() - value.keys()), **value}
 
 
-def quorum_state(seen: Observed, old: Mapping[str, Any]) -> str:
+def quorum_state(observed: Observed, old: Mapping[str, Any]) -> str:
     """Returns the value of ``status.quorum``.
 
     The value is ``Safe`` (one more voter may fail), ``Critical`` (no voter may fail), ``Lost`` (no quorum) or
     ``Unknown``.
     """
-    conf = seen.configuration
+    conf = observed.configuration
     if conf is not None and conf.voters:
         spare = conf.live_voters - conf.quorum
         return "Lost" if spare < 0 else "Critical" if spare == 0 else "Safe"
-    if seen.cluster_identity is None or seen.cluster_identity.phase != "Opened" or seen.shut_out:
+    if observed.cluster_identity is None or observed.cluster_identity.phase != "Opened" or observed.token_rejected:
         return "Unknown"
     voters = [m for m in old.get("members", ()) if m.get("role") in ("Leader", "Voter")]
-    reachable = {hex_id(n.member_id) for n in seen.nodes.values() if n.phase is NodePhase.OPENED}
-    alive = sum(1 for m in voters if m.get("id") in reachable or m.get("number") in seen.refusing)
+    reachable = {hex_id(n.member_id) for n in observed.nodes.values() if n.phase is NodePhase.OPENED}
+    alive = sum(1 for m in voters if m.get("id") in reachable or m.get("number") in observed.rejecting_token)
     return "Lost" if voters and alive < len(voters) // 2 + 1 else "Unknown"
 
 
-def member_list(seen: Observed, old: Mapping[str, Any], hibernated: bool) -> list[Object]:
+def member_list(observed: Observed, old: Mapping[str, Any], hibernated: bool) -> list[Object]:
     """Returns ``status.members``, ordered by member number and matched with the Raft configuration by member ID.
 
     A hibernated member does not count as missing. Its replacement grace period starts when the cluster wakes (M17).
     """
     before: dict[str, Mapping[str, Any]] = {m["name"]: m for m in old.get("members", ())}
-    conf = seen.configuration
+    conf = observed.configuration
     found: list[Object] = []
-    for entry in sorted(seen.cluster_identity.members if seen.cluster_identity else (), key=lambda e: e.number):
-        name = f"{seen.name}-{entry.number}"
-        pod, node = seen.pods.get(entry.number), seen.nodes.get(entry.number)
+    for entry in sorted(observed.cluster_identity.members if observed.cluster_identity else (), key=lambda e: e.number):
+        name = f"{observed.name}-{entry.number}"
+        pod, node = observed.pods.get(entry.number), observed.nodes.get(entry.number)
         ready = pod is not None and pod.ready and not pod.deleting
         state: Object = {"name": name, "number": entry.number, "ready": ready}
         if entry.bound:
@@ -170,7 +172,7 @@ def member_list(seen: Observed, old: Mapping[str, Any], hibernated: bool) -> lis
         if node is not None and node.durability:
             state["durability"] = node.durability
             state["medium"] = node.medium
-        why = member_problem(seen, entry.number)
+        why = member_problem(observed, entry.number)
         if pod is None and not why.reason and not hibernated:
             # Between two pods no reason is reported. Keep the previous one, because it will block the next pod too.
             why = MemberProblem(before.get(name, {}).get("reason", ""), before.get(name, {}).get("message", ""))
@@ -179,11 +181,11 @@ def member_list(seen: Observed, old: Mapping[str, Any], hibernated: bool) -> lis
         if why.message and not ready:
             state["message"] = why.message
         if not ready and not hibernated:
-            state["notReadySince"] = before.get(name, {}).get("notReadySince") or format_time(seen.now)
+            state["notReadySince"] = before.get(name, {}).get("notReadySince") or format_time(observed.now)
         if role == "Removed":
-            state["removedSince"] = before.get(name, {}).get("removedSince") or format_time(seen.now)
-        if entry.number in seen.missing_since:
-            state["missingSince"] = format_time(seen.missing_since[entry.number])
+            state["removedSince"] = before.get(name, {}).get("removedSince") or format_time(observed.now)
+        if entry.number in observed.missing_since:
+            state["missingSince"] = format_time(observed.missing_since[entry.number])
         found.append(state)
     return found
 
@@ -199,7 +201,7 @@ def _role(conf: Configuration, member_id: int) -> str:
 
 def _sentence(
     spec: ClusterSpec | None,
-    seen: Observed,
+    observed: Observed,
     summary: DecisionSummary,
     quorum: str,
     members: list[Object],
@@ -211,15 +213,15 @@ def _sentence(
     if errors or not summary.rest:
         said = errors or _because(summary, members)
         return f"{progress}; {said}" if progress and summary.kind != "Paused" else _upper(said)
-    if seen.deleting_since is not None:
+    if observed.deleting_since is not None:
         return "Deleted: nothing is left but what storage.retentionPolicy.whenDeleted keeps"
     if spec is not None and spec.hibernates:
         return f"Hibernated: no member runs, and the disks of {len(members)} are kept"
     plural = "member is" if len(members) == 1 else "members are"
     margin = {"Safe": "the quorum is safe", "Critical": "one more loss would cost the quorum"}.get(quorum, "")
-    if quorum == "Safe" and (host := critical_host(seen)):
+    if quorum == "Safe" and (host := critical_host(observed)):
         margin = f"the loss of host {host} would cost the quorum"
-    parts = [f"All {len(members)} {plural} ready", margin if len(members) > 1 else "", *_remarks(spec, seen)]
+    parts = [f"All {len(members)} {plural} ready", margin if len(members) > 1 else "", *_remarks(spec, observed)]
     return "; ".join(part for part in parts if part)
 
 
@@ -238,21 +240,21 @@ def _because(summary: DecisionSummary, members: list[Object]) -> str:
     return f"{summary.text}; {known[0]['name']}: {known[0]['message']}"
 
 
-def _remarks(spec: ClusterSpec | None, seen: Observed) -> Iterable[str]:
+def _remarks(spec: ClusterSpec | None, observed: Observed) -> Iterable[str]:
     """Yields remarks for the status message, mainly about spec fields that are not applied as written."""
     if spec is None:
         return
     if timedelta(milliseconds=spec.replace_after_milliseconds) < MIN_REPLACE_AFTER:
         yield "nodeLossPolicy.replaceAfter is taken as one minute, the least that it can be"
-    if seen.refused_size:
+    if observed.rejected_size:
         yield f"storage.size is taken as {spec.storage_size}, which the disks have"
-    unknown = [claim.name for number, claim in sorted(seen.claims.items()) if _is_unknown(seen, number, claim)]
+    unknown = [claim.name for number, claim in sorted(observed.claims.items()) if _is_unknown(observed, number, claim)]
     if unknown:
         yield f"kept, since they carry no identity and may hold data: {', '.join(unknown)}. Delete what is not needed"
-    followed = replication.remark(spec, seen)
+    followed = replication.remark(spec, observed)
     if followed:
         yield followed
-    cluster_identity = seen.cluster_identity
+    cluster_identity = observed.cluster_identity
     if cluster_identity is not None and cluster_identity.declined:
         yield "spec.recovery was declined, since a leader answered: remove it"
     elif cluster_identity is not None and cluster_identity.awaiting_first_start and spec.recovery is not None:
@@ -269,8 +271,8 @@ def _remarks(spec: ClusterSpec | None, seen: Observed) -> Iterable[str]:
         return  # a cluster restored in place started from another backup
     if not cluster_identity.first_member:
         # The origin of an adopted cluster is unknown, but its claims show which custom resource created them.
-        claims = (seen.claims.get(entry.number) for entry in cluster_identity.members if entry.bound)
-        if any(claim is not None and claim.issued_for not in ("", seen.uid) for claim in claims):
+        claims = (observed.claims.get(entry.number) for entry in cluster_identity.members if entry.bound)
+        if any(claim is not None and claim.issued_for not in ("", observed.uid) for claim in claims):
             yield (
                 f"{BOOTSTRAP_IGNORED}: this cluster goes on with the disks that an earlier one of its name has left. "
                 "To begin with the backup, delete it and create it again with spec.bootstrap.identity: New"
@@ -281,13 +283,13 @@ def _remarks(spec: ClusterSpec | None, seen: Observed) -> Iterable[str]:
         yield f"{BOOTSTRAP_IGNORED}: this cluster began {began}"
 
 
-def _is_unknown(seen: Observed, number: int, claim: ClaimView) -> bool:
+def _is_unknown(observed: Observed, number: int, claim: ClaimView) -> bool:
     """Returns whether a claim belongs to no member and has no identity, but may still hold data."""
-    in_use = seen.cluster_identity is None or seen.cluster_identity.member(number) is not None
-    return not (in_use or claim.stamped or claim.deleting or claim.unused_by(seen.uid))
+    in_use = observed.cluster_identity is None or observed.cluster_identity.member(number) is not None
+    return not (in_use or claim.annotated or claim.deleting or claim.unused_by(observed.uid))
 
 
-def _operation(seen: Observed, summary: DecisionSummary, old: Mapping[str, Any]) -> Object | None:
+def _operation(observed: Observed, summary: DecisionSummary, old: Mapping[str, Any]) -> Object | None:
     if summary.rest or summary.stalled or not summary.kind:
         return None
     before = old.get("currentOperation") or {}
@@ -297,17 +299,17 @@ def _operation(seen: Observed, summary: DecisionSummary, old: Mapping[str, Any])
         "type": summary.kind,
         **({"member": summary.member} if summary.member else {}),
         "description": summary.text,
-        "startedAt": started or format_time(seen.now),
+        "startedAt": started or format_time(observed.now),
     }
 
 
 def _conditions(
-    spec: ClusterSpec | None, seen: Observed, summary: DecisionSummary, quorum: str, text: str, degraded: Condition
+    spec: ClusterSpec | None, observed: Observed, summary: DecisionSummary, quorum: str, text: str, degraded: Condition
 ) -> Iterable[Condition]:
     hibernated = spec is not None and spec.hibernates
     yield (
         Condition("Ready", "True", "AsWished", text)
-        if summary.rest and not summary.errors and seen.deleting_since is None
+        if summary.rest and not summary.errors and observed.deleting_since is None
         else Condition("Ready", "False", RECONCILE_ERROR if summary.errors else summary.kind or "Unknown", text)
     )
     yield (
@@ -324,22 +326,22 @@ def _conditions(
         yield Condition("Available", "False", "Hibernated", "spec.replicas is 0: no member is to run")
         yield Condition("Degraded", "False", "Hibernated", "")
     else:
-        yield _available(seen, quorum)
+        yield _available(observed, quorum)
         yield degraded
     word = {"Safe": "True", "Unknown": "Unknown"}.get(quorum, "False")
-    yield Condition("QuorumSafe", word, f"Quorum{quorum}", _quorum_text(seen.configuration))
-    yield _log_buffer(spec, seen)
+    yield Condition("QuorumSafe", word, f"Quorum{quorum}", _quorum_text(observed.configuration))
+    yield _log_buffer(spec, observed)
 
 
-def _available(seen: Observed, quorum: str) -> Condition:
-    conf = seen.configuration
-    if conf is not None and replication.loading(seen):
+def _available(observed: Observed, quorum: str) -> Condition:
+    conf = observed.configuration
+    if conf is not None and replication.loading(observed):
         return Condition("Available", "False", "Loading", "No member serves until a snapshot is taken in")
     if conf is not None and conf.settings.opened:
         return Condition("Available", "True", "LinearizableRead", "A linearizable read succeeds")
-    if seen.cluster_identity is None or seen.cluster_identity.phase != "Opened" or conf is not None:
+    if observed.cluster_identity is None or observed.cluster_identity.phase != "Opened" or conf is not None:
         return Condition("Available", "False", "NotOpened", "The cluster has not been opened to clients yet")
-    if seen.shut_out:
+    if observed.token_rejected:
         text = "Members are ready, and cannot be asked until they have read the operator's token"
         return Condition("Available", "Unknown", constants.REASON_TOKEN, text)
     if quorum == "Lost":
@@ -349,17 +351,17 @@ def _available(seen: Observed, quorum: str) -> Condition:
     return Condition("Available", "False", constants.REASON_NO_LEADER, "No leader has answered a linearizable read")
 
 
-def _degraded(seen: Observed, members: list[Object], current_phase: str) -> Condition:
-    if seen.cluster_identity is None or seen.cluster_identity.phase != "Opened":
+def _degraded(observed: Observed, members: list[Object], current_phase: str) -> Condition:
+    if observed.cluster_identity is None or observed.cluster_identity.phase != "Opened":
         return Condition("Degraded", "False", "NotOpened", "")
-    if replication.loading(seen):
+    if replication.loading(observed):
         return Condition("Degraded", "False", "Loading", "")
     bad = [f"{m['name']} ({m['message']})" if "message" in m else m["name"] for m in members if not m["ready"]]
-    alarm = active_alarm(seen)
+    alarm = active_alarm(observed)
     if alarm is not None:
         return Condition("Degraded", "True", alarm.reason, alarm.message)
     if bad:
-        planned = all(is_planned(seen, current_phase, m) for m in members if not m["ready"])
+        planned = all(is_planned(observed, current_phase, m) for m in members if not m["ready"])
         reason = REASON_PLANNED if planned else "MembersNotReady"
         return Condition("Degraded", "True", reason, f"Not ready: {', '.join(bad)}")
     return Condition("Degraded", "False", "MembersReady", "")
@@ -371,17 +373,17 @@ def _quorum_text(conf: Configuration | None) -> str:
     return f"{conf.live_voters} of {len(conf.voters)} voters answer, {conf.quorum} are needed"
 
 
-def _log_buffer(spec: ClusterSpec | None, seen: Observed) -> Condition:
-    for number, workload in sorted(seen.sets.items()):
+def _log_buffer(spec: ClusterSpec | None, observed: Observed) -> Condition:
+    for number, workload in sorted(observed.sets.items()):
         reason, _, text = workload.halted.partition(": ")
         if workload.halted and any(reason == known for known, _ in STARTUP_FAILURES.values()):
-            return Condition("LogBufferReady", "False", reason, f"{seen.name}-{number}: {text}")
-    for number, pod in sorted(seen.pods.items()):
-        code = seen.last_exit(pod)
+            return Condition("LogBufferReady", "False", reason, f"{observed.name}-{number}: {text}")
+    for number, pod in sorted(observed.pods.items()):
+        code = observed.last_exit(pod)
         if code in STARTUP_FAILURES:
             reason, text = STARTUP_FAILURES[code]
-            return Condition("LogBufferReady", "False", reason, f"{seen.name}-{number}: {pod.exit_message or text}")
-    known = {n: v for n, v in sorted(seen.nodes.items()) if v.durability}
+            return Condition("LogBufferReady", "False", reason, f"{observed.name}-{number}: {pod.exit_message or text}")
+    known = {n: v for n, v in sorted(observed.nodes.items()) if v.durability}
     if spec is None or not known:
         return Condition("LogBufferReady", "Unknown", "NotObserved", "No node has said yet what it found")
     weakest = min((v.durability for v in known.values()), key=_rank)
@@ -393,7 +395,7 @@ def _rank(level: str) -> int:
     return DURABILITY_ORDER.index(level) if level in DURABILITY_ORDER else -1
 
 
-def _timed(condition: Condition, seen: Observed, old: Mapping[str, Any]) -> Object:
+def _timed(condition: Condition, observed: Observed, old: Mapping[str, Any]) -> Object:
     before: Mapping[str, Any] = next((c for c in old.get("conditions", ()) if c.get("type") == condition.type), {})
     same = before.get("status") == condition.status
     return {
@@ -401,8 +403,8 @@ def _timed(condition: Condition, seen: Observed, old: Mapping[str, Any]) -> Obje
         "status": condition.status,
         "reason": condition.reason or "None",
         "message": condition.message,
-        "observedGeneration": seen.generation,
-        "lastTransitionTime": before["lastTransitionTime"] if same else format_time(seen.now),
+        "observedGeneration": observed.generation,
+        "lastTransitionTime": before["lastTransitionTime"] if same else format_time(observed.now),
     }
 
 

@@ -18,56 +18,56 @@ SECRETS_INTACT: Final = "SecretsIntact"
 USER_SECRET_REPORTED_FOR: Final = timedelta(days=1)
 
 
-def secret_list(spec: ClusterSpec | None, seen: Observed, old: Mapping[str, Any]) -> list[Object] | None:
+def secret_list(spec: ClusterSpec | None, observed: Observed, old: Mapping[str, Any]) -> list[Object] | None:
     """Returns ``status.secrets``. A Secret is listed once it exists, so a listed Secret that is missing was deleted."""
-    if spec is None or seen.deleting_since is not None:
+    if spec is None or observed.deleting_since is not None:
         return old.get("secrets")
     listed = {one["name"]: one for one in old.get("secrets") or ()}
     found: list[Object] = []
-    for name in generated(spec, Names(seen.namespace, seen.name)):
-        if name in seen.secrets:
+    for name in generated(spec, Names(observed.namespace, observed.name)):
+        if name in observed.secrets:
             found.append(listed.get(name, {"name": name}))
         elif name in listed:
             # While the Secret stays missing, for example in a paused cluster, the time must not change on every pass.
             still_missing = _missing_text(name) in _message(old, SECRETS_INTACT)
-            found.append(listed[name] if still_missing else {"name": name, "deletedAt": format_time(seen.now)})
+            found.append(listed[name] if still_missing else {"name": name, "deletedAt": format_time(observed.now)})
     return found or None
 
 
-def deleted_secrets(spec: ClusterSpec, seen: Observed, secrets: list[Object]) -> Iterator[str]:
+def deleted_secrets(spec: ClusterSpec, observed: Observed, secrets: list[Object]) -> Iterator[str]:
     """Yields one message for each Secret that is missing, or that was created again recently."""
-    names = Names(seen.namespace, seen.name)
+    names = Names(observed.namespace, observed.name)
     users = spec.auth.users if spec.auth is not None else ()
     supplied = {names.user_secret(user.name) for user in users if user.password_secret}
     for entry in secrets:
         name, deleted_at = entry["name"], parse_time(entry.get("deletedAt"))
         if deleted_at is None:
             continue
-        if name not in seen.secrets:
+        if name not in observed.secrets:
             yield _missing_text(name)
         elif name == names.ca_secret:
-            if seen.now < deleted_at + OLD_CA_TRUSTED_FOR:
+            if observed.now < deleted_at + OLD_CA_TRUSTED_FOR:
                 deadline = format_time(deleted_at + OLD_CA_TRUSTED_FOR)
                 yield (
                     f"Secret {name} was deleted, and the cluster has a new CA. Give clients the ca.crt from Secret "
                     f"{names.client_tls_secret} before {deadline}, when the old CA is retired"
                 )
-        elif seen.now < deleted_at + USER_SECRET_REPORTED_FOR:
+        elif observed.now < deleted_at + USER_SECRET_REPORTED_FOR:
             effect = "the same password" if name in supplied else "a new password. Give it to the user's clients"
             yield f"Secret {name} was deleted and has been created again with {effect}"
 
 
-def unmanaged_auth(spec: ClusterSpec, seen: Observed) -> Condition | None:
+def unmanaged_auth(spec: ClusterSpec, observed: Observed) -> Condition | None:
     """Returns the condition for a cluster that requires a login although ``spec.auth`` is unset, otherwise None."""
-    if spec.auth is not None or not seen.auth_enabled or seen.cluster_identity is None:
+    if spec.auth is not None or not observed.auth_enabled or observed.cluster_identity is None:
         return None
-    root = seen.secrets.get(Names(seen.namespace, seen.name).user_secret(ROOT))
+    root = observed.secrets.get(Names(observed.namespace, observed.name).user_secret(ROOT))
     if root is not None and root.controlled:
         reason, problem = "AuthRemovedFromSpec", "spec.auth was removed, but authentication stays enabled"
-    elif seen.cluster_identity.origin:
+    elif observed.cluster_identity.origin:
         reason, problem = (
             "AuthNotInSpec",
-            f"authentication is enabled in the data restored from {seen.cluster_identity.origin}",
+            f"authentication is enabled in the data restored from {observed.cluster_identity.origin}",
         )
         problem += ", but spec.auth is unset"
     else:

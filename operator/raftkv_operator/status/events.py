@@ -172,21 +172,21 @@ def _cause(message: str, members: list[str]) -> str:
     return re.sub(rf"\b{re.escape(cluster)}-\d+\b", "", message)
 
 
-def event_object(event: Event, seen: Observed, moment: datetime) -> Object:
+def event_object(event: Event, observed: Observed, moment: datetime) -> Object:
     """Returns the Kubernetes Event object for ``event``. It refers to the custom resource and has no owner."""
-    digest = hashlib.sha256(f"{seen.uid}/{event.reason}/{event.message}/{format_time(moment)}".encode()).hexdigest()[
-        :16
-    ]
+    digest = hashlib.sha256(
+        f"{observed.uid}/{event.reason}/{event.message}/{format_time(moment)}".encode()
+    ).hexdigest()[:16]
     return {
         "apiVersion": "v1",
         "kind": "Event",
-        "metadata": {"name": f"{seen.name}.{digest}", "namespace": seen.namespace},
+        "metadata": {"name": f"{observed.name}.{digest}", "namespace": observed.namespace},
         "involvedObject": {
             "apiVersion": constants.API_VERSION,
             "kind": constants.KIND,
-            "name": seen.name,
-            "namespace": seen.namespace,
-            "uid": seen.uid,
+            "name": observed.name,
+            "namespace": observed.namespace,
+            "uid": observed.uid,
         },
         "reason": event.reason,
         "message": event.message[:1024],

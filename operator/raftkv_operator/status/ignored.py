@@ -26,26 +26,26 @@ class Ignored:
         return f"spec.{self.field} is ignored: {self.why}"
 
 
-def ignored_requests(spec: ClusterSpec, seen: Observed) -> Iterator[Ignored]:
+def ignored_requests(spec: ClusterSpec, observed: Observed) -> Iterator[Ignored]:
     """Yields all requests that are known to have no effect now."""
-    yield from _recovery(spec, seen)
-    yield from _follow(spec, seen)
-    yield from _settings(spec, seen)
-    cluster_identity, configuration = seen.cluster_identity, seen.configuration
+    yield from _recovery(spec, observed)
+    yield from _follow(spec, observed)
+    yield from _settings(spec, observed)
+    cluster_identity, configuration = observed.cluster_identity, observed.configuration
     if cluster_identity is None:
         return
-    yield from _identity(spec, seen, cluster_identity)
+    yield from _identity(spec, observed, cluster_identity)
     if configuration is not None and configuration.settings.opened:
         yield from _members(spec, cluster_identity, configuration)
 
 
-def _recovery(spec: ClusterSpec, seen: Observed) -> Iterator[Ignored]:
-    request, cluster_identity = spec.recovery, seen.cluster_identity
+def _recovery(spec: ClusterSpec, observed: Observed) -> Iterator[Ignored]:
+    request, cluster_identity = spec.recovery, observed.cluster_identity
     if request is None:
         return
     named = hex_id(request.cluster_id)
     if cluster_identity is None:
-        kept = {claim.cluster_id for claim in seen.claims.values() if claim.stamped}
+        kept = {claim.cluster_id for claim in observed.claims.values() if claim.annotated}
         if kept and request.cluster_id not in kept:
             others = ", ".join(map(hex_id, sorted(kept)))
             yield Ignored("recovery", f"its clusterID is {named}, but the kept claims belong to {others}")
@@ -70,7 +70,7 @@ def _recovery(spec: ClusterSpec, seen: Observed) -> Iterator[Ignored]:
         yield Ignored("recovery", why, expected=not other_target)
 
 
-def _identity(spec: ClusterSpec, seen: Observed, cluster_identity: ClusterIdentity) -> Iterator[Ignored]:
+def _identity(spec: ClusterSpec, observed: Observed, cluster_identity: ClusterIdentity) -> Iterator[Ignored]:
     named = spec.adopt if spec.adopt is not None else superseded_id(spec)
     why = f"it is read only when the object is created, and this cluster is {hex_id(cluster_identity.cluster_id)}. Remove it"
     if spec.adopt is not None and named != cluster_identity.cluster_id:
@@ -83,7 +83,7 @@ def _identity(spec: ClusterSpec, seen: Observed, cluster_identity: ClusterIdenti
         and cluster_identity.phase == "Opened"
         and not cluster_identity.superseded
     ):
-        claims = seen.member_claims
+        claims = observed.member_claims
         if claims and not any(claim.bootstrap_requests for claim in claims):
             yield Ignored("bootstrap.identity", why)
 
@@ -106,8 +106,8 @@ def _members(spec: ClusterSpec, cluster_identity: ClusterIdentity, configuration
         yield Ignored("consensus.moveLeader", f"{hex_id(move.member_id)} is not a voter that stays in the cluster")
 
 
-def _follow(spec: ClusterSpec, seen: Observed) -> Iterator[Ignored]:
-    follow, state = spec.follow, seen.following.state if seen.following is not None else None
+def _follow(spec: ClusterSpec, observed: Observed) -> Iterator[Ignored]:
+    follow, state = spec.follow, observed.following.state if observed.following is not None else None
     if follow is None or state is None:
         return
     if state.phase is FollowPhase.TAKING_OVER and follow.promote and not follow.source_is_closed:
@@ -122,7 +122,7 @@ def _follow(spec: ClusterSpec, seen: Observed) -> Iterator[Ignored]:
         yield Ignored("auth", "a replica cluster has its source's users until it accepts writes", expected=True)
 
 
-def _settings(spec: ClusterSpec, seen: Observed) -> Iterator[Ignored]:
+def _settings(spec: ClusterSpec, observed: Observed) -> Iterator[Ignored]:
     log_buffer = {
         "size": spec.ring_size != ClusterSpec.ring_size,
         "drain.size": spec.drain_size != ClusterSpec.drain_size,
@@ -133,6 +133,6 @@ def _settings(spec: ClusterSpec, seen: Observed) -> Iterator[Ignored]:
             yield Ignored(f"logBuffer.{name}", "medium Disk has no log buffer")
     for flag in spec.options.ignored:
         yield Ignored(f"options.extraArgs --{flag}", "members accept this etcd flag, but it has no effect")
-    if seen.certificates is not None and seen.certificates.missing_names:
-        names = ", ".join(seen.certificates.missing_names)
+    if observed.certificates is not None and observed.certificates.missing_names:
+        names = ", ".join(observed.certificates.missing_names)
         yield Ignored("tls.names", f"the certificate in tls.secretName does not include {names}. Reissue it")

@@ -43,22 +43,24 @@ class MemberProblem:
     message: str = ""
 
 
-def member_problem(seen: Observed, number: int) -> MemberProblem:
+def member_problem(observed: Observed, number: int) -> MemberProblem:
     """Returns the reason why the member with this number is not ready."""
-    workload, pod = seen.sets.get(number), seen.pods.get(number)
+    workload, pod = observed.sets.get(number), observed.pods.get(number)
     if workload is not None and workload.halted:
         reason, _, text = workload.halted.partition(": ")
         return MemberProblem(reason, text)
-    held_up = seen.held_up(number)
-    if held_up and seen.unready_for(number) >= REPORT_AFTER:
-        word = _WORD.match(held_up)
+    blocked_reason = observed.blocked_reason(number)
+    if blocked_reason and observed.unready_for(number) >= REPORT_AFTER:
+        word = _WORD.match(blocked_reason)
         waits = "Unschedulable" if pod is not None and not pod.host else "NotStarted"
-        where = f" on host {pod.host}" if pod is not None and "hostPath type check" in held_up else ""
-        return MemberProblem(word[0] if word else waits, held_up + where)
+        where = f" on host {pod.host}" if pod is not None and "hostPath type check" in blocked_reason else ""
+        return MemberProblem(word[0] if word else waits, blocked_reason + where)
     if pod is not None and pod.oom_killed:
         return MemberProblem(OOM_KILLED, pod.exit_message)
-    if pod is not None and pod.exit_code and seen.last_exit(pod) is None:
-        words = f"version {pod.version} cannot be started here any more, the oldest possible is {seen.oldest_version}"
+    if pod is not None and pod.exit_code and observed.last_exit(pod) is None:
+        words = (
+            f"version {pod.version} cannot be started here any more, the oldest possible is {observed.oldest_version}"
+        )
         return MemberProblem(
             constants.REASON_TOO_OLD, f"{words} (it said: {pod.exit_message})" if pod.exit_message else words
         )

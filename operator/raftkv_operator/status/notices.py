@@ -21,17 +21,17 @@ _NOT_APPLICABLE: Final = "RequestNotApplicable"
 _SEPARATOR: Final = "; "
 
 
-def notices(spec: ClusterSpec | None, seen: Observed, secrets: list[Object] | None) -> list[Condition]:
+def notices(spec: ClusterSpec | None, observed: Observed, secrets: list[Object] | None) -> list[Condition]:
     """Returns the current notices. ``secrets`` is the new ``status.secrets``."""
-    if spec is None or seen.deleting_since is not None:
+    if spec is None or observed.deleting_since is not None:
         return []
     found = []
-    if ignored := list(ignored_requests(spec, seen)):
+    if ignored := list(ignored_requests(spec, observed)):
         reason = _NOT_APPLICABLE if all(one.expected for one in ignored) else "RequestIgnored"
         found.append(Condition(SPEC_APPLIED, "False", reason, _SEPARATOR.join(one.message for one in ignored)))
-    if auth := unmanaged_auth(spec, seen):
+    if auth := unmanaged_auth(spec, observed):
         found.append(auth)
-    if deleted := list(deleted_secrets(spec, seen, secrets or [])):
+    if deleted := list(deleted_secrets(spec, observed, secrets or [])):
         found.append(Condition(SECRETS_INTACT, "False", "SecretDeleted", _SEPARATOR.join(deleted)))
     return found
 

@@ -18,10 +18,10 @@ _UNFINISHED: Final = ("Bootstrapping", "Scaling", "Updating", "Waking", "Recover
 """Phases that last until the cluster matches its spec, even if only starting members are still awaited."""
 
 
-def phase(spec: ClusterSpec | None, seen: Observed, summary: DecisionSummary, old: Mapping[str, Any]) -> str:
+def phase(spec: ClusterSpec | None, observed: Observed, summary: DecisionSummary, old: Mapping[str, Any]) -> str:
     """Returns the value of ``status.phase``. ``old`` is the previous status."""
     hibernated = spec is not None and spec.hibernates
-    if seen.deleting_since is not None:
+    if observed.deleting_since is not None:
         return "Deleting"
     if summary.kind == "Paused":
         return "Paused"
@@ -29,33 +29,33 @@ def phase(spec: ClusterSpec | None, seen: Observed, summary: DecisionSummary, ol
         return "Stalled"
     if hibernated:
         return "Hibernated" if summary.rest else "Hibernating"
-    if seen.cluster_identity is None or seen.cluster_identity.phase != "Opened":
+    if observed.cluster_identity is None or observed.cluster_identity.phase != "Opened":
         return "Bootstrapping"
-    move = replication.phase(spec, seen)
+    move = replication.phase(spec, observed)
     if move and (summary.rest or summary.kind == "Following"):
         return move
     if summary.rest:
         return "Running"
-    if seen.cluster_identity.hibernated:
+    if observed.cluster_identity.hibernated:
         return "Waking"
-    if any(entry.replacement_reason for entry in seen.cluster_identity.members):
+    if any(entry.replacement_reason for entry in observed.cluster_identity.members):
         return "Recovering"
-    before, conf = str(old.get("phase", "")), seen.configuration
+    before, conf = str(old.get("phase", "")), observed.configuration
     if before == "Bootstrapping":
         return before
     if spec is not None and conf is not None and conf.settings.replicas != spec.replicas:
         return "Scaling"
     to_leave = spec.leave_hosts if spec is not None else ()
-    if any(seen.template.outdates(pod.template) or pod.host in to_leave for pod in seen.pods.values()):
+    if any(observed.template.outdates(pod.template) or pod.host in to_leave for pod in observed.pods.values()):
         return "Updating"
-    if spec is not None and any(entry.member_id in spec.replace_members for entry in seen.cluster_identity.members):
+    if spec is not None and any(entry.member_id in spec.replace_members for entry in observed.cluster_identity.members):
         return "Updating"
     if before in _UNFINISHED:
         return before
-    unwell = any(_unwell(seen, entry) for entry in seen.cluster_identity.members)
-    return "Recovering" if unwell or (conf is None and not seen.shut_out) else "Running"
+    unwell = any(_unwell(observed, entry) for entry in observed.cluster_identity.members)
+    return "Recovering" if unwell or (conf is None and not observed.token_rejected) else "Running"
 
 
-def _unwell(seen: Observed, entry: MemberIdentity) -> bool:
-    pod = seen.pods.get(entry.number)
+def _unwell(observed: Observed, entry: MemberIdentity) -> bool:
+    pod = observed.pods.get(entry.number)
     return pod is None or not pod.ready or pod.deleting

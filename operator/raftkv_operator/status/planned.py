@@ -19,18 +19,18 @@ GRACE: Final = timedelta(minutes=5)
 """Maximum time for which a member may be unready by plan. A new member may have to pull an image and a snapshot."""
 
 
-def is_planned(seen: Observed, phase: str, member: Mapping[str, Any]) -> bool:
+def is_planned(observed: Observed, phase: str, member: Mapping[str, Any]) -> bool:
     """Returns whether planned work explains why a member is unready. ``member`` is its ``status.members`` entry."""
-    number, role, conf = member["number"], member.get("role", ""), seen.configuration
+    number, role, conf = member["number"], member.get("role", ""), observed.configuration
     if phase == "Deleting":
         return True
-    if member.get("reason") or seen.unready_for(number) >= GRACE:
+    if member.get("reason") or observed.unready_for(number) >= GRACE:
         return False
     if role == "Removed" or (conf is not None and int(member.get("id", "0"), 16) in conf.settings.leaving):
         return True
-    pod = seen.pods.get(number)
+    pod = observed.pods.get(number)
     replaced = pod is None or pod.deleting
-    new = pod is not None and not pod.restarts and pod.created is not None and seen.now - pod.created < GRACE
+    new = pod is not None and not pod.restarts and pod.created is not None and observed.now - pod.created < GRACE
     joining = role == "Learner" or (not role and conf is not None)
     return (replaced or new) and (joining or phase in PLANNED_PHASES)
 

@@ -26,25 +26,25 @@ _FIGURES: Final = ("lastTerm", "lastIndex", "revision")
 
 
 def recovery_report(
-    spec: ClusterSpec | None, seen: Observed, members: Sequence[Object], old: Mapping[str, Any]
+    spec: ClusterSpec | None, observed: Observed, members: Sequence[Object], old: Mapping[str, Any]
 ) -> Object | None:
     """Returns ``status.recovery``, or None while the cluster has a leader or may soon elect one.
 
     ``members`` is the new ``status.members``, which contains the members' exit messages.
     """
-    cluster_identity, since = seen.cluster_identity, seen.unled_since
+    cluster_identity, since = observed.cluster_identity, observed.leaderless_since
     if (
         cluster_identity is None
         or cluster_identity.phase != "Opened"
-        or seen.configuration is not None
-        or seen.deleting_since is not None
+        or observed.configuration is not None
+        or observed.deleting_since is not None
     ):
         return None
-    if since is None or seen.now - since < REPORT_AFTER or cluster_identity.restoring_in_place:
+    if since is None or observed.now - since < REPORT_AFTER or cluster_identity.restoring_in_place:
         return None
     before = {one["name"]: one for one in (old.get("recovery") or {}).get("members", ())}
     said = {one["name"]: one.get("message", "") for one in members}
-    left = [_member(seen, entry, said, before) for entry in cluster_identity.members if entry.bound]
+    left = [_member(observed, entry, said, before) for entry in cluster_identity.members if entry.bound]
     if not left:
         return None
     known = [one for one in left if one["disk"] == "there"]
@@ -53,16 +53,20 @@ def recovery_report(
         "clusterID": hex_id(cluster_identity.cluster_id),
         "members": left,
         "message": _message(left, best) + (_DECLINED if best and cluster_identity.declined else ""),
-        **({"member": best["name"], "command": _command(spec, seen, cluster_identity, best["name"])} if best else {}),
+        **(
+            {"member": best["name"], "command": _command(spec, observed, cluster_identity, best["name"])}
+            if best
+            else {}
+        ),
     }
 
 
-def advice(spec: ClusterSpec | None, seen: Observed, recovery: Object | None) -> str:
+def advice(spec: ClusterSpec | None, observed: Observed, recovery: Object | None) -> str:
     """Returns the text of ``status.recovery`` with its command, for the status message.
 
     The text is empty once a recovery is requested.
     """
-    cluster_identity, requested = seen.cluster_identity, spec.recovery if spec is not None else None
+    cluster_identity, requested = observed.cluster_identity, spec.recovery if spec is not None else None
     if recovery is None or cluster_identity is None:
         return ""
     if requested is not None and requested.cluster_id == cluster_identity.cluster_id and not cluster_identity.declined:
@@ -71,10 +75,10 @@ def advice(spec: ClusterSpec | None, seen: Observed, recovery: Object | None) ->
 
 
 def _member(
-    seen: Observed, entry: MemberIdentity, said: Mapping[str, str], before: Mapping[str, Mapping[str, Any]]
+    observed: Observed, entry: MemberIdentity, said: Mapping[str, str], before: Mapping[str, Mapping[str, Any]]
 ) -> Object:
-    name, node = f"{seen.name}-{entry.number}", seen.nodes.get(entry.number)
-    found: Object = {"name": name, "disk": _disk(seen, entry.number)}
+    name, node = f"{observed.name}-{entry.number}", observed.nodes.get(entry.number)
+    found: Object = {"name": name, "disk": _disk(observed, entry.number)}
     if node is not None and node.member_id == entry.member_id and node.last_index:
         return {**found, "lastTerm": node.last_term, "lastIndex": node.last_index, "revision": node.revision}
     refused = _HAS.search(said.get(name, ""))
@@ -83,19 +87,19 @@ def _member(
     return {**found, **{key: before[name][key] for key in _FIGURES if key in before.get(name, {})}}
 
 
-def _disk(seen: Observed, number: int) -> str:
-    claim = seen.claims.get(number)
+def _disk(observed: Observed, number: int) -> str:
+    claim = observed.claims.get(number)
     if claim is None or claim.lost:
         return "gone"
     if claim.deleting:
         return "being deleted"
-    pod = seen.pods.get(number)
-    host = seen.disk_hosts.get(number) or (pod.host if pod is not None else "")
-    view = seen.hosts.get(host)
+    pod = observed.pods.get(number)
+    host = observed.disk_hosts.get(number) or (pod.host if pod is not None else "")
+    view = observed.hosts.get(host)
     return "there" if view is None or view.usable else f"on host {host}, which does not answer"
 
 
-def _command(spec: ClusterSpec | None, seen: Observed, cluster_identity: ClusterIdentity, member: str) -> str:
+def _command(spec: ClusterSpec | None, observed: Observed, cluster_identity: ClusterIdentity, member: str) -> str:
     """Returns the ``kubectl patch`` command that requests a recovery from ``member``.
 
     A merge patch keeps the fields that it does not mention, so stale fields are removed explicitly. If an earlier
@@ -109,7 +113,7 @@ def _command(spec: ClusterSpec | None, seen: Observed, cluster_identity: Cluster
     if before is not None and before.switched_off and before.cluster_id != cluster_identity.cluster_id:
         group["switchedOff"] = None
     text = json.dumps({"spec": {"recovery": None if cluster_identity.declined else group}}, separators=(",", ":"))
-    return f"kubectl patch rkv {seen.name} -n {seen.namespace} --type merge -p '{text}'"
+    return f"kubectl patch rkv {observed.name} -n {observed.namespace} --type merge -p '{text}'"
 
 
 def _message(members: Sequence[Object], best: Object | None) -> str:

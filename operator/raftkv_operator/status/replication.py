@@ -10,19 +10,23 @@ from raftkv_operator.observe.replication import FollowPhase, stage
 from raftkv_operator.observe.state import Observed, format_time
 
 
-def report(spec: ClusterSpec | None, seen: Observed, old: Mapping[str, Any]) -> Object | None:
+def report(spec: ClusterSpec | None, observed: Observed, old: Mapping[str, Any]) -> Object | None:
     """Returns ``status.follow``, or None if the cluster has no replication to report."""
     before: Object | None = old.get("follow")
-    if spec is None or seen.following is None or (seen.following.state is None and not seen.following.problem):
+    if (
+        spec is None
+        or observed.following is None
+        or (observed.following.state is None and not observed.following.problem)
+    ):
         return before if spec is None or spec.follow is not None else None
-    now, state = stage(spec.follow, seen.following), seen.following.state
-    if now is None or (spec.follow is None and now.word == "Done"):
+    now, state = stage(spec.follow, observed.following), observed.following.state
+    if now is None or (spec.follow is None and now.phase == "Done"):
         return None
-    same = before is not None and before.get("phase") == now.word
+    same = before is not None and before.get("phase") == now.phase
     found: Object = {
-        "phase": now.word,
+        "phase": now.phase,
         "message": now.text[:1].upper() + now.text[1:],
-        "since": before["since"] if same and before is not None else format_time(seen.now),
+        "since": before["since"] if same and before is not None else format_time(observed.now),
     }
     if state is not None and state.phase in (FollowPhase.LOADING, FollowPhase.FOLLOWING):
         newest = max(state.source_revision, state.revision)
@@ -30,21 +34,21 @@ def report(spec: ClusterSpec | None, seen: Observed, old: Mapping[str, Any]) -> 
     return found
 
 
-def remark(spec: ClusterSpec, seen: Observed) -> str:
+def remark(spec: ClusterSpec, observed: Observed) -> str:
     """Returns the remark about replication for the status message of a reconciled cluster. Empty if there is none."""
-    now = stage(spec.follow, seen.following)
-    return now.text if now is not None and now.rests and now.word != "Done" else ""
+    now = stage(spec.follow, observed.following)
+    return now.text if now is not None and now.steady and now.phase != "Done" else ""
 
 
-def phase(spec: ClusterSpec | None, seen: Observed) -> str:
+def phase(spec: ClusterSpec | None, observed: Observed) -> str:
     """Returns the cluster's phase if replication determines it, otherwise an empty string."""
-    now = stage(spec.follow, seen.following) if spec is not None else None
-    if now is None or now.word in ("Ignored", "Done"):
+    now = stage(spec.follow, observed.following) if spec is not None else None
+    if now is None or now.phase in ("Ignored", "Done"):
         return ""
-    return "TakingOver" if now.word in ("TakingOver", "Promoting") else "Following"
+    return "TakingOver" if now.phase in ("TakingOver", "Promoting") else "Following"
 
 
-def loading(seen: Observed) -> bool:
+def loading(observed: Observed) -> bool:
     """Returns whether the replica cluster is loading a snapshot, during which no member serves clients."""
-    found = seen.following
+    found = observed.following
     return found is not None and found.state is not None and found.state.phase is FollowPhase.LOADING

@@ -13,17 +13,17 @@ VOTERS_SPREAD: Final = "VotersSpread"
 REASON_MAJORITY: Final = "MajorityOnOneHost"
 
 
-def voters_spread(seen: Observed, old: Mapping[str, Any]) -> Condition:
+def voters_spread(observed: Observed, old: Mapping[str, Any]) -> Condition:
     """Returns the ``VotersSpread`` condition.
 
     It keeps its last value while a voter has no host, so that a restart causes no second Event.
     """
-    hosts, host = voter_hosts(seen), critical_host(seen)
+    hosts, host = voter_hosts(observed), critical_host(observed)
     if host:
-        names = [f"{seen.name}-{number}" for number in sorted(hosts) if hosts[number] == host]
+        names = [f"{observed.name}-{number}" for number in sorted(hosts) if hosts[number] == host]
         message = (
             f"Host {host} runs {len(names)} of {len(hosts)} voters ({', '.join(names)}), so its loss costs the quorum. "
-            f"When another host is available, kubectl raftkv restart {seen.name} spreads them. "
+            f"When another host is available, kubectl raftkv restart {observed.name} spreads them. "
             "A member on a node-local volume moves only if it is replaced (kubectl raftkv replace)"
         )
         return Condition(VOTERS_SPREAD, "False", REASON_MAJORITY, message)

@@ -18,10 +18,10 @@ def accepts_tls(pod: PodView | None) -> bool:
     return pod is not None and Stage.read(pod.template.settings).clients != "Off"
 
 
-def report(spec: ClusterSpec | None, seen: Observed) -> Object | None:
+def report(spec: ClusterSpec | None, observed: Observed) -> Object | None:
     """Returns ``status.tls``, or None if no member uses TLS and the spec does not request it."""
-    stages = [Stage.read(pod.template.settings) for pod in seen.pods.values()]
-    found = seen.certificates
+    stages = [Stage.read(pod.template.settings) for pod in observed.pods.values()]
+    found = observed.certificates
     if spec is None or (found is None and not any(stages)):
         return None
     told: Object = {
@@ -29,23 +29,25 @@ def report(spec: ClusterSpec | None, seen: Observed) -> Object | None:
         for side in ("clients", "peers")
     }
     if found is not None and found.ready:
-        told["clientSecret"] = Names(seen.namespace, seen.name).client_tls_secret
+        told["clientSecret"] = Names(observed.namespace, observed.name).client_tls_secret
     if found is not None and found.expires is not None:
         told["expires"] = format_time(found.expires)
         told["certificates"] = [{"secret": one.secret, "expires": format_time(one.until)} for one in found.listed]
     return told
 
 
-def condition(seen: Observed) -> list[Condition]:
+def condition(observed: Observed) -> list[Condition]:
     """Returns a list with the ``CertificatesReady`` condition: whether all certificates exist and can be renewed.
 
     The list is empty if the spec does not request TLS.
     """
-    found = seen.certificates
+    found = observed.certificates
     if found is None:
         return []
-    failed = [words for task, words in seen.set_aside.items() if task.startswith(("WriteCert", "AskForCert"))]
-    late = next((one for one in found.listed if one.until <= seen.now), None)
+    failed = [
+        words for task, words in observed.deferred_actions.items() if task.startswith(("WriteCert", "AskForCert"))
+    ]
+    late = next((one for one in found.listed if one.until <= observed.now), None)
     if late is not None:
         text = f"The certificate in Secret {late.secret} has expired: members and clients refuse it"
         return [Condition(READY, "False", "Expired", "; ".join([text, *failed, found.problem]).removesuffix("; "))]

@@ -21,13 +21,13 @@ MOVING: Final[Mapping[str, str]] = {"Upgrading": "Upgrading", "GoingBack": "Goin
 """Reasons of ``MembersUpdated`` during a version change, each with the first words of its message."""
 
 
-def updated(spec: ClusterSpec | None, seen: Observed, old: Mapping[str, Any]) -> Condition:
+def updated(spec: ClusterSpec | None, observed: Observed, old: Mapping[str, Any]) -> Condition:
     """Returns the ``MembersUpdated`` condition: whether all members run with the current configuration."""
-    if seen.refused_version:
-        text = f"Version {seen.refused_version} is too old, the oldest possible is {seen.oldest_version}"
+    if observed.rejected_version:
+        text = f"Version {observed.rejected_version} is too old, the oldest possible is {observed.oldest_version}"
         return Condition(UPDATED, "False", constants.REASON_TOO_OLD, text)
-    pods = _pods(seen)
-    waiting = [pod.name for _, pod in sorted(seen.pods.items()) if seen.template.outdates(pod.template)]
+    pods = _pods(observed)
+    waiting = [pod.name for _, pod in sorted(observed.pods.items()) if observed.template.outdates(pod.template)]
     left = f"not restarted yet: {', '.join(waiting)}" if waiting else ""
     if spec is not None and not spec.hibernates and pods:
         there = sum(1 for pod in pods if pod is not None and _runs(pod, spec.version))
@@ -49,12 +49,14 @@ def progress(reason: str, message: str) -> str:
     return message.partition(";")[0] if reason in MOVING else ""
 
 
-def _pods(seen: Observed) -> list[PodView | None]:
+def _pods(observed: Observed) -> list[PodView | None]:
     """Returns the pod of each member that has not been removed, with None for a member that has no pod."""
-    if seen.cluster_identity is None or seen.cluster_identity.phase != "Opened":
+    if observed.cluster_identity is None or observed.cluster_identity.phase != "Opened":
         return []
-    removed = seen.configuration.removed if seen.configuration is not None else frozenset()
-    return [seen.pods.get(entry.number) for entry in seen.cluster_identity.members if entry.member_id not in removed]
+    removed = observed.configuration.removed if observed.configuration is not None else frozenset()
+    return [
+        observed.pods.get(entry.number) for entry in observed.cluster_identity.members if entry.member_id not in removed
+    ]
 
 
 def _runs(pod: PodView, version: str) -> bool:
@@ -69,33 +71,33 @@ def _moving(version: str, pods: Iterable[PodView], before: Mapping[str, Any]) ->
     return reason if reason in MOVING else ""
 
 
-def final(spec: ClusterSpec | None, seen: Observed, old: Mapping[str, Any]) -> Condition:
+def final(spec: ClusterSpec | None, observed: Observed, old: Mapping[str, Any]) -> Condition:
     """Returns the ``UpgradeFinal`` condition.
 
     It is True if the features of the members' release are enabled, so that older releases can no longer start.
     Otherwise its message gives the reason. Only the leader knows this, and an election does not change it, so the
     condition keeps its last value while there is no leader.
     """
-    conf, before = seen.configuration, _before(old, FINAL)
-    if seen.cluster_identity is None or seen.cluster_identity.phase != "Opened":
+    conf, before = observed.configuration, _before(old, FINAL)
+    if observed.cluster_identity is None or observed.cluster_identity.phase != "Opened":
         return Condition(FINAL, "Unknown", "NotOpened", "")
     if conf is None:
         told = before.get("status", "Unknown"), before.get("reason", "NotObserved"), before.get("message", "")
         return Condition(FINAL, *told)
-    able = max((node.highest_feature_level for node in seen.nodes.values()), default=0)
+    able = max((node.highest_feature_level for node in observed.nodes.values()), default=0)
     if max(able, conf.next_feature_level) <= conf.feature_level:
-        text = f"The oldest version that can be started is {seen.oldest_version}" if seen.oldest_version else ""
+        text = f"The oldest version that can be started is {observed.oldest_version}" if observed.oldest_version else ""
         return Condition(FINAL, "True", "Final", text)
     held = spec is not None and not spec.finalize_after_seconds
-    why = _named(conf.level_waits_for, conf, seen) or "the leader runs a release that knows nothing of it"
+    why = _named(conf.level_waits_for, conf, observed) or "the leader runs a release that knows nothing of it"
     text = f"Older versions can still be started: {why}"
     return Condition(FINAL, "False", "Held" if held else "Waiting", text)
 
 
-def _named(words: str, conf: Configuration, seen: Observed) -> str:
+def _named(words: str, conf: Configuration, observed: Observed) -> str:
     """Returns the leader's message with member IDs replaced by member names."""
     for member in conf.members:
-        words = words.replace(f"member {member.member_id:x} ", f"{seen.name}-{member.number} ")
+        words = words.replace(f"member {member.member_id:x} ", f"{observed.name}-{member.number} ")
     return words
 
 

@@ -19,8 +19,8 @@ from raftkv_operator.api import constants
 from raftkv_operator.api.location import BackupLocation
 from raftkv_operator.api.restore import Restore
 from raftkv_operator.api.types import ClusterIdentity, ClusterSpec, MemberIdentity
-from raftkv_operator.decide.bootstrap.from_backup import founding
-from raftkv_operator.decide.cluster_view import Picture
+from raftkv_operator.decide.bootstrap.from_backup import restore_preparation
+from raftkv_operator.decide.cluster_view import ClusterView
 from raftkv_operator.observe.admin_types import NodePhase, NodeView
 from raftkv_operator.observe.object_views import ClaimView
 from raftkv_operator.observe.state import Observed
@@ -150,8 +150,8 @@ def test_the_operators_own_words_make_the_member(tmp_path: Path) -> None:
             claims={1: ClaimView("data-demo-1", "uid", 1, CLUSTER_ID, 0xA1, disk)},
             nodes={1: NodeView(NodePhase.WAITING, 1, disk)},
         )  # fmt: skip
-        picture = Picture(ClusterSpec(replicas=1, restore=restore), seen, cluster_identity)
-        made = founding(picture, picture.members[0])
+        picture = ClusterView(ClusterSpec(replicas=1, restore=restore), seen, cluster_identity)
+        made = restore_preparation(picture, picture.members[0])
         assert made is not None
         paths = {"/backups/": f"{backups}/", constants.DATA_DIR: str(node.data_dir)}
         words = [reduce(lambda word, path: word.replace(*path), paths.items(), word) for word in made.arguments]

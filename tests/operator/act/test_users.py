@@ -11,11 +11,11 @@ from typing import Any, cast
 import grpc
 import pytest
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
-from raftkv_operator.act.users import TRIED_AGAIN, TRY_AGAIN_SECONDS, AccountKeeper
+from raftkv_operator.act.users import MAX_PASSWORD_RECHECKS, PASSWORD_RECHECK_SECONDS, UserReconciler
 from raftkv_operator.api.auth import Auth, Permission, Step
 from raftkv_operator.api.types import Names, Object
 from raftkv_operator.clients.members import Channels
-from raftkv_operator.decide.security.users import MARK, Accounts, steps
+from raftkv_operator.decide.security.users import MARK, AuthState, steps
 from raftkv_operator.observe.interfaces import SECRETS, Members
 from raftkv_operator.resources.common import Owner
 
@@ -52,12 +52,12 @@ def test_permissions(group: Object, key: bytes, end: bytes) -> None:
 
 
 def test_logging_in_is_asked_for_last_and_users_made_by_hand_stay() -> None:
-    by_hand = Accounts(False, {"old": frozenset({MARK}), "other": frozenset({"x"})}, {"x": frozenset()})
+    by_hand = AuthState(False, {"old": frozenset({MARK}), "other": frozenset({"x"})}, {"x": frozenset()})
     found = list(steps(declared(SHOP), by_hand))
     assert found[-1] == Step("Enable")
     assert Step("DeleteUser", "old") in found
     assert not any(one.name in ("other", "x") for one in found)
-    assert list(steps(declared({"enabled": False}), Accounts(True)))[-1] == Step("Disable")
+    assert list(steps(declared({"enabled": False}), AuthState(True)))[-1] == Step("Disable")
 
 
 @pytest.fixture(scope="module")
@@ -70,14 +70,14 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
 
 def test_a_real_node_gets_them_and_the_secret_lets_an_application_in(node: Cluster) -> None:
     world, address = World(), node.members[0].endpoint
-    keeper, said = AccountKeeper(world.kube), list[str]()
+    keeper, said = UserReconciler(world.kube), list[str]()
 
     async def settle(group: Object) -> None:
         channels = Channels()
         members = channels.for_cluster("admin")
         try:
             for _ in range(40):
-                await keeper.look(declared(group), OWNER, members, address, by_tls=False)
+                await keeper.observe(declared(group), OWNER, members, address, by_tls=False)
                 if not keeper.due:
                     return
                 said.append(keeper.due[0].kind)
@@ -167,7 +167,7 @@ def test_what_is_refused_keeps_nobody_else_waiting() -> None:
 def test_a_role_gets_new_keys_before_it_loses_old_ones() -> None:
     old = Permission.parse({"prefix": "old/"})
     found = [
-        one.kind for one in steps(declared(SHOP), Accounts(roles={"shop": frozenset({old})})) if one.name == "shop"
+        one.kind for one in steps(declared(SHOP), AuthState(roles={"shop": frozenset({old})})) if one.name == "shop"
     ]
     assert found.index("Grant") < found.index("Revoke")
 
@@ -186,12 +186,12 @@ class _Node:
 
 def test_a_password_that_somebody_has_changed_is_put_right() -> None:
     world, node, now = World(), _Node(), [0.0]
-    keeper, members = AccountKeeper(world.kube, clock=lambda: now[0]), cast(Members, node)
-    names = [f"u{number:02}" for number in range(TRIED_AGAIN + 5)]
+    keeper, members = UserReconciler(world.kube, clock=lambda: now[0]), cast(Members, node)
+    names = [f"u{number:02}" for number in range(MAX_PASSWORD_RECHECKS + 5)]
     wish = declared({"users": [{"name": name} for name in names]})
 
     def due(owner: Owner = OWNER) -> list[Step]:
-        asyncio.run(keeper.look(wish, owner, members, "", by_tls=False))
+        asyncio.run(keeper.observe(wish, owner, members, "", by_tls=False))
         return list(keeper.due)
 
     while found := due():
@@ -200,10 +200,10 @@ def test_a_password_that_somebody_has_changed_is_put_right() -> None:
     assert not due() and not node.logins, "to try one is dear"
     node.accounts.passwords[names[-1]] = "another"
     for _ in range(2):
-        now[0] += TRY_AGAIN_SECONDS
+        now[0] += PASSWORD_RECHECK_SECONDS
         found = due()
     assert found == [Step("SetPassword", names[-1])]
-    assert set(node.logins) == set(names) and len(node.logins) == 2 * TRIED_AGAIN
+    assert set(node.logins) == set(names) and len(node.logins) == 2 * MAX_PASSWORD_RECHECKS
     asyncio.run(keeper.run(found[0], members, ""))
     assert not due()
     # A cluster that goes on with an older backup has the passwords of that time.
@@ -213,8 +213,8 @@ def test_a_password_that_somebody_has_changed_is_put_right() -> None:
 
 def test_a_password_that_is_not_there_is_waited_for() -> None:
     world, keeper = World(), None
-    keeper = AccountKeeper(world.kube)
+    keeper = UserReconciler(world.kube)
     group = {"rootPasswordSecretName": "missing"}
     members = Channels().for_cluster("")
-    asyncio.run(keeper.look(declared(group), OWNER, members, "127.0.0.1:1", by_tls=False))
+    asyncio.run(keeper.observe(declared(group), OWNER, members, "127.0.0.1:1", by_tls=False))
     assert "Secret missing with the key password, for user root" in keeper.problem

@@ -17,7 +17,7 @@ from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from kubernetes.aio.config import incluster_config
 from raftkv_operator import handlers
-from raftkv_operator.clients.api_connection import NoAccessError
+from raftkv_operator.clients.api_connection import KubeconfigError
 from raftkv_operator.clients.kube import KubeClient
 from raftkv_operator.observe.interfaces import PODS, KubeError
 
@@ -242,15 +242,15 @@ def test_kopf_stops_instead_of_looping_when_the_credentials_stay_rejected(server
         server.accepted = "nobody"
         with pytest.raises(kopf.LoginError) as caught:
             await run_kopf(kube)
-        assert handlers.from_outside(caught.value), "so the operator waits and tries again"
+        assert handlers.is_api_error(caught.value), "so the operator waits and tries again"
 
     server.run(watch)
 
 
 def test_a_failing_plugin_is_reported_instead_of_connecting_anonymously(server):
     server.issue()
-    with pytest.raises(NoAccessError, match="returned neither a token nor a certificate"):
+    with pytest.raises(KubeconfigError, match="returned neither a token nor a certificate"):
         server.run(get)
     (server.directory / "plugin").write_text("#!/bin/sh\necho please log in >&2\nexit 1\n")
-    with pytest.raises(NoAccessError, match=r"plugin \./plugin failed: .*please log in"):
+    with pytest.raises(KubeconfigError, match=r"plugin \./plugin failed: .*please log in"):
         server.run(get)

@@ -15,10 +15,10 @@ from raftkv_operator.act.executor import Executor
 from raftkv_operator.api.types import ClusterIdentity
 from raftkv_operator.decide import rules
 from raftkv_operator.decide.actions.admin import RemoveMember, Retire
-from raftkv_operator.decide.actions.identity import WriteLatch
+from raftkv_operator.decide.actions.identity import WriteIdentity
 from raftkv_operator.decide.actions.objects import DeleteStatefulSet
 from raftkv_operator.decide.bootstrap import identity, new_cluster
-from raftkv_operator.decide.cluster_view import Picture
+from raftkv_operator.decide.cluster_view import ClusterView
 from raftkv_operator.decide.decisions import Action
 from raftkv_operator.decide.member_view import MemberView
 from raftkv_operator.decide.membership import reconfiguration
@@ -32,7 +32,7 @@ from tests.support.operator.world import NAME, ViolationError, World, sample, se
 decide_module = sys.modules["raftkv_operator.decide.rules"]
 
 
-def _with_rule(monkeypatch: pytest.MonkeyPatch, rule: Callable[[Picture], Any]) -> None:
+def _with_rule(monkeypatch: pytest.MonkeyPatch, rule: Callable[[ClusterView], Any]) -> None:
     monkeypatch.setattr(decide_module, "RULES", (rule, *decide_module.RULES))
 
 
@@ -43,8 +43,8 @@ def _scale_in() -> World:
 
 
 def test_m10_a_member_destroyed_before_its_id_is_removed(monkeypatch: pytest.MonkeyPatch) -> None:
-    def eager(picture: Picture) -> Action | None:
-        for m in picture.leaving:
+    def eager(view: ClusterView) -> Action | None:
+        for m in view.leaving:
             if m.set is not None:
                 return DeleteStatefulSet(m.number, m.name, m.set.name, m.set.uid)
         return None
@@ -55,10 +55,10 @@ def test_m10_a_member_destroyed_before_its_id_is_removed(monkeypatch: pytest.Mon
 
 
 def test_m10_a_disk_wiped_before_its_id_is_removed(monkeypatch: pytest.MonkeyPatch) -> None:
-    def eager(picture: Picture) -> Action | None:
-        for m in picture.leaving:
-            ground = Retirement(picture.cluster_identity.cluster_id, m.entry.member_id, m.entry.disk_uuid)
-            return Retire(m.number, m.name, m.address, ground)
+    def eager(view: ClusterView) -> Action | None:
+        for m in view.leaving:
+            retirement = Retirement(view.cluster_identity.cluster_id, m.entry.member_id, m.entry.disk_uuid)
+            return Retire(m.number, m.name, m.address, retirement)
         return None
 
     _with_rule(monkeypatch, eager)
@@ -67,11 +67,11 @@ def test_m10_a_disk_wiped_before_its_id_is_removed(monkeypatch: pytest.MonkeyPat
 
 
 def test_m7_a_voter_removed_by_the_operator(monkeypatch: pytest.MonkeyPatch) -> None:
-    def eager(picture: Picture) -> Action | None:
-        conf = picture.configuration
-        for m in picture.leaving:
-            if conf is not None and picture.leader is not None:
-                return RemoveMember(m.number, m.name, picture.leader.address, conf.index, m.entry.member_id)
+    def eager(view: ClusterView) -> Action | None:
+        conf = view.configuration
+        for m in view.leaving:
+            if conf is not None and view.leader is not None:
+                return RemoveMember(m.number, m.name, view.leader.address, conf.index, m.entry.member_id)
         return None
 
     _with_rule(monkeypatch, eager)
@@ -82,9 +82,9 @@ def test_m7_a_voter_removed_by_the_operator(monkeypatch: pytest.MonkeyPatch) -> 
 def test_m2_a_latch_written_by_merge_patch(monkeypatch: pytest.MonkeyPatch) -> None:
     async def careless(self: Executor, cluster_identity: ClusterIdentity) -> None:
         patch = {"status": {"identity": cluster_identity.to_status()}}
-        await self.kube.merge(CLUSTERS, self.seen.namespace, self.seen.name, patch, "status")
+        await self.kube.merge(CLUSTERS, self.observed.namespace, self.observed.name, patch, "status")
 
-    monkeypatch.setattr(Executor, "_write_latch", careless)
+    monkeypatch.setattr(Executor, "_write_identity", careless)
     with pytest.raises(ViolationError, match="merge patch"):
         World(sample(3)).settle()
 
@@ -92,13 +92,13 @@ def test_m2_a_latch_written_by_merge_patch(monkeypatch: pytest.MonkeyPatch) -> N
 def test_m2_a_latch_replaced_after_the_cluster_was_opened(monkeypatch: pytest.MonkeyPatch) -> None:
     """Nobody answers: what was promised to clients is still on the disks, and a new cluster would forget it."""
 
-    def anew(picture: Picture) -> Action | None:
-        if picture.cluster_identity.phase != "Opened" or picture.configuration is not None:
+    def anew(view: ClusterView) -> Action | None:
+        if view.cluster_identity.phase != "Opened" or view.configuration is not None:
             return None
         cluster_identity = replace(
-            picture.cluster_identity, cluster_id=picture.cluster_identity.cluster_id ^ 1, phase="Latched"
+            view.cluster_identity, cluster_id=view.cluster_identity.cluster_id ^ 1, phase="Latched"
         )
-        return WriteLatch("Form", cluster_identity, "forming the cluster anew")
+        return WriteIdentity("Form", cluster_identity, "forming the cluster anew")
 
     world = settled(3)
     _with_rule(monkeypatch, anew)
@@ -116,10 +116,10 @@ def test_m10_a_member_destroyed_by_a_decision_that_is_stale(monkeypatch: pytest.
     decided: list[Action] = []
     scaled_back = False
 
-    def late(picture: Picture) -> Action | None:
+    def late(view: ClusterView) -> Action | None:
         if not decided:
             decided.extend(
-                DeleteStatefulSet(m.number, m.name, m.set.name, m.set.uid) for m in picture.leaving if m.set is not None
+                DeleteStatefulSet(m.number, m.name, m.set.name, m.set.uid) for m in view.leaving if m.set is not None
             )
         return decided[0] if decided and scaled_back else None
 
@@ -135,7 +135,7 @@ def test_m10_a_member_destroyed_by_a_decision_that_is_stale(monkeypatch: pytest.
 
 
 def test_m3_a_second_identity_after_the_status_was_lost(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(identity, "_witnesses", lambda seen: ())
+    monkeypatch.setattr(identity, "_identity_holders", lambda observed: ())
     world = settled(3)
     world.cluster.pop("status")
     with pytest.raises(ViolationError, match="a second cluster was bootstrapped"):
@@ -143,7 +143,7 @@ def test_m3_a_second_identity_after_the_status_was_lost(monkeypatch: pytest.Monk
 
 
 def test_m3_an_identity_given_before_it_stands_on_the_claim(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(MemberView, "stamped", property(lambda self: True))
+    monkeypatch.setattr(MemberView, "annotated", property(lambda self: True))
     with pytest.raises(ViolationError, match="before it stood on the claim"):
         World(sample(3)).settle()
 
@@ -151,19 +151,19 @@ def test_m3_an_identity_given_before_it_stands_on_the_claim(monkeypatch: pytest.
 def test_m1_a_number_issued_twice(monkeypatch: pytest.MonkeyPatch) -> None:
     right = new_cluster.numbers
 
-    def reuse(picture: Picture) -> Any:
-        answer = right(picture)
-        if isinstance(answer, WriteLatch) and answer.step == "ReserveNumbers":
-            fresh = type(picture.cluster_identity.members[0])(1) if picture.cluster_identity.members else None
-            if fresh is not None and picture.cluster_identity.member(1) is None:
-                cluster_identity = type(picture.cluster_identity)(
-                    picture.cluster_identity.cluster_id,
-                    picture.cluster_identity.phase,
-                    picture.cluster_identity.next_number,
-                    picture.cluster_identity.first_member,
-                    (*picture.cluster_identity.members, fresh),
+    def reuse(view: ClusterView) -> Any:
+        answer = right(view)
+        if isinstance(answer, WriteIdentity) and answer.step == "ReserveNumbers":
+            fresh = type(view.cluster_identity.members[0])(1) if view.cluster_identity.members else None
+            if fresh is not None and view.cluster_identity.member(1) is None:
+                cluster_identity = type(view.cluster_identity)(
+                    view.cluster_identity.cluster_id,
+                    view.cluster_identity.phase,
+                    view.cluster_identity.next_number,
+                    view.cluster_identity.first_member,
+                    (*view.cluster_identity.members, fresh),
                 )
-                return WriteLatch("ReserveNumbers", cluster_identity, "reusing a number")
+                return WriteIdentity("ReserveNumbers", cluster_identity, "reusing a number")
         return answer
 
     monkeypatch.setattr(decide_module, "RULES", tuple(reuse if r is right else r for r in decide_module.RULES))
@@ -178,8 +178,8 @@ def test_m1_a_number_issued_twice(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_m11_a_restart_that_costs_the_quorum(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(restarts, "_well", lambda member: True)
-    monkeypatch.setattr(restarts, "_dead", lambda member, known: known)
+    monkeypatch.setattr(restarts, "_is_healthy", lambda member: True)
+    monkeypatch.setattr(restarts, "_is_down", lambda member, known: known)
     world = settled(3)
     claim = world.get(CLAIMS, f"data-{NAME}-2")
     assert claim is not None

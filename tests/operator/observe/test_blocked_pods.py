@@ -17,7 +17,7 @@ def _held_up(status: dict[str, Any]) -> str:
     meta = {"name": "demo-1-0", "uid": "u", "labels": {constants.LABEL_NUMBER: "1"}}
     view = PodView.read({"metadata": meta, "status": status})
     assert view is not None
-    return view.held_up
+    return view.blocked_reason
 
 
 def _waiting(reason: str, message: str = "") -> dict[str, Any]:

@@ -18,14 +18,14 @@ from tests.support.operator.world import NAME, World, settled
 def looked(world: World, hosts: Hosts) -> dict[str, HostView]:
     """What is known of the host of the second member, which has not been ready for a minute."""
 
-    async def look() -> Observed:
+    async def observe() -> Observed:
         operator = world.operator()
         objects = await operator._fresh_objects()
         assert objects is not None
         _, seen = await operator._observe(objects, fresh=True)
-        return await hosts.look(seen)
+        return await hosts.observe(seen)
 
-    return dict(asyncio.run(look()).hosts)
+    return dict(asyncio.run(observe()).hosts)
 
 
 def test_a_hiccup_of_the_api_server_is_no_news_and_a_refusal_is_the_unknown(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -11,7 +11,7 @@ import pytest
 from raftkv_operator.loop import ClusterLoop
 from raftkv_operator.observe.interfaces import CLAIMS, PODS
 from raftkv_operator.observe.state import ClaimView, Observed, PodView, StatefulSetView
-from raftkv_operator.observe.warning_events import Complaints
+from raftkv_operator.observe.warning_events import WarningEvents
 
 from tests.support.operator.hosts import HOSTS
 from tests.support.operator.world import NAME, World, sample, settled
@@ -103,8 +103,12 @@ CLASS = 'storageclass.storage.k8s.io "fast" not found'
     ("pod", "about", "words"),
     [
         (PodView("demo-1-0", "pod", 1, host="n1"), "pod", MOUNT),
-        (PodView("demo-1-0", "pod", 1, held_up="pod has unbound immediate PersistentVolumeClaims"), "claim", CLASS),
-        (PodView("demo-1-0", "pod", 1, held_up="0/3 nodes are available"), "", ""),
+        (
+            PodView("demo-1-0", "pod", 1, blocked_reason="pod has unbound immediate PersistentVolumeClaims"),
+            "claim",
+            CLASS,
+        ),
+        (PodView("demo-1-0", "pod", 1, blocked_reason="0/3 nodes are available"), "", ""),
         (PodView("demo-1-0", "pod", 1, host="n1", running=True), "", ""),
         (PodView("demo-1-0", "pod", 1, host="n1", exit_code=1), "", ""),
         (None, "set", BASELINE),
@@ -135,7 +139,7 @@ def test_the_latest_warning_about_what_is_held_up(pod: PodView | None, about: st
         unready_since={1: now - timedelta(minutes=1)},
     )
     kube: Any = Kube()
-    found = asyncio.run(Complaints(kube).of(seen))
+    found = asyncio.run(WarningEvents(kube).of(seen))
     assert (asked, found) == (([about], {1: words}) if about else ([], {}))
 
 

@@ -55,7 +55,7 @@ class Rules:
     def __init__(self, world: World) -> None:
         self._world = world
         self._lost_since: dict[int, datetime] = {}
-        self._led_at: datetime | None = None
+        self._leader_seen_at: datetime | None = None
         self.rewinds: set[int] = set()
         """Clusters of which the latch has said that they go back. A stale operator may stop a member for it later."""
         self.scaled_in = False
@@ -84,12 +84,12 @@ class Rules:
         gone = {host for host in needed if host and (not for_good or world.get(NODES, host) is None)}
         return "Gone" if any(self._is_lost(host) for host in gone) else ""
 
-    def outgrown(self, number: int) -> bool:
+    def needs_new_disk(self, number: int) -> bool:
         """Whether a person wishes a disk for a member that its own cannot become, or another member (J12)."""
         spec, claim = self._world.spec, self._world.get(CLAIMS, f"data-{NAME}-{number}")
         if claim is None:
             return False
-        if self.is_named(number) or self.is_to_be_left(number):
+        if self.is_named(number) or self.must_be_vacated(number):
             return True
         kind, size = claim["spec"].get("storageClassName"), claim["spec"]["resources"]["requests"]["storage"]
         too_much = not self._world.lowers_requests and quantity(size) > quantity(spec.storage_size)
@@ -101,7 +101,7 @@ class Rules:
         members = [identity for raft in self._world.clusters.values() for identity, _ in raft.members.values()]
         return any(one.number == number and one.member_id in self._world.spec.replace_members for one in members)
 
-    def is_to_be_left(self, number: int) -> bool:
+    def must_be_vacated(self, number: int) -> bool:
         """Whether a person has named the host on which its disk lies: nobody has to wait for that."""
         claim = self._world.get(CLAIMS, f"data-{NAME}-{number}")
         return claim is not None and self._world.local_host(claim) in self._world.spec.leave_hosts
@@ -114,8 +114,8 @@ class Rules:
         world = self._world
         spec = world.objects.get(("raftkvclusters", NAME), {"spec": {}})["spec"]
         if any(raft.leader for raft in world.clusters.values()):
-            self._led_at = world.now
-        led = self._led_at is not None and world.now - self._led_at <= ELECTION
+            self._leader_seen_at = world.now
+        led = self._leader_seen_at is not None and world.now - self._leader_seen_at <= ELECTION
         for raft in world.clusters.values():
             for identity, _ in raft.members.values():
                 if led and not spec.get("paused") and spec.get("replicas") and self.loss(identity.number):
@@ -128,17 +128,19 @@ class Rules:
     def told_to_leave(self, raft: Raft, settings: Settings) -> None:
         """J1, J6, J9: who is to go, and whose vote is to become somebody else's."""
         staying = [i.number for m, (i, _) in raft.members.items() if m not in settings.leaving]
-        doomed = [number for number in staying if self.loss(number) == "Vanishing"]
+        due_for_replacement = [number for number in staying if self.loss(number) == "Vanishing"]
         for member in settings.leaving:
             if member in raft.settings.leaving or member not in raft.members:
                 continue
             identity, role = raft.members[member]
             loss = self.loss(identity.number)
-            if self.scaled_in and not loss and doomed:
-                raise ViolationError(f"J9: {identity.name} goes, and {NAME}-{doomed[0]}, whose disk vanishes, stays")
+            if self.scaled_in and not loss and due_for_replacement:
+                raise ViolationError(
+                    f"J9: {identity.name} goes, and {NAME}-{due_for_replacement[0]}, whose disk vanishes, stays"
+                )
             if self.scaled_in or role is not Role.VOTER:
                 continue
-            if not loss and self.outgrown(identity.number):
+            if not loss and self.needs_new_disk(identity.number):
                 continue
             if not loss:
                 raise ViolationError(f"J1: {identity.name} is given up, and its disk and its host are there")
@@ -155,9 +157,9 @@ class Rules:
             return
         losses = {number: self.loss(number) for number in before}
         lost = [number for number, loss in losses.items() if loss]
-        if not lost and any(self.outgrown(number) for number in before):
+        if not lost and any(self.needs_new_disk(number) for number in before):
             return
-        if any(self.is_to_be_left(number) and number not in world.running() for number in before):
+        if any(self.must_be_vacated(number) and number not in world.running() for number in before):
             return  # that one is replaced, whoever else is lost
         if not lost:
             raise ViolationError("J1: a member is replaced, and the disks and hosts of all are there")
@@ -178,7 +180,7 @@ class Rules:
             raise ViolationError(f"J6: {NAME}-{number} is given up before its time")
 
     def _is_early(self, number: int, loss: str) -> bool:
-        if self.is_to_be_left(number) or self.is_named(number):
+        if self.must_be_vacated(number) or self.is_named(number):
             return False
         since = self._lost_since.get(number, self._world.now)
         return loss in ("Gone", "Absent") and self._world.now - since < self._world.spec.replace_after - SLACK

@@ -25,7 +25,7 @@ from raftkv_operator.loop import ClusterLoop, Pass
 from raftkv_operator.observe.admin_types import NodeIdentity, Role, Settings
 from raftkv_operator.observe.interfaces import CLAIMS, CLUSTERS, PODS, STATEFUL_SETS, Resource
 from raftkv_operator.observe.object_views import ClaimView
-from raftkv_operator.observe.reader import read_latch
+from raftkv_operator.observe.reader import read_cluster_identity
 from raftkv_operator.observe.replication import FollowPhase
 from raftkv_operator.observe.timestamps import format_time
 from raftkv_operator.observe.zones import LABEL_ZONE
@@ -150,7 +150,7 @@ class World(Machines):
     @property
     def spec(self) -> ClusterSpec:
         """Its spec."""
-        cluster_identity = read_latch(self.status, filter(None, map(ClaimView.read, self.of(CLAIMS))))
+        cluster_identity = read_cluster_identity(self.status, filter(None, map(ClaimView.read, self.of(CLAIMS))))
         return ClusterSpec.completed(
             self.cluster["spec"], cluster_identity.defaults if cluster_identity is not None else {}
         )
@@ -359,11 +359,11 @@ class World(Machines):
             waiting = {"reason": "ErrImagePull", "message": "manifest unknown"}
             _report(pod, {"waiting": waiting})
             return
-        ended = self._last_words(pod)
+        ended = self._last_message(pod)
         if ended is not None:
             _report(pod, {"terminated": ended})
 
-    def _last_words(self, pod: Object) -> Object | None:
+    def _last_message(self, pod: Object) -> Object | None:
         """With which code and message a node on a live host ends."""
         uid = self.claim_uid(pod)
         if uid in self.out_of_memory:

@@ -102,9 +102,9 @@ class SetSettings(Action):
 
     def describe(self) -> str:
         """Returns the description for logs, Events and the status."""
-        wish = self.settings
-        leaving = f", taking the vote of {', '.join(hex_id(i) for i in wish.leaving)}" if wish.leaving else ""
-        return f"setting {wish.replicas} members with at most {wish.max_voters} voters{leaving}"
+        settings = self.settings
+        leaving = f", taking the vote of {', '.join(hex_id(i) for i in settings.leaving)}" if settings.leaving else ""
+        return f"setting {settings.replicas} members with at most {settings.max_voters} voters{leaving}"
 
 
 @dataclass(frozen=True, slots=True)

@@ -35,13 +35,13 @@ Step = Literal[
 
 
 @dataclass(frozen=True, slots=True)
-class WriteLatch(Action):
+class WriteIdentity(Action):
     """Replaces the cluster identity (``status.identity``), if the custom resource has not changed since it was read."""
 
     founding: ClassVar[bool] = True
     step: Step
     cluster_identity: ClusterIdentity
-    words: str
+    message: str
     member: str = ""
     replaced: ReplacementReason = ""
     """The reason for the replacement, if this step starts to replace a member. Otherwise empty."""
@@ -58,4 +58,4 @@ class WriteLatch(Action):
 
     def describe(self) -> str:
         """Returns the description for logs, Events and the status."""
-        return self.words
+        return self.message

@@ -9,7 +9,7 @@ from raftkv_operator.api.location import BackupLocation
 from raftkv_operator.api.preparation import Preparation
 from raftkv_operator.api.types import hex_id
 from raftkv_operator.decide.decisions import Action, MemberAction
-from raftkv_operator.observe.object_views import NotedConfiguration
+from raftkv_operator.observe.object_views import RecordedConfiguration
 from raftkv_operator.observe.secrets import SecretView
 
 
@@ -176,7 +176,7 @@ class NoteConfiguration(MemberAction):
 
     founding: ClassVar[bool] = True
     claim_uid: str
-    configuration: NotedConfiguration
+    configuration: RecordedConfiguration
     oldest_version: str
     clients: str = ""
 
@@ -238,7 +238,7 @@ class UpdateStatefulSet(MemberAction):
 
 
 @dataclass(frozen=True, slots=True)
-class TicketWish:
+class TicketRequest:
     """The request for a restart ticket, which is sent to the leader before a live member is restarted (M11)."""
 
     address: str
@@ -250,14 +250,14 @@ class TicketWish:
 class RestartMember(MemberAction):
     """Terminates the pod with ``pod_uid``, so that it is re-created from the current template.
 
-    If ``wish`` is set, the member is live, and its pod is evicted after the leader grants a restart ticket. Otherwise,
+    If ``ticket_request`` is set, the member is live, and its pod is evicted after the leader grants a restart ticket. Otherwise,
     as for a member that is not running, the pod is deleted.
     """
 
     event: ClassVar[str] = "MemberRestarted"
     pod_uid: str
     why: str
-    wish: TicketWish | None = None
+    ticket_request: TicketRequest | None = None
     pauses: bool = False
     """Whether this restart, which a user requested (J10), costs the quorum. If so, an Event announces it first."""
 

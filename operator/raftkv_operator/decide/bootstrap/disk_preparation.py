@@ -13,37 +13,37 @@ from collections.abc import Iterator
 
 from raftkv_operator.api.preparation import Preparation, changes_disk
 from raftkv_operator.decide.actions.objects import RestartMember
-from raftkv_operator.decide.bootstrap.from_backup import founding
+from raftkv_operator.decide.bootstrap.from_backup import restore_preparation
 from raftkv_operator.decide.bootstrap.restore_placement import passed_over, placement, unschedulable
-from raftkv_operator.decide.cluster_view import Picture
-from raftkv_operator.decide.decisions import Answer, Stall, Wait
+from raftkv_operator.decide.cluster_view import ClusterView
+from raftkv_operator.decide.decisions import RuleResult, Stall, Wait
 from raftkv_operator.decide.member_view import MemberView
-from raftkv_operator.decide.recovery.quorum_loss import refounding
+from raftkv_operator.decide.recovery.quorum_loss import recovery_preparation
 
 
-def wished(picture: Picture, member: MemberView) -> Preparation | None:
+def desired_preparation(view: ClusterView, member: MemberView) -> Preparation | None:
     """Returns the preparation to apply to a member's disk before the member starts, or None."""
     return (
-        passed_over(picture, member)
-        or founding(picture, member)
-        or refounding(picture, member)
-        or placement(picture, member)
+        passed_over(view, member)
+        or restore_preparation(view, member)
+        or recovery_preparation(view, member)
+        or placement(view, member)
     )
 
 
-def prepare(picture: Picture) -> Iterator[Answer]:
+def prepare(view: ClusterView) -> Iterator[RuleResult]:
     """Restarts pods that do not have the desired preparation, and reports the progress or failure of a preparation.
 
     The kubelet retries a failed preparation itself.
     """
-    for member in picture.present:
-        pod, workload, wish = member.pod, member.set, wished(picture, member)
-        title = wish.title if wish is not None else ""
+    for member in view.present:
+        pod, workload, preparation = member.pod, member.set, desired_preparation(view, member)
+        title = preparation.title if preparation is not None else ""
         if pod is None or pod.deleting or workload is None or not workload.replicas or workload.preparation != title:
             continue
-        if pod.preparation == title and (conflict := unschedulable(picture, member)):
+        if pod.preparation == title and (conflict := unschedulable(view, member)):
             yield conflict
-        elif passed_over(picture, member):
+        elif passed_over(view, member):
             if pod.preparation != title:
                 yield RestartMember(member.number, member.name, pod.uid, "it cannot run where the backup's volume is")
         elif title and not changes_disk(title):
@@ -52,11 +52,11 @@ def prepare(picture: Picture) -> Iterator[Answer]:
         elif pod.preparing and pod.preparation != title:
             why = f"its disk is to be made of {title}" if title else "its disk is to be left as it is"
             yield RestartMember(member.number, member.name, pod.uid, why)
-        elif wish is None:
-            if pod.borrows and not pod.preparing and picture.cluster_identity.phase == "Latched":
+        elif preparation is None:
+            if pod.mounts_other_claim and not pod.preparing and view.cluster_identity.phase == "Latched":
                 yield RestartMember(member.number, member.name, pod.uid, "it gives back the volume of the backup")
-        elif pod.unprepared:
-            text = f"{member.name} cannot be made of {title}: {pod.unprepared}; {wish.remedy}"
+        elif pod.preparation_error:
+            text = f"{member.name} cannot be made of {title}: {pod.preparation_error}; {preparation.remedy}"
             yield Stall("PreparationFailed", text)
         elif member.empty and not changes_disk(pod.preparation):
             yield RestartMember(member.number, member.name, pod.uid, f"its disk is made of {title}")

@@ -17,8 +17,8 @@ from raftkv_operator.api import constants
 from raftkv_operator.api.preparation import Preparation, changes_disk
 from raftkv_operator.api.restore import Restore
 from raftkv_operator.api.types import ClusterIdentity, ClusterSpec
-from raftkv_operator.decide.actions.identity import WriteLatch
-from raftkv_operator.decide.cluster_view import Picture
+from raftkv_operator.decide.actions.identity import WriteIdentity
+from raftkv_operator.decide.cluster_view import ClusterView
 from raftkv_operator.decide.decisions import Action, Stall, Wait
 from raftkv_operator.decide.member_view import MemberView
 from raftkv_operator.decide.recovery.restore_in_place import source
@@ -32,24 +32,24 @@ puts per second.
 """
 
 
-def founding(picture: Picture, member: MemberView) -> Preparation | None:
+def restore_preparation(view: ClusterView, member: MemberView) -> Preparation | None:
     """Returns the preparation that restores the backup onto the first member's disk.
 
     Returns None for any other member, if there is nothing to restore, and after the restore has completed.
     """
-    cluster_identity, restore = picture.cluster_identity, source(picture)
+    cluster_identity, restore = view.cluster_identity, source(view)
     if (
         restore is None
         or cluster_identity.phase != "Latched"
         or member.number != cluster_identity.first_member
-        or not member.stamped
+        or not member.annotated
     ):
         return None
     begun = member.set is not None and changes_disk(member.set.preparation)
-    if any(m.carries_identity for m in picture.present) or not (member.empty or begun) or restore.location is None:
+    if any(m.runs_with_identity for m in view.present) or not (member.empty or begun) or restore.location is None:
         return None
     served = _served(cluster_identity)
-    request = bootstrap_request(picture.identity(member), first_settings(picture.spec))
+    request = bootstrap_request(view.identity(member), first_settings(view.spec))
     return Preparation(
         title=restore.title,
         remedy=_remedy(cluster_identity),
@@ -61,8 +61,8 @@ def founding(picture: Picture, member: MemberView) -> Preparation | None:
             f"--bootstrap={request}",
             "--formatted",
             f"--origin={restore.title}",
-            f"--namespace={picture.seen.namespace}",
-            f"--cluster-name={picture.seen.name}",
+            f"--namespace={view.observed.namespace}",
+            f"--cluster-name={view.observed.name}",
             f"--data-dir={constants.DATA_DIR}",
         ),
         environment=tuple(restore.location.env()),
@@ -106,12 +106,12 @@ def next_steps(cluster_identity: ClusterIdentity) -> int:
     return max(cluster_identity.revision_steps, times * (times + 1) // 2) + 1
 
 
-def note_steps(picture: Picture) -> Action | None:
+def record_revision_steps(view: ClusterView) -> Action | None:
     """Records the leader's revision in the cluster identity, in whole multiples of ``REVISION_STEP``.
 
     A recovery needs this value at a time when no member may be left to report it.
     """
-    leader, cluster_identity = picture.leader, picture.cluster_identity
+    leader, cluster_identity = view.leader, view.cluster_identity
     if (
         leader is None
         or leader.node is None
@@ -119,29 +119,29 @@ def note_steps(picture: Picture) -> Action | None:
     ):
         return None
     steps = leader.node.revision // REVISION_STEP
-    return WriteLatch(
+    return WriteIdentity(
         "NoteRevision", replace(cluster_identity, revision_steps=steps), f"revisions have come to step {steps}"
     )
 
 
-def awaited(picture: Picture) -> Wait | Stall | None:
+def await_backup(view: ClusterView) -> Wait | Stall | None:
     """Returns a wait or a stall while the backup to restore is unavailable, otherwise None.
 
     The cluster does not bootstrap without the backup.
     """
-    restore = source(picture)
+    restore = source(view)
     if restore is None or restore.location is not None:
         return None
     if restore.problem:
-        return Stall("PreparationFailed", f"{restore.problem}: {_remedy(picture.cluster_identity)}")
+        return Stall("PreparationFailed", f"{restore.problem}: {_remedy(view.cluster_identity)}")
     text = f"waiting for the RaftKVBackup {restore.backup} of this namespace to be there and completed"
     return Wait("Preparing", text)
 
 
-def note_origin(picture: Picture) -> Action | None:
+def record_origin(view: ClusterView) -> Action | None:
     """Records the source of the first member's data in the cluster identity, before its StatefulSet drops it."""
-    cluster_identity = picture.cluster_identity
-    first_member = next((m for m in picture.present if m.number == cluster_identity.first_member), None)
+    cluster_identity = view.cluster_identity
+    first_member = next((m for m in view.present if m.number == cluster_identity.first_member), None)
     if (
         (cluster_identity.phase != "Latched" and not cluster_identity.abandoned)
         or cluster_identity.origin
@@ -150,9 +150,9 @@ def note_origin(picture: Picture) -> Action | None:
     ):
         return None
     origin = first_member.pod.preparation
-    if not changes_disk(origin) or not first_member.carries_identity:
+    if not changes_disk(origin) or not first_member.runs_with_identity:
         return None
-    return WriteLatch(
+    return WriteIdentity(
         "NoteOrigin",
         replace(cluster_identity, origin=origin),
         f"{first_member.name} was made of {origin}",

@@ -31,162 +31,174 @@ from collections.abc import Iterable
 
 from raftkv_operator.api.bootstrap_requests import superseded_id
 from raftkv_operator.api.types import ClusterIdentity, ClusterSpec, MemberIdentity, hex_id
-from raftkv_operator.decide.actions.identity import WriteLatch
+from raftkv_operator.decide.actions.identity import WriteIdentity
 from raftkv_operator.decide.bootstrap import repeated_requests
 from raftkv_operator.decide.decisions import Action, Stall
 from raftkv_operator.observe.object_views import ClaimView
 from raftkv_operator.observe.state import Observed
 
 IDENTITY_CONFLICT = "IdentityConflict"
-_WAY_OUT = (
+_REMEDY = (
     "set spec.bootstrap.identity to 'Adopt CLUSTER-ID' to go on with that data, or to 'New' to begin anew beside it"
 )
 
 
-def conflict(seen: Observed) -> Stall | None:
+def conflict(observed: Observed) -> Stall | None:
     """Returns a stall if an object has this cluster's name but another owner or a conflicting cluster ID."""
-    if seen.name_conflict:
-        return Stall("NameConflict", seen.name_conflict)
-    cluster_identity = seen.cluster_identity
+    if observed.name_conflict:
+        return Stall("NameConflict", observed.name_conflict)
+    cluster_identity = observed.cluster_identity
     if cluster_identity is None:
         return None
     foreign = {
-        what: one
-        for what, one in _witnesses(seen)
+        holder: one
+        for holder, one in _identity_holders(observed)
         if one not in (cluster_identity.cluster_id, *cluster_identity.superseded)
     }
     if not foreign:
         return None
     return Stall(
         IDENTITY_CONFLICT,
-        f"{_first(foreign)}, and this cluster is {hex_id(cluster_identity.cluster_id)}: delete what is no "
+        f"{_describe(foreign)}, and this cluster is {hex_id(cluster_identity.cluster_id)}: delete what is no "
         "longer needed, or give "
         f"this cluster another name",
     )
 
 
-def establish(spec: ClusterSpec, seen: Observed) -> Action | Stall:
+def establish(spec: ClusterSpec, observed: Observed) -> Action | Stall:
     """Issues a new cluster identity if no object carries one, or adopts the existing one.
 
     Returns a stall with the reason if the user must choose.
     """
-    witnesses = dict(_witnesses(seen))
-    if not witnesses:
-        return _issue(seen, ())
-    abandoned = frozenset(claim.cluster_id for claim in _stamped(seen) if claim.abandoned).union(
-        *(claim.supersedes for claim in _stamped(seen) if not claim.abandoned)
+    holders = dict(_identity_holders(observed))
+    if not holders:
+        return _issue(observed, ())
+    abandoned = frozenset(claim.cluster_id for claim in _annotated_claims(observed) if claim.abandoned).union(
+        *(claim.supersedes for claim in _annotated_claims(observed) if not claim.abandoned)
     )
-    all_ids = {*witnesses.values()}
+    all_ids = {*holders.values()}
     ids = sorted(all_ids - abandoned)
-    own = sorted({claim.cluster_id for claim in _stamped(seen) if claim.issued_for == seen.uid} & {*ids})
-    wish = spec.recovery
-    lost = {c.cluster_id for c in _stamped(seen) if wish is not None and c.declined != wish.origin} - abandoned
-    if wish is not None and wish.cluster_id in lost:
-        return _adopt(seen, wish.cluster_id)  # adopted only to be abandoned, so no quorum is required
-    stale = repeated_requests.repeated_adopt(seen, spec.adopt, ids) if spec.adopt is not None else ""
+    own = sorted(
+        {claim.cluster_id for claim in _annotated_claims(observed) if claim.issued_for == observed.uid} & {*ids}
+    )
+    request = spec.recovery
+    lost = {
+        c.cluster_id for c in _annotated_claims(observed) if request is not None and c.declined != request.origin
+    } - abandoned
+    if request is not None and request.cluster_id in lost:
+        return _adopt(observed, request.cluster_id)  # adopted only to be abandoned, so no quorum is required
+    stale = repeated_requests.repeated_adopt(observed, spec.adopt, ids) if spec.adopt is not None else ""
     if stale and not own:
         return Stall(IDENTITY_CONFLICT, stale)
     if spec.adopt is not None and not stale:
-        if spec.adopt in {claim.cluster_id for claim in _stamped(seen)}:
-            return _adopt(seen, spec.adopt)
+        if spec.adopt in {claim.cluster_id for claim in _annotated_claims(observed)}:
+            return _adopt(observed, spec.adopt)
         return Stall(
             IDENTITY_CONFLICT,
             f"spec.bootstrap.identity wants cluster {hex_id(spec.adopt)} adopted, but no claim carries it; "
-            f"{_first(witnesses)}",
+            f"{_describe(holders)}",
         )
-    if (spec.bootstrap_identity == "New" or superseded_id(spec) is not None) and not own and not _runs(seen):
-        objection = _objection_to_new(spec, seen, ids)
-        return Stall(IDENTITY_CONFLICT, objection) if objection else _issue(seen, tuple(sorted(all_ids)))
+    if (
+        (spec.bootstrap_identity == "New" or superseded_id(spec) is not None)
+        and not own
+        and not _has_workloads(observed)
+    ):
+        stop_objection = _reason_against_new(spec, observed, ids)
+        return Stall(IDENTITY_CONFLICT, stop_objection) if stop_objection else _issue(observed, tuple(sorted(all_ids)))
     if not ids:
-        return Stall(IDENTITY_CONFLICT, f"{_first(witnesses)}, which was given up for another: {_WAY_OUT}")
+        return Stall(IDENTITY_CONFLICT, f"{_describe(holders)}, which was given up for another: {_REMEDY}")
     chosen = ids if len(ids) == 1 else own
     if len(chosen) != 1:
-        return Stall(IDENTITY_CONFLICT, f"{_first(witnesses)}, and they do not agree on one cluster: {_WAY_OUT}")
-    why = _no_quorum(seen, chosen[0])
+        return Stall(IDENTITY_CONFLICT, f"{_describe(holders)}, and they do not agree on one cluster: {_REMEDY}")
+    why = _no_quorum(observed, chosen[0])
     if why:
-        return Stall(IDENTITY_CONFLICT, f"{_first(witnesses)}, and {why}: {_WAY_OUT}")
-    return _adopt(seen, chosen[0])
+        return Stall(IDENTITY_CONFLICT, f"{_describe(holders)}, and {why}: {_REMEDY}")
+    return _adopt(observed, chosen[0])
 
 
-def _objection_to_new(spec: ClusterSpec, seen: Observed, current: list[int]) -> str:
+def _reason_against_new(spec: ClusterSpec, observed: Observed, current: list[int]) -> str:
     """Returns the reason why a new cluster must not be created beside the retained claims. Empty if it may be."""
-    named, newest = superseded_id(spec), repeated_requests.newest(seen, current)
+    named, newest = superseded_id(spec), repeated_requests.newest(observed, current)
     if named is None:
-        return repeated_requests.repeated_new(spec, seen, current)
+        return repeated_requests.repeated_new(spec, observed, current)
     if named == newest:
         return ""
     return (
         f"spec.bootstrap.identity supersedes cluster {hex_id(named)}, but the most recent data on the kept claims "
-        f"belongs to cluster {hex_id(newest)}. {repeated_requests.choices(spec, seen, current)}"
+        f"belongs to cluster {hex_id(newest)}. {repeated_requests.choices(spec, observed, current)}"
     )
 
 
-def _witnesses(seen: Observed) -> Iterable[tuple[str, int]]:
+def _identity_holders(observed: Observed) -> Iterable[tuple[str, int]]:
     """Yields a description and the cluster ID of each claim, StatefulSet and running member that carries one."""
-    for claim in _stamped(seen):
+    for claim in _annotated_claims(observed):
         yield f"claim {claim.name}", claim.cluster_id
-    for workload in seen.sets.values():
+    for workload in observed.sets.values():
         if workload.cluster_id:
             yield f"StatefulSet {workload.name}", workload.cluster_id
-    for number, node in seen.nodes.items():
+    for number, node in observed.nodes.items():
         if node.cluster_id:
             yield f"the node of number {number}", node.cluster_id
 
 
-def _stamped(seen: Observed) -> list[ClaimView]:
-    return [claim for claim in seen.claims.values() if claim.stamped]
+def _annotated_claims(observed: Observed) -> list[ClaimView]:
+    return [claim for claim in observed.claims.values() if claim.annotated]
 
 
-def _runs(seen: Observed) -> bool:
+def _has_workloads(observed: Observed) -> bool:
     """Returns whether a StatefulSet or a running member carries a cluster ID.
 
     A new cluster must not be created beside members that are running or could be started.
     """
-    return any(workload.cluster_id for workload in seen.sets.values()) or any(
-        node.cluster_id for node in seen.nodes.values()
+    return any(workload.cluster_id for workload in observed.sets.values()) or any(
+        node.cluster_id for node in observed.nodes.values()
     )
 
 
-def _first(witnesses: dict[str, int]) -> str:
-    witness, cluster_id = next(iter(witnesses.items()))
-    others = f" and {len(witnesses) - 1} more" if len(witnesses) > 1 else ""
-    return f"{witness}{others} carries the identity of cluster {hex_id(cluster_id)}"
+def _describe(holders: dict[str, int]) -> str:
+    holder, cluster_id = next(iter(holders.items()))
+    others = f" and {len(holders) - 1} more" if len(holders) > 1 else ""
+    return f"{holder}{others} carries the identity of cluster {hex_id(cluster_id)}"
 
 
-def _no_quorum(seen: Observed, cluster_id: int) -> str:
+def _no_quorum(observed: Observed, cluster_id: int) -> str:
     """Returns the reason why a cluster's claims do not prove that a quorum of its disks exists. Empty if they do."""
-    claims = [claim for claim in _stamped(seen) if claim.cluster_id == cluster_id and not claim.deleting]
-    noted = [claim.configuration for claim in claims if claim.configuration is not None]
-    if not noted:
+    claims = [claim for claim in _annotated_claims(observed) if claim.cluster_id == cluster_id and not claim.deleting]
+    recorded = [claim.configuration for claim in claims if claim.configuration is not None]
+    if not recorded:
         return "no claim says how many members make a quorum"
-    voters = max(noted, key=lambda one: one.index).voters
-    here = len(voters & {claim.member_id for claim in claims})
+    voters = max(recorded, key=lambda one: one.index).voters
+    found_disks = len(voters & {claim.member_id for claim in claims})
     needed = len(voters) // 2 + 1
-    return "" if here >= needed else f"only {here} of its {len(voters)} voters' disks are here, {needed} are needed"
+    return (
+        ""
+        if found_disks >= needed
+        else f"only {found_disks} of its {len(voters)} voters' disks are here, {needed} are needed"
+    )
 
 
-def _issue(seen: Observed, superseded: tuple[int, ...]) -> Action:
+def _issue(observed: Observed, superseded: tuple[int, ...]) -> Action:
     """Returns the action that issues a new cluster ID. Member numbers start above every observed number (M3)."""
-    cluster_id = next(one for one in seen.fresh_ids if one not in superseded)
+    cluster_id = next(one for one in observed.fresh_ids if one not in superseded)
     cluster_identity = ClusterIdentity(
         cluster_id=cluster_id,
         phase="Latched",
-        next_number=_highest(seen) + 1,
+        next_number=_highest_number(observed) + 1,
         superseded=superseded,
-        defaults=seen.defaults,
+        defaults=observed.defaults,
     )
-    return WriteLatch("IssueIdentity", cluster_identity, f"issuing cluster id {hex_id(cluster_id)}")
+    return WriteIdentity("IssueIdentity", cluster_identity, f"issuing cluster id {hex_id(cluster_id)}")
 
 
-def _adopt(seen: Observed, cluster_id: int) -> Action:
+def _adopt(observed: Observed, cluster_id: int) -> Action:
     """Returns the action that rebuilds the cluster identity from the claims with this cluster ID.
 
     The phase is ``Opened``, because the cluster may have served clients. A claim whose member is missing from the
     newest recorded configuration is skipped. It is the retained claim of a removed member.
     """
-    claims = [claim for claim in _stamped(seen) if claim.cluster_id == cluster_id]
-    noted = [claim.configuration for claim in claims if claim.configuration is not None]
-    newest = max(noted, key=lambda one: one.index, default=None)
+    claims = [claim for claim in _annotated_claims(observed) if claim.cluster_id == cluster_id]
+    recorded = [claim.configuration for claim in claims if claim.configuration is not None]
+    newest = max(recorded, key=lambda one: one.index, default=None)
     members = tuple(
         MemberIdentity(claim.number, claim.member_id, claim.disk_uuid)
         for claim in sorted(claims, key=lambda one: one.number)
@@ -195,18 +207,20 @@ def _adopt(seen: Observed, cluster_id: int) -> Action:
     cluster_identity = ClusterIdentity(
         cluster_id=cluster_id,
         phase="Opened",
-        next_number=_highest(seen) + 1,
+        next_number=_highest_number(observed) + 1,
         members=members,
-        superseded=tuple(sorted({claim.cluster_id for claim in _stamped(seen)} - {cluster_id})),
+        superseded=tuple(sorted({claim.cluster_id for claim in _annotated_claims(observed)} - {cluster_id})),
         declined=next((claim.declined for claim in claims if claim.declined), ""),
         awaiting_first_start=True,
         defaults=next((claim.defaults for claim in claims if claim.defaults), {}),
     )
-    return WriteLatch(
+    return WriteIdentity(
         "AdoptIdentity", cluster_identity, f"adopting cluster {hex_id(cluster_id)} with {len(members)} members"
     )
 
 
-def _highest(seen: Observed) -> int:
-    noted = [claim.configuration.next_number - 1 for claim in _stamped(seen) if claim.configuration is not None]
-    return max([0, *seen.claims, *seen.sets, *seen.pods, *noted])
+def _highest_number(observed: Observed) -> int:
+    recorded = [
+        claim.configuration.next_number - 1 for claim in _annotated_claims(observed) if claim.configuration is not None
+    ]
+    return max([0, *observed.claims, *observed.sets, *observed.pods, *recorded])

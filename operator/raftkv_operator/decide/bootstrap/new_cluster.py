@@ -8,11 +8,11 @@ from raftkv_operator.api import constants
 from raftkv_operator.api.quantities import quantity
 from raftkv_operator.api.types import MemberIdentity, hex_id
 from raftkv_operator.decide.actions.admin import Bootstrap
-from raftkv_operator.decide.actions.identity import WriteLatch
+from raftkv_operator.decide.actions.identity import WriteIdentity
 from raftkv_operator.decide.actions.objects import StampClaim
-from raftkv_operator.decide.bootstrap.from_backup import awaited, first_settings, founding
+from raftkv_operator.decide.bootstrap.from_backup import await_backup, first_settings, restore_preparation
 from raftkv_operator.decide.bootstrap.restore_placement import member_limit
-from raftkv_operator.decide.cluster_view import Picture
+from raftkv_operator.decide.cluster_view import ClusterView
 from raftkv_operator.decide.decisions import Action, Stall, Wait
 from raftkv_operator.decide.member_view import MemberView
 from raftkv_operator.decide.membership.evidence import host_lost
@@ -20,19 +20,19 @@ from raftkv_operator.observe.admin_types import NodePhase
 from raftkv_operator.observe.object_views import ClaimView
 
 
-def numbers(picture: Picture) -> Action | Stall | None:
+def numbers(view: ClusterView) -> Action | Stall | None:
     """Reserves numbers for missing members, and releases numbers that are not needed.
 
     Only an unbound number can be released directly. It never had a member ID, so no removal must be committed.
     """
-    cluster_identity = picture.cluster_identity
-    for member in picture.present:
+    cluster_identity = view.cluster_identity
+    for member in view.present:
         workload = member.set
-        taken = member.number in picture.seen.taken_numbers or (
-            workload is not None and workload.owner_uid not in ("", picture.seen.uid)
+        taken = member.number in view.observed.taken_numbers or (
+            workload is not None and workload.owner_uid not in ("", view.observed.uid)
         )
         if taken and not member.entry.bound:
-            return WriteLatch(
+            return WriteIdentity(
                 "ReleaseNumber",
                 cluster_identity.without(member.number),
                 f"skipping {member.name}: an object of that name belongs to another owner",
@@ -40,73 +40,73 @@ def numbers(picture: Picture) -> Action | Stall | None:
             )
         if taken:
             return Stall("NameConflict", f"an object of the name {member.name} belongs to another owner")
-    if cluster_identity.phase == "Opened" and picture.configuration is None:
+    if cluster_identity.phase == "Opened" and view.configuration is None:
         return None  # the membership is unknown, and a new member could not join
-    allowed = member_limit(picture) - len(picture.counted)
-    missing = max(allowed, picture.spec.replicas - len(picture.counted))
+    allowed = member_limit(view) - len(view.counted)
+    missing = max(allowed, view.spec.replicas - len(view.counted))
     if allowed > 0:
-        return _reserve(picture, allowed)
-    unbound = [m for m in picture.counted if not m.entry.bound]
-    useless = [m for m in unbound if _is_useless(picture, m)]
-    if useless or (missing < 0 and unbound):
-        spare = (useless or unbound)[-1]
-        words = f"giving up {spare.name}, which has no identity"
-        return WriteLatch("ReleaseNumber", cluster_identity.without(spare.number), words, spare.name)
+        return _reserve(view, allowed)
+    unbound = [m for m in view.counted if not m.entry.bound]
+    unusable = [m for m in unbound if _is_unusable(view, m)]
+    if unusable or (missing < 0 and unbound):
+        spare = (unusable or unbound)[-1]
+        message = f"giving up {spare.name}, which has no identity"
+        return WriteIdentity("ReleaseNumber", cluster_identity.without(spare.number), message, spare.name)
     return None
 
 
-def _is_useless(picture: Picture, member: MemberView) -> bool:
+def _is_unusable(view: ClusterView, member: MemberView) -> bool:
     """Returns whether an unbound member will never get an identity.
 
     That is the case if its claim is being deleted or its host has been lost for ``replaceAfter``. It is also the case
     if its claim has no volume and no longer matches the spec, for example because it names a storage class that does
     not exist.
     """
-    claim, spec = member.claim, picture.spec
+    claim, spec = member.claim, view.spec
     if claim is not None and claim.deleting:
         return True
     if claim is not None and not claim.volume and claim.size:
         other_class = claim.class_named if spec.storage_class is None else claim.storage_class != spec.storage_class
         if other_class or quantity(claim.size) != quantity(spec.storage_size):
             return True
-    late = picture.seen.unready_for(member.number) >= picture.spec.replace_after
-    return late and host_lost(picture.seen, member) is not None
+    late = view.observed.unready_for(member.number) >= view.spec.replace_after
+    return late and host_lost(view.observed, member) is not None
 
 
-def _reserve(picture: Picture, missing: int) -> Action:
-    cluster_identity = picture.cluster_identity
+def _reserve(view: ClusterView, missing: int) -> Action:
+    cluster_identity = view.cluster_identity
     fresh = tuple(MemberIdentity(cluster_identity.next_number + i) for i in range(missing))
-    wider = replace(
+    extended = replace(
         cluster_identity,
         next_number=cluster_identity.next_number + missing,
         members=(*cluster_identity.members, *fresh),
     )
-    words = f"reserving {', '.join(picture.names.member(entry.number) for entry in fresh)}"
-    if not picture.replaced or len(picture.sound) < picture.spec.replicas:
-        return WriteLatch("ReserveNumbers", wider, words)
-    number, why = next(iter(picture.replaced.items()))
-    old = picture.names.member(number)
-    return WriteLatch("ReplaceMember", wider, f"{words} to replace {old}: {why.words}", old, why.reason)
+    message = f"reserving {', '.join(view.names.member(entry.number) for entry in fresh)}"
+    if not view.replaced or len(view.unmarked) < view.spec.replicas:
+        return WriteIdentity("ReserveNumbers", extended, message)
+    number, why = next(iter(view.replaced.items()))
+    old = view.names.member(number)
+    return WriteIdentity("ReplaceMember", extended, f"{message} to replace {old}: {why.message}", old, why.reason)
 
 
-def bind(picture: Picture) -> Action | None:
+def bind(view: ClusterView) -> Action | None:
     """Binds the disk of a waiting member to a member ID, and in a later pass records both on its claim (M1, M3)."""
-    for member in picture.sound:
+    for member in view.unmarked:
         node, claim = member.node, member.claim
         if node is None or claim is None or claim.deleting or node.phase is not NodePhase.WAITING:
             continue
         if node.number != member.number:
             continue
         if not member.entry.bound:
-            return _bind(picture, member, node.disk_uuid)
-        if member.empty and not member.stamped:
-            return stamp_claim(picture, member, claim)
+            return _bind(view, member, node.disk_uuid)
+        if member.empty and not member.annotated:
+            return annotate_claim(view, member, claim)
     return None
 
 
-def stamp_claim(picture: Picture, member: MemberView, claim: ClaimView) -> Action:
+def annotate_claim(view: ClusterView, member: MemberView, claim: ClaimView) -> Action:
     """Returns the action that records a member's identity on its claim (M3)."""
-    cluster_identity, entry = picture.cluster_identity, member.entry
+    cluster_identity, entry = view.cluster_identity, member.entry
     return StampClaim(
         member.number,
         member.name,
@@ -118,52 +118,52 @@ def stamp_claim(picture: Picture, member: MemberView, claim: ClaimView) -> Actio
     )
 
 
-def _bind(picture: Picture, member: MemberView, disk_uuid: str) -> Action:
-    cluster_identity = picture.cluster_identity
+def _bind(view: ClusterView, member: MemberView, disk_uuid: str) -> Action:
+    cluster_identity = view.cluster_identity
     used = {entry.member_id for entry in cluster_identity.members}
-    if picture.configuration is not None:
-        used |= picture.configuration.removed | {m.member_id for m in picture.configuration.members}
-    member_id = next(i for i in picture.seen.fresh_ids if i not in used)
+    if view.configuration is not None:
+        used |= view.configuration.removed | {m.member_id for m in view.configuration.members}
+    member_id = next(i for i in view.observed.fresh_ids if i not in used)
     bound = cluster_identity.with_member(replace(member.entry, member_id=member_id, disk_uuid=disk_uuid))
     if not bound.first_member:
         bound = replace(bound, first_member=member.number)
-    return WriteLatch("BindMember", bound, f"binding {member.name} to member id {hex_id(member_id)}", member.name)
+    return WriteIdentity("BindMember", bound, f"binding {member.name} to member id {hex_id(member_id)}", member.name)
 
 
-def bootstrap(picture: Picture) -> Action | Wait | Stall | None:
+def bootstrap(view: ClusterView) -> Action | Wait | Stall | None:
     """Bootstraps the first member.
 
     This happens once, in phase ``Latched``, and only while no running member has an identity (M1, M2).
     """
-    cluster_identity = picture.cluster_identity
-    if cluster_identity.phase != "Latched" or picture.configuration is not None:
+    cluster_identity = view.cluster_identity
+    if cluster_identity.phase != "Latched" or view.configuration is not None:
         return None
-    first_member = next((m for m in picture.present if m.number == cluster_identity.first_member), None)
+    first_member = next((m for m in view.present if m.number == cluster_identity.first_member), None)
     if first_member is None or not first_member.entry.bound:
-        return awaited(picture) or Wait("Starting", "waiting for the first node to start")
+        return await_backup(view) or Wait("Starting", "waiting for the first node to start")
     pod = first_member.pod
     lost = (
         first_member.other_disk
         or first_member.claim is None
-        or (pod is not None and picture.seen.last_exit(pod) in (constants.EXIT_PROVEN_LOST, constants.EXIT_CORRUPT))
+        or (pod is not None and view.observed.last_exit(pod) in (constants.EXIT_PROVEN_LOST, constants.EXIT_CORRUPT))
     )
     if lost:
-        again = "delete this cluster with its claims and create it again"
+        remedy = "delete this cluster with its claims and create it again"
         if cluster_identity.abandoned:
-            again = f"set spec.recovery.clusterID to {hex_id(cluster_identity.cluster_id)}"
+            remedy = f"set spec.recovery.clusterID to {hex_id(cluster_identity.cluster_id)}"
         return Stall(
             "BootstrapFailed",
             f"the first member, {first_member.name}, was lost before the cluster was opened; no write was ever "
             "accepted: "
-            f"{again}",
+            f"{remedy}",
         )
-    if any(m.carries_identity for m in picture.present):
+    if any(m.runs_with_identity for m in view.present):
         return None
-    if not first_member.empty or not first_member.stamped:
+    if not first_member.empty or not first_member.annotated:
         return Wait("Starting", f"waiting for {first_member.name} to start", first_member.name)
-    if founding(picture, first_member) is not None:
+    if restore_preparation(view, first_member) is not None:
         return None  # the pod's init container restores the backup and bootstraps the member
-    waits = awaited(picture)
+    waits = await_backup(view)
     if waits is not None:
         return waits
     if cluster_identity.abandoned:
@@ -176,20 +176,20 @@ def bootstrap(picture: Picture) -> Action | Wait | Stall | None:
             "RecoveryImpossible",
             f"cluster {hex_id(cluster_identity.abandoned)} was given up for a backup, and spec.{field} names none now",
         )
-    settings = first_settings(picture.spec)
+    settings = first_settings(view.spec)
     return Bootstrap(
-        first_member.number, first_member.name, first_member.address, picture.identity(first_member), settings
+        first_member.number, first_member.name, first_member.address, view.identity(first_member), settings
     )
 
 
-def open_cluster(picture: Picture) -> Action | None:
+def open_cluster(view: ClusterView) -> Action | None:
     """Opens the cluster to clients when it has the desired number of voters (M2). This is irreversible."""
-    conf, cluster_identity = picture.configuration, picture.cluster_identity
+    conf, cluster_identity = view.configuration, view.cluster_identity
     if cluster_identity.phase != "Latched" or conf is None or conf.changing:
         return None
     # A recovered cluster opens with one voter, because its clients are waiting and hosts may be lost.
-    wished = 1 if cluster_identity.abandoned else picture.spec.desired_voters
-    if len(conf.voters) < wished or conf.live_voters < len(conf.voters):
+    desired = 1 if cluster_identity.abandoned else view.spec.desired_voters
+    if len(conf.voters) < desired or conf.live_voters < len(conf.voters):
         return None
-    words = f"opening the cluster with {len(conf.voters)} voters"
-    return WriteLatch("OpenCluster", replace(cluster_identity, phase="Opened", restoring_in_place=False), words)
+    message = f"opening the cluster with {len(conf.voters)} voters"
+    return WriteIdentity("OpenCluster", replace(cluster_identity, phase="Opened", restoring_in_place=False), message)

@@ -16,47 +16,47 @@ from raftkv_operator.api import constants
 from raftkv_operator.api.bootstrap_requests import MAX_REQUESTS, NEW, adopt_key, restore_key
 from raftkv_operator.api.types import ClusterSpec, hex_id
 from raftkv_operator.decide.actions.objects import RecordBootstrapRequests
-from raftkv_operator.decide.cluster_view import Picture
+from raftkv_operator.decide.cluster_view import ClusterView
 from raftkv_operator.decide.decisions import Action
 from raftkv_operator.observe.object_views import ClaimView
 from raftkv_operator.observe.state import Observed
 
 
-def record(picture: Picture) -> Action | None:
+def record(view: ClusterView) -> Action | None:
     """Writes the requests on each member's claim. The rule runs before the cluster opens to clients."""
-    known = [key for claim in _claims(picture.seen) for key in claim.bootstrap_requests or ()]
-    new = [key for key in (*_before_recovery(picture), *_carried_out(picture)) if key not in known]
+    known = [key for claim in _claims(view.observed) for key in claim.bootstrap_requests or ()]
+    new = [key for key in (*_before_recovery(view), *_carried_out(view)) if key not in known]
     # The newest claim has the most recent order, so each key counts at its last position.
     keys = tuple(reversed(dict.fromkeys(reversed([*known, *new]))))[-MAX_REQUESTS:]
-    if not keys and not picture.cluster_identity.abandoned:
+    if not keys and not view.cluster_identity.abandoned:
         return None  # a recovered cluster records even an empty list, to differ from claims of release 0.2.0
-    for member in picture.present:
+    for member in view.present:
         claim = member.claim
-        if claim is None or claim.deleting or not member.stamped:
+        if claim is None or claim.deleting or not member.annotated:
             continue
         if claim.bootstrap_requests is None or set(claim.bootstrap_requests) != set(keys):
             return RecordBootstrapRequests(member.number, member.name, claim.uid, keys)
     return None
 
 
-def _before_recovery(picture: Picture) -> list[str]:
+def _before_recovery(view: ClusterView) -> list[str]:
     """Returns the request that presumably created a cluster which was recovered before any claim had a record.
 
     A recovery replaces the origin in the status, so only the spec is left. A wrong guess costs one confirmation.
     """
-    recorded = any(claim.bootstrap_requests is not None for claim in _claims(picture.seen))
-    if recorded or not picture.cluster_identity.abandoned or picture.spec.bootstrap_identity != NEW:
+    recorded = any(claim.bootstrap_requests is not None for claim in _claims(view.observed))
+    if recorded or not view.cluster_identity.abandoned or view.spec.bootstrap_identity != NEW:
         return []
-    return [_new_key(picture.spec)]
+    return [_new_key(view.spec)]
 
 
 def _new_key(spec: ClusterSpec) -> str:
     return restore_key(spec.restore.title) if spec.restore is not None else NEW
 
 
-def _carried_out(picture: Picture) -> list[str]:
+def _carried_out(view: ClusterView) -> list[str]:
     """Returns the requests that created this cluster. The spec alone is no evidence, because it can be edited later."""
-    spec, cluster_identity = picture.spec, picture.cluster_identity
+    spec, cluster_identity = view.spec, view.cluster_identity
     keys = [adopt_key(cluster_identity.cluster_id)] if spec.adopt == cluster_identity.cluster_id else []
     if cluster_identity.origin:
         from_bootstrap = not cluster_identity.abandoned or (
@@ -66,7 +66,7 @@ def _carried_out(picture: Picture) -> list[str]:
     requested = bool(cluster_identity.superseded) or (
         cluster_identity.phase == "Latched" and spec.bootstrap_identity == NEW
     )
-    started = any(member.carries_identity for member in picture.present)
+    started = any(member.runs_with_identity for member in view.present)
     return (
         [*keys, NEW]
         if requested and started and cluster_identity.first_member and not cluster_identity.abandoned
@@ -74,13 +74,13 @@ def _carried_out(picture: Picture) -> list[str]:
     )
 
 
-def repeated_new(spec: ClusterSpec, seen: Observed, current: Collection[int]) -> str:
+def repeated_new(spec: ClusterSpec, observed: Observed, current: Collection[int]) -> str:
     """Returns the reason why ``identity: New`` is not carried out. Empty on its first use.
 
     ``current`` holds the IDs of the kept clusters that no other cluster has superseded.
     """
     key = _new_key(spec)
-    earlier = [claim for claim in _claims(seen) if claim.issued_for]
+    earlier = [claim for claim in _claims(observed) if claim.issued_for]
     if any(key in (claim.bootstrap_requests or ()) for claim in earlier):
         certainty = "came"
     elif any(one.cluster_id in current and one.supersedes and one.bootstrap_requests is None for one in earlier):
@@ -89,17 +89,17 @@ def repeated_new(spec: ClusterSpec, seen: Observed, current: Collection[int]) ->
         return ""
     request = "spec.bootstrap.identity: New" + (f" with {key}" if spec.restore is not None else "")
     problem = f"the kept claims {certainty} from this same request ({request}) and may hold newer data"
-    return f"{problem}. {choices(spec, seen, current)}"
+    return f"{problem}. {choices(spec, observed, current)}"
 
 
-def repeated_adopt(seen: Observed, cluster_id: int, current: Collection[int]) -> str:
+def repeated_adopt(observed: Observed, cluster_id: int, current: Collection[int]) -> str:
     """Returns the reason why ``identity: Adopt`` is not carried out.
 
     The reason is empty unless the cluster was already adopted and another cluster replaced it afterwards.
     """
     successors = [
         claim
-        for claim in _claims(seen)
+        for claim in _claims(observed)
         if claim.cluster_id in current and adopt_key(cluster_id) in (claim.bootstrap_requests or ())
     ]
     if cluster_id in current or not successors:
@@ -112,16 +112,16 @@ def repeated_adopt(seen: Observed, cluster_id: int, current: Collection[int]) ->
     )
 
 
-def newest(seen: Observed, current: Collection[int]) -> int:
+def newest(observed: Observed, current: Collection[int]) -> int:
     """Returns the ID of the most recent kept cluster, or 0 without claims. Member numbers only grow."""
-    claims = _claims(seen)
+    claims = _claims(observed)
     candidates = [claim for claim in claims if claim.cluster_id in current] or claims
     return candidates[-1].cluster_id if candidates else 0
 
 
-def choices(spec: ClusterSpec, seen: Observed, current: Collection[int]) -> str:
+def choices(spec: ClusterSpec, observed: Observed, current: Collection[int]) -> str:
     """Returns a message with the two values of ``spec.bootstrap.identity`` that resolve the conflict."""
-    cluster_id = hex_id(newest(seen, current))
+    cluster_id = hex_id(newest(observed, current))
     again = "restore the backup again" if spec.restore is not None else "create another cluster"
     return (
         f"Set spec.bootstrap.identity to 'Adopt {cluster_id}' to continue with the data on the claims, or to "
@@ -129,5 +129,5 @@ def choices(spec: ClusterSpec, seen: Observed, current: Collection[int]) -> str:
     )
 
 
-def _claims(seen: Observed) -> list[ClaimView]:
-    return [claim for _, claim in sorted(seen.claims.items()) if claim.stamped]
+def _claims(observed: Observed) -> list[ClaimView]:
+    return [claim for _, claim in sorted(observed.claims.items()) if claim.annotated]

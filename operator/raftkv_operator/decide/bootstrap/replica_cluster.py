@@ -12,9 +12,9 @@ from dataclasses import dataclass
 from typing import Final
 
 from raftkv_operator.api.follow import FollowerPlan
-from raftkv_operator.decide.cluster_view import Picture
-from raftkv_operator.decide.decisions import Action, Answer, Stall, Wait
-from raftkv_operator.observe.replication import TRIES, FollowerView, Following, FollowPhase, stage
+from raftkv_operator.decide.cluster_view import ClusterView
+from raftkv_operator.decide.decisions import Action, RuleResult, Stall, Wait
+from raftkv_operator.observe.replication import MAX_CUTOVER_ATTEMPTS, FollowerView, Following, FollowPhase, stage
 
 FOLLOWING: Final = "Following"
 """The ``Wait.kind`` of a replica cluster that is following its source."""
@@ -47,35 +47,39 @@ class StopFollower(Action):
         return "removing the follower, which has nothing more to do"
 
 
-def follower(picture: Picture) -> Iterator[Answer]:
+def follower(view: ClusterView) -> Iterator[RuleResult]:
     """Creates, updates or deletes the follower's Deployment, and reports the replication stage as a wait or a stall."""
-    found = picture.seen.following
-    if found is None or picture.cluster_identity.phase != "Opened":
+    following = view.observed.following
+    if following is None or view.cluster_identity.phase != "Opened":
         return
-    present, wished = found.follower, _plan(picture, found)
-    if wished is None and present is not None:
+    present, desired = following.follower, _plan(view, following)
+    if desired is None and present is not None:
         yield StopFollower(present.uid)
-    elif wished is not None and (present is None or present.plan != wished or present.outdated):
-        yield RunFollower(wished, present)
-    now = stage(picture.spec.follow, found)
-    if now is None or now.rests:
+    elif desired is not None and (present is None or present.plan != desired or present.outdated):
+        yield RunFollower(desired, present)
+    current = stage(view.spec.follow, following)
+    if current is None or current.steady:
         return
-    yield Stall(now.word, now.text) if now.word in ("CutoverFailed", "PromotionFailed") else Wait(FOLLOWING, now.text)
+    yield (
+        Stall(current.phase, current.text)
+        if current.phase in ("CutoverFailed", "PromotionFailed")
+        else Wait(FOLLOWING, current.text)
+    )
 
 
-def hibernated(picture: Picture) -> Action | None:
+def stop_for_hibernation(view: ClusterView) -> Action | None:
     """Deletes the follower's Deployment while the cluster hibernates."""
-    found = picture.seen.following
-    return StopFollower(found.follower.uid) if found is not None and found.follower is not None else None
+    following = view.observed.following
+    return StopFollower(following.follower.uid) if following is not None and following.follower is not None else None
 
 
-def _plan(picture: Picture, found: Following) -> FollowerPlan | None:
+def _plan(view: ClusterView, following: Following) -> FollowerPlan | None:
     """Returns the desired configuration of the follower, or None if no follower should run."""
-    follow, state, view = picture.spec.follow, found.state, found.follower
-    present = view.plan if view is not None else None
+    follow, state, deployment = view.spec.follow, following.state, following.follower
+    present = deployment.plan if deployment is not None else None
     if state is None:
         return present  # the replication state is unknown, so change nothing
-    if not found.under_way:
+    if not following.in_progress:
         return None
     takes_over = state.phase is FollowPhase.TAKING_OVER
     if follow is None:
@@ -85,23 +89,23 @@ def _plan(picture: Picture, found: Following) -> FollowerPlan | None:
         return None
     if follow.promote and not takes_over:
         # Only the running pod has the rest of a snapshot that is being loaded, so it finishes that first.
-        return FollowerPlan(members=_members(picture, present), promote=state.phase is FollowPhase.FOLLOWING)
+        return FollowerPlan(members=_members(view, present), promote=state.phase is FollowPhase.FOLLOWING)
     failed = ""
-    if follow.cutover and not takes_over and view is not None:
-        failed = view.plan.failed
-        if view.plan.cutover and view.refusals >= TRIES:
-            failed = view.refusal or "it has not said why"
-    return FollowerPlan(takes_over or (follow.cutover and not failed), _members(picture, present), failed)
+    if follow.cutover and not takes_over and deployment is not None:
+        failed = deployment.plan.failed
+        if deployment.plan.cutover and deployment.failures >= MAX_CUTOVER_ATTEMPTS:
+            failed = deployment.last_failure or "it has not said why"
+    return FollowerPlan(takes_over or (follow.cutover and not failed), _members(view, present), failed)
 
 
-def _members(picture: Picture, present: FollowerPlan | None) -> tuple[int, ...]:
+def _members(view: ClusterView, present: FollowerPlan | None) -> tuple[int, ...]:
     """Returns the numbers of the members that the follower connects to.
 
     A change restarts the follower, so the list changes only when a listed member is gone and not when members are
     added. During a cutover, the list is kept as long as one listed member remains.
     """
-    there = tuple(m.number for m in picture.sound if m.entry.bound)
+    available = tuple(m.number for m in view.unmarked if m.entry.bound)
     if present is None or not present.members:
-        return there
-    left = [number in there for number in present.members]
-    return present.members if all(left) or (present.cutover and any(left)) else there
+        return available
+    remaining = [number in available for number in present.members]
+    return present.members if all(remaining) or (present.cutover and any(remaining)) else available

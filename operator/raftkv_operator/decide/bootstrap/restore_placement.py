@@ -18,8 +18,8 @@ from typing import Final
 
 from raftkv_operator.api.location import BackupLocation
 from raftkv_operator.api.preparation import Preparation
-from raftkv_operator.decide.actions.identity import WriteLatch
-from raftkv_operator.decide.cluster_view import Picture
+from raftkv_operator.decide.actions.identity import WriteIdentity
+from raftkv_operator.decide.cluster_view import ClusterView
 from raftkv_operator.decide.decisions import Action, Wait
 from raftkv_operator.decide.member_view import MemberView
 from raftkv_operator.decide.recovery.restore_in_place import source
@@ -34,25 +34,25 @@ _VOLUME_CONFLICTS = ("volume node affinity conflict", "PersistentVolume's node a
 """The scheduler's wording before and since Kubernetes 1.32."""
 
 
-def member_limit(picture: Picture) -> int:
+def member_limit(view: ClusterView) -> int:
     """Returns the maximum number of members that may exist now."""
-    restore, replicas = source(picture), picture.spec.replicas
-    if restore is None or not _pending(picture):
+    restore, replicas = source(view), view.spec.replicas
+    if restore is None or not _pending(view):
         return replicas
     if restore.location is None:
         return 0  # the RaftKVBackup may turn out to be on a claim
-    return len(_passed_over(picture)) + 1 if restore.location.claim_name else replicas
+    return len(_passed_over(view)) + 1 if restore.location.claim_name else replicas
 
 
-def placement(picture: Picture, member: MemberView) -> Preparation | None:
+def placement(view: ClusterView, member: MemberView) -> Preparation | None:
     """Returns the placement that adds the backup's volume to the future first member's pod. None for other members."""
-    location = _backup_on_claim(picture)
+    location = _backup_on_claim(view)
     if location is None:
         return None
-    candidates = [m.number for m in _candidates(picture)]
+    candidates = [m.number for m in _candidates(view)]
     chosen = (
-        picture.cluster_identity.first_member
-        if picture.cluster_identity.first_member in candidates
+        view.cluster_identity.first_member
+        if view.cluster_identity.first_member in candidates
         else next(iter(candidates), 0)
     )
     if member.number != chosen:
@@ -60,47 +60,47 @@ def placement(picture: Picture, member: MemberView) -> Preparation | None:
     return Preparation.placement(location.claim_name, tuple(location.volumes()))
 
 
-def passed_over(picture: Picture, member: MemberView) -> Preparation | None:
+def passed_over(view: ClusterView, member: MemberView) -> Preparation | None:
     """Returns the mark for a member whose disk is on another host than the backup's volume. None for other members."""
-    location = _backup_on_claim(picture)
+    location = _backup_on_claim(view)
     if location is None or member.set is None:
         return None
-    mark, marked = Preparation.passed_over(location.claim_name), _passed_over(picture)
+    mark, marked = Preparation.passed_over(location.claim_name), _passed_over(view)
     if member.number in marked:
         return mark
-    pod, restore = member.pod, source(picture)
+    pod, restore = member.pod, source(view)
     current = (restore.title if restore is not None else "", Preparation.placement(location.claim_name, ()).title)
     if pod is None or pod.preparation not in current:
         return None  # the pod was created for another backup
-    attempts_left = len(marked) + 1 < picture.spec.replicas + MAX_EXTRA_MEMBERS
-    return mark if attempts_left and unschedulable(picture, member) and _only_obstacle(picture, pod) else None
+    attempts_left = len(marked) + 1 < view.spec.replicas + MAX_EXTRA_MEMBERS
+    return mark if attempts_left and unschedulable(view, member) and _only_obstacle(view, pod) else None
 
 
-def change_first_member(picture: Picture) -> Action | None:
+def change_first_member(view: ClusterView) -> Action | None:
     """Chooses another first member, once the previous choice has shown that its disk was never restored (M2).
 
     The previous choice must report its empty disk from a pod that restores nothing. Its next pod must restore nothing
     either.
     """
-    cluster_identity = picture.cluster_identity
-    old = next((m for m in picture.present if m.number == cluster_identity.first_member), None)
-    if old is None or old.number not in _passed_over(picture) or picture.configuration is not None:
+    cluster_identity = view.cluster_identity
+    old = next((m for m in view.present if m.number == cluster_identity.first_member), None)
+    if old is None or old.number not in _passed_over(view) or view.configuration is not None:
         return None
     if not old.empty or old.pod is None or old.set is None or old.pod.preparation != old.set.preparation:
         return None
-    new = next((m for m in _candidates(picture) if m.entry.bound), None)
+    new = next((m for m in _candidates(view) if m.entry.bound), None)
     if new is None:
         return None
-    words = f"restoring on {new.name}, because the disk of {old.name} is on another host than the backup's volume"
-    return WriteLatch("ChangeFirstMember", replace(cluster_identity, first_member=new.number), words, new.name)
+    message = f"restoring on {new.name}, because the disk of {old.name} is on another host than the backup's volume"
+    return WriteIdentity("ChangeFirstMember", replace(cluster_identity, first_member=new.number), message, new.name)
 
 
-def unschedulable(picture: Picture, member: MemberView) -> Wait | None:
+def unschedulable(view: ClusterView, member: MemberView) -> Wait | None:
     """Returns a wait if a pod is unschedulable because its disk and the backup's volume are on different hosts."""
     pod, claim = member.pod, member.claim
-    if pod is None or pod.host or not pod.borrows or claim is None or not claim.volume:
+    if pod is None or pod.host or not pod.mounts_other_claim or claim is None or not claim.volume:
         return None
-    if not any(words in pod.held_up for words in _VOLUME_CONFLICTS):
+    if not any(message in pod.blocked_reason for message in _VOLUME_CONFLICTS):
         return None
     return Wait(
         "Preparing",
@@ -110,43 +110,43 @@ def unschedulable(picture: Picture, member: MemberView) -> Wait | None:
     )
 
 
-def _only_obstacle(picture: Picture, pod: PodView) -> bool:
+def _only_obstacle(view: ClusterView, pod: PodView) -> bool:
     """Returns whether the volume conflict concerns the member's own host.
 
     The scheduler also reports the conflict, for all other hosts, while a host that has both volumes is down or full.
     """
-    seen = picture.seen
-    host = seen.hosts.get(seen.disk_hosts.get(pod.number, pod.pinned_to))
-    if host is None or not host.usable or host.closed(picture.spec):
+    observed = view.observed
+    host = observed.hosts.get(observed.disk_hosts.get(pod.number, pod.pinned_to))
+    if host is None or not host.usable or host.closed(view.spec):
         return False
-    settled = host.since is None or seen.now - host.since >= _SCHEDULER_DELAY
-    return settled and not any(words in pod.held_up for words in _TEMPORARY_OBSTACLES)
+    settled = host.since is None or observed.now - host.since >= _SCHEDULER_DELAY
+    return settled and not any(message in pod.blocked_reason for message in _TEMPORARY_OBSTACLES)
 
 
-def _backup_on_claim(picture: Picture) -> BackupLocation | None:
+def _backup_on_claim(view: ClusterView) -> BackupLocation | None:
     """Returns the location of the backup if it is on a claim and has not been restored yet, otherwise None."""
-    restore = source(picture)
-    location = restore.location if restore is not None and _pending(picture) else None
+    restore = source(view)
+    location = restore.location if restore is not None and _pending(view) else None
     return location if location is not None and location.claim_name else None
 
 
-def _passed_over(picture: Picture) -> set[int]:
-    location = _backup_on_claim(picture)
+def _passed_over(view: ClusterView) -> set[int]:
+    location = _backup_on_claim(view)
     if location is None:
         return set()
     title = Preparation.passed_over(location.claim_name).title
-    return {m.number for m in picture.present if m.set is not None and m.set.preparation == title}
+    return {m.number for m in view.present if m.set is not None and m.set.preparation == title}
 
 
-def _candidates(picture: Picture) -> list[MemberView]:
-    marked = _passed_over(picture)
-    return [m for m in picture.present if m.number not in marked]
+def _candidates(view: ClusterView) -> list[MemberView]:
+    marked = _passed_over(view)
+    return [m for m in view.present if m.number not in marked]
 
 
-def _pending(picture: Picture) -> bool:
-    cluster_identity = picture.cluster_identity
+def _pending(view: ClusterView) -> bool:
+    cluster_identity = view.cluster_identity
     return (
         cluster_identity.phase == "Latched"
         and not cluster_identity.origin
-        and not any(m.carries_identity for m in picture.present)
+        and not any(m.runs_with_identity for m in view.present)
     )

@@ -15,59 +15,59 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from raftkv_operator.api import constants
-from raftkv_operator.decide.cluster_view import Picture
+from raftkv_operator.decide.cluster_view import ClusterView
 from raftkv_operator.decide.decisions import Wait
 from raftkv_operator.decide.member_view import MemberView
 from raftkv_operator.decide.membership.stop_safety import RESTART_TIMEOUT
-from raftkv_operator.decide.recovery.quorum_loss import refounding
+from raftkv_operator.decide.recovery.quorum_loss import recovery_preparation
 from raftkv_operator.observe.object_views import StatefulSetView
 
 
-def is_to_move(picture: Picture, member: MemberView) -> bool:
+def must_move(view: ClusterView, member: MemberView) -> bool:
     """Returns whether a member runs on a host in ``leaveHosts`` and another host can take it and its disk."""
     pod = member.pod
-    named = pod is not None and pod.host in picture.spec.leave_hosts
+    named = pod is not None and pod.host in view.spec.leave_hosts
     # A member that is down may have entries left in its log buffer. It must first recover on the buffer's host.
-    runs = member.node is not None or not picture.spec.log_buffer_path
-    return named and runs and bool(picture.seen.ways_out.get(member.number))
+    runs = member.node is not None or not view.spec.log_buffer_path
+    return named and runs and bool(view.observed.destinations.get(member.number))
 
 
-def is_free_to_spread(picture: Picture, member: MemberView, workload: StatefulSetView) -> bool:
+def is_free_to_spread(view: ClusterView, member: MemberView, workload: StatefulSetView) -> bool:
     """Returns whether a member's next pod may run on another host, because its own host runs a majority of the voters.
 
     No member is restarted for this. An unpinned member stays unpinned through an election and through its own restart.
     It is pinned again if it reports a missing log buffer on the new host, or does not come back.
     """
-    if picture.spec.anti_affinity == "Required":
+    if view.spec.anti_affinity == "Required":
         return False
-    lifted = bool(workload.host) and not workload.pinned_to
+    unpinned = bool(workload.host) and not workload.pinned_to
     if member.node is not None:
-        return member.number in picture.seen.can_spread if picture.configuration is not None else lifted
-    restarting = picture.seen.unready_for(member.number) <= RESTART_TIMEOUT
-    return lifted and restarting and not misses_buffer(member, workload.host)
+        return member.number in view.observed.can_spread if view.configuration is not None else unpinned
+    restarting = view.observed.unready_for(member.number) <= RESTART_TIMEOUT
+    return unpinned and restarting and not misses_buffer(member, workload.host)
 
 
-def is_to_be_left(picture: Picture, host: str) -> bool:
+def must_be_vacated(view: ClusterView, host: str) -> bool:
     """Returns whether a host should be vacated, because it accepts no new pods or is listed in ``leaveHosts``.
 
     Returns False for a lost host, because no member can return to it.
     """
-    view = picture.seen.hosts.get(host)
-    if view is None:
-        return host in picture.spec.leave_hosts
-    return view.usable and (bool(view.closed(picture.spec)) or host in picture.spec.leave_hosts)
+    host_view = view.observed.hosts.get(host)
+    if host_view is None:
+        return host in view.spec.leave_hosts
+    return host_view.usable and (bool(host_view.closed(view.spec)) or host in view.spec.leave_hosts)
 
 
-def is_bound_home(picture: Picture, member: MemberView, home: str, *, pinned: bool) -> bool:
+def stays_pinned(view: ClusterView, member: MemberView, home: str, *, pinned: bool) -> bool:
     """Returns whether a member that is down must stay pinned to its log buffer's host, which is being vacated.
 
     If that host (``home``) accepts no new pods, the member stays pinned only while no other host can take it. Otherwise
     an unpinned member stays unpinned until it reports a missing log buffer, which shows that its last shutdown was not
     clean.
     """
-    view = picture.seen.hosts.get(home)
-    if view is not None and view.closed(picture.spec):
-        return not picture.seen.ways_out.get(member.number)
+    host_view = view.observed.hosts.get(home)
+    if host_view is not None and host_view.closed(view.spec):
+        return not view.observed.destinations.get(member.number)
     return pinned or misses_buffer(member, home)
 
 
@@ -77,50 +77,52 @@ def misses_buffer(member: MemberView, home: str) -> bool:
     return pod is not None and pod.host not in ("", home) and pod.exit_code == constants.EXIT_ABSENT
 
 
-def held(picture: Picture) -> Iterator[Wait]:
+def blocked_moves(view: ClusterView) -> Iterator[Wait]:
     """Yields a wait, with the remedy, for each member that can neither leave its host nor continue to run on it."""
-    for member in picture.sound:
-        if member.number in picture.replaced:
+    for member in view.unmarked:
+        if member.number in view.replaced:
             continue
-        text = _held_by_host(picture, member) if member.node is None else _held_by_wish(picture, member)
+        text = _blocked_by_host(view, member) if member.node is None else _blocked_leave_request(view, member)
         if text:
             yield Wait("Move", text, member.name)
 
 
-def _held_by_host(picture: Picture, member: MemberView) -> str:
-    seen, name = picture.seen, member.name
-    local = seen.disk_hosts.get(member.number, "")
+def _blocked_by_host(view: ClusterView, member: MemberView) -> str:
+    observed, name = view.observed, member.name
+    local = observed.disk_hosts.get(member.number, "")
     home = local or (member.set.host if member.set is not None else "")
-    view = seen.hosts.get(home)
-    why = view.closed(picture.spec) if view is not None and view.usable else ""
-    if view is None or not why:
+    host_view = observed.hosts.get(home)
+    why = host_view.closed(view.spec) if host_view is not None and host_view.usable else ""
+    if host_view is None or not why:
         return ""
     waits = f"waiting for host {home}, which {why}"
-    back = f"kubectl uncordon {home} lets it go back" if view.cordoned else "it goes back when that is put right"
+    return_hint = (
+        f"kubectl uncordon {home} lets it go back" if host_view.cordoned else "it goes back when that is put right"
+    )
     # Suggest a replacement only if there is a leader. Without one it is impossible, and the quorum may need this disk.
-    abandoned = ""
+    replace_hint = ""
     if misses_buffer(member, home):
-        if picture.configuration is not None:
-            claim = picture.names.claim(member.number)
-            abandoned = f"; if that buffer is lost, kubectl delete pvc {claim} has another member take its place"
-        return f"{waits}: the log buffer of {name} there has what its disk has not. {back}{abandoned}"
+        if view.configuration is not None:
+            claim = view.names.claim(member.number)
+            replace_hint = f"; if that buffer is lost, kubectl delete pvc {claim} has another member take its place"
+        return f"{waits}: the log buffer of {name} there has what its disk has not. {return_hint}{replace_hint}"
     if local:
-        if picture.configuration is not None:
-            abandoned = f"; {home} in scheduling.leaveHosts has another member take its place"
-        return f"{waits}: the disk of {name} lies there. {back}{abandoned}"
-    if refounding(picture, member) is not None:
-        return f"{waits}: the log buffer of {name} there may have what its disk has not. {back}"
-    return "" if seen.ways_out.get(member.number) else f"{waits}, or for another one that could take {name}"
+        if view.configuration is not None:
+            replace_hint = f"; {home} in scheduling.leaveHosts has another member take its place"
+        return f"{waits}: the disk of {name} lies there. {return_hint}{replace_hint}"
+    if recovery_preparation(view, member) is not None:
+        return f"{waits}: the log buffer of {name} there may have what its disk has not. {return_hint}"
+    return "" if observed.destinations.get(member.number) else f"{waits}, or for another one that could take {name}"
 
 
-def _held_by_wish(picture: Picture, member: MemberView) -> str:
+def _blocked_leave_request(view: ClusterView, member: MemberView) -> str:
     pod, number = member.pod, member.number
-    if pod is None or pod.host not in picture.spec.leave_hosts or picture.seen.disk_hosts.get(number) == pod.host:
+    if pod is None or pod.host not in view.spec.leave_hosts or view.observed.disk_hosts.get(number) == pod.host:
         return ""
-    ways_out = picture.seen.ways_out.get(number)
-    if ways_out is None:
+    destinations = view.observed.destinations.get(number)
+    if destinations is None:
         return (
             f"{member.name} stays on host {pod.host}, which scheduling.leaveHosts names: the operator may not read "
             f"Nodes and volumes, and does not know where else its disk can be used"
         )
-    return "" if ways_out else f"a host is needed for {member.name}, which is to leave host {pod.host}"
+    return "" if destinations else f"a host is needed for {member.name}, which is to leave host {pod.host}"

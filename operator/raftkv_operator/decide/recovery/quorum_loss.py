@@ -40,72 +40,72 @@ from raftkv_operator.api import constants
 from raftkv_operator.api.preparation import Preparation
 from raftkv_operator.api.recovery import Recovery
 from raftkv_operator.api.types import MemberIdentity, hex_id
-from raftkv_operator.decide.actions.identity import WriteLatch
+from raftkv_operator.decide.actions.identity import WriteIdentity
 from raftkv_operator.decide.actions.objects import NoteRecovery, UpdateStatefulSet
 from raftkv_operator.decide.bootstrap.from_backup import next_steps
-from raftkv_operator.decide.bootstrap.new_cluster import stamp_claim
-from raftkv_operator.decide.cluster_view import Picture
-from raftkv_operator.decide.decisions import Action, Answer, Stall, Wait
+from raftkv_operator.decide.bootstrap.new_cluster import annotate_claim
+from raftkv_operator.decide.cluster_view import ClusterView
+from raftkv_operator.decide.decisions import Action, RuleResult, Stall, Wait
 from raftkv_operator.decide.member_view import MemberView
-from raftkv_operator.decide.membership.evidence import ELECTION
+from raftkv_operator.decide.membership.evidence import ELECTION_GRACE_PERIOD
 from raftkv_operator.decide.recovery import restore_in_place
-from raftkv_operator.decide.recovery.stuck_pods import hangs, is_off, way_on
+from raftkv_operator.decide.recovery.stuck_pods import is_stuck, is_switched_off, remedy_for
 from raftkv_operator.observe.object_views import ClaimView, PodView
 
-_OTHER_PLACE: Final = "the data folder belongs to cluster "
+_COPIED_DISK: Final = "the data folder belongs to cluster "
 """Text in the exit message of a member whose disk was copied under another cluster name."""
 
 
-def wanted(picture: Picture) -> bool:
+def is_requested(view: ClusterView) -> bool:
     """Returns whether ``spec.recovery`` requests that this cluster be abandoned now, and has not been declined."""
-    wish, cluster_identity = picture.spec.recovery, picture.cluster_identity
-    if wish is None or wish.origin == cluster_identity.declined or cluster_identity.awaiting_first_start:
+    request, cluster_identity = view.spec.recovery, view.cluster_identity
+    if request is None or request.origin == cluster_identity.declined or cluster_identity.awaiting_first_start:
         return False
-    if wish.cluster_id != cluster_identity.cluster_id:
-        return _unfounded(picture) and wish.member not in ("", picture.names.member(cluster_identity.first_member))
-    if restore_in_place.wished(picture) is not None:
+    if request.cluster_id != cluster_identity.cluster_id:
+        return _successor_pending(view) and request.member not in ("", view.names.member(cluster_identity.first_member))
+    if restore_in_place.requested(view) is not None:
         return cluster_identity.restoring_in_place
     return cluster_identity.phase == "Opened" or bool(
         cluster_identity.abandoned
     )  # A cluster that never opened has acknowledged no writes.
 
 
-def _unfounded(picture: Picture) -> bool:
+def _successor_pending(view: ClusterView) -> bool:
     """Returns whether the cluster in ``spec.recovery`` is abandoned, but its successor has not been created yet."""
-    wish, cluster_identity = picture.spec.recovery, picture.cluster_identity
-    abandoned = wish is not None and wish.cluster_id == cluster_identity.abandoned
+    request, cluster_identity = view.spec.recovery, view.cluster_identity
+    abandoned = request is not None and request.cluster_id == cluster_identity.abandoned
     return abandoned and cluster_identity.phase == "Opened" and not cluster_identity.origin
 
 
-def decline(picture: Picture) -> Action | None:
+def decline(view: ClusterView) -> Action | None:
     """Records that ``spec.recovery`` is declined because the cluster has a leader."""
-    wish = picture.spec.recovery
-    if wish is None or wish.back_to is not None or picture.configuration is None:
+    request = view.spec.recovery
+    if request is None or request.back_to is not None or view.configuration is None:
         return None
-    words = (
+    message = (
         "spec.recovery is declined, since a leader answers: remove it, and write it again if the quorum is ever lost; "
         "a cluster that is well goes back by spec.recovery.backTo"
     )
-    return WriteLatch("DeclineRecovery", replace(picture.cluster_identity, declined=wish.origin), words)
+    return WriteIdentity("DeclineRecovery", replace(view.cluster_identity, declined=request.origin), message)
 
 
-def _stands(picture: Picture) -> bool:
+def _declined_in_spec(view: ClusterView) -> bool:
     """Returns whether the declined recovery request is still in the spec."""
-    wish, cluster_identity = picture.spec.recovery, picture.cluster_identity
-    return bool(cluster_identity.declined) and wish is not None and wish.origin == cluster_identity.declined
+    request, cluster_identity = view.spec.recovery, view.cluster_identity
+    return bool(cluster_identity.declined) and request is not None and request.origin == cluster_identity.declined
 
 
-def note(picture: Picture) -> Action | None:
+def record_outcome(view: ClusterView) -> Action | None:
     """Records the outcome of a recovery request on the claims, so that it survives the loss of the status.
 
     A claim records that the request was declined, or that the claim's cluster was abandoned. This includes a cluster
     that was abandoned because the user returned to the cluster that it had superseded. Without the mark, its disks
     could be adopted as the current cluster, with stale data.
     """
-    cluster_identity = picture.cluster_identity
-    declined = cluster_identity.declined if _stands(picture) else ""
-    for number, claim in sorted(picture.seen.claims.items()):
-        if claim.deleting or not claim.stamped:
+    cluster_identity = view.cluster_identity
+    declined = cluster_identity.declined if _declined_in_spec(view) else ""
+    for number, claim in sorted(view.observed.claims.items()):
+        if claim.deleting or not claim.annotated:
             continue
         abandoned = 0
         if claim.cluster_id != cluster_identity.cluster_id:
@@ -116,70 +116,70 @@ def note(picture: Picture) -> Action | None:
             if cluster_identity.member(number) is not None or not gone:
                 continue
             abandoned = claim.cluster_id
-        wished = ("" if abandoned else declined, bool(abandoned))
-        if (claim.declined, claim.abandoned) != wished:
-            return NoteRecovery(number, picture.names.member(number), claim.uid, wished[0], abandoned)
+        requested = ("" if abandoned else declined, bool(abandoned))
+        if (claim.declined, claim.abandoned) != requested:
+            return NoteRecovery(number, view.names.member(number), claim.uid, requested[0], abandoned)
     return None
 
 
-def tried(picture: Picture) -> Action | None:
+def record_first_start(view: ClusterView) -> Action | None:
     """Clears the ``awaiting_first_start`` flag once the members of an adopted cluster have run.
 
     They have run if there is a leader, or if a member has been running without one for longer than an election takes.
     Members that refuse to start on a copied disk never run, so they are not awaited.
     """
-    if not picture.cluster_identity.awaiting_first_start:
+    if not view.cluster_identity.awaiting_first_start:
         return None
-    ran = picture.configuration is not None or (picture.unled and any(_ran(picture, one) for one in picture.members))
-    if not ran and not any(map(_is_copy, picture.members)):
+    ran = view.configuration is not None or (view.leaderless and any(_ran(view, one) for one in view.members))
+    if not ran and not any(map(_is_copy, view.members)):
         return None
-    return WriteLatch(
+    return WriteIdentity(
         "NoteTried",
-        replace(picture.cluster_identity, awaiting_first_start=False),
+        replace(view.cluster_identity, awaiting_first_start=False),
         "the members that were adopted have run",
     )
 
 
-def _ran(picture: Picture, member: MemberView) -> bool:
+def _ran(view: ClusterView, member: MemberView) -> bool:
     since = member.pod.started if member.pod is not None else None
-    return member.carries_identity and since is not None and picture.seen.now - since > ELECTION
+    return member.runs_with_identity and since is not None and view.observed.now - since > ELECTION_GRACE_PERIOD
 
 
 def _is_copy(member: MemberView) -> bool:
-    said = (member.pod.exit_message if member.pod is not None else "", member.set.halted if member.set else "")
-    return any(_OTHER_PLACE in one for one in said)
+    reported = (member.pod.exit_message if member.pod is not None else "", member.set.halted if member.set else "")
+    return any(_COPIED_DISK in one for one in reported)
 
 
-def forget_declined(picture: Picture) -> Action | None:
+def clear_declined(view: ClusterView) -> Action | None:
     """Clears the record of a declined request once it is removed from the spec, so that it can be made again.
 
-    ``note`` has already cleared the record on the claims by then.
+    ``record_outcome`` has already cleared the record on the claims by then.
     """
-    cluster_identity = picture.cluster_identity
-    if not cluster_identity.declined or _stands(picture):
+    cluster_identity = view.cluster_identity
+    if not cluster_identity.declined or _declined_in_spec(view):
         return None
-    return WriteLatch("ForgetDeclined", replace(cluster_identity, declined=""), "spec.recovery may be given anew")
+    return WriteIdentity("ForgetDeclined", replace(cluster_identity, declined=""), "spec.recovery may be given anew")
 
 
-def give_up(picture: Picture) -> Iterator[Answer]:
+def abandon(view: ClusterView) -> Iterator[RuleResult]:
     """Yields the results of the first unfinished step in abandoning the cluster.
 
     A step runs only when the previous step yields nothing. Otherwise its action would take precedence over a wait of
     the previous step.
     """
-    for step in (_doubt, _stop, _stopped, _begin):
-        found = list(step(picture))
+    for step in (_check_preconditions, _stop, _await_stopped, _issue_successor):
+        found = list(step(view))
         if found:
             yield from found
             return
 
 
-def _stop(picture: Picture) -> Iterator[Answer]:
-    for number, workload in sorted(picture.seen.sets.items()):
-        if workload.replicas and workload.owner_uid == picture.seen.uid and not workload.deleting:
+def _stop(view: ClusterView) -> Iterator[RuleResult]:
+    for number, workload in sorted(view.observed.sets.items()):
+        if workload.replicas and workload.owner_uid == view.observed.uid and not workload.deleting:
             yield UpdateStatefulSet(
                 number,
-                picture.names.member(number),
+                view.names.member(number),
                 workload.resource_version,
                 0,
                 workload.host,
@@ -189,47 +189,47 @@ def _stop(picture: Picture) -> Iterator[Answer]:
             )
 
 
-def _doubt(picture: Picture) -> Iterator[Answer]:
+def _check_preconditions(view: ClusterView) -> Iterator[RuleResult]:
     """Yields a result if the observed state does not allow the cluster to be abandoned now."""
-    wish = picture.spec.recovery
-    assert wish is not None
-    promised = picture.cluster_identity.phase == "Opened" and not _unfounded(picture)
-    if wish.back_to is not None and promised:
-        doubt = restore_in_place.doubt(picture, wish)
-        yield from (doubt,) if doubt is not None else ()
+    request = view.spec.recovery
+    assert request is not None
+    has_served = view.cluster_identity.phase == "Opened" and not _successor_pending(view)
+    if request.back_to is not None and has_served:
+        cancellation = restore_in_place.cancellation(view, request)
+        yield from (cancellation,) if cancellation is not None else ()
         return
-    impossible = _impossible(picture, wish)
+    impossible = _impossible(view, request)
     if impossible:
         yield Stall("RecoveryImpossible", f"nothing was given up: {impossible}")
         return
-    if not promised:
+    if not has_served:
         return
-    serving = next((m for m in picture.members if m.pod is not None and m.pod.ready), None)
-    if not picture.unled or serving is not None:
-        sure = f"{serving.name} says that it is served" if serving is not None else "it may only be electing one"
-        yield Wait("Recovery", f"waiting to be sure that the cluster has no leader: {sure}")
+    serving = next((m for m in view.members if m.pod is not None and m.pod.ready), None)
+    if not view.leaderless or serving is not None:
+        evidence = f"{serving.name} says that it is served" if serving is not None else "it may only be electing one"
+        yield Wait("Recovery", f"waiting to be sure that the cluster has no leader: {evidence}")
 
 
-def _impossible(picture: Picture, wish: Recovery) -> str:
+def _impossible(view: ClusterView, request: Recovery) -> str:
     """Returns the reason why the requested member or backup cannot be used for the recovery. Empty if it can."""
-    if wish.back_to is not None:
-        return restore_in_place.lacking(wish.back_to)
-    if not wish.member:
-        lacks = picture.spec.restore is None
-        return "spec.recovery names no member, and spec.bootstrap.restore no backup" if lacks else ""
-    claim = _chosen(picture)
+    if request.back_to is not None:
+        return restore_in_place.unavailable_reason(request.back_to)
+    if not request.member:
+        missing = view.spec.restore is None
+        return "spec.recovery names no member, and spec.bootstrap.restore no backup" if missing else ""
+    claim = _chosen(view)
     if claim is None:
-        names = ", ".join(picture.names.member(one.number) for one in _disks(picture))
-        return f"spec.recovery names {wish.member}, and members whose disk is there are {names or 'none'}"
+        names = ", ".join(view.names.member(one.number) for one in _disks(view))
+        return f"spec.recovery names {request.member}, and members whose disk is there are {names or 'none'}"
     if claim.deleting:
-        return f"the claim of {wish.member} is being deleted, and its disk would go with its pod"
+        return f"the claim of {request.member} is being deleted, and its disk would go with its pod"
     return ""
 
 
-def _disks(picture: Picture) -> list[ClaimView]:
+def _disks(view: ClusterView) -> list[ClaimView]:
     """Returns the claims of the cluster named in ``spec.recovery``, without retained claims of its removed members."""
-    wish, cluster_identity = picture.spec.recovery, picture.cluster_identity
-    found = [one for _, one in sorted(picture.seen.claims.items()) if wish and one.cluster_id == wish.cluster_id]
+    request, cluster_identity = view.spec.recovery, view.cluster_identity
+    found = [one for _, one in sorted(view.observed.claims.items()) if request and one.cluster_id == request.cluster_id]
     members = {entry.member_id for entry in cluster_identity.members}
     return [
         one
@@ -238,46 +238,46 @@ def _disks(picture: Picture) -> list[ClaimView]:
     ]
 
 
-def _chosen(picture: Picture) -> ClaimView | None:
-    wish = picture.spec.recovery
-    return next((one for one in _disks(picture) if wish and wish.member == picture.names.member(one.number)), None)
+def _chosen(view: ClusterView) -> ClaimView | None:
+    request = view.spec.recovery
+    return next((one for one in _disks(view) if request and request.member == view.names.member(one.number)), None)
 
 
-def _stopped(picture: Picture) -> Iterator[Answer]:
+def _await_stopped(view: ClusterView) -> Iterator[RuleResult]:
     """Waits until no member of the old cluster can run any more."""
-    wish = picture.spec.recovery
-    assert wish is not None
-    for number, pod in sorted(picture.seen.pods.items()):
-        name = picture.names.member(number)
-        is_chosen = name == wish.member
-        if not is_chosen and pod.deleting and is_off(picture, wish, pod):
+    request = view.spec.recovery
+    assert request is not None
+    for number, pod in sorted(view.observed.pods.items()):
+        name = view.names.member(number)
+        is_chosen = name == request.member
+        if not is_chosen and pod.deleting and is_switched_off(view, request, pod):
             continue
-        yield Wait("Recovery", f"waiting for {name} to stop{_way_on(picture, pod, is_chosen)}", name)
-    for workload in picture.seen.sets.values():
-        if not workload.heeded:
+        yield Wait("Recovery", f"waiting for {name} to stop{_stuck_hint(view, pod, is_chosen)}", name)
+    for workload in view.observed.sets.values():
+        if not workload.generation_observed:
             yield Wait("Recovery", f"waiting for Kubernetes to take note that {workload.name} is to have no pod")
 
 
-def _way_on(picture: Picture, pod: PodView, is_chosen: bool) -> str:
-    if not hangs(picture, pod):
+def _stuck_hint(view: ClusterView, pod: PodView, is_chosen: bool) -> str:
+    if not is_stuck(view, pod):
         return ""
     if is_chosen:
         return f": host {pod.host} does not answer; if it is switched off, kubectl delete pod {pod.name} --force"
-    return f": {way_on(pod)}"
+    return f": {remedy_for(pod)}"
 
 
-def _begin(picture: Picture) -> Iterator[Answer]:
+def _issue_successor(view: ClusterView) -> Iterator[RuleResult]:
     """Yields the single write of the cluster identity that abandons the old cluster and issues the new IDs."""
-    cluster_identity, wish, chosen = picture.cluster_identity, picture.spec.recovery, _chosen(picture)
-    assert wish is not None
-    restore = wish.back_to or picture.spec.restore
+    cluster_identity, request, chosen = view.cluster_identity, view.spec.recovery, _chosen(view)
+    assert request is not None
+    restore = request.back_to or view.spec.restore
     saved = (
-        wish.back_to is not None or cluster_identity.phase == "Latched"
+        request.back_to is not None or cluster_identity.phase == "Latched"
     )  # a cluster that never opened has served nothing
-    known = {cluster_identity.cluster_id, *cluster_identity.superseded, *(m.entry.member_id for m in picture.members)}
-    cluster_id, member_id, *disk = [one for one in picture.seen.fresh_ids if one not in known][:4]
+    known = {cluster_identity.cluster_id, *cluster_identity.superseded, *(m.entry.member_id for m in view.members)}
+    cluster_id, member_id, *disk = [one for one in view.observed.fresh_ids if one not in known][:4]
     first_member = (MemberIdentity(chosen.number, member_id, "".join(map(hex_id, disk))),) if chosen is not None else ()
-    anew = replace(
+    successor_identity = replace(
         cluster_identity,
         cluster_id=cluster_id,
         phase="Opened" if first_member else "Latched",
@@ -285,59 +285,61 @@ def _begin(picture: Picture) -> Iterator[Answer]:
         members=first_member,
         hibernated=False,
         origin="",
-        abandoned=wish.cluster_id,
+        abandoned=request.cluster_id,
         declined="",
-        restoring_in_place=wish.back_to is not None,
+        restoring_in_place=request.back_to is not None,
         last_backup=cluster_identity.last_backup if saved else "",
         last_revision=cluster_identity.last_revision if saved else 0,
         revision_steps=next_steps(cluster_identity),
-        clients=picture.spec.stage.clients if picture.spec.tls is not None else "",
+        clients=view.spec.stage.clients if view.spec.tls is not None else "",
         superseded=(*cluster_identity.superseded, cluster_identity.cluster_id),
     )
-    data = f"what {wish.member} has" if chosen is not None else restore.title if restore is not None else "nothing"
-    words = (
+    data = f"what {request.member} has" if chosen is not None else restore.title if restore is not None else "nothing"
+    message = (
         f"giving up cluster {hex_id(cluster_identity.cluster_id)}: {hex_id(cluster_id)} goes on with {data}, "
         "and all other disks "
         "are kept"
     )
-    if anew.last_backup:
-        words += f"; all that there was is in the last backup {anew.last_backup}"
-    yield WriteLatch("RecoverCluster", anew, words, wish.member)
+    if successor_identity.last_backup:
+        message += f"; all that there was is in the last backup {successor_identity.last_backup}"
+    yield WriteIdentity("RecoverCluster", successor_identity, message, request.member)
 
 
-RULES: Final = (decline, give_up)
+RULES: Final = (decline, abandon)
 
 
-def _founder(picture: Picture) -> MemberView | None:
+def _first_member(view: ClusterView) -> MemberView | None:
     """Returns the member from whose disk the recovered cluster is being created, or None if none is pending."""
-    cluster_identity = picture.cluster_identity
+    cluster_identity = view.cluster_identity
     if not cluster_identity.abandoned or cluster_identity.origin or cluster_identity.phase != "Opened":
         return None
-    return next((m for m in picture.members if m.number == cluster_identity.first_member), None)
+    return next((m for m in view.members if m.number == cluster_identity.first_member), None)
 
 
-def stamp(picture: Picture) -> Action | None:
+def annotate_first_claim(view: ClusterView) -> Action | None:
     """Records the new identity on the chosen member's claim, before the disk receives it (M3)."""
-    first_member = _founder(picture)
-    if first_member is None or first_member.claim is None or first_member.stamped:
+    first_member = _first_member(view)
+    if first_member is None or first_member.claim is None or first_member.annotated:
         return None
-    return stamp_claim(picture, first_member, first_member.claim)
+    return annotate_claim(view, first_member, first_member.claim)
 
 
-def refounding(picture: Picture, member: MemberView) -> Preparation | None:
+def recovery_preparation(view: ClusterView, member: MemberView) -> Preparation | None:
     """Returns the preparation that creates the new cluster from the chosen disk. None for any other member.
 
     It applies from the moment the new identity is written, so no pod can start on that disk without it.
     """
-    first_member, spec, cluster_identity = _founder(picture), picture.spec, picture.cluster_identity
-    if first_member is None or member.number != first_member.number or first_member.carries_identity:
+    first_member, spec, cluster_identity = _first_member(view), view.spec, view.cluster_identity
+    if first_member is None or member.number != first_member.number or first_member.runs_with_identity:
         return None
-    issued = picture.identity(member)
+    issued = view.identity(member)
     ids = (
         f"from={hex_id(cluster_identity.abandoned)},cluster={hex_id(issued.cluster_id)},member={hex_id(issued.member_id)},"
         f"disk={issued.disk_uuid}"
     )
-    ring = (f"--adr-path={constants.LOG_BUFFER_DIR}", f"--adr-size={spec.ring_size}") if spec.log_buffer_path else ()
+    log_buffer = (
+        (f"--adr-path={constants.LOG_BUFFER_DIR}", f"--adr-size={spec.ring_size}") if spec.log_buffer_path else ()
+    )
     quota = (f"--quota-backend-bytes={spec.quota_bytes}",) if spec.quota_bytes else ()
     return Preparation(
         title=f"the data of cluster {hex_id(cluster_identity.abandoned)}",
@@ -349,13 +351,13 @@ def refounding(picture: Picture, member: MemberView) -> Preparation | None:
             f"--name={issued.name}",
             f"--number={issued.number}",
             "--host-name=$(NODE_NAME)",
-            f"--namespace={picture.seen.namespace}",
-            f"--cluster-name={picture.seen.name}",
+            f"--namespace={view.observed.namespace}",
+            f"--cluster-name={view.observed.name}",
             f"--data-dir={constants.DATA_DIR}",
             f"--minimum-durability={spec.minimum_durability}",
             f"--initial-advertise-peer-urls={issued.peer_url}",
             f"--advertise-client-urls={','.join(issued.client_urls)}",
-            *ring,
+            *log_buffer,
             *quota,
         ),
         environment=({"name": "NODE_NAME", "valueFrom": {"fieldRef": {"fieldPath": "spec.nodeName"}}},),

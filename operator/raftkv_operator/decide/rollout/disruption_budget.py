@@ -14,47 +14,47 @@ from datetime import timedelta
 from typing import Final
 
 from raftkv_operator.decide.actions.objects import AllowEvictions, UpdateStatefulSet
-from raftkv_operator.decide.cluster_view import Picture
-from raftkv_operator.decide.decisions import Action, Answer
+from raftkv_operator.decide.cluster_view import ClusterView
+from raftkv_operator.decide.decisions import Action, RuleResult
 from raftkv_operator.decide.member_view import MemberView
-from raftkv_operator.decide.membership.evidence import vanishing
+from raftkv_operator.decide.membership.evidence import disk_being_deleted
 
 RESTARTING: Final = timedelta(seconds=10)
 """Time allowed for an evicted pod to be re-created. A member that has no pod for longer counts as stopped."""
 
 
-def voter_stopped(picture: Picture) -> bool:
+def voter_stopped(view: ClusterView) -> bool:
     """Returns whether a possible voter is stopped, or would lose its disk if its pod terminated (J8)."""
-    return any(_counts(picture, m) and (_stopped(picture, m) or vanishing(m)) for m in picture.present)
+    return any(_counts(view, m) and (_stopped(view, m) or disk_being_deleted(m)) for m in view.present)
 
 
-def hold(picture: Picture) -> Action | None:
+def hold(view: ClusterView) -> Action | None:
     """Blocks evictions while a voter is stopped."""
-    return AllowEvictions(0) if picture.seen.evictions and voter_stopped(picture) else None
+    return AllowEvictions(0) if view.observed.evictions and voter_stopped(view) else None
 
 
-def release(picture: Picture) -> Action | None:
+def release(view: ClusterView) -> Action | None:
     """Allows one eviction at a time again when no voter is stopped.
 
     This rule runs before the restart rules, because a restart requires an eviction.
     """
-    return AllowEvictions(1) if picture.seen.evictions == 0 and not voter_stopped(picture) else None
+    return AllowEvictions(1) if view.observed.evictions == 0 and not voter_stopped(view) else None
 
 
-def first_hold(picture: Picture, answer: Answer) -> Iterator[Answer]:
-    """Yields ``answer``. If it stops a voter, first yields an action that blocks evictions."""
-    if isinstance(answer, UpdateStatefulSet) and not answer.replicas and picture.seen.evictions:
-        member = next((m for m in picture.present if m.number == answer.number), None)
-        if member is not None and member.set is not None and member.set.replicas and _counts(picture, member):
+def block_evictions_first(view: ClusterView, result: RuleResult) -> Iterator[RuleResult]:
+    """Yields ``result``. If it stops a voter, first yields an action that blocks evictions."""
+    if isinstance(result, UpdateStatefulSet) and not result.replicas and view.observed.evictions:
+        member = next((m for m in view.present if m.number == result.number), None)
+        if member is not None and member.set is not None and member.set.replicas and _counts(view, member):
             yield AllowEvictions(0)
-    yield answer
+    yield result
 
 
-def _counts(picture: Picture, member: MemberView) -> bool:
+def _counts(view: ClusterView, member: MemberView) -> bool:
     """Returns whether the cluster is open to clients and its quorum may depend on this member."""
-    return picture.cluster_identity.phase == "Opened" and picture.may_vote(member)
+    return view.cluster_identity.phase == "Opened" and view.may_vote(member)
 
 
-def _stopped(picture: Picture, member: MemberView) -> bool:
-    wished = member.set is not None and member.set.replicas
-    return member.pod is None and (not wished or picture.seen.unready_for(member.number) > RESTARTING)
+def _stopped(view: ClusterView, member: MemberView) -> bool:
+    desired = member.set is not None and member.set.replicas
+    return member.pod is None and (not desired or view.observed.unready_for(member.number) > RESTARTING)

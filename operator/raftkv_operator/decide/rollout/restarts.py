@@ -8,57 +8,57 @@ from typing import Final
 from raftkv_operator.api import constants
 from raftkv_operator.api.template import Template
 from raftkv_operator.decide.actions.admin import MoveLeader
-from raftkv_operator.decide.actions.objects import RestartMember, TicketWish
-from raftkv_operator.decide.cluster_view import Picture
-from raftkv_operator.decide.decisions import Action, Answer, Stall, Wait
+from raftkv_operator.decide.actions.objects import RestartMember, TicketRequest
+from raftkv_operator.decide.cluster_view import ClusterView
+from raftkv_operator.decide.decisions import Action, RuleResult, Stall, Wait
 from raftkv_operator.decide.member_view import MemberView, may_lead, votes
-from raftkv_operator.decide.membership.relocation import is_to_move
-from raftkv_operator.decide.membership.stop_safety import objection
-from raftkv_operator.decide.rollout.versions import refusal
+from raftkv_operator.decide.membership.relocation import must_move
+from raftkv_operator.decide.membership.stop_safety import stop_objection
+from raftkv_operator.decide.rollout.versions import rejection
 from raftkv_operator.observe.object_views import PodView
 
-KEPT_OUT: Final = "existing pods anti-affinity"
+ANTI_AFFINITY_MESSAGE: Final = "existing pods anti-affinity"
 """Text in the scheduler's message for a host on which an existing pod's anti-affinity excludes the new pod."""
 
 
-def revive(picture: Picture) -> Iterator[Action]:
+def revive(view: ClusterView) -> Iterator[Action]:
     """Restarts outdated members that are down, because the current template may fix them."""
-    for member in _outdated(picture):
-        if member.pod is not None and not member.pod.deleting and _dead(member, picture.configuration is not None):
+    for member in _outdated(view):
+        if member.pod is not None and not member.pod.deleting and _is_down(member, view.configuration is not None):
             yield _restart(member, "it does not run", None)
-    yield from _reschedule(picture)
+    yield from _reschedule(view)
 
 
-def _reschedule(picture: Picture) -> Iterator[Action]:
+def _reschedule(view: ClusterView) -> Iterator[Action]:
     """Re-creates Pending pods that another pod's anti-affinity excluded, once a host has a newer pod that admits them.
 
     The scheduler may not retry such a pod for five minutes.
     """
-    pods = [m.pod for m in picture.sound if m.pod is not None]
-    admitting = [pod.created for pod in pods if pod.host and not pod.keeps_apart and pod.created is not None]
-    for member in picture.sound:
+    pods = [m.pod for m in view.unmarked if m.pod is not None]
+    admitting = [pod.created for pod in pods if pod.host and not pod.requires_own_host and pod.created is not None]
+    for member in view.unmarked:
         pod = member.pod
-        if pod is None or pod.created is None or pod.deleting or not _is_kept_out(member, picture.seen.template):
+        if pod is None or pod.created is None or pod.deleting or not _is_kept_out(member, view.observed.template):
             continue
-        if any(created > pod.created for created in admitting) and not objection(picture, member, pause=True):
+        if any(created > pod.created for created in admitting) and not stop_objection(view, member, pause=True):
             yield _restart(member, "its pod is Pending, and a host now admits it", None)
 
 
-def restart(picture: Picture) -> Answer | None:
+def restart(view: ClusterView) -> RuleResult | None:
     """Restarts the next live member that has an outdated template: standbys first, then followers, and the leader last.
 
     A live member restarts only if all other members are ready and caught up, and a quorum of live voters remains
     without it. The leader checks this again immediately before the restart (M11). A sole voter also restarts, because
     the change implies that pause. No member restarts while the version in the spec is too old to start.
     """
-    refused = refusal(picture)
-    if refused is not None:
-        return refused
-    old = _outdated(picture)
-    return _restart_live(picture, old) if old else None
+    rejected = rejection(view)
+    if rejected is not None:
+        return rejected
+    old = _outdated(view)
+    return _restart_live(view, old) if old else None
 
 
-def _outdated(picture: Picture) -> list[MemberView]:
+def _outdated(view: ClusterView) -> list[MemberView]:
     """Returns the members whose pods must be re-created from the current template or on another host.
 
     A member whose disk would be deleted with its pod is excluded, and keeps its configuration until it is replaced
@@ -66,130 +66,147 @@ def _outdated(picture: Picture) -> list[MemberView]:
     """
     return [
         m
-        for m in picture.sound
+        for m in view.unmarked
         if m.pod is not None
         and m.set is not None
-        and m.set.template == picture.seen.template
-        and (picture.seen.template.outdates(m.pod.template) or _leaves(picture, m) or _cannot_pull(picture, m.pod))
-        and not objection(picture, m, pause=True)
+        and m.set.template == view.observed.template
+        and (view.observed.template.outdates(m.pod.template) or _leaves(view, m) or _cannot_pull(view, m.pod))
+        and not stop_objection(view, m, pause=True)
     ]
 
 
-def _cannot_pull(picture: Picture, pod: PodView) -> bool:
+def _cannot_pull(view: ClusterView, pod: PodView) -> bool:
     """Returns whether a pod is blocked from starting, and the current template has different image pull Secrets."""
-    return bool(pod.held_up) and not pod.running and pod.template.pull_secrets != picture.seen.template.pull_secrets
-
-
-def _leaves(picture: Picture, member: MemberView) -> bool:
-    """Returns whether a member should leave its host and is unpinned, so that its next pod would run elsewhere."""
-    return member.set is not None and not member.set.pinned_to and is_to_move(picture, member)
-
-
-def _restart_live(picture: Picture, old: list[MemberView]) -> Answer:
-    conf, leader = picture.configuration, picture.leader
-    names = ", ".join(m.name for m in old)
-    moves = all(not picture.seen.template.outdates(m.pod.template) for m in old if m.pod is not None)
-    aim = "move to another host" if moves else "restart with the new configuration"
-    waiting = _by_request(picture, old) or Wait(
-        "Restart", f"waiting until all other members are well to {aim}: {names}"
+    return (
+        bool(pod.blocked_reason)
+        and not pod.running
+        and pod.template.pull_secrets != view.observed.template.pull_secrets
     )
-    if conf is None or conf.changing or leader is None or any(m.removed for m in picture.members):
+
+
+def _leaves(view: ClusterView, member: MemberView) -> bool:
+    """Returns whether a member should leave its host and is unpinned, so that its next pod would run elsewhere."""
+    return member.set is not None and not member.set.pinned_to and must_move(view, member)
+
+
+def _restart_live(view: ClusterView, old: list[MemberView]) -> RuleResult:
+    conf, leader = view.configuration, view.leader
+    names = ", ".join(m.name for m in old)
+    moves = all(not view.observed.template.outdates(m.pod.template) for m in old if m.pod is not None)
+    purpose = "move to another host" if moves else "restart with the new configuration"
+    waiting = _restart_on_approval(view, old) or Wait(
+        "Restart", f"waiting until all other members are well to {purpose}: {names}"
+    )
+    if conf is None or conf.changing or leader is None or any(m.removed for m in view.members):
         return waiting
     order = sorted(old, key=lambda m: (m.number == leader.number, votes(m), -m.number))
     member = order[0]
-    others = [m for m in picture.sound if m.number != member.number and not _can_wait(picture, m)]
-    if not all(_well(m) for m in others) or (member.pod is not None and member.pod.deleting):
+    others = [m for m in view.unmarked if m.number != member.number and not _can_wait(view, m)]
+    if not all(_is_healthy(m) for m in others) or (member.pod is not None and member.pod.deleting):
         return waiting
-    if picture.seen.evictions == 0:
+    if view.observed.evictions == 0:
         return waiting  # the budget would reject the eviction, which would waste the leader's ticket
     if len(conf.voters) > 1:
         if votes(member) and conf.live_voters - 1 < conf.quorum:
             return waiting
         if member.number == leader.number:
-            heirs = [m for m in others if may_lead(m)]
+            successors = [m for m in others if may_lead(m)]
             return (
-                MoveLeader(heirs[0].number, heirs[0].name, leader.address, heirs[0].entry.member_id)
-                if heirs
+                MoveLeader(successors[0].number, successors[0].name, leader.address, successors[0].entry.member_id)
+                if successors
                 else waiting
             )
     why = "its configuration changed"
-    if member.pod is not None and _leaves(picture, member):
+    if member.pod is not None and _leaves(view, member):
         why = f"it moves from host {member.pod.host}, which is to be left, to another one"
     if len(conf.voters) == 1 and votes(member):
         why += "; it is the only voter, so the cluster pauses"
-    return _restart(member, why, TicketWish(leader.address, conf.index, member.entry.member_id))
+    return _restart(member, why, TicketRequest(leader.address, conf.index, member.entry.member_id))
 
 
-def _can_wait(picture: Picture, member: MemberView) -> bool:
+def _can_wait(view: ClusterView, member: MemberView) -> bool:
     """Returns whether a restart may proceed although this member has no host.
 
     The quorum must not depend on the member, and its pod must not take the host that the restart frees. The restart of
     a sole voter pauses the cluster, so J10 applies to it.
     """
-    conf, pod = picture.configuration, member.pod
-    if conf is None or len(conf.voters) == 1 or votes(member) or picture.spec.anti_affinity == "Required":
+    conf, pod = view.configuration, member.pod
+    if conf is None or len(conf.voters) == 1 or votes(member) or view.spec.anti_affinity == "Required":
         return False
     if pod is None:
         return member.set is not None and not member.set.replicas
-    return not pod.host and not pod.keeps_apart and bool(pod.held_up)
+    return not pod.host and not pod.requires_own_host and bool(pod.blocked_reason)
 
 
-def _by_request(picture: Picture, old: list[MemberView]) -> Action | Stall | None:
+def _restart_on_approval(view: ClusterView, old: list[MemberView]) -> Action | Stall | None:
     """Handles a member whose outdated anti-affinity blocks another member, and whose restart M11 does not allow (J10).
 
     Only a user can allow that restart, with an annotation that is valid for this member and this template. Returns the
     restart if the annotation is set, a stall with the command if it is not, and None if no member is blocked this way.
     """
-    if picture.spec.anti_affinity == "Required":
+    if view.spec.anti_affinity == "Required":
         return None
-    blocked = next((m for m in picture.sound if _is_kept_out(m, picture.seen.template)), None)
-    if blocked is None or blocked.pod is None or all(_well(m) or _can_wait(picture, m) for m in picture.sound):
+    blocked = next((m for m in view.unmarked if _is_kept_out(m, view.observed.template)), None)
+    if blocked is None or blocked.pod is None or all(_is_healthy(m) or _can_wait(view, m) for m in view.unmarked):
         return None
-    blocking = [m for m in old if m.pod is not None and m.pod.keeps_apart and m.node is not None]
-    words = {f"{m.name}-{picture.seen.template.pod_hash}": m for m in blocking}
-    asked = words.get(picture.seen.restart_asked)
-    if asked is not None and asked.pod is not None and not asked.pod.deleting:
+    blocking = [m for m in old if m.pod is not None and m.pod.requires_own_host and m.node is not None]
+    by_approval = {f"{m.name}-{view.observed.template.pod_hash}": m for m in blocking}
+    approved = by_approval.get(view.observed.restart_approval)
+    if approved is not None and approved.pod is not None and not approved.pod.deleting:
         why = f"{blocked.name} finds no host beside it, and {constants.ANNOTATION_RESTART} asks for it"
-        return RestartMember(asked.number, asked.name, asked.pod.uid, why, pauses=bool(objection(picture, asked)))
-    leader = picture.leader.number if picture.leader is not None else 0
-    word = min(words, key=lambda one: (words[one].number == leader, -words[one].number), default="")
-    if not word:
+        return RestartMember(
+            approved.number, approved.name, approved.pod.uid, why, pauses=bool(stop_objection(view, approved))
+        )
+    leader = view.leader.number if view.leader is not None else 0
+    approval = min(
+        by_approval, key=lambda one: (by_approval[one].number == leader, -by_approval[one].number), default=""
+    )
+    if not approval:
         return None
     command = (
-        f"kubectl annotate --overwrite -n {picture.seen.namespace} raftkvcluster/{picture.seen.name} "
-        f"{constants.ANNOTATION_RESTART}={word}"
+        f"kubectl annotate --overwrite -n {view.observed.namespace} raftkvcluster/{view.observed.name} "
+        f"{constants.ANNOTATION_RESTART}={approval}"
     )
-    risk = "while the cluster pauses for a moment" if objection(picture, words[word]) else "with fewer voters to spare"
+    risk = (
+        "while the cluster pauses for a moment"
+        if stop_objection(view, by_approval[approval])
+        else "with fewer voters to spare"
+    )
     text = (
-        f"{words[word].name} runs with the old configuration and keeps {blocked.name} from finding a host; to restart "
-        f"it now, {risk}: {command} (the scheduler says: {blocked.pod.held_up})"
+        f"{by_approval[approval].name} runs with the old configuration and keeps {blocked.name} from finding a host; to restart "
+        f"it now, {risk}: {command} (the scheduler says: {blocked.pod.blocked_reason})"
     )
     return Stall("RestartBlocked", text)
 
 
-def _is_kept_out(member: MemberView, wished: Template) -> bool:
+def _is_kept_out(member: MemberView, desired: Template) -> bool:
     pod = member.pod
-    return pod is not None and not pod.host and not wished.outdates(pod.template) and KEPT_OUT in pod.held_up
+    return (
+        pod is not None
+        and not pod.host
+        and not desired.outdates(pod.template)
+        and ANTI_AFFINITY_MESSAGE in pod.blocked_reason
+    )
 
 
-def _restart(member: MemberView, why: str, wish: TicketWish | None) -> Action:
+def _restart(member: MemberView, why: str, ticket: TicketRequest | None) -> Action:
     assert member.pod is not None
-    return RestartMember(member.number, member.name, member.pod.uid, why, wish)
+    return RestartMember(member.number, member.name, member.pod.uid, why, ticket)
 
 
-def _dead(member: MemberView, leader_known: bool) -> bool:
+def _is_down(member: MemberView, leader_known: bool) -> bool:
     """Returns whether a member is down, so that restarting it costs no availability.
 
     A member is down if it is not running with its identity, or if it is unready and not in contact with the leader.
     Without a leader every pod is unready, so only the member's own state counts.
     """
     pod = member.pod
-    if pod is None or member.carries_identity:
+    if pod is None or member.runs_with_identity:
         return leader_known and not member.active and pod is not None and not pod.ready
     return member.node is not None or not pod.running
 
 
-def _well(member: MemberView) -> bool:
+def _is_healthy(member: MemberView) -> bool:
     return (
         member.pod is not None
         and member.pod.ready

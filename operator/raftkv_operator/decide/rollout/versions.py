@@ -15,44 +15,44 @@ from raftkv_operator.api import constants
 from raftkv_operator.api.options import NodeOptions
 from raftkv_operator.api.types import ClusterSpec
 from raftkv_operator.api.versions import latest
-from raftkv_operator.decide.cluster_view import Picture
+from raftkv_operator.decide.cluster_view import ClusterView
 from raftkv_operator.decide.decisions import Stall
 from raftkv_operator.observe.state import Observed
 
 
-def startable(spec: ClusterSpec, seen: Observed) -> tuple[ClusterSpec, str]:
+def startable(spec: ClusterSpec, observed: Observed) -> tuple[ClusterSpec, str]:
     """Returns the spec with a startable version, and the requested version if it was rejected (otherwise empty)."""
-    if not seen.too_old(spec.version):
+    if not observed.too_old(spec.version):
         return spec, ""
-    return replace(spec, version=_present(seen)), spec.version
+    return replace(spec, version=_present(observed)), spec.version
 
 
-def usable(spec: ClusterSpec, seen: Observed) -> tuple[ClusterSpec, str]:
+def usable(spec: ClusterSpec, observed: Observed) -> tuple[ClusterSpec, str]:
     """Returns the spec with valid options, and the reason if the requested options were rejected (otherwise empty)."""
     validation_error = spec.options.validation_error
     if not validation_error:
         return spec, ""
-    newest = max(seen.sets.values(), key=lambda one: one.number, default=None)
+    newest = max(observed.sets.values(), key=lambda one: one.number, default=None)
     flags = newest.template.settings.get("options") if newest is not None else None
     return replace(spec, options=NodeOptions(flags or {})), validation_error
 
 
-def _present(seen: Observed) -> str:
+def _present(observed: Observed) -> str:
     """Returns the most common startable version among the StatefulSets, or else the oldest startable version."""
-    counts = Counter(one.version for one in seen.sets.values() if one.version and not seen.too_old(one.version))
-    return latest([one for one, count in counts.items() if count == max(counts.values())]) or seen.oldest_version
+    counts = Counter(one.version for one in observed.sets.values() if one.version and not observed.too_old(one.version))
+    return latest([one for one, count in counts.items() if count == max(counts.values())]) or observed.oldest_version
 
 
-def refusal(picture: Picture) -> Stall | None:
+def rejection(view: ClusterView) -> Stall | None:
     """Returns a stall if the options in the spec are invalid or its version is too old, otherwise None."""
-    seen = picture.seen
-    if seen.refused_options:
-        return Stall(constants.REASON_OPTIONS, f"{seen.refused_options}; no member was restarted for it")
-    if not seen.refused_version:
+    observed = view.observed
+    if observed.rejected_options:
+        return Stall(constants.REASON_OPTIONS, f"{observed.rejected_options}; no member was restarted for it")
+    if not observed.rejected_version:
         return None
     text = (
-        f"version {seen.refused_version} (spec.version) is too old: the oldest that this cluster can run is "
-        f"{seen.oldest_version}, since its upgrade is final; no member was restarted, they go on with "
-        f"{picture.spec.version}"
+        f"version {observed.rejected_version} (spec.version) is too old: the oldest that this cluster can run is "
+        f"{observed.oldest_version}, since its upgrade is final; no member was restarted, they go on with "
+        f"{view.spec.version}"
     )
     return Stall(constants.REASON_TOO_OLD, text)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from raftkv_operator.decide.cluster_view import Picture
+from raftkv_operator.decide.cluster_view import ClusterView
 from raftkv_operator.decide.decisions import Action
 
 
@@ -19,9 +19,9 @@ class SyncNetworkPolicy(Action):
         return "applying the NetworkPolicy" if self.enabled else "deleting the NetworkPolicy"
 
 
-def sync(picture: Picture) -> Action | None:
+def sync(view: ClusterView) -> Action | None:
     """Reconciles the NetworkPolicy.
 
     This rule runs before members are created, so that a new cluster is never exposed while the policy can be applied.
     """
-    return SyncNetworkPolicy(picture.spec.network_policy is not None) if picture.seen.policy_differs else None
+    return SyncNetworkPolicy(view.spec.network_policy is not None) if view.observed.policy_differs else None

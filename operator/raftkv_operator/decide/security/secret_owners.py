@@ -11,33 +11,35 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from raftkv_operator.decide.actions.objects import SetSecretOwners
-from raftkv_operator.decide.cluster_view import Picture
+from raftkv_operator.decide.cluster_view import ClusterView
 from raftkv_operator.decide.decisions import Action
 from raftkv_operator.observe.state import Observed
 
 
-def adopt(picture: Picture) -> Iterator[Action]:
+def adopt(view: ClusterView) -> Iterator[Action]:
     """Takes control of the Secrets that an earlier cluster of this name left with its claims."""
-    for secret in picture.seen.secrets.values():
+    for secret in view.observed.secrets.values():
         if secret.inherited:
-            yield SetSecretOwners(secret, _claims(picture.seen), controlled=True)
+            yield SetSecretOwners(secret, _claims(view.observed), controlled=True)
 
 
-def retain(picture: Picture) -> Iterator[Action]:
+def retain(view: ClusterView) -> Iterator[Action]:
     """Adds new claims to the owners of each Secret."""
-    claims = _claims(picture.seen)
-    for secret in picture.seen.secrets.values():
+    claims = _claims(view.observed)
+    for secret in view.observed.secrets.values():
         if secret.controlled and not {uid for _, uid in claims} <= secret.claim_uids:
             yield SetSecretOwners(secret, claims, controlled=True)
 
 
-def release(seen: Observed) -> Iterator[Action]:
+def release(observed: Observed) -> Iterator[Action]:
     """Hands the Secrets of a deleted cluster over to the claims that remain, if any do."""
-    claims = _claims(seen)
-    for secret in seen.secrets.values():
+    claims = _claims(observed)
+    for secret in observed.secrets.values():
         if secret.controlled and claims:
             yield SetSecretOwners(secret, claims, controlled=False)
 
 
-def _claims(seen: Observed) -> tuple[tuple[str, str], ...]:
-    return tuple((one.name, one.uid) for _, one in sorted(seen.claims.items()) if one.stamped and not one.deleting)
+def _claims(observed: Observed) -> tuple[tuple[str, str], ...]:
+    return tuple(
+        (one.name, one.uid) for _, one in sorted(observed.claims.items()) if one.annotated and not one.deleting
+    )

@@ -19,63 +19,63 @@ from raftkv_operator.api.tls import Mode, Stage
 from raftkv_operator.api.types import ClusterSpec
 from raftkv_operator.api.versions import older
 from raftkv_operator.decide.actions.objects import AskForCertificate, WriteCertificate
-from raftkv_operator.decide.cluster_view import Picture
-from raftkv_operator.decide.decisions import Answer, Stall, Wait
+from raftkv_operator.decide.cluster_view import ClusterView
+from raftkv_operator.decide.decisions import RuleResult, Stall, Wait
 from raftkv_operator.observe.state import Observed
 
 FIRST_VERSION: Final = "0.2.0"
 """The first version whose members accept connections with and without TLS on the same port."""
 
 
-def staged(spec: ClusterSpec, seen: Observed) -> ClusterSpec:
+def staged(spec: ClusterSpec, observed: Observed) -> ClusterSpec:
     """Returns the spec with ``stage`` set to the TLS modes that the members' ports should use now."""
-    pods = [Stage.read(pod.template.settings) for pod in seen.pods.values()]
-    coming = [one for number, one in seen.sets.items() if number not in seen.pods]
-    running = pods + [Stage.read(one.template.settings) for one in coming if one.replicas]
-    known = running + [Stage.read(one.template.settings) for one in coming if not one.replicas]
+    pods = [Stage.read(pod.template.settings) for pod in observed.pods.values()]
+    without_pod = [one for number, one in observed.sets.items() if number not in observed.pods]
+    running = pods + [Stage.read(one.template.settings) for one in without_pod if one.replicas]
+    known = running + [Stage.read(one.template.settings) for one in without_pod if not one.replicas]
     tls = spec.tls
-    ready = seen.certificates is not None and seen.certificates.ready
+    ready = observed.certificates is not None and observed.certificates.ready
     if tls is not None and not any(known) and ((known and not ready) or older(spec.version, FIRST_VERSION)):
         return replace(spec, stage=Stage())  # stay without TLS until certificates and version allow it
     if tls is None:
-        wished = Stage()
+        desired = Stage()
     else:
-        new = ({one.clients for one in known} or _former_clients(seen)) <= {"Required"}
-        wished = Stage("Required", tls.clients or ("Required" if new else "Both"), tls.client_cert_auth)
+        new = ({one.clients for one in known} or _former_clients(observed)) <= {"Required"}
+        desired = Stage("Required", tls.clients or ("Required" if new else "Both"), tls.client_cert_auth)
     return replace(
         spec,
         stage=replace(
-            wished,
-            peers=_next(wished.peers, {one.peers for one in running}),
-            clients=_next(wished.clients, {one.clients for one in running}),
+            desired,
+            peers=_next(desired.peers, {one.peers for one in running}),
+            clients=_next(desired.clients, {one.clients for one in running}),
         ),
     )
 
 
-def _former_clients(seen: Observed) -> set[str]:
+def _former_clients(observed: Observed) -> set[str]:
     """Returns the previous TLS modes of the client port, for use when no pod or StatefulSet records them.
 
     The set is empty for a new cluster.
     """
-    cluster_identity, claims = seen.cluster_identity, seen.member_claims
-    noted = {one.clients for one in claims if one.clients}
-    if noted or cluster_identity is None:
-        return noted
+    cluster_identity, claims = observed.cluster_identity, observed.member_claims
+    recorded = {one.clients for one in claims if one.clients}
+    if recorded or cluster_identity is None:
+        return recorded
     if cluster_identity.clients:
         return {cluster_identity.clients}
     # Release 0.1.0 records neither the mode nor the defaults, and has no TLS.
     return {"Off"} if claims and not cluster_identity.defaults else set()
 
 
-def _next(wished: Mode, running: Collection[Mode]) -> Mode:
+def _next(desired: Mode, running: Collection[Mode]) -> Mode:
     """Returns the desired mode, or ``Both`` while a running member is in the opposite mode."""
-    opposite = {"Required": "Off", "Off": "Required"}.get(wished)
-    return "Both" if opposite in running else wished
+    opposite = {"Required": "Off", "Off": "Required"}.get(desired)
+    return "Both" if opposite in running else desired
 
 
-def certificates(picture: Picture) -> Iterator[Answer]:
+def certificates(view: ClusterView) -> Iterator[RuleResult]:
     """Yields the certificate writes and cert-manager requests that are due, and reports what prevents TLS."""
-    found = picture.seen.certificates
+    found = view.observed.certificates
     if found is None:
         return
     for change in found.changes:
@@ -84,6 +84,6 @@ def certificates(picture: Picture) -> Iterator[Answer]:
         yield AskForCertificate(role)
     if found.problem and not found.ready:
         yield Wait("Certificates", f"waiting for certificates: {found.problem}")
-    if older(picture.spec.version, FIRST_VERSION):
-        text = f"members of version {picture.spec.version} run without TLS: spec.tls needs version {FIRST_VERSION}"
+    if older(view.spec.version, FIRST_VERSION):
+        text = f"members of version {view.spec.version} run without TLS: spec.tls needs version {FIRST_VERSION}"
         yield Stall("VersionWithoutTLS", text)

@@ -13,7 +13,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 
 from raftkv_operator.api.types import ClusterSpec
-from raftkv_operator.decide.cluster_view import Picture
+from raftkv_operator.decide.cluster_view import ClusterView
 from raftkv_operator.decide.decisions import Action, MemberAction
 from raftkv_operator.observe.state import Observed
 
@@ -43,25 +43,25 @@ class DeleteUnboundClaim(MemberAction):
         return f"re-creating the unbound claim of {self.member} with access mode {self.access_mode}"
 
 
-def access_mode(spec: ClusterSpec, seen: Observed) -> str:
+def access_mode(spec: ClusterSpec, observed: Observed) -> str:
     """Returns the access mode for new claims. Empty if nothing indicates a mode, in which case the default applies."""
-    used = [claim.access_mode for _, claim in sorted(seen.claims.items()) if claim.volume or claim.stamped]
-    return spec.access_mode or (used[-1] if used else seen.offered_access_mode)
+    used = [claim.access_mode for _, claim in sorted(observed.claims.items()) if claim.volume or claim.annotated]
+    return spec.access_mode or (used[-1] if used else observed.offered_access_mode)
 
 
-def correct_access_mode(picture: Picture) -> Iterator[Action]:
+def correct_access_mode(view: ClusterView) -> Iterator[Action]:
     """Deletes unbound claims that ask for the wrong mode. ``workloads`` creates them again."""
-    mode = access_mode(picture.spec, picture.seen)
-    for member in picture.present:
+    mode = access_mode(view.spec, view.observed)
+    for member in view.present:
         claim = member.claim
         if not mode or claim is None or claim.access_mode == mode or claim.deleting:
             continue
-        if not claim.volume and not member.entry.bound and claim.unused_by(picture.seen.uid):
+        if not claim.volume and not member.entry.bound and claim.unused_by(view.observed.uid):
             yield DeleteUnboundClaim(member.number, member.name, claim.uid, claim.resource_version, mode)
 
 
-def protect(picture: Picture) -> Iterator[Action]:
+def protect(view: ClusterView) -> Iterator[Action]:
     """Protects claims that an earlier release created, including the retained claims of former members."""
-    for number, claim in sorted(picture.seen.claims.items()):
+    for number, claim in sorted(view.observed.claims.items()):
         if claim.missing_protection and not claim.deleting:
-            yield ProtectClaim(number, picture.names.member(number), claim.uid, claim.missing_protection)
+            yield ProtectClaim(number, view.names.member(number), claim.uid, claim.missing_protection)

@@ -1,7 +1,7 @@
 """Rules for resizing the members' disks.
 
 Disks are expanded in place if their storage class allows it. If it does not, or if the spec names another storage
-class, the members are replaced one at a time (``Picture.replaced``).
+class, the members are replaced one at a time (``ClusterView.replaced``).
 """
 
 from __future__ import annotations
@@ -12,20 +12,20 @@ from dataclasses import replace
 from raftkv_operator.api.quantities import quantity
 from raftkv_operator.api.types import ClusterSpec
 from raftkv_operator.decide.actions.objects import GrowDisk
-from raftkv_operator.decide.cluster_view import Picture
+from raftkv_operator.decide.cluster_view import ClusterView
 from raftkv_operator.decide.decisions import Stall, Wait
 from raftkv_operator.observe.object_views import ClaimView
 from raftkv_operator.observe.state import Observed
 
 
-def kept_size(spec: ClusterSpec, seen: Observed) -> tuple[ClusterSpec, str]:
+def effective_size(spec: ClusterSpec, observed: Observed) -> tuple[ClusterSpec, str]:
     """Returns the spec with the effective storage size, and the requested size if it was rejected (otherwise empty).
 
     If ``storage.size`` is unset or smaller than the existing disks, the size of the smallest existing disk is used.
     Otherwise a new member could get a disk that is too small for the data, and removing the field could expand disks
     unintentionally.
     """
-    least = min((one.granted for one in _holding(seen) if one.granted), key=quantity, default=spec.storage_size)
+    least = min((one.granted for one in _holding(observed) if one.granted), key=quantity, default=spec.storage_size)
     if "storage.size" in spec.defaulted_settings:
         return replace(spec, storage_size=least), ""
     if quantity(spec.storage_size) < quantity(least):
@@ -33,59 +33,65 @@ def kept_size(spec: ClusterSpec, seen: Observed) -> tuple[ClusterSpec, str]:
     return spec, ""
 
 
-def _holding(seen: Observed) -> list[ClaimView]:
+def _holding(observed: Observed) -> list[ClaimView]:
     """Returns the claims whose sizes indicate how much space the data needs.
 
     These are the members' claims. While a recovered cluster has none, they are the claims of the last members of the
     cluster that it replaces. Retained claims of removed members are excluded, because they may predate an expansion.
     """
-    if seen.member_claims or seen.cluster_identity is None or not seen.cluster_identity.abandoned:
-        return seen.member_claims
-    former = [one for one in seen.claims.values() if one.cluster_id == seen.cluster_identity.abandoned]
+    if observed.member_claims or observed.cluster_identity is None or not observed.cluster_identity.abandoned:
+        return observed.member_claims
+    former = [one for one in observed.claims.values() if one.cluster_id == observed.cluster_identity.abandoned]
     last = max((one.configuration for one in former if one.configuration), key=lambda one: one.index, default=None)
     return [one for one in former if last is None or one.member_id in last.members]
 
 
-def grow(picture: Picture) -> Iterator[GrowDisk]:
+def grow(view: ClusterView) -> Iterator[GrowDisk]:
     """Yields an expansion for each claim that must request the size in the spec.
 
     This also corrects an earlier request that was too large by mistake. An unbound claim cannot be changed, so it is
     skipped and gets a volume of its original size.
     """
-    wished = picture.spec.storage_size
-    for member in picture.present:
+    desired = view.spec.storage_size
+    for member in view.present:
         claim = member.claim
-        if claim is None or claim.deleting or not claim.volume or not claim.size or member.number in picture.outgrown:
+        if (
+            claim is None
+            or claim.deleting
+            or not claim.volume
+            or not claim.size
+            or member.number in view.needs_new_disk
+        ):
             continue
-        if claim.must_ask_for(wished):
-            yield GrowDisk(member.number, member.name, claim.uid, claim.granted or claim.size, wished)
+        if claim.needs_resize_to(desired):
+            yield GrowDisk(member.number, member.name, claim.uid, claim.granted or claim.size, desired)
 
 
-def shrinking(picture: Picture) -> Stall | None:
+def shrinking(view: ClusterView) -> Stall | None:
     """Stalls if ``storage.size`` is smaller than the existing disks.
 
     The API server cannot reject this itself if the field was previously unset. A cluster created by release 0.1.0 gets
     only a remark in its status, because its claims may have been expanded manually, and it was healthy that way.
     """
-    wished, size = picture.seen.refused_size, picture.spec.storage_size
-    if not wished or not picture.cluster_identity.defaults:
+    desired, size = view.observed.rejected_size, view.spec.storage_size
+    if not desired or not view.cluster_identity.defaults:
         return None
-    name = picture.names.member(min(one.number for one in _holding(picture.seen) if one.granted == size))
-    text = f"storage.size says {wished}, and the disk of {name} has {size}: disks only grow, wish no less"
+    name = view.names.member(min(one.number for one in _holding(view.observed) if one.granted == size))
+    text = f"storage.size says {desired}, and the disk of {name} has {size}: disks only grow, wish no less"
     return Stall("DisksOnlyGrow", text)
 
 
-def growing(picture: Picture) -> Iterator[Wait]:
+def growing(view: ClusterView) -> Iterator[Wait]:
     """Yields a wait for each disk that has not reached its requested size, with the claim's resize message.
 
     A disk that already has the size in the spec is not awaited, even if its claim requests more.
     """
-    for member in picture.present:
+    for member in view.present:
         claim = member.claim
         if claim is None or not claim.capacity or not claim.size:
             continue
-        if quantity(claim.capacity) >= min(quantity(claim.size), quantity(picture.spec.storage_size)):
+        if quantity(claim.capacity) >= min(quantity(claim.size), quantity(view.spec.storage_size)):
             continue
-        said = f": {claim.resize}" if claim.resize else ""
-        text = f"waiting for the disk of {member.name} to grow from {claim.capacity} to {claim.size}{said}"
+        reported = f": {claim.resize}" if claim.resize else ""
+        text = f"waiting for the disk of {member.name} to grow from {claim.capacity} to {claim.size}{reported}"
         yield Wait("GrowDisk", text, member.name)

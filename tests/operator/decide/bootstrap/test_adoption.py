@@ -9,7 +9,7 @@ import pytest
 from raftkv_operator.api import constants
 from raftkv_operator.api.types import hex_id
 from raftkv_operator.observe.interfaces import CLAIMS, PODS, STATEFUL_SETS
-from raftkv_operator.observe.object_views import ClaimView, NotedConfiguration
+from raftkv_operator.observe.object_views import ClaimView, RecordedConfiguration
 
 from tests.support.operator.world import NAME, ViolationError, World, sample, settled
 
@@ -186,13 +186,13 @@ def test_m3_planted_a_word_obeyed_twice_is_found(monkeypatch: pytest.MonkeyPatch
 @pytest.mark.parametrize("others", [frozenset[int](), frozenset({4, 1 << 63})])
 def test_what_is_noted_on_a_claim_reads_back(others: frozenset[int]) -> None:
     voters = frozenset({1, 2, 3})
-    noted = NotedConfiguration(6, 17, voters, voters | others)
-    assert NotedConfiguration.parse(noted.encode()) == noted
+    noted = RecordedConfiguration(6, 17, voters, voters | others)
+    assert RecordedConfiguration.parse(noted.encode()) == noted
 
 
 @pytest.mark.parametrize("text", ["", "6 17", "6 17 x -", "6 x 1 -", "6 17 1,2 3 4"])
 def test_what_a_person_wrote_on_a_claim_is_no_configuration(text: str) -> None:
-    assert NotedConfiguration.parse(text) is None
+    assert RecordedConfiguration.parse(text) is None
 
 
 def test_m3_a_cluster_that_a_person_took_back_is_not_left_for_the_one_that_had_superseded_it() -> None:

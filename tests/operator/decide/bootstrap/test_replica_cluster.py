@@ -297,7 +297,7 @@ def test_a_real_node_says_how_far_it_is_and_is_alive_but_not_ready_meanwhile(tmp
                 await channels.close()
 
         found = asyncio.run(ask())
-        assert (found.phase, found.revision, found.own_data) == (FollowPhase.NONE, 1, False)
+        assert (found.phase, found.revision, found.has_own_data) == (FollowPhase.NONE, 1, False)
         loading = admin_pb2.FollowStep(source_cluster_id=7, phase="FOLLOW_PHASE_LOADING", after=bytes(12))
         loading.source_revision = 9
         found = asyncio.run(ask(loading))

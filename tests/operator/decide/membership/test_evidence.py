@@ -8,17 +8,17 @@ from dataclasses import replace
 import pytest
 from raftkv_operator.api import constants
 from raftkv_operator.api.types import ClusterSpec
-from raftkv_operator.decide.cluster_view import Picture
+from raftkv_operator.decide.cluster_view import ClusterView
 from raftkv_operator.decide.member_view import MemberView
-from raftkv_operator.decide.membership.evidence import ground, vanishing
-from raftkv_operator.decide.membership.stop_safety import objection
+from raftkv_operator.decide.membership.evidence import disk_being_deleted, replacement_cause
+from raftkv_operator.decide.membership.stop_safety import stop_objection
 from raftkv_operator.observe.interfaces import DISRUPTION_BUDGETS
 from raftkv_operator.observe.state import Observed
 
 from tests.support.operator.world import World, sample, settled
 
 
-def picture(world: World) -> Picture:
+def picture(world: World) -> ClusterView:
     """What an operator sees that has just started."""
     loop = world.operator()
 
@@ -28,12 +28,12 @@ def picture(world: World) -> Picture:
         await loop._observe(objects, fresh=True)
         return await loop._observe(objects, fresh=True)  # with the token that the first look has found
 
-    spec, seen = asyncio.run(look())
-    assert spec is not None and seen.cluster_identity is not None
-    return Picture(spec, seen, seen.cluster_identity)
+    spec, observed = asyncio.run(look())
+    assert spec is not None and observed.cluster_identity is not None
+    return ClusterView(spec, observed, observed.cluster_identity)
 
 
-def member(found: Picture, number: int) -> MemberView:
+def member(found: ClusterView, number: int) -> MemberView:
     return next(m for m in found.present if m.number == number)
 
 
@@ -45,28 +45,28 @@ def test_j4_the_earlier_word_of_a_node_that_runs_again_is_no_ground(code: int) -
     assert one.pod is not None
     ended = replace(one.pod, ready=False, running=False, exit_code=code)
     silent = replace(one, node=None, state=None)
-    told = ground(found.seen, replace(silent, pod=ended))
+    told = replacement_cause(found.observed, replace(silent, pod=ended))
     assert told is not None and told.final
-    assert ground(found.seen, replace(silent, pod=replace(ended, running=True))) is None
+    assert replacement_cause(found.observed, replace(silent, pod=replace(ended, running=True))) is None
 
 
 @pytest.mark.parametrize("way", ["no claim", "no volume"])
 def test_j8_a_disk_whose_claim_or_volume_is_gone_is_there_as_long_as_its_pod(way: str) -> None:
     found = picture(settled(1))
     one = member(found, 1)
-    assert one.claim is not None and not vanishing(one) and not objection(found, one, pause=True)
+    assert one.claim is not None and not disk_being_deleted(one) and not stop_objection(found, one, pause=True)
     gone = replace(one, claim=None if way == "no claim" else replace(one.claim, lost=True))
-    assert objection(found, gone, pause=True), "a restart, or sleep, would cost the data"
-    why = ground(found.seen, gone)
+    assert stop_objection(found, gone, pause=True), "a restart, or sleep, would cost the data"
+    why = replacement_cause(found.observed, gone)
     assert why is not None and why.urgent
-    assert not vanishing(replace(gone, node=None)), "without its node there is nothing left to keep"
+    assert not disk_being_deleted(replace(gone, node=None)), "without its node there is nothing left to keep"
 
 
 def test_j7_without_a_leader_and_a_node_that_tells_who_votes_everybody_may() -> None:
     """The leader moves votes while no operator looks, so that claims may name a voter of yesterday."""
     found = picture(settled(3))
-    nodes = {number: replace(node, voters=frozenset()) for number, node in found.seen.nodes.items()}
-    blind = Picture(found.spec, replace(found.seen, configuration=None, nodes=nodes), found.cluster_identity)
+    nodes = {number: replace(node, voters=frozenset()) for number, node in found.observed.nodes.items()}
+    blind = ClusterView(found.spec, replace(found.observed, configuration=None, nodes=nodes), found.cluster_identity)
     assert all(blind.may_vote(m) for m in blind.present)
 
 

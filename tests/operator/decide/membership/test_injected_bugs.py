@@ -16,7 +16,7 @@ from raftkv_operator.decide.actions.objects import RestartMember
 from raftkv_operator.decide.decisions import Action
 from raftkv_operator.decide.member_view import MemberView
 from raftkv_operator.decide.membership import evidence, removal, replacement, stop_safety
-from raftkv_operator.decide.membership.evidence import Ground
+from raftkv_operator.decide.membership.evidence import ReplacementCause
 from raftkv_operator.decide.rollout import restarts
 from raftkv_operator.observe.interfaces import CLAIMS, STATEFUL_SETS
 from raftkv_operator.observe.state import Observed
@@ -74,7 +74,7 @@ def two_refuse_one_after_the_other() -> World:
     return world
 
 
-def vanishing(replicas: int) -> World:
+def disk_being_deleted(replicas: int) -> World:
     """All claims are being deleted, and the members get another configuration."""
     world = settled(replicas)
     for claim in world.of(CLAIMS):
@@ -121,13 +121,13 @@ def put_back() -> World:
     return world
 
 
-def its_pod_does_not_run(seen: Observed, member: MemberView) -> Ground | None:
-    return None if member.pod is not None and member.pod.running else Ground("Gone", "its pod does not run")
+def its_pod_does_not_run(observed: Observed, member: MemberView) -> ReplacementCause | None:
+    return None if member.pod is not None and member.pod.running else ReplacementCause("Gone", "its pod does not run")
 
 
 def no_word_of_the_node(right: Any) -> Any:
-    def deaf(seen: Observed, member: MemberView) -> Ground | None:
-        found = right(seen, member)
+    def deaf(observed: Observed, member: MemberView) -> ReplacementCause | None:
+        found = right(observed, member)
         return None if found is not None and found.reason == "Absent" else found
 
     return deaf
@@ -142,7 +142,7 @@ Plant = tuple[object, str, object]
 MISTAKES: dict[str, tuple[Scenario, list[Plant]]] = {
     "J1": (drained, [(evidence, "host_lost", its_pod_does_not_run)]),
     "J2": (host_lost, [(evidence, "host_lost", lambda *_: None)]),
-    "J3": (lambda: refusing(65, 2), [(evidence, "ground", no_word_of_the_node(evidence.ground))]),
+    "J3": (lambda: refusing(65, 2), [(evidence, "ground", no_word_of_the_node(evidence.replacement_cause))]),
     "J4": (
         lambda: refusing(66, 2),
         [
@@ -151,10 +151,13 @@ MISTAKES: dict[str, tuple[Scenario, list[Plant]]] = {
         ],
     ),
     "J5": (lambda: refusing(65, 2), [(replacement, "_in_the_way", lambda *_: True)]),
-    "J6": (lambda: refusing(65, 2), [(cluster_view, "due", lambda _, seen, member: evidence.ground(seen, member))]),
+    "J6": (
+        lambda: refusing(65, 2),
+        [(cluster_view, "due", lambda _, observed, member: evidence.replacement_cause(observed, member))],
+    ),
     "J7": (two_refuse_one_after_the_other, [(stop_safety, "objection", lambda *_, **__: "")]),
     "J8": (
-        lambda: vanishing(1),
+        lambda: disk_being_deleted(1),
         [(evidence, "vanishing", lambda _: False), (stop_safety, "vanishing", lambda _: False)],
     ),
     "J9": (

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from raftkv_operator.api.last_backup import OPENS
 from raftkv_operator.api.types import hex_id
 from raftkv_operator.decide import Rest, Stall
-from raftkv_operator.decide.actions.identity import WriteLatch
+from raftkv_operator.decide.actions.identity import WriteIdentity
 from raftkv_operator.decide.recovery import restore_in_place
 from raftkv_operator.loop import ClusterLoop
 from raftkv_operator.observe.interfaces import BACKUPS, CLAIMS, STATEFUL_SETS
@@ -226,7 +226,7 @@ def test_planted_a_cluster_that_goes_back_unsaved_is_found(monkeypatch: pytest.M
 
 def _rewind(picture: Any) -> Any:
     cluster_identity = replace(picture.cluster_identity, restoring_in_place=True, last_revision=1 << 60)
-    return WriteLatch("Rewind", cluster_identity, "going back")
+    return WriteIdentity("Rewind", cluster_identity, "going back")
 
 
 def test_what_cannot_be_restored_is_told_before_anything_is_stopped() -> None:

@@ -105,7 +105,7 @@ def test_a_budget_that_a_person_has_changed_is_put_right() -> None:
 
 def test_planted_a_budget_that_never_changes_lets_a_drain_take_the_second_voter(monkeypatch: Any) -> None:
     monkeypatch.setattr(disruption_budget, "voter_stopped", lambda picture: False)
-    monkeypatch.setattr(disruption_budget, "first_hold", lambda picture, answer: iter([answer]))
+    monkeypatch.setattr(disruption_budget, "block_evictions_first", lambda picture, answer: iter([answer]))
     world = settled(3)
     halt(world)
     with pytest.raises(AssertionError, match="a drain may cost the quorum"):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 import pytest
-from raftkv_operator.act.executor import Executor, NotNowError
+from raftkv_operator.act.executor import ActionDeniedError, Executor
 from raftkv_operator.decide import rules
 from raftkv_operator.decide.actions.objects import RestartMember
 from raftkv_operator.observe.admin_types import RestartTicket
@@ -70,7 +70,7 @@ def test_m11_a_decision_that_has_grown_old_is_refused_by_the_leader() -> None:
     world = settled(3)
     executor, action = decided(world)
     lose_another_voter(world, action)
-    with pytest.raises(NotNowError, match="another voter is missing"):
+    with pytest.raises(ActionDeniedError, match="another voter is missing"):
         asyncio.run(executor.run(action))
     assert world.get(PODS, f"{action.member}-0") is not None
 
@@ -82,7 +82,7 @@ def test_m11_a_member_that_runs_again_is_not_restarted_because_it_did_not() -> N
     world.refusals[uid] = (137, "killed")
     world.tick()
     executor, action = decided(world)
-    assert (action.number, action.wish) == (2, None)
+    assert (action.number, action.ticket_request) == (2, None)
     del world.refusals[uid]
     world.tick()
     lose_another_voter(world, action)
@@ -110,7 +110,7 @@ def test_m11_a_ticket_that_came_too_late_is_not_used(monkeypatch: pytest.MonkeyP
     world = settled(3)
     executor, action = decided(world)
     monkeypatch.setattr(FakeMembers, "restart_ticket", late)
-    with pytest.raises(NotNowError, match="too late"):
+    with pytest.raises(ActionDeniedError, match="too late"):
         asyncio.run(executor.run(action))
     assert world.get(PODS, f"{action.member}-0") is not None
 

@@ -9,7 +9,7 @@ from functools import cache
 
 import pytest
 from raftkv_node.pb import rpc_pb2
-from raftkv_operator.act.users import AccountKeeper
+from raftkv_operator.act.users import UserReconciler
 from raftkv_operator.api import constants
 from raftkv_operator.certificates import pem
 from raftkv_operator.clients.members import Channels
@@ -272,7 +272,7 @@ def test_the_probe_detects_auth_on_a_real_member_without_a_password(tmp_path):
     )
 
     async def probe_before_and_after(address):
-        keeper, channels = AccountKeeper(World().kube, enabled=True), Channels()
+        keeper, channels = UserReconciler(World().kube, enabled=True), Channels()
         members = channels.for_cluster("admin")
         try:
             await keeper.probe(members, address)
