@@ -163,7 +163,7 @@ def kinds_table(data: bytes) -> tuple[int, int]:
     return _HEADER_BYTES, int.from_bytes(data[17:_HEADER_BYTES], "big")
 
 
-def holds(data: bytes, kind: int) -> bool:
+def contains_kind(data: bytes, kind: int) -> bool:
     """Returns whether an encoded batch contains a request of `kind`, without decoding the batch."""
     offset, count = kinds_table(data)
     return data.find(kind, offset, offset + count) >= 0

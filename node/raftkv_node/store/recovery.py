@@ -59,7 +59,7 @@ class Recovered:
 
 
 @dataclass(frozen=True, slots=True)
-class Committed:
+class LastCommit:
     """The applied index, term and configuration of a backend's last synced commit."""
 
     applied_index: int
@@ -67,7 +67,7 @@ class Committed:
     configuration: bytes
 
 
-def committed(directory: Path) -> Committed | None:
+def read_last_commit(directory: Path) -> LastCommit | None:
     """Reads the last commit's metadata from a backend that is not open, without modifying it.
 
     Returns None if the backend is missing or unreadable. Raises `StoreNewer` if a newer release wrote it.
@@ -78,7 +78,7 @@ def committed(directory: Path) -> Committed | None:
             found = {key: txn.get(key, db=meta) for key in (VERSION_KEY, APPLIED_KEY, CONFIGURATION_KEY)}
         check_version(directory, found[VERSION_KEY] or VERSION.pack(FIRST_VERSION))
         index, term = APPLIED.unpack(found[APPLIED_KEY] or bytes(APPLIED.size))
-        return Committed(index, term, (found[CONFIGURATION_KEY] or b"")[_INDEX_BYTES:])
+        return LastCommit(index, term, (found[CONFIGURATION_KEY] or b"")[_INDEX_BYTES:])
     except (lmdb.Error, struct.error, StoreCorrupt):
         return None
 

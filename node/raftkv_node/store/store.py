@@ -133,7 +133,7 @@ class Store(StateMachine):
         mvcc.delete_ranges_total += before.delete_ranges_total
         mvcc.cache_misses_total += before.cache_misses_total
         mvcc.leases.granted_total += before.leases.granted_total
-        mvcc.leases.ended_total += before.leases.ended_total
+        mvcc.leases.deleted_total += before.leases.deleted_total
         mvcc.accounts.keep_sessions(before.accounts)
         other.backend.on_commit = old.on_commit
         self.backend, self.mvcc = other.backend, mvcc

@@ -356,7 +356,7 @@ def _until(entries: Iterator[Entry], time: int) -> Iterator[Entry]:
 
 def _time_of(entry: Entry) -> int:
     """Returns the timestamp that an entry carries, in Unix milliseconds, or 0 if it has none."""
-    if entry.type == CONFIG or not commands.holds(entry.data, commands.TIME):
+    if entry.type == CONFIG or not commands.contains_kind(entry.data, commands.TIME):
         return 0
     batch = commands.decode_batch(entry.data)
     return int.from_bytes(batch.payloads[batch.kinds.index(commands.TIME)], "big")

@@ -122,7 +122,7 @@ class Applier:
                 self._prefetcher.examine([item for item, _ in islice(committed, 1, MAX_PREFETCH_ENTRIES)], waiting=True)
                 blocked = True
                 break
-            if commands.holds(entry.data, commands.DELETE_RANGE) and not self._prepare(entry, deadline):
+            if commands.contains_kind(entry.data, commands.DELETE_RANGE) and not self._prepare(entry, deadline):
                 break
             committed.popleft()
             self._apply(entry, committed_at)

@@ -151,7 +151,11 @@ class Prefetcher:
         the CPU caches.
         """
         data = entry.data
-        if entry.type == EntryType.CONFIG or self._store.mvcc.collect_prev or not commands.holds(data, commands.TXN):
+        if (
+            entry.type == EntryType.CONFIG
+            or self._store.mvcc.collect_prev
+            or not commands.contains_kind(data, commands.TXN)
+        ):
             return False
         return commands.origin_of(data)[0] == self._own_id and is_plain(data)
 

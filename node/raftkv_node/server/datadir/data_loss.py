@@ -17,7 +17,7 @@ from raftkv_node.config import NodeConfig
 from raftkv_node.raft import Configuration
 from raftkv_node.server.datadir.identity import FILE_NAME, Identity, IdentityError
 from raftkv_node.store.backend import install
-from raftkv_node.store.recovery import committed
+from raftkv_node.store.recovery import read_last_commit
 
 
 def check(config: NodeConfig, identity: Identity) -> None:
@@ -65,7 +65,7 @@ def explained(config: NodeConfig, identity: Identity, refused: Refused) -> Refus
     """
     if not refused.disk_is_left and refused.kind != Refusal.MISMATCH:
         return refused
-    backend = committed(config.data_dir / install.BACKEND)
+    backend = read_last_commit(config.data_dir / install.BACKEND)
     if identity.operated:
         if backend is None:
             return refused

@@ -17,7 +17,7 @@ from raftkv_node.pb import admin_pb2
 from raftkv_node.raft import Configuration, ConfigurationError, ConfigurationTooNew
 from raftkv_node.releases import FEATURE_LEVEL
 from raftkv_node.store.backend import install
-from raftkv_node.store.recovery import committed
+from raftkv_node.store.recovery import read_last_commit
 
 _SUBJECT = "the cluster's configuration"
 
@@ -25,7 +25,7 @@ _SUBJECT = "the cluster's configuration"
 def check_store(data_dir: Path) -> None:
     """Raises `Newer` if the backend, or a snapshot that will replace it, has a later format or feature level."""
     for name in (install.BACKEND, install.COMPLETE):
-        backend = committed(data_dir / name)
+        backend = read_last_commit(data_dir / name)
         if backend is not None and backend.configuration:
             check_configuration(backend.configuration)
 

@@ -8,7 +8,7 @@ from pathlib import Path
 from raftkv_node.adr import Files
 from raftkv_node.adr.files import sync_file
 from raftkv_node.store.backend import install
-from raftkv_node.store.recovery import committed
+from raftkv_node.store.recovery import read_last_commit
 
 
 def committed_index(data_dir: Path) -> int:
@@ -22,7 +22,7 @@ def committed_index(data_dir: Path) -> int:
     if (data_dir / install.COMPLETE).exists():
         return 0
     backend = data_dir / install.BACKEND
-    state = committed(backend)
+    state = read_last_commit(backend)
     if state is None:
         return 0
     # A killed process may have left the commit in the page cache.

@@ -72,7 +72,7 @@ class ReplicaState:
         """The number of the latest claim. Only its holder can make the cluster take over from the source."""
         if stored:
             self.phase, self.source, self.position, self.source_revision, self.claim = _STORED.unpack(stored)
-        self.heard_at = monotonic()
+        self.last_step_at = monotonic()
         """The time at which this member last applied a step, or started. Used only for monitoring."""
         self.staged: list[Record] = []
         """The records received so far of the next, incomplete revision."""
@@ -110,7 +110,7 @@ class ReplicaState:
             source_revision=self.source_revision,
             taken=taken,
             claim=self.claim,
-            silent_seconds=int(monotonic() - self.heard_at),
+            silent_seconds=int(monotonic() - self.last_step_at),
         ).SerializeToString()
 
     def apply(self, payload: bytes, mvcc: Mvcc) -> tuple[bytes, int, list[bytes]]:
@@ -122,7 +122,7 @@ class ReplicaState:
         step = admin_pb2.FollowStep.FromString(payload)
         if not step.source_cluster_id or self._is_stale(step):
             return self.state(mvcc, False), 0, []
-        self.heard_at = monotonic()
+        self.last_step_at = monotonic()
         records = list(_records(step))
         self._check(step, records, mvcc)
         accounts = _decode_auth_state(step.accounts) if step.HasField("accounts") else None

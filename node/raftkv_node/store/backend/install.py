@@ -7,7 +7,7 @@
 The order of steps is essential. First `complete` syncs and renames the snapshot and syncs the data directory. Then the
 snapshot marker (term, index) is made durable in the log. Then `swap` replaces the backend.
 
-At the next start, `settle` examines the marker that the log recovered:
+At the next start, `recover_interrupted` examines the marker that the log recovered:
 
 - If the marker names `snapshot`, the log has been replaced and depends on that snapshot (D15). The swap is finished
   regardless of the contents of `backend`.
@@ -79,7 +79,7 @@ def discard(files: Files, data_dir: Path) -> None:
     shutil.rmtree(data_dir / REPLACED, ignore_errors=True)
 
 
-def settle(files: Files, data_dir: Path, marker: tuple[int, int] | None) -> bool:
+def recover_interrupted(files: Files, data_dir: Path, marker: tuple[int, int] | None) -> bool:
     """Finishes or discards an interrupted snapshot installation at startup, before the store is opened.
 
     `marker` is the (index, term) of the last snapshot that replaced the log, or None if the log has no such marker.

@@ -22,7 +22,7 @@ STORED_BYTES: Final = LEASE_ID.size + LEASE.size
 class Leases:
     """All leases with their TTLs, checkpoints and attached keys. Only the apply thread modifies them."""
 
-    __slots__ = ("_keys", "changed", "ended_total", "grant_index", "granted_total", "lease_of", "remaining", "ttls")
+    __slots__ = ("_keys", "changed", "deleted_total", "grant_index", "granted_total", "lease_of", "remaining", "ttls")
 
     def __init__(self) -> None:
         self.ttls: Final[dict[int, int]] = {}
@@ -39,7 +39,7 @@ class Leases:
         """Leases granted or deleted since the observer last read this list. None while there is no observer."""
 
         self.granted_total = 0
-        self.ended_total = 0
+        self.deleted_total = 0
 
     def __len__(self) -> int:
         return len(self.ttls)
@@ -77,7 +77,7 @@ class Leases:
     def delete(self, lease: int, chunk: Chunk) -> None:
         """Deletes a lease, which must have no keys left."""
         del self.ttls[lease]
-        self.ended_total += 1
+        self.deleted_total += 1
         self.remaining.pop(lease, None)
         self.grant_index.pop(lease, None)
         if self.changed is not None:

@@ -66,10 +66,10 @@ class CatchUp:
         self._shared.ready.pop(watcher, None)
         watcher.stream.waiting.pop(watcher, None)
 
-    def void(self) -> None:
+    def stale(self) -> None:
         """Invalidates the running job, because the store's state was replaced."""
         if self._job is not None:
-            self._job.void = True
+            self._job.stale = True
         self._job, self._in_job, self._retained = None, [], None
 
     def retain(self, events: Sequence[RevisionEvents]) -> None:
@@ -133,7 +133,7 @@ class CatchUp:
 
         Raises `StoreError` if the history could not be read.
         """
-        if job.void:
+        if job.stale:
             job.close()
             return
         if job is not self._job:

@@ -159,7 +159,7 @@ class WatchHub:
         elif request.watch_id and request.watch_id in stream.watchers:
             reason = WATCH_DUPLICATE_ID
         if reason is not None:
-            self.refuse(stream, reason)
+            self.reject(stream, reason)
             return
         watch_id = request.watch_id or stream.new_id()
         start = request.start_revision or revision + 1
@@ -175,7 +175,7 @@ class WatchHub:
         else:
             self._catch_up.add(watcher)
 
-    def refuse(self, stream: WatchStream, reason: str) -> None:
+    def reject(self, stream: WatchStream, reason: str) -> None:
         """Rejects a create request with a response that is marked both created and canceled."""
         response = rpc_pb2.WatchResponse(watch_id=ALL_WATCHERS, created=True, canceled=True, cancel_reason=reason)
         stream.send([self.store.header() + response.SerializeToString()])
@@ -339,7 +339,7 @@ class WatchHub:
 
         Affected watchers become unsynced. They read the missing events from history, or are cancelled as compacted.
         """
-        self._catch_up.void()
+        self._catch_up.invalidate()
         newest = self.store.revision
         for group in self._synced.groups():
             for watcher in list(group.watchers):

@@ -131,7 +131,7 @@ class ResyncJob:
         self.found: dict[Hashable, Encoded] = {}
         self.large: dict[Hashable, LargeRevision] = {}
         self.failed: BaseException | None = None
-        self.void = False
+        self.stale = False
         """Whether the store's state was replaced while the job ran, which invalidates the results."""
         self._sizes = sizes
         self._mvcc: Mvcc = store.mvcc

@@ -145,7 +145,7 @@ class Output:
         self.budget_bytes = OUTPUT_BUDGET_BYTES
         """The bytes of events that may still be queued before pending output must be passed to the transport."""
         self.congested = False
-        self.take: Callable[[], None] | None = None
+        self.on_flush: Callable[[], None] | None = None
         """A callback that passes the pending output to the transport."""
 
     def set_congested(self, congested: bool) -> None:
@@ -155,8 +155,8 @@ class Output:
 
     def flush(self) -> int:
         """Passes pending output to the transport, if there is one. Returns the new output budget in bytes."""
-        if self.take is not None:
-            self.take()
+        if self.on_flush is not None:
+            self.on_flush()
         else:
             self.set_congested(self.congested)
         return self.budget_bytes

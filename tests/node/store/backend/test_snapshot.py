@@ -328,7 +328,7 @@ def test_d15_a_stop_at_every_step_of_an_installation_leaves_old_or_new(tmp_path:
             mark = (snapshot.index, snapshot.term)  # the log has it now, durably
             install.swap(files, folder)
         except Stopped:
-            install.settle(Files(), folder, mark)
+            install.recover_interrupted(Files(), folder, mark)
             assert applied(folder) == (60 if mark else 10), f"after step {steps}"
             assert not leftovers(folder)
             steps += 1
@@ -343,9 +343,9 @@ def test_d15_a_stop_while_a_start_finishes_an_installation(tmp_path: Path) -> No
         folder, stream = old_and_new(tmp_path / str(stop))
         taken(folder, stream)
         try:
-            install.settle(Stopping(stop), folder, (60, 3))
+            install.recover_interrupted(Stopping(stop), folder, (60, 3))
         except Stopped:
-            install.settle(Files(), folder, (60, 3))
+            install.recover_interrupted(Files(), folder, (60, 3))
             assert applied(folder) == 60 and not leftovers(folder)
             continue
         assert stop > 3
@@ -358,7 +358,7 @@ def test_d15_a_swap_that_was_cut_off_in_the_removal_is_finished(tmp_path: Path) 
     folder, stream = old_and_new(tmp_path)
     taken(folder, stream)
     (folder / install.BACKEND / "data.mdb").unlink()
-    assert install.settle(Files(), folder, (60, 3))
+    assert install.recover_interrupted(Files(), folder, (60, 3))
     assert applied(folder) == 60
 
 
@@ -366,7 +366,7 @@ def test_d15_a_swap_that_was_cut_off_in_the_removal_is_finished(tmp_path: Path) 
 def test_d15_a_snapshot_without_the_logs_mark_is_removed(tmp_path: Path, mark: tuple[int, int] | None) -> None:
     folder, stream = old_and_new(tmp_path)
     taken(folder, stream)
-    assert not install.settle(Files(), folder, mark)
+    assert not install.recover_interrupted(Files(), folder, mark)
     assert applied(folder) == 10 and not leftovers(folder)
 
 
@@ -374,7 +374,7 @@ def test_d15_a_mark_of_an_installation_that_is_over_touches_nothing(tmp_path: Pa
     folder, stream = old_and_new(tmp_path)
     taken(folder, stream)
     install.swap(Files(), folder)
-    assert not install.settle(Files(), folder, (60, 3))
+    assert not install.recover_interrupted(Files(), folder, (60, 3))
     assert applied(folder) == 60
 
 
@@ -396,13 +396,13 @@ def test_d15_a_stop_in_the_removal_of_a_snapshot_leaves_the_backend(
     monkeypatch.setattr(shutil, "rmtree", killed)
     with pytest.raises(Stopped):
         if remove == "at a start":
-            install.settle(Files(), folder, (5, 1))
+            install.recover_interrupted(Files(), folder, (5, 1))
         elif remove == "beside clients":
             install.discard(Files(), folder)
         else:
             install.complete(Files(), folder)
     monkeypatch.undo()
-    assert not install.settle(Files(), folder, (5, 1))
+    assert not install.recover_interrupted(Files(), folder, (5, 1))
     assert applied(folder) == 10 and not leftovers(folder)
 
 
@@ -412,7 +412,7 @@ def test_an_unreadable_snapshot_fails_closed(tmp_path: Path) -> None:
     taken(folder, stream)
     (folder / install.COMPLETE / "data.mdb").write_bytes(b"no database" * 1000)
     with pytest.raises(StoreCorrupt, match="snapshot"):
-        install.settle(Files(), folder, (60, 3))
+        install.recover_interrupted(Files(), folder, (60, 3))
     assert (folder / install.BACKEND).is_dir()
 
 
@@ -421,7 +421,7 @@ def test_leftovers_of_a_transfer_are_removed(tmp_path: Path) -> None:
     made = sink(folder)
     made.feed(stream[:500])
     made.close()
-    assert not install.settle(Files(), folder, None)
+    assert not install.recover_interrupted(Files(), folder, None)
     assert applied(folder) == 10 and not leftovers(folder)
 
 
