@@ -1,4 +1,4 @@
-"""House rules that no linter knows: what may not be named, and what may not be unsafe."""
+"""Rules for the source that no linter checks: layering, unsafe code, compiled modules and test imports."""
 
 from __future__ import annotations
 
@@ -52,6 +52,13 @@ def test_the_engine_is_out_of_reach(folder: str) -> None:
     assert sources
     for path in sources:
         assert not re.search(r"^\s*(from|import)\s.*\b_engine\b", path.read_text(), flags=re.MULTILINE), path
+
+
+def test_no_module_imports_a_test_module() -> None:
+    """Shared helpers belong in tests/support, or in a helper module beside the tests."""
+    pattern = re.compile(r"^\s*(?:from|import) tests\b.*\b(?:test_\w+|conftest)\b", flags=re.MULTILINE)
+    sources = [path for name in ("tests", "tools", "benchmarks") for path in (_ROOT / name).rglob("*.py")]
+    assert [str(path.relative_to(_ROOT)) for path in sources if pattern.search(path.read_text())] == []
 
 
 def _compiled() -> dict[str, str]:

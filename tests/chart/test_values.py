@@ -11,6 +11,7 @@ import yaml
 from raftkv_operator.arguments import LEASE_VARIABLE
 
 from tests.chart.helm import CHART, Release, RenderError, helm, render, why_not
+from tests.chart.values import EVERYTHING
 
 ROOT = Path(__file__).parents[2]
 pytestmark = pytest.mark.skipif(why_not() is not None, reason=why_not() or "")
@@ -25,32 +26,6 @@ def _pod(release: Release) -> dict[str, Any]:
     (deployment,) = release.of("Deployment")
     template: dict[str, Any] = deployment["spec"]["template"]
     return template
-
-
-EVERYTHING: dict[str, Any] = {
-    "image": {"repository": "registry.example/raftkv", "tag": "1.2.3"},
-    "imagePullSecrets": [{"name": "mine"}],
-    "nameOverride": "store",
-    "fullnameOverride": "store-operator",
-    "commonLabels": {"team": "storage", "app.kubernetes.io/name": "not-mine"},
-    "extraArgs": ["--log-level=debug"],
-    "extraEnv": [{"name": "HTTPS_PROXY", "value": "http://proxy.example:3128"}],
-    "podAnnotations": {"prometheus.io/scrape": "false", "linkerd.io/inject": "enabled"},
-    "podLabels": {"azure.workload.identity/use": "true", "app.kubernetes.io/instance": "not-mine"},
-    "podSecurityContext": {"fsGroup": 5},
-    "securityContext": {"capabilities": {"drop": ["ALL"]}},
-    "priorityClassName": "system-cluster-critical",
-    "nodeSelector": {"disk": "fast"},
-    "tolerations": [{"key": "dedicated", "operator": "Exists"}],
-    "affinity": {"nodeAffinity": {}},
-    "topologySpreadConstraints": [
-        {"maxSkew": 1, "topologyKey": "kubernetes.io/hostname", "whenUnsatisfiable": "ScheduleAnyway"}
-    ],
-    "podMonitor": {"enabled": True, "interval": "15s", "labels": {"release": "prometheus"}, "etcd": True},
-    "prometheusRule": {"enabled": True, "labels": {"release": "prometheus"}},
-    "dashboards": {"enabled": True, "annotations": {"grafana_folder": "RaftKV"}},
-    "networkPolicy": {"enabled": True, "from": [{"namespaceSelector": {}}]},
-}
 
 
 def test_helm_finds_nothing_to_mend() -> None:

@@ -24,8 +24,8 @@ from raftkv_node.store.backend import install
 
 from tests.compat.frozen_data import contents, fill
 from tests.compat.recorded_host import DATA, Recorded, manifest_of, unpack
-from tests.node.server.snapshots.test_transfers import Workers
 from tests.support.server.processes import NodeProcess, free_ports, wait_until
+from tests.support.server.workers import Workers
 from tools.releases import RELEASES
 
 ARCHIVES = sorted(DATA.glob("*/*.tar.xz"))

@@ -14,12 +14,11 @@ import pytest
 from tests.e2e.host_control import FOREIGN, own_hosts, switch_off, switch_on
 from tests.e2e.kube import Kubectl
 from tests.e2e.load import NOTED
+from tests.e2e.timeouts import NODE_GRACE_SECONDS
 from tests.e2e.trials import DISK, Trial
 
 pytestmark = pytest.mark.slow
 
-NODE_GRACE_SECONDS = 21
-"""A kubelet reports every ten seconds."""
 HOSTS = {"for-drained": (1, 2, 3), "for-bereft": (4, 5, 6), "for-others": (7, 8, 9)}
 """Nodes by their label. Nobody touches the last ones."""
 

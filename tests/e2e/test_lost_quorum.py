@@ -16,8 +16,9 @@ from tests.e2e.host_control import FOREIGN, own_hosts, switch_off, switch_on
 from tests.e2e.kube import CLIENT_PORT, Kubectl, member_pods, settled, wait_until
 from tests.e2e.load import under_load
 from tests.e2e.restore_checks import check_kept, claim_volume, save, wait_for_another, wait_for_more, writing
-from tests.e2e.test_disk_retention import NODE_GRACE_SECONDS
+from tests.e2e.timeouts import NODE_GRACE_SECONDS
 from tests.e2e.trials import DISK, Trial
+from tests.e2e.watch_checks import told_after_resuming
 from tests.e2e.writer import History, Writer, check_writes
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]
@@ -33,15 +34,6 @@ def hosts(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Kubectl]:
     with own_hosts(tmp_path_factory.mktemp("playground"), HOSTS, f"--node-grace={NODE_GRACE_SECONDS}") as kubectl:
         kubectl.run("label", "node", "--all", "for-lost=yes")
         yield kubectl
-
-
-def told_after_resuming(address: str, revision: int) -> rpc_pb2.WatchResponse:
-    """The first news of a watch that goes on from there."""
-    with grpc.insecure_channel(f"{address}:{CLIENT_PORT}") as channel:
-        create = rpc_pb2.WatchCreateRequest(key=b"/", range_end=b"0", start_revision=revision)
-        request = rpc_pb2.WatchRequest(create_request=create)
-        answers = rpc_pb2_grpc.WatchStub(channel).Watch(iter([request]), timeout=30, wait_for_ready=True)
-        return next(one for one in answers if one.canceled or one.events)
 
 
 def revision_of(address: str) -> int:

@@ -25,8 +25,8 @@ from tests.e2e.restore_checks import (
     wait_for_more,
     writing,
 )
-from tests.e2e.test_lost_quorum import told_after_resuming
 from tests.e2e.trials import DISK, Trial
+from tests.e2e.watch_checks import told_after_resuming
 from tests.e2e.writer import History, check_writes
 
 pytestmark = [pytest.mark.slow, pytest.mark.long]

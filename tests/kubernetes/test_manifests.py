@@ -13,12 +13,19 @@ from raftkv_operator.api import constants
 from raftkv_operator.api.types import ClusterSpec
 from raftkv_operator.resources import member, network_policy
 
-from tests.chart import test_values as chart
 from tests.chart.helm import render, why_not
+from tests.chart.values import EVERYTHING
 from tests.e2e.kube import ROOT, wait_until
 from tests.kubernetes.control_plane import ApiServer
-from tests.operator import test_manifests as manifests
-from tests.operator.resources import test_pod_settings as settings
+from tests.support.operator.pod_settings import AFFINITY, ENV, HELPER_PODS
+from tests.support.operator.schema import OWNER
+from tests.support.operator.spec_cases import (
+    CLUSTER_NAMES,
+    FORBIDDEN_CHANGES,
+    RULE_VIOLATIONS,
+    SCHEMA_VIOLATIONS,
+    VALID_SPECS,
+)
 
 pytestmark = pytest.mark.slow
 
@@ -26,12 +33,6 @@ CLUSTERS = "/apis/raftkv.dev/v1alpha1/namespaces/default/raftkvclusters"
 _SECONDS = 60.0
 _NOT_THERE = ("PodMonitor", "PrometheusRule", "CustomResourceDefinition")
 """Kinds of the Prometheus operator, and what the tests have applied themselves."""
-
-
-def _cases(test: Any) -> list[Any]:
-    """What a test is called with, whose judge is no real server."""
-    found: list[Any] = test.pytestmark[0].args[1]
-    return found
 
 
 def _cluster(spec: dict[str, Any], name: str = "demo") -> dict[str, Any]:
@@ -64,13 +65,13 @@ def test_its_schema_and_rules_mean_there_what_the_tests_say(served: ApiServer) -
         path = f"{CLUSTERS}?dryRun=All&fieldValidation=Strict"
         return _refusal(served.call("POST", path, _cluster(spec, name)))
 
-    for spec in _cases(manifests.test_good_specs):
+    for spec in VALID_SPECS:
         assert said(spec) == "", spec
-    for spec, message in _cases(manifests.test_bad_specs_break_exactly_their_rule):
+    for spec, message in RULE_VIOLATIONS:
         assert message in said(spec), spec
-    for spec in _cases(manifests.test_bad_specs_break_the_schema):
+    for spec in SCHEMA_VIOLATIONS:
         assert said(spec), spec
-    for name, good in _cases(manifests.test_names):
+    for name, good in CLUSTER_NAMES:
         assert (said({"replicas": 3}, name) == "") == good, name
 
 
@@ -81,26 +82,26 @@ def test_pod_settings_and_the_network_policy_are_accepted_and_stored_as_written(
     everything = {"podSelector": {"matchLabels": {}}, "namespaceSelector": {"matchExpressions": []}}
     spec = {
         "replicas": 3,
-        "pod": {"serviceAccountName": "store", "env": settings.ENV},
-        "helperPods": settings.HELPER_PODS,
-        "scheduling": {"nodeAffinity": settings.AFFINITY, "leaveHosts": ["old"]},
+        "pod": {"serviceAccountName": "store", "env": ENV},
+        "helperPods": HELPER_PODS,
+        "scheduling": {"nodeAffinity": AFFINITY, "leaveHosts": ["old"]},
         "networkPolicy": {"clients": [everything, {"ipBlock": {"cidr": "10.0.0.0/8", "except": []}}]},
     }
     assert _refusal(created(CLUSTERS, _cluster(spec))) == ""
     reserved = {**spec, "pod": {"env": [{"name": "ETCD_DATA_DIR", "value": "/tmp"}]}}
     assert constants.MESSAGE_RESERVED_ENV in _refusal(created(CLUSTERS, _cluster(reserved)))
     parsed = ClusterSpec.parse(spec)
-    workload = member.stateful_set(parsed, manifests.OWNER, 1)
+    workload = member.stateful_set(parsed, OWNER, 1)
     assert _refusal(created("/apis/apps/v1/namespaces/default/statefulsets", workload)) == ""
     assert parsed.network_policy is not None
     operator = network_policy.operator_peer("raftkv-system/app.kubernetes.io/name=raftkv-operator")
-    policy = network_policy.network_policy(manifests.OWNER, parsed.network_policy, operator)
+    policy = network_policy.network_policy(OWNER, parsed.network_policy, operator)
     _, stored = created("/apis/networking.k8s.io/v1/namespaces/default/networkpolicies", policy)
     assert stored["spec"] == policy["spec"], "or the operator would rewrite it for ever"
 
 
 def test_what_cannot_be_changed_is_refused(served: ApiServer) -> None:
-    for number, (old, new, message) in enumerate(_cases(manifests.test_what_cannot_be_changed)):
+    for number, (old, new, message) in enumerate(FORBIDDEN_CHANGES):
         name = f"it-{number}"
         status, made = served.call("POST", CLUSTERS, _cluster({"replicas": 3, **old}, name))
         assert status == 201, made
@@ -117,7 +118,7 @@ def test_manifests_and_samples_are_taken_without_a_warning(served: ApiServer) ->
 
 
 @pytest.mark.skipif(why_not() is not None, reason=why_not() or "")
-@pytest.mark.parametrize("values", [{}, chart.EVERYTHING, {"namespaces": ["default"]}], ids=["plain", "all", "one"])
+@pytest.mark.parametrize("values", [{}, EVERYTHING, {"namespaces": ["default"]}], ids=["plain", "all", "one"])
 def test_what_the_chart_renders_is_taken(served: ApiServer, values: dict[str, Any], tmp_path: Path) -> None:
     release = render("raftkv", "raftkv-system", values)
     # The test's pod needs its account, which a dry run does not make.

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterator
 from copy import deepcopy
 from dataclasses import replace
 from pathlib import Path
@@ -21,27 +20,34 @@ from raftkv_operator.api import constants, follow, location, restore
 from raftkv_operator.api.pods import ServiceSettings
 from raftkv_operator.api.template import Template
 from raftkv_operator.api.tls import Stage
-from raftkv_operator.api.types import ClusterIdentity, ClusterSpec, MemberIdentity, Names, milliseconds
+from raftkv_operator.api.types import ClusterIdentity, ClusterSpec, MemberIdentity, milliseconds
 from raftkv_operator.clients import kube
 from raftkv_operator.observe.object_views import PodView, StatefulSetView
 from raftkv_operator.resources import member as member_objects
-from raftkv_operator.resources.common import Owner, covers
+from raftkv_operator.resources.common import covers
 from raftkv_operator.resources.shared import in_place, read_token, shared_objects
 from raftkv_playground.apiserver.crd.functions import FUNCTIONS
 
-ROOT = Path(__file__).parents[2]
-CRD: dict[str, Any] = yaml.safe_load((ROOT / "deploy/crd.yaml").read_text())
-SCHEMA: dict[str, Any] = CRD["spec"]["versions"][0]["schema"]["openAPIV3Schema"]
-OWNER = Owner(Names("default", "demo"), "uid-1", 0xABCDEF)
-
-
-def _nodes(schema: dict[str, Any], path: str = "") -> Iterator[tuple[str, dict[str, Any]]]:
-    yield path, schema
-    for name, child in schema.get("properties", {}).items():
-        yield from _nodes(child, f"{path}.{name}")
-    for keyword in ("items", "additionalProperties"):
-        if isinstance(schema.get(keyword), dict):
-            yield from _nodes(schema[keyword], f"{path}[]")
+from tests.support.operator.schema import (
+    CRD,
+    OWNER,
+    ROOT,
+    SCHEMA,
+    _broken_rules,
+    _defaulted,
+    _json_schema,
+    _nodes,
+    _validate,
+)
+from tests.support.operator.spec_cases import (
+    CLUSTER_NAMES,
+    FORBIDDEN_CHANGES,
+    PMEM,
+    RULE_VIOLATIONS,
+    SCHEMA_VIOLATIONS,
+    SPREAD,
+    VALID_SPECS,
+)
 
 
 def _rules() -> list[tuple[str, dict[str, Any], dict[str, Any]]]:
@@ -115,251 +121,25 @@ def test_columns_and_scale_paths_exist() -> None:
 # --- validation: the schema and the rules as a server applies them ---
 
 
-def _json_schema(schema: dict[str, Any]) -> dict[str, Any]:
-    found = {k: v for k, v in schema.items() if not k.startswith("x-") and k not in ("default", "format", "nullable")}
-    for keyword in ("items", "additionalProperties"):
-        if isinstance(found.get(keyword), dict):
-            found[keyword] = _json_schema(found[keyword])
-    if "properties" in found:
-        found["properties"] = {k: _json_schema(v) for k, v in found["properties"].items()}
-        found.setdefault("additionalProperties", False)
-    return found
-
-
-def _defaulted(schema: dict[str, Any], value: Any) -> Any:
-    if isinstance(value, dict):
-        for name, child in schema.get("properties", {}).items():
-            if name not in value and "default" in child:
-                value[name] = deepcopy(child["default"])
-            if name in value:
-                value[name] = _defaulted(child, value[name])
-    return value
-
-
-def _broken_rules(schema: dict[str, Any], value: Any, old: Any) -> Iterator[str]:
-    for rule in schema.get("x-kubernetes-validations", ()):
-        names = {"self": value} if "oldSelf" not in rule["rule"] else {"self": value, "oldSelf": old}
-        if "oldSelf" in names and old is None:
-            continue
-        if not cel.evaluate(rule["rule"], {**FUNCTIONS, **names}):
-            yield rule["message"]
-    if isinstance(value, dict):
-        for name, child in schema.get("properties", {}).items():
-            if name in value:
-                yield from _broken_rules(child, value[name], old.get(name) if isinstance(old, dict) else None)
-
-
-def _validate(spec: dict[str, Any], old: dict[str, Any] | None = None, name: str = "demo") -> list[str]:
-    """What an API server would say: schema errors, else broken rules."""
-
-    def whole(part: dict[str, Any]) -> dict[str, Any]:
-        return {"metadata": {"name": name}, "spec": _defaulted(SCHEMA["properties"]["spec"], deepcopy(part))}
-
-    new, before = whole(spec), whole(old) if old is not None else None
-    checked = _json_schema(SCHEMA)
-    checked["properties"]["metadata"] = {"type": "object"}
-    errors = [str(e.message) for e in jsonschema_rs.validator_for(checked).iter_errors(new)]
-    return errors or list(_broken_rules(SCHEMA, new, before))
-
-
-SPREAD = {"maxSkew": 1, "topologyKey": "topology.kubernetes.io/zone", "whenUnsatisfiable": "ScheduleAnyway"}
-FILE = {"from": {"s3": {"bucket": "backups", "path": "demo.db"}}}
-
-
-def restored(**what: Any) -> dict[str, Any]:
-    """A cluster that is to begin with this."""
-    return {"replicas": 3, "bootstrap": {"restore": what}}
-
-
-PMEM = {"medium": "PersistentMemory", "source": {"hostPath": {"path": "/mnt/pmem0"}}}
-
-
-@pytest.mark.parametrize(
-    "spec",
-    [
-        {"replicas": 0},
-        {"replicas": 1},
-        {"replicas": 3, "bootstrap": {"identity": "New"}},
-        {"replicas": 3, "bootstrap": {"identity": "Adopt 00000000000000a1"}},
-        {"replicas": 3, "bootstrap": {"follow": {"endpoints": ["https://a:2379", "https://[fd00::1]:2379"]}}},
-        {"replicas": 50, "consensus": {"maxVoters": 9}},
-        {"replicas": 3, "logBuffer": PMEM},
-        {"replicas": 3, "logBuffer": {**PMEM, "size": "4Mi"}},
-        {"replicas": 3, "logBuffer": {**PMEM, "size": "100Mi"}},
-        {"replicas": 3, "logBuffer": {**PMEM, "drain": {"size": "1Mi"}}},
-        {"replicas": 3, "logBuffer": {**PMEM, "drain": {"size": "100Mi", "interval": "1s"}}},
-        {"replicas": 3, "consensus": {"heartbeatInterval": "200ms", "electionTimeout": "1s"}},
-        {"replicas": 3, "resources": {"requests": {"cpu": 1, "memory": "2Gi"}}},
-        {"replicas": 3, "options": {"autoCompaction": {"retention": "1h30m"}}},
-        {"replicas": 3, "options": {"autoCompaction": {"mode": "Revision", "retention": "1000"}}},
-        {"replicas": 3, "options": {"quotaBackendBytes": "512Mi"}},
-        {"replicas": 3, "options": {"quotaBackendBytes": "1Ti"}},
-        {"replicas": 3, "options": {"quotaBackendBytes": 8000000000}},
-        {"replicas": 3, "logBuffer": {**PMEM, "size": "65536Ki", "drain": {"size": 2000000}}},
-        {"replicas": 3, "options": {"maxRequestBytes": "10Mi", "maxTxnOperations": 1000, "logLevel": "warn"}},
-        {"replicas": 3, "options": {"logRetention": {"entries": 1000, "size": "1G"}}},
-        {"replicas": 3, "options": {"extraArgs": ["--pre-vote", "--initial-corrupt-check=true"]}},
-        {"replicas": 3, "image": {"digest": f"sha256:{'a1' * 32}", "pullSecrets": [{"name": "registry"}]}},
-        {"replicas": 3, "pod": {"labels": {"team": "a"}, "annotations": {"example.com/note": "any text, {}"}}},
-        {"replicas": 3, "service": {"type": "LoadBalancer", "labels": {"a/b": ""}, "annotations": {"a": "b c"}}},
-        {"replicas": 3, "scheduling": {"priorityClassName": "high", "topologySpreadConstraints": [SPREAD]}},
-        {"replicas": 3, "auth": {}},
-        {"replicas": 3, "auth": {"roles": [{"name": "r", "permissions": [{"prefix": ""}, {"key": "a"}]}]}},
-        {"replicas": 3, "auth": {"users": [{"name": "shop", "roles": ["r"], "passwordSecretName": "s"}]}},
-        {"replicas": 3, "storage": {"size": "10G"}},
-        {"replicas": 3, "storage": {"size": "1.5Ti"}},
-        {"replicas": 3, "storage": {"size": 10737418240}},
-        {"replicas": 3, "resources": {"requests": {"cpu": "0.1", "memory": "1e9"}, "limits": {"memory": "1G"}}},
-        {"replicas": 3, "image": {"repository": "localhost:5000/raftkv"}},
-        {"replicas": 3, "image": {"repository": "Registry.example.com/a-team/raft_kv"}},
-        {"replicas": 3, "image": {"repository": "raftkv"}},
-        {"replicas": 3, "scheduling": {"nodeSelector": {"example.com/disk": "fast", "cheap": ""}}},
-        {"replicas": 3, "tls": {}},
-        {"replicas": 3, "tls": {"clients": "Both", "clientCertAuth": True, "names": ["db.example.com", "10.0.0.9"]}},
-        {"replicas": 3, "tls": {"names": ["*.example.com", "fd00::1"], "issuerRef": {"name": "ca"}}},
-        {"replicas": 3, "tls": {"secretName": "a", "clientSecretName": "b"}},
-    ],
-)
+@pytest.mark.parametrize("spec", VALID_SPECS)
 def test_good_specs(spec: dict[str, Any]) -> None:
     assert _validate(spec) == []
     ClusterSpec.parse(_defaulted(SCHEMA["properties"]["spec"], deepcopy(spec)))
 
 
-@pytest.mark.parametrize(
-    ("spec", "message"),
-    [
-        ({"replicas": 3, "logBuffer": {**PMEM, "size": "200Mi"}}, constants.MESSAGE_SIZE),
-        ({"replicas": 3, "logBuffer": {**PMEM, "size": "3Mi"}}, constants.MESSAGE_SIZE),
-        ({"replicas": 3, "logBuffer": {**PMEM, "size": "101Mi"}}, constants.MESSAGE_SIZE),
-        ({"replicas": 3, "logBuffer": {**PMEM, "size": "1Gi"}}, constants.MESSAGE_SIZE),
-        ({"replicas": 3, "logBuffer": {**PMEM, "drain": {"size": "0Mi"}}}, constants.MESSAGE_DRAIN_SIZE),
-        ({"replicas": 3, "logBuffer": {**PMEM, "drain": {"size": "101Mi"}}}, constants.MESSAGE_DRAIN_SIZE),
-        ({"replicas": 3, "logBuffer": {**PMEM, "drain": {"size": "64Ki"}}}, constants.MESSAGE_DRAIN_SIZE),
-        ({"replicas": 3, "logBuffer": {**PMEM, "size": "64MB"}}, constants.MESSAGE_SIZE),
-        ({"replicas": 3, "storage": {"size": "much"}}, constants.MESSAGE_STORAGE_SIZE),
-        ({"replicas": 3, "storage": {"size": "20GB"}}, constants.MESSAGE_STORAGE_SIZE),
-        ({"replicas": 3, "storage": {"size": 0}}, constants.MESSAGE_STORAGE_SIZE),
-        ({"replicas": 3, "storage": {"size": "-5Gi"}}, constants.MESSAGE_STORAGE_SIZE),
-        ({"replicas": 3, "options": {"quotaBackendBytes": "8GB"}}, constants.MESSAGE_QUOTA),
-        ({"replicas": 3, "options": {"quotaBackendBytes": "2Ti"}}, constants.MESSAGE_QUOTA),
-        ({"replicas": 3, "pod": {"labels": {"team": "a b"}}}, constants.MESSAGE_POD_LABELS),
-        ({"replicas": 3, "service": {"labels": {"a b": "c"}}}, constants.MESSAGE_SERVICE_LABELS),
-        ({"replicas": 3, "options": {"maxRequestBytes": "1G"}}, constants.MESSAGE_REQUEST_BYTES),
-        ({"replicas": 3, "options": {"logRetention": {"size": 0}}}, constants.MESSAGE_LOG_RETENTION),
-        ({"replicas": 3, "options": {"extraArgs": ["pre-vote=false"]}}, constants.MESSAGE_EXTRA_ARGS),
-        ({"replicas": 3, "options": {"extraArgs": ["--pre-vote false"]}}, constants.MESSAGE_EXTRA_ARGS),
-        ({"replicas": 3, "options": {"extraArgs": ["--force-new-cluster"]}}, constants.MESSAGE_OWN_ARGS),
-        ({"replicas": 3, "options": {"extraArgs": ["--data-dir=/tmp"]}}, constants.MESSAGE_OWN_ARGS),
-        ({"replicas": 3, "options": {"extraArgs": ["--peer-cert-file=/x"]}}, constants.MESSAGE_OWN_ARGS),
-        ({"replicas": 3, "resources": {"limits": {"memory": "2GB"}}}, constants.MESSAGE_LIMITS),
-        ({"replicas": 3, "resources": {"requests": {"cpu": "-1"}}}, constants.MESSAGE_REQUESTS),
-        (
-            {"replicas": 3, "resources": {"requests": {"memory": "2Gi"}, "limits": {"memory": "2G"}}},
-            constants.MESSAGE_ABOVE_LIMIT,
-        ),
-        ({"replicas": 3, "image": {"repository": "raftkv:0.3.0"}}, constants.MESSAGE_REPOSITORY),
-        ({"replicas": 3, "image": {"repository": "https://ghcr.io/raftkv/raftkv"}}, constants.MESSAGE_REPOSITORY),
-        ({"replicas": 3, "image": {"repository": "ghcr.io/raftkv/RaftKV"}}, constants.MESSAGE_REPOSITORY),
-        ({"replicas": 3, "scheduling": {"nodeSelector": {"disk": "very fast"}}}, constants.MESSAGE_NODE_SELECTOR),
-        ({"replicas": 3, "scheduling": {"nodeSelector": {"a/b/c": "d"}}}, constants.MESSAGE_NODE_SELECTOR),
-        ({"replicas": 3, "logBuffer": {"medium": "PersistentMemory"}}, constants.MESSAGE_SOURCE),
-        ({"replicas": 3, "logBuffer": {**PMEM, "medium": "Disk"}}, constants.MESSAGE_SOURCE),
-        (
-            {"replicas": 3, "logBuffer": {**PMEM, "source": {"hostPath": {"path": "pmem"}}}},
-            constants.MESSAGE_HOST_PATH,
-        ),
-        (
-            {"replicas": 3, "logBuffer": {**PMEM, "source": {"hostPath": {"path": "/mnt/../etc"}}}},
-            constants.MESSAGE_HOST_PATH,
-        ),
-        (
-            {"replicas": 3, "bootstrap": {"follow": {"endpoints": ["http://a:2379"]}, "restore": {"backup": "b"}}},
-            follow.MESSAGE_ONE_BEGINNING,
-        ),
-        (
-            {"replicas": 3, "bootstrap": {"follow": {"endpoints": ["http://a:2379", "https://b:2379"]}}},
-            follow.MESSAGE_ENDPOINTS,
-        ),
-        (restored(), restore.MESSAGE_ONE_SOURCE),
-        (restored(**FILE, backup="nightly"), restore.MESSAGE_ONE_SOURCE),
-        (restored(**FILE, at="2026-12-22T10:00:00Z", revision=7), restore.MESSAGE_ONE_POINT),
-        (restored(**FILE, at="yesterday"), restore.MESSAGE_TIME),
-        ({"replicas": 3, "consensus": {"maxVoters": 4}}, constants.MESSAGE_ODD),
-        ({"replicas": 3, "consensus": {"heartbeatInterval": "201ms"}}, constants.MESSAGE_TIMEOUTS),
-        ({"replicas": 3, "consensus": {"heartbeatInterval": "1ms"}}, constants.MESSAGE_HEARTBEAT),
-        ({"replicas": 3, "consensus": {"electionTimeout": "61s"}}, constants.MESSAGE_ELECTION),
-        (
-            {"replicas": 3, "consensus": {"leaderPreference": ["Writers", "zone-a"]}},
-            constants.MESSAGE_LEADER_PREFERENCE,
-        ),
-        (
-            {"replicas": 3, "options": {"autoCompaction": {"mode": "Revision", "retention": "1h"}}},
-            constants.MESSAGE_RETENTION,
-        ),
-        ({"replicas": 3, "tls": {"secretName": "a"}}, constants.MESSAGE_TLS_SECRETS),
-        (
-            {"replicas": 3, "tls": {"issuerRef": {"name": "x"}, "secretName": "a", "clientSecretName": "b"}},
-            constants.MESSAGE_TLS_SOURCE,
-        ),
-    ],
-)
+@pytest.mark.parametrize(("spec", "message"), RULE_VIOLATIONS)
 def test_bad_specs_break_exactly_their_rule(spec: dict[str, Any], message: str) -> None:
     assert _validate(spec) == [message]
 
 
-@pytest.mark.parametrize(
-    "spec",
-    [
-        {"replicas": -1},
-        {"replicas": 3, "bootstrap": {"identity": "Adopt"}},
-        {"replicas": 3, "bootstrap": {"identity": "new"}},
-        {"replicas": 3, "bootstrap": {"follow": {"cutover": True}}},
-        {"replicas": 3, "bootstrap": {"follow": {"endpoints": []}}},
-        {"replicas": 3, "bootstrap": {"follow": {"endpoints": ["etcd-1:2379"]}}},
-        {"replicas": 51},
-        {"replicas": "three"},
-        {},
-        {"replicas": 3, "noSuchField": 1},
-        {"replicas": 3, "securityContext": {"runAsUser": 0}},
-        {"replicas": 3, "logBuffer": {"medium": "Tape"}},
-        {"replicas": 3, "logBuffer": {"medium": "Disk", "minimumDurability": "perhaps"}},
-        {"replicas": 3, "nodeLossPolicy": {"replaceAfter": "soon"}},
-        {"replicas": 3, "version": "latest"},
-        {"replicas": 3, "options": {"autoCompaction": {"retention": "soon"}}},
-        {"replicas": 3, "storage": {"size": True}},
-        {"replicas": 3, "image": {"digest": "sha256:short"}},
-        {"replicas": 3, "image": {"pullSecrets": ["registry"]}},
-        {"replicas": 3, "service": {"type": "ExternalName"}},
-        {"replicas": 3, "auth": {"users": [{"name": "Shop"}]}},
-        {"replicas": 3, "auth": {"roles": [{"name": "r", "permissions": [{"access": "All", "key": "a"}]}]}},
-        {"replicas": 3, "scheduling": {"topologySpreadConstraints": [{"maxSkew": 1}]}},
-        {"replicas": 3, "tls": {"clients": "Off"}},
-        {"replicas": 3, "tls": {"names": ["https://db"]}},
-    ],
-)
+@pytest.mark.parametrize("spec", SCHEMA_VIOLATIONS)
 def test_bad_specs_break_the_schema(spec: dict[str, Any]) -> None:
     said = _validate(spec)
     assert said
     assert not any(rule["message"] in said for _, _, rule in _rules())
 
 
-@pytest.mark.parametrize(
-    ("old", "new", "message"),
-    [
-        ({"logBuffer": PMEM}, {"logBuffer": {"medium": "Disk"}}, constants.MESSAGE_MEDIUM_IMMUTABLE),
-        (
-            {"logBuffer": PMEM},
-            {"logBuffer": {**PMEM, "source": {"hostPath": {"path": "/elsewhere"}}}},
-            constants.MESSAGE_SOURCE_IMMUTABLE,
-        ),
-        ({"storage": {"size": "2Gi"}}, {"storage": {"size": "1Gi"}}, constants.MESSAGE_STORAGE_SHRINKS),
-        (
-            {"version": "0.2.0", "image": {"digest": f"sha256:{'a1' * 32}"}},
-            {"version": "0.2.1", "image": {"digest": f"sha256:{'a1' * 32}"}},
-            constants.MESSAGE_DIGEST,
-        ),
-    ],
-)
+@pytest.mark.parametrize(("old", "new", "message"), FORBIDDEN_CHANGES)
 def test_what_cannot_be_changed(old: dict[str, Any], new: dict[str, Any], message: str) -> None:
     assert message in _validate({"replicas": 3, **new}, {"replicas": 3, **old})
     assert _validate({"replicas": 5, **old}, {"replicas": 3, **old}) == []
@@ -375,9 +155,7 @@ def test_disks_may_grow_and_be_of_another_class() -> None:
     assert _validate(old, {"replicas": 3, "storage": {"storageClassName": "fast"}}) == []
 
 
-@pytest.mark.parametrize(
-    ("name", "good"), [("demo", True), ("a" * 40, True), ("a" * 41, False), ("my.db", False), ("9lives", False)]
-)
+@pytest.mark.parametrize(("name", "good"), CLUSTER_NAMES)
 def test_names(name: str, good: bool) -> None:
     assert _validate({"replicas": 3}, name=name) == ([] if good else [constants.MESSAGE_NAME])
 

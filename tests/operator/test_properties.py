@@ -6,45 +6,17 @@ come to rest as wished once it is left alone.
 
 from __future__ import annotations
 
-import asyncio
-from dataclasses import dataclass
-from datetime import timedelta
-from typing import Any
-
 import pytest
-from hypothesis import HealthCheck, given, settings
+from hypothesis import given, settings
 from hypothesis import strategies as st
-from raftkv_operator.act.executor import ActionDeniedError, Executor, NameTakenError
-from raftkv_operator.api import constants
-from raftkv_operator.api.types import Object
-from raftkv_operator.decide import Action, rules
-from raftkv_operator.loop import ClusterLoop
-from raftkv_operator.observe.interfaces import CLAIMS, NODES, PODS, STATEFUL_SETS, KubeError, MemberError
+from raftkv_operator.observe.interfaces import CLAIMS
 
-from tests.support.operator.fakes import FakeMembers
 from tests.support.operator.hosts import HOSTS
-from tests.support.operator.world import NAME, OperatorCrash, World, quorum, raft_voters, sample, settled
+from tests.support.operator.state_machine import MEMBER, OPERATIONS, SETTINGS, Life
+from tests.support.operator.world import NAME, World, sample, settled
 
 pytestmark = pytest.mark.slow
 
-MEMBER = st.integers(0, 6)
-OPERATIONS = st.one_of(
-    st.tuples(st.just("pass"), st.integers(1, 12)),
-    st.tuples(st.just("scale"), st.integers(1, 5)),
-    st.tuples(st.just("hibernate"), st.just(0)),
-    st.tuples(st.just("lose_status"), st.just(0)),
-    st.tuples(st.just("kill_pod"), MEMBER),
-    st.tuples(st.just("fail"), MEMBER),
-    st.tuples(st.just("heal"), MEMBER),
-    st.tuples(st.just("lose"), MEMBER),
-    st.tuples(st.just("edit"), st.integers(1, 3)),
-    st.tuples(st.just("go_back"), st.just(0)),
-    st.tuples(st.just("crash_before"), st.integers(1, 6)),
-    st.tuples(st.just("crash_after"), st.integers(1, 6)),
-    st.tuples(st.just("look"), st.just(0)),
-    st.tuples(st.just("act_late"), st.just(0)),
-    st.tuples(st.just("request_fails"), st.integers(1, 3)),
-)
 
 HARDSHIPS = st.one_of(
     st.tuples(st.just("pass"), st.integers(1, 12)),
@@ -77,250 +49,6 @@ HARDSHIPS = st.one_of(
 """What people and fate do to hosts, disks, images and StatefulSets: the operator may give up only what is lost."""
 
 
-@dataclass
-class Life:
-    """One world, the operator in charge, and what a second one saw but has not done yet."""
-
-    world: World
-    loop: ClusterLoop
-    late: tuple[Executor, Action] | None = None
-
-    def do(self, operation: tuple[str, int]) -> None:
-        """One operation of a person, of fate, or of time."""
-        name, value = operation
-        getattr(self, f"_{name}")(value)
-
-    def _pass(self, times: int) -> None:
-        for _ in range(times):
-            try:
-                self.world.step(self.loop)
-            except OperatorCrash:
-                self.world.crash_at = None
-                self.loop = self.world.operator()
-
-    def _scale(self, replicas: int) -> None:
-        self.world.scale(replicas)
-
-    def _hibernate(self, _: int) -> None:
-        self.world.scale(0)
-
-    def _lose_status(self, _: int) -> None:
-        """A restored custom resource has no status; before the opening there is nothing to go on from."""
-        if self.world.status.get("identity", {}).get("phase") == "Opened":
-            self.world.cluster.pop("status")
-            self.world.touch(self.world.cluster)
-
-    def _edit(self, patch: int) -> None:
-        self.world.apply({**self.world.cluster["spec"], "version": f"0.2.{patch}"})
-
-    def _go_back(self, _: int) -> None:
-        """To the release before, which cannot be started any more where the cluster's upgrade is final."""
-        self.world.apply({**self.world.cluster["spec"], "version": "0.1.0"})
-
-    def _kill_pod(self, which: int) -> None:
-        pods = self.world.of(PODS)
-        if pods and self._may_end(pods[which % len(pods)]):
-            self.world.end_pod(pods[which % len(pods)])
-
-    def _claim_uid(self, which: int) -> str | None:
-        claims = self.world.of(CLAIMS)
-        return claims[which % len(claims)]["metadata"]["uid"] if claims else None
-
-    def _fail(self, which: int) -> None:
-        uid = self._claim_uid(which)
-        if uid is not None:
-            self.world.refusals.setdefault(uid, (137, "killed"))
-
-    def _heal(self, which: int) -> None:
-        failing = [uid for uid, (code, _) in self.world.refusals.items() if code == 137]
-        if failing:
-            self.world.refusals.pop(failing[which % len(failing)])
-            self.world.tick()  # its pod says so before anybody looks
-
-    def _lose(self, which: int) -> None:
-        """A ring is proven lost for ever."""
-        uid = self._claim_uid(which)
-        if uid is not None and self._can_be_spared(uid):
-            self.world.refusals[uid] = (constants.EXIT_PROVEN_LOST, "raftkv: lost")
-
-    def _miss(self, which: int) -> None:
-        """A ring is not where it was."""
-        uid = self._claim_uid(which)
-        if uid is not None and self._can_be_spared(uid):
-            self.world.refusals.setdefault(uid, (constants.EXIT_ABSENT, "raftkv: the log buffer is missing"))
-
-    def _can_be_spared(self, uid: str) -> bool:
-        """Whether a quorum of intact voters stays without this disk, or nothing could be done."""
-        world, disk = self.world, self.world.disks.get(uid)
-        if disk is None or disk.identity is None or not world.clusters:
-            return False
-        raft = world.clusters[disk.identity.cluster_id]
-        numbers = {m: identity.number for m, (identity, _) in raft.members.items()}
-        lost = {m for m, n in numbers.items() if n == disk.identity.number or world.rules.loss(n, for_good=True)}
-        # A change of voters may be decided but not made: any member may be needed then.
-        voters = len(raft_voters(raft) - lost) >= quorum(raft)
-        return raft.settings.opened and voters and len(numbers) - len(lost) >= len(numbers) // 2 + 1
-
-    def _may_end(self, pod: Object) -> bool:
-        """Fate ends no pod whose disk goes with it, if that disk is needed."""
-        claim = self.world.claim_of(pod)
-        return claim is None or "deletionTimestamp" not in claim["metadata"]
-
-    def _wait(self, minutes: int) -> None:
-        for _ in range(minutes):
-            self.world.now += timedelta(minutes=1)
-            self._pass(1)
-
-    def _edit_badly(self, _: int) -> None:
-        self.world.bad_versions.add("0.9.9")
-        self.world.apply({**self.world.cluster["spec"], "version": "0.9.9"})
-
-    def _share_hosts(self, _: int) -> None:
-        self.world.apply({**self.world.cluster["spec"], "scheduling": {"antiAffinity": "Preferred"}})
-
-    def _host(self, which: int) -> str:
-        nodes = self.world.of(NODES)
-        return str(nodes[which % len(nodes)]["metadata"]["name"])
-
-    def _drain(self, which: int) -> None:
-        host = self._host(which)
-        if all(self._may_end(pod) for pod in self.world.pods_on(host)):
-            self.world.drain(host)
-
-    def _uncordon(self, which: int) -> None:
-        self.world.cordon(self._host(which), unschedulable=False)
-
-    def _leave_host(self, which: int) -> None:
-        """No member is to stay there."""
-        spec = self.world.cluster["spec"]
-        wished = {**spec.get("scheduling", {}), "leaveHosts": [self._host(which)]}
-        self.world.apply({**spec, "scheduling": wished})
-
-    def _name_member(self, which: int) -> None:
-        """One is to be replaced, and the next one to lead."""
-        spec, status = self.world.cluster["spec"], self.world.cluster.get("status", {})
-        ids = [one["id"] for one in status.get("members", ()) if "id" in one]
-        if ids:
-            move = {"memberID": ids[(which + 1) % len(ids)], "term": status.get("term", 1)}
-            named = sorted({*spec.get("replaceMembers", ()), ids[which % len(ids)]})
-            consensus = {**spec.get("consensus", {}), "moveLeader": move}
-            self.world.apply({**spec, "replaceMembers": named, "consensus": consensus})
-
-    def _host_dies(self, which: int) -> None:
-        self.world.dead_hosts.add(self._host(which))
-
-    def _host_returns(self, which: int) -> None:
-        host = self._host(which)
-        if all(self._may_end(pod) for pod in self.world.pods_on(host)):
-            self.world.dead_hosts.discard(host)
-
-    def _host_goes(self, which: int) -> None:
-        """For ever, with what lies there."""
-        world, host = self.world, self._host(which)
-        uids = [claim["metadata"]["uid"] for claim in world.of(CLAIMS) if world.place_of(claim) == host]
-        spared = all(self._may_end(pod) for pod in world.pods_on(host)) and all(map(self._can_be_spared, uids))
-        if len(world.of(NODES)) > 2 and spared:
-            world.remove_host(host)
-
-    def _delete_claim(self, which: int) -> None:
-        claims = self.world.of(CLAIMS)
-        if claims and self._can_be_spared(claims[which % len(claims)]["metadata"]["uid"]):
-            self.world.end_claim(claims[which % len(claims)])
-
-    def _wish_disks(self, kind: int) -> None:
-        """Of another storage class: every member needs another one."""
-        spec = self.world.cluster["spec"]
-        self.world.apply({**spec, "storage": {**spec["storage"], "storageClassName": f"class-{kind}"}})
-
-    def _pause(self, paused: bool) -> None:
-        self.world.apply({**self.world.cluster["spec"], "paused": paused})
-
-    def _stop_by_hand(self, which: int) -> None:
-        workloads = self.world.of(STATEFUL_SETS)
-        if workloads:
-            workload = workloads[which % len(workloads)]
-            pod = self.world.get(PODS, f"{workload['metadata']['name']}-0")
-            if pod is None or self._may_end(pod):
-                workload["spec"]["replicas"] = 0
-                self.world.touch(workload)
-
-    def _crash_before(self, at: int) -> None:
-        self.world.crash_at = (self.world.side_effects + at, "before")
-
-    def _crash_after(self, at: int) -> None:
-        self.world.crash_at = (self.world.side_effects + at, "after")
-
-    def _request_fails(self, times: int) -> None:
-        self.world.fail_next = [KubeError(500, "InternalError", "x")] * times
-
-    def _look(self, _: int) -> None:
-        """Another operator looks and decides, and is then stopped (SIGSTOP)."""
-        other = self.world.operator()
-
-        async def look() -> None:
-            objects = await other._fresh_objects()
-            if objects is None:
-                return
-            spec, seen = await other._observe(objects, fresh=True)
-            spec, seen = await other._observe(objects, fresh=True)  # with the token that the first look found
-            assert spec is not None
-            decision = rules(spec, seen)
-            if isinstance(decision, Action):
-                self.late = (Executor(self.world.kube, FakeMembers(self.world), spec, seen), decision)
-
-        asyncio.run(look())
-
-    def _act_late(self, _: int) -> None:
-        """It goes on, much later."""
-        if self.late is None:
-            return
-        executor, action = self.late
-        self.late = None
-        self.world.tick()
-        try:
-            asyncio.run(executor.run(action))
-        except (KubeError, MemberError, NameTakenError, ActionDeniedError):
-            pass
-        except OperatorCrash:
-            self.world.crash_at = None
-
-    def leave_alone(self) -> None:
-        """Nothing more happens to the cluster: it must come to rest as wished."""
-        self._act_late(0)
-        world = self.world
-        world.crash_at, world.fail_next = None, []
-        for uid, (code, _) in list(world.refusals.items()):
-            if code == 137:
-                world.refusals.pop(uid)
-        world.dead_hosts &= set(HOSTS) - {node["metadata"]["name"] for node in world.of(NODES)}
-        world.bad_versions.clear()
-        for node in world.of(NODES):
-            node["spec"]["unschedulable"] = False
-        for number in range(7 - len(world.of(NODES))):
-            world.add_host(f"spare{number}", {})
-        world.tick()  # the pods say that they run again before anybody looks
-        if world.spec.paused:
-            self._pause(False)
-        if not world.spec.replicas:
-            world.scale(3)
-        if world.spec.version == "0.1.0":
-            self._edit(0)
-        self.loop = self._settle_or_adopt()
-        world.settle(self.loop)
-        world.check_settled()
-
-    def _settle_or_adopt(self) -> ClusterLoop:
-        """Where the claims do not prove enough a person says that it is this cluster (M3)."""
-        world = self.world
-        for _ in range(20):
-            self._pass(1)
-        stalled = [c for c in world.status.get("conditions", ()) if c["type"] == "Stalled" and c["status"] == "True"]
-        if stalled and stalled[0]["reason"] == "IdentityConflict":
-            (cluster_id,) = world.clusters
-            world.apply({**world.cluster["spec"], "bootstrap": {"identity": f"Adopt {cluster_id:016x}"}})
-        return world.settle(self.loop)
-
-
 def _live(
     operations: list[tuple[str, int]],
     replicas: int,
@@ -336,12 +64,6 @@ def _live(
         life.do(operation)
     life.leave_alone()
     return world
-
-
-SETTINGS: dict[str, Any] = {
-    "deadline": None,
-    "suppress_health_check": [HealthCheck.too_slow, HealthCheck.data_too_large],
-}
 
 
 @settings(max_examples=40, **SETTINGS)

@@ -32,8 +32,8 @@ from raftkv_node.adr.segments import SEGMENT_HEADER_BYTES
 from raftkv_node.cli import main
 from raftkv_node.config import EXIT_USAGE
 
-from tests.node.adr.test_ring_directories import Sysfs
 from tests.support.adr.harness import CLUSTER, NUMBER, Machine, Member, contents, durably, entries
+from tests.support.adr.sysfs import Sysfs
 
 Cli = Callable[..., tuple[int, list[str]]]
 

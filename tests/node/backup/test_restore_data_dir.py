@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import os
-import sys
-from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -21,6 +19,7 @@ from raftkv_node.server.membership.members import initial_cluster_of
 from raftkv_node.store import Store, StoreCorrupt
 from raftkv_node.store.backend import install
 
+from tests.support.backup.crashes import killed_at
 from tests.support.backup.records import Content, content, example
 
 URLS = {name: f"http://{name}.example:2380" for name in ("a", "b", "c")}
@@ -99,30 +98,6 @@ def test_a_member_does_not_start_where_a_restore_has_failed(held: Content, tmp_p
     with pytest.raises(ForeignDirectory, match="was cut off or has failed"):
         load_or_format(tmp_path / "a", 0, "a")
     restore(held, member(tmp_path))
-
-
-def killed_at(step: int, folder: Path, run: Callable[[], object]) -> bool:
-    """A restore in a process of its own that ends before its ``step``th change to the folder; whether it came to it."""
-    child = os.fork()
-    if child == 0:
-        left = iter(range(step))
-
-        def look(event: str, arguments: tuple[object, ...]) -> None:
-            changes = event in ("os.mkdir", "os.rename", "os.remove", "os.rmdir") or (
-                event == "open" and isinstance(arguments[2], int) and arguments[2] & (os.O_CREAT | os.O_WRONLY)
-            )
-            if changes and str(folder) in str(arguments[0]) and next(left, None) is None:
-                os._exit(9)
-
-        sys.addaudithook(look)
-        try:
-            run()
-        except BaseException:
-            os._exit(1)
-        os._exit(0)
-    code = os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
-    assert code in (0, 9)
-    return code == 9
 
 
 def test_a_restore_that_is_killed_anywhere_leaves_nothing_that_starts_wrongly(held: Content, tmp_path: Path) -> None:

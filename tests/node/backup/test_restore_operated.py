@@ -25,8 +25,8 @@ from raftkv_operator.observe.admin_types import NodePhase, NodeView
 from raftkv_operator.observe.object_views import ClaimView
 from raftkv_operator.observe.state import Observed
 
-from tests.node.backup.test_restore_data_dir import killed_at
 from tests.node.server.services.test_admin import CLUSTER_ID, Cluster, Operated, settings
+from tests.support.backup.crashes import killed_at
 from tests.support.backup.records import example
 from tests.support.server.processes import RAFTKV, cluster, wait_until
 from tests.support.server.users import Client
@@ -86,7 +86,7 @@ def test_m1_a_restore_that_is_killed_anywhere_leaves_the_disk_that_it_was(tmp_pa
         if not killed_at(step, folder, partial(restore_issued, held, wanted)):
             break
         if step % 2:
-            unfinished_restore.give_up(folder)
+            unfinished_restore.abandon(folder)
             found = load_or_format(folder, 1, node.name)
             assert (found.disk_uuid, found.issued) == (disk, is_there(wanted))
             assert not (folder / RESTORING).exists()

@@ -10,8 +10,8 @@ from collections.abc import Callable
 import grpc
 import h2.events
 
-from tests.node.engine.test_protocol import Raw, message
 from tests.support.engine.harness import ECHO, SIZE, Harness, wait_for
+from tests.support.engine.raw_http2 import Raw, message
 
 MESSAGE_BYTES = 1_500_000
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import h2.events
 
-from tests.node.engine.test_protocol import Raw, message
 from tests.support.engine.harness import ECHO, wait_for
+from tests.support.engine.raw_http2 import Raw, message
 
 
 def test_a_client_that_does_not_respond_is_disconnected(launch):

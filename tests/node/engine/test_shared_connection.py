@@ -10,8 +10,8 @@ import h2.events
 import pytest
 from raftkv_node import _engine as native
 
-from tests.node.engine.test_protocol import EMPTY_SETTINGS, PREFACE, Raw, message
 from tests.support.engine.harness import CHAT, ECHO, HANG, MUTE, Harness, wait_for
+from tests.support.engine.raw_http2 import EMPTY_SETTINGS, PREFACE, Raw, message
 
 FRAME_BYTES = 1_000
 TOO_LARGE = b"\0" + struct.pack(">I", 3_000_000)

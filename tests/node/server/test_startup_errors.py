@@ -27,6 +27,7 @@ from raftkv_node.server.membership.members import initial_cluster_of
 
 from tests.support.server.etcd_process import etcd_programs
 from tests.support.server.processes import RAFTKV, NodeProcess, channel, free_ports, wait_until
+from tests.support.server.startup_errors import _read_only_mounts, refused, ring_file, used
 from tools.debian import PackageUnavailable
 
 
@@ -46,38 +47,10 @@ def node(tmp_path: Path) -> Iterator[NodeProcess]:
         made.kill()
 
 
-def used(node: NodeProcess) -> None:
-    """Lets the member live and die by SIGKILL, with something in its ring."""
-    node.start()
-    wait_until("healthy member", node.healthy)
-    assert node.get("/readyz")[0] == 200
-    node.kill()
-
-
 def drained(node: NodeProcess) -> bool:
     """Whether the member has brought anything from its ring to disk."""
     found = re.search(r"adr_drain_bytes_total ([0-9.e+]+)", node.get("/metrics")[1])
     return found is not None and float(found[1]) > 0
-
-
-def refused(node: NodeProcess, code: int, *words: str) -> None:
-    """The next start ends by itself with this code, and says these words in one sentence."""
-    before = len(node.log_text()) if (node.folder / "log").exists() else 0
-    node.start()
-    assert node.wait() == code, node.log_text()[before:]
-    said = node.log_text()[before:]
-    assert said.startswith("raftkv node: "), said
-    assert said.count("\n") == 1, said
-    for word in words:
-        assert word in said, said
-
-
-def ring_file(node: NodeProcess) -> Path:
-    """The one ring file that there is."""
-    folder = Path(node.arguments[node.arguments.index("--adr-path") + 1])
-    files = [path for path in folder.rglob("*") if path.is_file() and path.stat().st_size >= 1 << 20]
-    assert len(files) == 1, files
-    return files[0]
 
 
 def test_flags_that_make_no_sense() -> None:
@@ -101,14 +74,6 @@ def test_a_disk_that_cannot_be_written(node: NodeProcess) -> None:
     node.folder.mkdir(parents=True)
     (node.folder / "data").write_text("a file where the folder should be")
     refused(node, EXIT_UNUSABLE, "data folder")
-
-
-def _read_only_mounts() -> bool:
-    """Whether this user may mount in a name space of its own."""
-    probe = ["unshare", "--user", "--map-root-user", "--mount", "true"]
-    return (
-        shutil.which("unshare") is not None and subprocess.run(probe, capture_output=True, check=False).returncode == 0
-    )
 
 
 @pytest.mark.skipif(not _read_only_mounts(), reason="this user may not mount, not even in a name space of its own")

@@ -13,8 +13,8 @@ from raftkv_node.store.errors import DUPLICATE_KEY, EMPTY_KEY, TOO_MANY_OPERATIO
 from raftkv_node.store.validate import check_txn, is_read_only
 from raftkv_node.store.watch.hub import WatchStream
 
-from tests.node.store.watch.test_hub import Watching, ask_progress, create, summary
 from tests.support.store.driver import TERM, Driver, batch_of
+from tests.support.store.watches import Watching, ask_progress, create, summary
 
 Put = rpc_pb2.PutRequest
 

@@ -12,7 +12,7 @@ from raftkv_operator.act import backoff
 from raftkv_operator.observe.interfaces import CLAIMS, PODS, STATEFUL_SETS, KubeError, MemberError
 from raftkv_operator.status.events import transitions
 
-from tests.operator.test_properties import OPERATIONS, SETTINGS, Life
+from tests.support.operator.state_machine import OPERATIONS, SETTINGS, Life
 from tests.support.operator.world import NAME, World, sample, settled
 
 pytestmark = pytest.mark.slow

@@ -13,8 +13,8 @@ from raftkv_operator.api.location import SCHEMA
 from raftkv_operator.backups.spec import BackupSpec, ScheduleSpec
 from raftkv_operator.observe.interfaces import BACKUPS, CLUSTERS, DEPLOYMENTS, PODS, SCHEDULES, Resource
 
-from tests.operator.test_manifests import _broken_rules, _defaulted, _json_schema, _nodes
 from tests.support.operator.backup_world import TO, BackupWorld
+from tests.support.operator.schema import _broken_rules, _defaulted, _json_schema, _nodes
 
 ROOT = Path(__file__).parents[3]
 CRDS = {

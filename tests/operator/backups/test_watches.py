@@ -10,8 +10,8 @@ from raftkv_operator.observe.interfaces import BACKUPS, SCHEDULES, Resource
 from raftkv_playground.apply import apply, documents
 from raftkv_playground.client import Resource as ApiResource
 
-from tests.operator.test_process import ROOT, Api, Operator, api, start, until
 from tests.support.operator.backup_world import TO
+from tests.support.operator.processes import ROOT, Api, Operator, api, start, until
 
 pytestmark = pytest.mark.slow
 

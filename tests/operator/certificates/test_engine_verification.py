@@ -8,8 +8,8 @@ from pathlib import Path
 from raftkv_node import _engine as native
 from raftkv_operator.api import constants
 
-from tests.operator.certificates.test_renewal import MEMBERS, annotate, created, secrets
 from tests.support.engine.harness import Harness
+from tests.support.operator.certificates import MEMBERS, annotate, created, secrets
 from tests.support.operator.world import NAME
 
 

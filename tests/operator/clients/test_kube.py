@@ -12,15 +12,9 @@ from aiohttp import web
 from raftkv_operator.clients.kube import KubeClient
 from raftkv_operator.observe.interfaces import PODS, STATEFUL_SETS, KubeError
 
+from tests.support.operator.kubeconfig import CONFIG
+
 T = TypeVar("T")
-CONFIG = """
-apiVersion: v1
-kind: Config
-clusters: [{{name: c, cluster: {{server: "http://127.0.0.1:{port}"}}}}]
-users: [{{name: u, user: {{}}}}]
-contexts: [{{name: x, context: {{cluster: c, user: u}}}}]
-current-context: x
-"""
 
 
 def _with_server(

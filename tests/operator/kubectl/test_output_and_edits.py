@@ -1,6 +1,6 @@
 """``kubectl raftkv``: what it shows of clusters in any state, and that the operator does what its edits say.
 
-``recordings/unschedulable.json`` was read from the playground: a host was cordoned, and the pod of its member deleted.
+``unschedulable.json`` was read from the playground: a host was cordoned, and the pod of its member deleted.
 """
 
 from __future__ import annotations
@@ -9,7 +9,6 @@ import json
 from collections.abc import Callable
 from copy import deepcopy
 from functools import cache
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -21,10 +20,10 @@ from raftkv_operator.kubectl.table import Screen
 from raftkv_operator.observe.interfaces import CLAIMS, PODS
 from raftkv_operator.observe.timestamps import parse_time
 
-from tests.operator.decide.membership.test_injected_bugs import kept_out
+from tests.support.operator.member_faults import kept_out
+from tests.support.operator.recorded_state import recorded
 from tests.support.operator.world import World, sample, settled
 
-FILE = Path(__file__).with_name("recordings") / "unschedulable.json"
 NOW = parse_time("2026-12-22T22:54:00Z")
 assert NOW is not None
 
@@ -34,11 +33,6 @@ Waiting for demo-3 to catch up: 0/3 nodes are available: 1 node(s) were unschedu
 didn't match Pod's node affinity/selector. no new claims to deallocate, preemption: 0/3 nodes are
 available: 3 Preemption is not helpful for scheduling.
 """
-
-
-def recorded() -> dict[str, Any]:
-    found: dict[str, Any] = json.loads(FILE.read_text())
-    return found
 
 
 def pictured(record: dict[str, Any]) -> Object:

@@ -12,15 +12,17 @@ import yaml
 from raftkv_operator.kubectl import cli, staleness
 from raftkv_operator.observe.interfaces import PODS
 
-from tests.operator.kubectl.test_commands import CLUSTERS, server
+from tests.support.operator.kubectl_server import CLUSTERS, server
 from tests.support.operator.world import settled
+
+__all__ = ["server"]  # fixtures
 
 LEASE = "/apis/coordination.k8s.io/v1/namespaces/raftkv-system/leases/raftkv-operator"
 MANIFEST = Path(__file__).parents[3] / "deploy" / "operator.yaml"
 
 
 @pytest.fixture
-def api(server, monkeypatch):  # noqa: F811
+def api(server, monkeypatch):
     """A healthy cluster, and the operator's Deployment as it is shipped. ``lease_age`` gives the Lease's age."""
     world, answer = settled(3), server.answer
     in_shop = json.dumps({"cluster": world.cluster, "pods": world.of(PODS)}).replace('"default"', '"shop"')

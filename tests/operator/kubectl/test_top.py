@@ -8,7 +8,9 @@ import pytest
 from raftkv_operator.kubectl import cli, rates
 from raftkv_operator.kubectl.table import Screen
 
-from tests.operator.kubectl.test_commands import Server, server
+from tests.support.operator.kubectl_server import Server, server
+
+__all__ = ["server"]  # fixtures
 
 TEXT = """
 # TYPE grpc_server_handled_total counter
@@ -71,7 +73,7 @@ def test_nothing_committed_has_no_latency() -> None:
 
 
 def test_the_command_shows_members_once_where_nobody_looks_on(
-    server: Server,  # noqa: F811
+    server: Server,
     capsys: pytest.CaptureFixture[str],
 ) -> None:
     assert cli.top(["demo", "--interval", "1"]) == 0

@@ -8,23 +8,10 @@ from raftkv_operator.observe.interfaces import BACKUPS, CLUSTERS, DEPLOYMENTS, P
 from raftkv_operator.observe.object_views import StatefulSetView
 from raftkv_operator.resources import helper_pods, member
 
-from tests.operator.test_manifests import OWNER, SCHEMA, _broken_rules, _validate
 from tests.support.operator.backup_world import BackupWorld
+from tests.support.operator.pod_settings import AFFINITY, ENV, HELPER_PODS, PREFERRED, REQUIRED, TOLERATIONS, ZONES
+from tests.support.operator.schema import OWNER, SCHEMA, _broken_rules, _validate
 from tests.support.operator.world import sample, settled
-
-ZONES = [{"matchExpressions": [{"key": "zone", "operator": "In", "values": [zone]}]} for zone in "ab"]
-REQUIRED = "requiredDuringSchedulingIgnoredDuringExecution"
-PREFERRED = {"preferredDuringSchedulingIgnoredDuringExecution": [{"weight": 5, "preference": ZONES[0]}]}
-AFFINITY = {REQUIRED: {"nodeSelectorTerms": ZONES}, **PREFERRED}
-ENV = [{"name": "HTTPS_PROXY", "value": "http://proxy"}, {"name": "TMPDIR", "value": "/x"}]
-TOLERATIONS = [{"key": "dedicated", "operator": "Exists"}]
-HELPER_PODS = {
-    "serviceAccountName": "backup",
-    "labels": {"sidecar.istio.io/inject": "false", constants.LABEL_MANAGED_BY: "someone"},
-    "annotations": {"linkerd.io/inject": "disabled"},
-    "resources": {"limits": {"cpu": "1", "memory": "1Gi"}},
-    "tolerations": TOLERATIONS,
-}
 
 
 def parsed(**fields):

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.playground.e2e.conftest import Playground, eventually
+from tests.playground.e2e.harness import Playground, eventually
 
 
 def up(*args: str) -> subprocess.CompletedProcess[str]:

@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.playground.e2e.conftest import Playground, eventually, fetch
-from tests.playground.e2e.test_playground import a_set
+from tests.playground.e2e.harness import Playground, eventually, fetch
+from tests.playground.e2e.manifests import a_set
 
 NODE_GRACE_SECONDS = 21
 """A kubelet reports every ten seconds."""

@@ -12,24 +12,8 @@ import pytest
 from raftkv_playground.janitor import marked
 from raftkv_playground.objects import owner_reference
 
-from tests.playground.e2e.conftest import Playground, eventually, fetch
-
-Object = dict[str, Any]
-
-
-def an_app(*args: str, **more: Any) -> Object:
-    """A container of the test image, ready when it serves."""
-    fields = {"POD_NAME": "metadata.name", "NODE_NAME": "spec.nodeName"}
-    env = [{"name": name, "valueFrom": {"fieldRef": {"fieldPath": path}}} for name, path in fields.items()]
-    return {
-        "name": "app",
-        "image": "registry.example/team/app:1",
-        "args": ["--listen=0.0.0.0:8080", *args],
-        "env": env,
-        "ports": [{"name": "http", "containerPort": 8080}],
-        "readinessProbe": {"httpGet": {"path": "/readyz", "port": "http"}, "periodSeconds": 1, "failureThreshold": 1},
-        **more,
-    }
+from tests.playground.e2e.harness import Playground, eventually, fetch
+from tests.playground.e2e.manifests import Object, a_set, an_app
 
 
 def a_pod(name: str, container: Object, **spec: Any) -> Object:
@@ -44,37 +28,6 @@ def a_service(name: str, selector: str, **spec: Any) -> Object:
         "kind": "Service",
         "metadata": {"name": name},
         "spec": {"selector": {"app": selector}, "ports": ports, **spec},
-    }
-
-
-def a_set(name: str, replicas: int, image: str = "app:1", **spec: Any) -> Object:
-    container = an_app(
-        "--file=/data/starts",
-        "--ring=/ring",
-        image=image,
-        volumeMounts=[{"name": "data", "mountPath": "/data"}, {"name": "ring", "mountPath": "/ring"}],
-    )
-    template = {
-        "metadata": {"labels": {"app": name}},
-        "spec": {
-            "terminationGracePeriodSeconds": 5,
-            "containers": [container],
-            "volumes": [{"name": "ring", "hostPath": {"path": "/mnt/pmem0/raftkv", "type": "Directory"}}],
-        },
-    }
-    claim = {"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}
-    return {
-        "apiVersion": "apps/v1",
-        "kind": "StatefulSet",
-        "metadata": {"name": name},
-        "spec": {
-            "replicas": replicas,
-            "serviceName": name,
-            "selector": {"matchLabels": {"app": name}},
-            "template": template,
-            "volumeClaimTemplates": [{"metadata": {"name": "data"}, "spec": claim}],
-            **spec,
-        },
     }
 
 

@@ -11,8 +11,8 @@ from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.member import member as member_module
 from raftkv_node.store.apply import delete_range
 
-from tests.node.server.consensus.test_log_pressure import Lone
 from tests.support.adr.faults import FaultyDisk
+from tests.support.server.single_member import Lone
 
 KEYS = 2 * delete_range.PREPARED_KEYS
 

@@ -24,7 +24,7 @@ from raftkv_node.server.membership.feature_levels import (
 from raftkv_node.server.membership.members import desired_settings, encode_settings, settings
 from raftkv_node.server.membership.tickets import HOLD_SECONDS, Tickets
 
-from tests.node.server.membership.test_configuration_changes import ELECTION_TICKS, TICK_SECONDS, Leader
+from tests.support.server.fake_leader import ELECTION_TICKS, TICK_SECONDS, Leader
 
 DAY = 86400.0
 OLD, PRESENT, LATER = Runs(), Runs("0.2.0", 1), Runs("0.3.0", 2)

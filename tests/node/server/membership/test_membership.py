@@ -12,6 +12,7 @@ from raftkv_node.adr import EXIT_MISMATCH, EXIT_PROVEN_LOST
 from raftkv_node.pb import admin_pb2, admin_pb2_grpc, rpc_pb2, rpc_pb2_grpc
 
 from tests.support.server.processes import Cluster, NodeProcess, channel, cluster, wait_until
+from tests.support.server.reads import get
 
 DISK = ("--minimum-durability", "process")
 
@@ -20,13 +21,6 @@ def put(node: NodeProcess, key: bytes, value: bytes) -> None:
     with channel(node.endpoint) as connection:
         request = rpc_pb2.PutRequest(key=key, value=value)
         rpc_pb2_grpc.KVStub(connection).Put(request, timeout=20, wait_for_ready=True)
-
-
-def get(node: NodeProcess, key: bytes, serializable: bool = False) -> bytes:
-    with channel(node.endpoint) as connection:
-        request = rpc_pb2.RangeRequest(key=key, serializable=serializable)
-        answer = rpc_pb2_grpc.KVStub(connection).Range(request, timeout=20, wait_for_ready=True)
-        return bytes(answer.kvs[0].value) if answer.kvs else b""
 
 
 def status(node: NodeProcess) -> rpc_pb2.StatusResponse:

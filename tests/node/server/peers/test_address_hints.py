@@ -6,8 +6,8 @@ from raftkv_node import _engine
 from raftkv_node.server.peers.resolver import HINT_LIFETIME_SECONDS, Resolver
 from raftkv_operator.clients.members import Channels
 
-from tests.node.server.peers.test_links import INBOUND, OTHER, Fixture, hello
 from tests.node.server.services.test_admin import TOKEN, Cluster, Operated, form, put
+from tests.support.server.peer_links import INBOUND, OTHER, Fixture, hello
 from tests.support.server.processes import wait_until
 
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import shutil
-import subprocess
 from dataclasses import replace
 from pathlib import Path
 from typing import Any
@@ -22,7 +21,7 @@ from raftkv_node.adr import (
     records,
 )
 from raftkv_node.config import EXIT_USAGE, NodeConfig, parse_arguments
-from raftkv_node.pb import admin_pb2, rpc_pb2, rpc_pb2_grpc
+from raftkv_node.pb import admin_pb2, rpc_pb2
 from raftkv_node.raft import Configuration, ConfigurationChange, EntryType, Raft
 from raftkv_node.server.consensus.replica import initial_state, raft_config
 from raftkv_node.server.datadir.identity import Identity, load_or_format, save
@@ -36,40 +35,14 @@ from raftkv_node.store.backend import install
 from raftkv_node.store.backend.snapshot import SnapshotSink, SnapshotSource
 from raftkv_node.store.store import Store
 
-from tests.support.server.processes import NodeProcess, channel, cluster, wait_until
+from tests.support.server.force_new_cluster import ACCEPT, FLAG, get, members, put, run
+from tests.support.server.processes import NodeProcess, cluster, wait_until
 
-FLAG, ACCEPT = "--force-new-cluster", "--force-new-cluster-accept-loss"
 URLS = {"n1": "http://a:1", "n2": "http://b:1", "n3": "http://c:1"}
 STEPS = 12
 
 
 # -- with processes ---------------------------------------------------------------------------------------------------
-
-
-def put(node: NodeProcess, key: bytes, value: bytes) -> None:
-    with channel(node.endpoint) as connection:
-        request = rpc_pb2.PutRequest(key=key, value=value)
-        rpc_pb2_grpc.KVStub(connection).Put(request, timeout=20, wait_for_ready=True)
-
-
-def get(node: NodeProcess, key: bytes) -> bytes:
-    with channel(node.endpoint) as connection:
-        request = rpc_pb2.RangeRequest(key=key)
-        answer = rpc_pb2_grpc.KVStub(connection).Range(request, timeout=20, wait_for_ready=True)
-        return bytes(answer.kvs[0].value) if answer.kvs else b""
-
-
-def members(node: NodeProcess) -> tuple[int, list[int]]:
-    """Cluster id and member ids."""
-    with channel(node.endpoint) as connection:
-        request = rpc_pb2.MemberListRequest()
-        answer = rpc_pb2_grpc.ClusterStub(connection).MemberList(request, timeout=20, wait_for_ready=True)
-        return answer.header.cluster_id, [one.ID for one in answer.members]
-
-
-def run(node: NodeProcess, *flags: str) -> subprocess.CompletedProcess[str]:
-    """A start that is expected to end by itself."""
-    return subprocess.run([*node.command(), *flags], capture_output=True, text=True, timeout=60, check=False)
 
 
 @pytest.mark.parametrize("mode", ["adr", "disk"])

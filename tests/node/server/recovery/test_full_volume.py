@@ -13,8 +13,8 @@ import pytest
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from raftkv_node.server.lifecycle import EXIT_FAILED
 
-from tests.node.server.test_startup_errors import _read_only_mounts
 from tests.support.server.processes import NodeProcess, channel, free_ports, wait_until
+from tests.support.server.startup_errors import _read_only_mounts
 
 VOLUME_BYTES = 96 << 20
 VALUE_BYTES = 400_000

@@ -47,9 +47,9 @@ from raftkv_node.server.member.member import Member, log_options
 from raftkv_node.server.node.node import Node
 from raftkv_node.store import StoreNewer, commands
 
-from tests.node.server.recovery.test_force_new_cluster import get, put
-from tests.node.server.test_startup_errors import refused, ring_file
+from tests.support.server.force_new_cluster import get, put
 from tests.support.server.processes import NodeProcess, free_ports, wait_until
+from tests.support.server.startup_errors import refused, ring_file
 
 WRITER = "9.8.7"
 RING_HEADER_BYTES = 568

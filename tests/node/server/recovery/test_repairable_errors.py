@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 from raftkv_node.adr import EXIT_UNUSABLE
 
-from tests.node.server.test_startup_errors import refused, ring_file, used
 from tests.support.server.processes import NodeProcess, free_ports, wait_until
+from tests.support.server.startup_errors import refused, ring_file, used
 
 STRANGER = 12345
 """A user that is nobody's."""

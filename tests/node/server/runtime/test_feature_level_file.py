@@ -13,7 +13,7 @@ from raftkv_node.releases import FEATURE_LEVEL
 from raftkv_node.server.datadir.feature_level import FeatureLevelFile
 from raftkv_node.server.runtime.log import Logger
 
-from tests.node.server.snapshots.test_transfers import Workers
+from tests.support.server.workers import Workers
 
 
 @pytest.fixture

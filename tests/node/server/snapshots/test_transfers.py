@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import io
 import random
-from collections import deque
 from collections.abc import Callable
 from pathlib import Path
 from types import SimpleNamespace
@@ -28,27 +27,10 @@ from raftkv_node.store.backend import install
 from raftkv_node.store.backend import snapshot as snapshot_module
 from raftkv_node.store.backend.snapshot import SnapshotSink, SnapshotSource
 
+from tests.support.server.workers import Workers
+
 SENDER, RECEIVER, TERM = 1, 2, 5
 CHUNK = 500
-
-
-class Workers:
-    """Does jobs when it is told to."""
-
-    def __init__(self) -> None:
-        self.jobs: deque[Callable[[], None]] = deque()
-        self.done: deque[Callable[[], None]] = deque()
-
-    def submit(self, job: Callable[[], None]) -> None:
-        self.jobs.append(job)
-
-    def work(self) -> bool:
-        worked = bool(self.jobs or self.done)
-        while self.jobs:
-            self.jobs.popleft()()
-        while self.done:
-            self.done.popleft()()
-        return worked
 
 
 class Core:

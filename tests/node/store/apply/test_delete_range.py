@@ -16,7 +16,7 @@ from raftkv_node.store.errors import EtcdError
 from raftkv_node.store.mvcc.sorted_keys import SortedKeys
 from raftkv_node.store.mvcc.state import RevisionEvents
 
-from tests.node.store.test_model import SETTINGS, Pair, moments
+from tests.support.store.comparison import SETTINGS, Pair, moments
 from tests.support.store.driver import KINDS, TERM, Driver, batch_of, fast_folder
 from tests.support.store.strategies import writes
 

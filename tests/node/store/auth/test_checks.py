@@ -15,7 +15,7 @@ from raftkv_node.store.apply.delete_range import PREPARED_KEYS
 from raftkv_node.store.auth.sessions import MAX_SESSIONS, Sessions, hash_token
 from raftkv_node.store.backend.snapshot import SnapshotSink, SnapshotSource
 
-from tests.node.store.auth.test_users_and_roles import (
+from tests.support.store.auth import (
     READ,
     READWRITE,
     WRITE,

@@ -19,7 +19,7 @@ from raftkv_node.store.reads.range_stream import RangeCursor
 from raftkv_node.store.reads.views import SLICE_KEYS
 from raftkv_node.store.validate import check_range_stream
 
-from tests.node.store.test_model import Pair, moments, plain
+from tests.support.store.comparison import Pair, moments, plain
 from tests.support.store.driver import Driver, fast_folder
 from tests.support.store.strategies import range_fields, writes
 

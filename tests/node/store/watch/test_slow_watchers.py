@@ -15,10 +15,10 @@ from raftkv_node.store.mvcc.state import Event as Change
 from raftkv_node.store.watch.hub import WatchStream
 from raftkv_node.store.watch.large_revision import HistoryCompacted, PieceJob
 
-from tests.node.store.watch.test_hub import Client, Create, Response, Watching, cancel, create, watch_requests
 from tests.support.store.driver import Driver, fast_folder
 from tests.support.store.model import Model
 from tests.support.store.strategies import deletes, puts, txns
+from tests.support.store.watches import Client, Create, Response, Watching, cancel, create, watch_requests
 
 PREFIX_BYTES = 5
 

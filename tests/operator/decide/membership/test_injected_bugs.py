@@ -24,6 +24,7 @@ from raftkv_operator.resources.common import Owner
 from raftkv_operator.resources.member import stateful_set
 
 from tests.support.operator.hosts import HOSTS
+from tests.support.operator.member_faults import claim_uid, kept_out, refusing
 from tests.support.operator.world import NAME, ViolationError, World, sample, settled
 
 pytestmark = pytest.mark.slow
@@ -31,28 +32,11 @@ pytestmark = pytest.mark.slow
 Scenario = Callable[[], World]
 
 
-def claim_uid(world: World, number: int) -> str:
-    claim = world.get(CLAIMS, f"data-{NAME}-{number}")
-    assert claim is not None
-    return str(claim["metadata"]["uid"])
-
-
 def drained() -> World:
     """A host is drained and stays cordoned, and there is no other."""
     world = settled(3)
     world.keep_hosts(*HOSTS[:3])
     world.drain(world.host_of(f"{NAME}-2"))
-    return world
-
-
-def refusing(code: int, *numbers: int, hosts: int = len(HOSTS)) -> World:
-    """Nodes that refuse to start, in a world of so many hosts."""
-    world = settled(3)
-    for host in HOSTS[hosts:]:
-        world.remove_host(host)
-    world.dead_hosts.clear()
-    for number in numbers:
-        world.refusals[claim_uid(world, number)] = (code, "raftkv: no")
     return world
 
 
@@ -94,15 +78,6 @@ def vanishing_and_scaled() -> World:
     while 5 not in {identity.number for identity, _ in raft.members.values()}:
         world.step(loop)
     world.scale(3)
-    return world
-
-
-def kept_out() -> World:
-    """A member finds no host beside others that must not share theirs yet."""
-    world = refusing(0, hosts=2)
-    for disk in world.disks.values():
-        disk.ring = "" if disk.ring == HOSTS[2] else disk.ring
-    world.apply({**sample(3), "scheduling": {"antiAffinity": "Preferred"}})
     return world
 
 

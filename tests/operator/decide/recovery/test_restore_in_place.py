@@ -16,8 +16,8 @@ from raftkv_operator.decide.recovery import restore_in_place
 from raftkv_operator.loop import ClusterLoop
 from raftkv_operator.observe.interfaces import BACKUPS, CLAIMS, STATEFUL_SETS
 
-from tests.operator.test_properties import SETTINGS, Life
 from tests.support.operator.rules import is_saved
+from tests.support.operator.state_machine import SETTINGS, Life
 from tests.support.operator.world import NAME, ViolationError, World, settled
 
 pytestmark = pytest.mark.slow

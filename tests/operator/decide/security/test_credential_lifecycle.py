@@ -17,7 +17,7 @@ from raftkv_operator.observe.cache import CHILDREN, Cache
 from raftkv_operator.observe.interfaces import CLAIMS, CLUSTERS, SECRETS
 from raftkv_operator.observe.secret_reader import POLL_INTERVAL
 
-from tests.operator.certificates.test_renewal import (
+from tests.support.operator.certificates import (
     AUTHORITY,
     CLIENTS,
     HOSTS,

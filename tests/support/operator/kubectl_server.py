@@ -1,0 +1,98 @@
+"""A fake API server for tests of the kubectl plugin."""
+
+from __future__ import annotations
+
+import json
+import threading
+from collections.abc import Iterator
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
+from urllib.parse import parse_qs, urlsplit
+
+import pytest
+from raftkv_operator.api import constants
+from raftkv_operator.api.types import Object
+
+from tests.support.operator.kubeconfig import CONFIG
+from tests.support.operator.recorded_state import recorded
+
+CLUSTERS = f"/apis/{constants.API_VERSION}/namespaces/shop/{constants.PLURAL}"
+CORE = "/api/v1/namespaces/shop"
+
+
+class Server(ThreadingHTTPServer):
+    """An API server that knows one cluster, notes edits, and gives no Secret."""
+
+    def __init__(self) -> None:
+        super().__init__(("127.0.0.1", 0), Handler)
+        self.record = json.loads(json.dumps(recorded()).replace('"namespace": "default"', '"namespace": "shop"'))
+        self.edits: list[tuple[dict[str, list[str]], Object]] = []
+        self.asked: list[str] = []
+        self.forbidden = ""
+
+    def answer(self, path: str) -> Object | str | None:
+        """What stands at a path."""
+        record = self.record
+        lists = {"pods": record["pods"], "persistentvolumeclaims": record["claims"], "events": record["events"]}
+        if path.startswith(CORE) and path.rpartition("/")[2] in lists:
+            return {"items": lists[path.rpartition("/")[2]]}
+        for name, said in record["figures"].items():
+            if path == f"{CORE}/pods/{name}-0:2381/proxy/metrics":
+                return str(said)
+            if path == f"{CORE}/pods/{name}-0/log":
+                return f"{name} has begun\nand serves\n"
+        found: dict[str, Object] = {
+            CLUSTERS: {"items": [record["cluster"]]},
+            f"{CLUSTERS}/demo": record["cluster"],
+            "/version": {"gitVersion": "v1.36.2"},
+            "/api/v1/pods": {"items": []},
+            "/apis/apps/v1/namespaces/shop/statefulsets": {"items": []},
+        }
+        return found.get(path)
+
+
+class Handler(BaseHTTPRequestHandler):
+    server: Server
+
+    def do_GET(self) -> None:
+        path = urlsplit(self.path).path
+        self.server.asked.append(path)
+        if self.server.forbidden and self.server.forbidden in path:
+            self._say(403, {"reason": "Forbidden", "message": "no right to it"})
+        else:
+            found = self.server.answer(path)
+            self._say(200 if found is not None else 404, found or {"reason": "NotFound", "message": path})
+
+    def do_PATCH(self) -> None:
+        body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+        self.server.edits.append((parse_qs(urlsplit(self.path).query), body))
+        self._say(200, self.server.record["cluster"])
+
+    def _say(self, code: int, found: Object | str) -> None:
+        raw = (found if isinstance(found, str) else json.dumps(found)).encode()
+        self.send_response(code)
+        self.send_header("Content-Length", str(len(raw)))
+        self.end_headers()
+        self.wfile.write(raw)
+
+    def log_message(self, *_: object) -> None:
+        pass
+
+
+@pytest.fixture
+def server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Server]:
+    """The server, and a kubeconfig for it whose context names the namespace; no other one is in reach."""
+    found = Server()
+    config = tmp_path / "config"
+    text = CONFIG.format(port=found.server_address[1]).replace("user: u}", "user: u, namespace: shop}")
+    config.write_text(text)
+    monkeypatch.setenv("KUBECONFIG", str(config))
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.chdir(tmp_path)
+    thread = threading.Thread(target=found.serve_forever, kwargs={"poll_interval": 0.05})
+    thread.start()
+    yield found
+    found.shutdown()
+    thread.join()
+    found.server_close()
+    assert not [path for path in found.asked if "secret" in path], "no command reads a Secret"

@@ -1,0 +1,34 @@
+"""Member faults that several tests inject into the simulated cluster."""
+
+from __future__ import annotations
+
+from raftkv_operator.observe.interfaces import CLAIMS
+
+from tests.support.operator.hosts import HOSTS
+from tests.support.operator.world import NAME, World, sample, settled
+
+
+def claim_uid(world: World, number: int) -> str:
+    claim = world.get(CLAIMS, f"data-{NAME}-{number}")
+    assert claim is not None
+    return str(claim["metadata"]["uid"])
+
+
+def refusing(code: int, *numbers: int, hosts: int = len(HOSTS)) -> World:
+    """Nodes that refuse to start, in a world of so many hosts."""
+    world = settled(3)
+    for host in HOSTS[hosts:]:
+        world.remove_host(host)
+    world.dead_hosts.clear()
+    for number in numbers:
+        world.refusals[claim_uid(world, number)] = (code, "raftkv: no")
+    return world
+
+
+def kept_out() -> World:
+    """A member finds no host beside others that must not share theirs yet."""
+    world = refusing(0, hosts=2)
+    for disk in world.disks.values():
+        disk.ring = "" if disk.ring == HOSTS[2] else disk.ring
+    world.apply({**sample(3), "scheduling": {"antiAffinity": "Preferred"}})
+    return world

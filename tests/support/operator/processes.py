@@ -1,0 +1,120 @@
+"""An API server and an operator that run as real processes."""
+
+from __future__ import annotations
+
+import asyncio
+import signal
+import socket
+import subprocess
+import sys
+import time
+import urllib.error
+import urllib.request
+from collections.abc import Awaitable, Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+from raftkv_operator.api import constants
+from raftkv_playground.apply import apply, documents
+from raftkv_playground.client import ApiClient
+from raftkv_playground.client import Resource as ApiResource
+
+from tests.support.operator.world import NAME, NAMESPACE
+
+ROOT = Path(__file__).parents[3]
+PATIENCE_SECONDS = 60.0
+
+RAFTKV = ApiResource(constants.GROUP, constants.VERSION, constants.PLURAL, constants.KIND, True)
+
+
+def until(what: str, true: Callable[[], Any]) -> Any:
+    deadline = time.monotonic() + PATIENCE_SECONDS
+    while time.monotonic() < deadline:
+        found = true()
+        if found:
+            return found
+        time.sleep(0.1)
+    raise AssertionError(f"not within {PATIENCE_SECONDS:.0f} s: {what}")
+
+
+class Api:
+    """An API server, and what an administrator does on it."""
+
+    def __init__(self, config: Path) -> None:
+        self.config = config
+
+    def ask(self, request: Callable[[ApiClient], Awaitable[Any]]) -> Any:
+        async def run() -> Any:
+            async with ApiClient.from_kubeconfig(self.config) as client:
+                return await request(client)
+
+        return asyncio.run(run())
+
+    def install(self) -> None:
+        """``kubectl apply -f deploy/crd.yaml``."""
+        for item in documents([ROOT / "deploy" / "crd.yaml"]):
+            self.ask(lambda client, item=item: apply(client, item))
+
+    def status(self) -> dict[str, Any]:
+        """Of the cluster."""
+        found: dict[str, Any] = self.ask(lambda client: client.get(RAFTKV, NAME, NAMESPACE))
+        return found.get("status") or {}
+
+
+@pytest.fixture
+def api(tmp_path: Path) -> Iterator[Api]:
+    state = tmp_path / "api"
+    process = subprocess.Popen([sys.executable, "-m", "raftkv_playground.apiserver", "--state-dir", str(state)])
+    try:
+        until("a kubeconfig", (state / "kubeconfig").is_file)
+        found = Api(state / "kubeconfig")
+        found.ask(lambda client: client.wait_ready())
+        yield found
+    finally:
+        process.terminate()
+        process.wait()
+
+
+class Operator:
+    """``raftkv operator`` as a process of its own."""
+
+    def __init__(self, log: Path, config: Path, arguments: tuple[str, ...]) -> None:
+        with socket.socket() as free:
+            free.bind(("127.0.0.1", 0))
+            self.address = f"127.0.0.1:{free.getsockname()[1]}"
+        self.log = log
+        command = [sys.executable, "-m", "raftkv_operator.main", "--kubeconfig", str(config), "--listen", self.address]
+        command += arguments
+        with log.open("w") as output:
+            self.process = subprocess.Popen(command, stderr=output, stdout=output)
+
+    def health(self, path: str = "healthz") -> tuple[int, str]:
+        """What the liveness probe gets, or another path."""
+        try:
+            with urllib.request.urlopen(f"http://{self.address}/{path}", timeout=5) as answer:
+                return answer.status, answer.read().decode()
+        except urllib.error.HTTPError as error:
+            return error.code, error.read().decode()
+        except OSError:
+            return 0, ""
+
+    def stop(self) -> int:
+        """SIGTERM, and the exit code."""
+        self.process.send_signal(signal.SIGTERM)
+        return self.process.wait(PATIENCE_SECONDS)
+
+
+@pytest.fixture
+def start(tmp_path: Path) -> Iterator[Callable[..., Operator]]:
+    running: list[Operator] = []
+
+    def begin(config: Path, *arguments: str) -> Operator:
+        running.append(Operator(tmp_path / f"operator-{len(running)}.log", config, arguments))
+        return running[-1]
+
+    yield begin
+    for one in running:
+        if one.process.poll() is None:
+            one.process.kill()
+            one.process.wait()

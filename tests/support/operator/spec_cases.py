@@ -1,0 +1,183 @@
+"""Valid and invalid specs. Both the local validator and a real API server must agree with these tables."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from raftkv_operator.api import constants, follow, restore
+
+SPREAD = {"maxSkew": 1, "topologyKey": "topology.kubernetes.io/zone", "whenUnsatisfiable": "ScheduleAnyway"}
+FILE = {"from": {"s3": {"bucket": "backups", "path": "demo.db"}}}
+
+
+def restored(**what: Any) -> dict[str, Any]:
+    """A cluster that is to begin with this."""
+    return {"replicas": 3, "bootstrap": {"restore": what}}
+
+
+PMEM = {"medium": "PersistentMemory", "source": {"hostPath": {"path": "/mnt/pmem0"}}}
+
+VALID_SPECS = [
+    {"replicas": 0},
+    {"replicas": 1},
+    {"replicas": 3, "bootstrap": {"identity": "New"}},
+    {"replicas": 3, "bootstrap": {"identity": "Adopt 00000000000000a1"}},
+    {"replicas": 3, "bootstrap": {"follow": {"endpoints": ["https://a:2379", "https://[fd00::1]:2379"]}}},
+    {"replicas": 50, "consensus": {"maxVoters": 9}},
+    {"replicas": 3, "logBuffer": PMEM},
+    {"replicas": 3, "logBuffer": {**PMEM, "size": "4Mi"}},
+    {"replicas": 3, "logBuffer": {**PMEM, "size": "100Mi"}},
+    {"replicas": 3, "logBuffer": {**PMEM, "drain": {"size": "1Mi"}}},
+    {"replicas": 3, "logBuffer": {**PMEM, "drain": {"size": "100Mi", "interval": "1s"}}},
+    {"replicas": 3, "consensus": {"heartbeatInterval": "200ms", "electionTimeout": "1s"}},
+    {"replicas": 3, "resources": {"requests": {"cpu": 1, "memory": "2Gi"}}},
+    {"replicas": 3, "options": {"autoCompaction": {"retention": "1h30m"}}},
+    {"replicas": 3, "options": {"autoCompaction": {"mode": "Revision", "retention": "1000"}}},
+    {"replicas": 3, "options": {"quotaBackendBytes": "512Mi"}},
+    {"replicas": 3, "options": {"quotaBackendBytes": "1Ti"}},
+    {"replicas": 3, "options": {"quotaBackendBytes": 8000000000}},
+    {"replicas": 3, "logBuffer": {**PMEM, "size": "65536Ki", "drain": {"size": 2000000}}},
+    {"replicas": 3, "options": {"maxRequestBytes": "10Mi", "maxTxnOperations": 1000, "logLevel": "warn"}},
+    {"replicas": 3, "options": {"logRetention": {"entries": 1000, "size": "1G"}}},
+    {"replicas": 3, "options": {"extraArgs": ["--pre-vote", "--initial-corrupt-check=true"]}},
+    {"replicas": 3, "image": {"digest": f"sha256:{'a1' * 32}", "pullSecrets": [{"name": "registry"}]}},
+    {"replicas": 3, "pod": {"labels": {"team": "a"}, "annotations": {"example.com/note": "any text, {}"}}},
+    {"replicas": 3, "service": {"type": "LoadBalancer", "labels": {"a/b": ""}, "annotations": {"a": "b c"}}},
+    {"replicas": 3, "scheduling": {"priorityClassName": "high", "topologySpreadConstraints": [SPREAD]}},
+    {"replicas": 3, "auth": {}},
+    {"replicas": 3, "auth": {"roles": [{"name": "r", "permissions": [{"prefix": ""}, {"key": "a"}]}]}},
+    {"replicas": 3, "auth": {"users": [{"name": "shop", "roles": ["r"], "passwordSecretName": "s"}]}},
+    {"replicas": 3, "storage": {"size": "10G"}},
+    {"replicas": 3, "storage": {"size": "1.5Ti"}},
+    {"replicas": 3, "storage": {"size": 10737418240}},
+    {"replicas": 3, "resources": {"requests": {"cpu": "0.1", "memory": "1e9"}, "limits": {"memory": "1G"}}},
+    {"replicas": 3, "image": {"repository": "localhost:5000/raftkv"}},
+    {"replicas": 3, "image": {"repository": "Registry.example.com/a-team/raft_kv"}},
+    {"replicas": 3, "image": {"repository": "raftkv"}},
+    {"replicas": 3, "scheduling": {"nodeSelector": {"example.com/disk": "fast", "cheap": ""}}},
+    {"replicas": 3, "tls": {}},
+    {"replicas": 3, "tls": {"clients": "Both", "clientCertAuth": True, "names": ["db.example.com", "10.0.0.9"]}},
+    {"replicas": 3, "tls": {"names": ["*.example.com", "fd00::1"], "issuerRef": {"name": "ca"}}},
+    {"replicas": 3, "tls": {"secretName": "a", "clientSecretName": "b"}},
+]
+
+RULE_VIOLATIONS = [
+    ({"replicas": 3, "logBuffer": {**PMEM, "size": "200Mi"}}, constants.MESSAGE_SIZE),
+    ({"replicas": 3, "logBuffer": {**PMEM, "size": "3Mi"}}, constants.MESSAGE_SIZE),
+    ({"replicas": 3, "logBuffer": {**PMEM, "size": "101Mi"}}, constants.MESSAGE_SIZE),
+    ({"replicas": 3, "logBuffer": {**PMEM, "size": "1Gi"}}, constants.MESSAGE_SIZE),
+    ({"replicas": 3, "logBuffer": {**PMEM, "drain": {"size": "0Mi"}}}, constants.MESSAGE_DRAIN_SIZE),
+    ({"replicas": 3, "logBuffer": {**PMEM, "drain": {"size": "101Mi"}}}, constants.MESSAGE_DRAIN_SIZE),
+    ({"replicas": 3, "logBuffer": {**PMEM, "drain": {"size": "64Ki"}}}, constants.MESSAGE_DRAIN_SIZE),
+    ({"replicas": 3, "logBuffer": {**PMEM, "size": "64MB"}}, constants.MESSAGE_SIZE),
+    ({"replicas": 3, "storage": {"size": "much"}}, constants.MESSAGE_STORAGE_SIZE),
+    ({"replicas": 3, "storage": {"size": "20GB"}}, constants.MESSAGE_STORAGE_SIZE),
+    ({"replicas": 3, "storage": {"size": 0}}, constants.MESSAGE_STORAGE_SIZE),
+    ({"replicas": 3, "storage": {"size": "-5Gi"}}, constants.MESSAGE_STORAGE_SIZE),
+    ({"replicas": 3, "options": {"quotaBackendBytes": "8GB"}}, constants.MESSAGE_QUOTA),
+    ({"replicas": 3, "options": {"quotaBackendBytes": "2Ti"}}, constants.MESSAGE_QUOTA),
+    ({"replicas": 3, "pod": {"labels": {"team": "a b"}}}, constants.MESSAGE_POD_LABELS),
+    ({"replicas": 3, "service": {"labels": {"a b": "c"}}}, constants.MESSAGE_SERVICE_LABELS),
+    ({"replicas": 3, "options": {"maxRequestBytes": "1G"}}, constants.MESSAGE_REQUEST_BYTES),
+    ({"replicas": 3, "options": {"logRetention": {"size": 0}}}, constants.MESSAGE_LOG_RETENTION),
+    ({"replicas": 3, "options": {"extraArgs": ["pre-vote=false"]}}, constants.MESSAGE_EXTRA_ARGS),
+    ({"replicas": 3, "options": {"extraArgs": ["--pre-vote false"]}}, constants.MESSAGE_EXTRA_ARGS),
+    ({"replicas": 3, "options": {"extraArgs": ["--force-new-cluster"]}}, constants.MESSAGE_OWN_ARGS),
+    ({"replicas": 3, "options": {"extraArgs": ["--data-dir=/tmp"]}}, constants.MESSAGE_OWN_ARGS),
+    ({"replicas": 3, "options": {"extraArgs": ["--peer-cert-file=/x"]}}, constants.MESSAGE_OWN_ARGS),
+    ({"replicas": 3, "resources": {"limits": {"memory": "2GB"}}}, constants.MESSAGE_LIMITS),
+    ({"replicas": 3, "resources": {"requests": {"cpu": "-1"}}}, constants.MESSAGE_REQUESTS),
+    (
+        {"replicas": 3, "resources": {"requests": {"memory": "2Gi"}, "limits": {"memory": "2G"}}},
+        constants.MESSAGE_ABOVE_LIMIT,
+    ),
+    ({"replicas": 3, "image": {"repository": "raftkv:0.3.0"}}, constants.MESSAGE_REPOSITORY),
+    ({"replicas": 3, "image": {"repository": "https://ghcr.io/raftkv/raftkv"}}, constants.MESSAGE_REPOSITORY),
+    ({"replicas": 3, "image": {"repository": "ghcr.io/raftkv/RaftKV"}}, constants.MESSAGE_REPOSITORY),
+    ({"replicas": 3, "scheduling": {"nodeSelector": {"disk": "very fast"}}}, constants.MESSAGE_NODE_SELECTOR),
+    ({"replicas": 3, "scheduling": {"nodeSelector": {"a/b/c": "d"}}}, constants.MESSAGE_NODE_SELECTOR),
+    ({"replicas": 3, "logBuffer": {"medium": "PersistentMemory"}}, constants.MESSAGE_SOURCE),
+    ({"replicas": 3, "logBuffer": {**PMEM, "medium": "Disk"}}, constants.MESSAGE_SOURCE),
+    (
+        {"replicas": 3, "logBuffer": {**PMEM, "source": {"hostPath": {"path": "pmem"}}}},
+        constants.MESSAGE_HOST_PATH,
+    ),
+    (
+        {"replicas": 3, "logBuffer": {**PMEM, "source": {"hostPath": {"path": "/mnt/../etc"}}}},
+        constants.MESSAGE_HOST_PATH,
+    ),
+    (
+        {"replicas": 3, "bootstrap": {"follow": {"endpoints": ["http://a:2379"]}, "restore": {"backup": "b"}}},
+        follow.MESSAGE_ONE_BEGINNING,
+    ),
+    (
+        {"replicas": 3, "bootstrap": {"follow": {"endpoints": ["http://a:2379", "https://b:2379"]}}},
+        follow.MESSAGE_ENDPOINTS,
+    ),
+    (restored(), restore.MESSAGE_ONE_SOURCE),
+    (restored(**FILE, backup="nightly"), restore.MESSAGE_ONE_SOURCE),
+    (restored(**FILE, at="2026-12-22T10:00:00Z", revision=7), restore.MESSAGE_ONE_POINT),
+    (restored(**FILE, at="yesterday"), restore.MESSAGE_TIME),
+    ({"replicas": 3, "consensus": {"maxVoters": 4}}, constants.MESSAGE_ODD),
+    ({"replicas": 3, "consensus": {"heartbeatInterval": "201ms"}}, constants.MESSAGE_TIMEOUTS),
+    ({"replicas": 3, "consensus": {"heartbeatInterval": "1ms"}}, constants.MESSAGE_HEARTBEAT),
+    ({"replicas": 3, "consensus": {"electionTimeout": "61s"}}, constants.MESSAGE_ELECTION),
+    (
+        {"replicas": 3, "consensus": {"leaderPreference": ["Writers", "zone-a"]}},
+        constants.MESSAGE_LEADER_PREFERENCE,
+    ),
+    (
+        {"replicas": 3, "options": {"autoCompaction": {"mode": "Revision", "retention": "1h"}}},
+        constants.MESSAGE_RETENTION,
+    ),
+    ({"replicas": 3, "tls": {"secretName": "a"}}, constants.MESSAGE_TLS_SECRETS),
+    (
+        {"replicas": 3, "tls": {"issuerRef": {"name": "x"}, "secretName": "a", "clientSecretName": "b"}},
+        constants.MESSAGE_TLS_SOURCE,
+    ),
+]
+
+SCHEMA_VIOLATIONS = [
+    {"replicas": -1},
+    {"replicas": 3, "bootstrap": {"identity": "Adopt"}},
+    {"replicas": 3, "bootstrap": {"identity": "new"}},
+    {"replicas": 3, "bootstrap": {"follow": {"cutover": True}}},
+    {"replicas": 3, "bootstrap": {"follow": {"endpoints": []}}},
+    {"replicas": 3, "bootstrap": {"follow": {"endpoints": ["etcd-1:2379"]}}},
+    {"replicas": 51},
+    {"replicas": "three"},
+    {},
+    {"replicas": 3, "noSuchField": 1},
+    {"replicas": 3, "securityContext": {"runAsUser": 0}},
+    {"replicas": 3, "logBuffer": {"medium": "Tape"}},
+    {"replicas": 3, "logBuffer": {"medium": "Disk", "minimumDurability": "perhaps"}},
+    {"replicas": 3, "nodeLossPolicy": {"replaceAfter": "soon"}},
+    {"replicas": 3, "version": "latest"},
+    {"replicas": 3, "options": {"autoCompaction": {"retention": "soon"}}},
+    {"replicas": 3, "storage": {"size": True}},
+    {"replicas": 3, "image": {"digest": "sha256:short"}},
+    {"replicas": 3, "image": {"pullSecrets": ["registry"]}},
+    {"replicas": 3, "service": {"type": "ExternalName"}},
+    {"replicas": 3, "auth": {"users": [{"name": "Shop"}]}},
+    {"replicas": 3, "auth": {"roles": [{"name": "r", "permissions": [{"access": "All", "key": "a"}]}]}},
+    {"replicas": 3, "scheduling": {"topologySpreadConstraints": [{"maxSkew": 1}]}},
+    {"replicas": 3, "tls": {"clients": "Off"}},
+    {"replicas": 3, "tls": {"names": ["https://db"]}},
+]
+
+FORBIDDEN_CHANGES = [
+    ({"logBuffer": PMEM}, {"logBuffer": {"medium": "Disk"}}, constants.MESSAGE_MEDIUM_IMMUTABLE),
+    (
+        {"logBuffer": PMEM},
+        {"logBuffer": {**PMEM, "source": {"hostPath": {"path": "/elsewhere"}}}},
+        constants.MESSAGE_SOURCE_IMMUTABLE,
+    ),
+    ({"storage": {"size": "2Gi"}}, {"storage": {"size": "1Gi"}}, constants.MESSAGE_STORAGE_SHRINKS),
+    (
+        {"version": "0.2.0", "image": {"digest": f"sha256:{'a1' * 32}"}},
+        {"version": "0.2.1", "image": {"digest": f"sha256:{'a1' * 32}"}},
+        constants.MESSAGE_DIGEST,
+    ),
+]
+
+CLUSTER_NAMES = [("demo", True), ("a" * 40, True), ("a" * 41, False), ("my.db", False), ("9lives", False)]
