@@ -1,71 +1,8 @@
-# RaftKV's commands. Each works on a clean clone with Python 3.11+, cargo, a C compiler, OpenSSL 3 headers, pkg-config and make.
-#
-#   make up      the playground with a sample cluster, until Ctrl-C
-#   make check   lint and unit tests
-#   make test    what CI runs: the short form of most suites
-#   make test-all [SUITES=NAME,...]
-#                every suite in its long form, with a summary table
-#   make compiled
-#                what a wheel and the image have, into build/compiled: the turn's modules compiled (docs/internals/map.md)
-#   make package-test [SHORT=1]
-#                installs the package elsewhere, from an archive of the sources and from git, and runs a cluster from it
-#   make wheel   a wheel for other machines in dist/, checked in a fresh environment
-#   make image [PUSH=REGISTRY/...] [PLATFORMS=linux/amd64,linux/arm64] [BASE=IMAGE]
-#                raftkv, raftkv-node and raftkv-operator (packaging/build.sh)
-#   make test-compiled
-#                the tests of the node on it; benches, chaos and the demo run on it, too
-#   make demo    the end-to-end scenario, unattended; the exit code tells
-#   make e2e [ONLY=WORDS] [JOBS=N]
-#                every end-to-end scenario under a writer and a checker, with a table; on the playground, KUBECONFIG's cluster,
-#                or with REAL=1 on Kubernetes' own control plane (docs/internals/testing.md)
-#   make cluster [WORKERS=3]
-#                real Kubernetes in containers, with the operator; run it again to load a source change (docs/internals/real-cluster.md)
-#   make cluster-down
-#                deletes that cluster and its data
-#   make e2e-cluster [ONLY=WORDS] [SHORT=1]
-#                the end-to-end scenarios and the documented tasks on that cluster
-#   make etcd-e2e [ONLY=PATTERN,...] [JOBS=2] [STORE=etcd]
-#                etcd's own end-to-end tests, against raftkv node
-#   make lint    format, lint, types, import contracts, clippy
-#   make docs    the reference's tables from code and manifests; then links, names and examples are checked
-#   make charts  the chart and the manifests rendered with many values, applied, and the alerts' rules tried
-#   make test-moves
-#                a living etcd is moved to RaftKV, and RaftKV to RaftKV and back to etcd, under load and kills (docs/internals/testing.md)
-#   make conformance [OPERATIONS=100000] [SEED=N]
-#                the same operations to etcd and to RaftKV, each answer compared
-#   make kubernetes [STORE=etcd]
-#                a real Kubernetes API server on RaftKV (docs/internals/testing.md)
-#   make conformance-k8s RECORDING=DIR
-#                the playground's API against a recording of a real Kubernetes
-#   make clients [ONLY=NAME,...]
-#                other people's clients run their own tests, on etcd and on RaftKV; PostgreSQL fails over by Patroni
-#   make crash-states
-#                every state that a power cut may leave of ring and disk, recovered and checked; CRASH_SECONDS=240
-#   make test-dax [CUTS=N] [PLANT=NAME] [SEED=N]
-#                power cuts in a virtual machine with a DAX file system (docs/internals/testing.md)
-#   make chaos [CHAOS_SECONDS=N] [CHAOS_SEED=N]
-#                real members under load, killed, stopped, cut off, with bad disks, lost rings and wrong clocks (docs/internals/testing.md)
-#   make test-upgrade [SHORT=1]
-#                members of earlier releases, built from history: upgraded under load, taken back, made final
-#   make alerts [ONLY=NAME,...]
-#                each shipped alert provoked for real, under a real Prometheus, with a table (docs/internals/testing.md)
-#   make fuzz    every parser under a fuzzer, and a live engine under hostile clients; SECONDS_EACH=20
-#   make freeze-release
-#                keeps what the release leaves behind and shows, for the tests of all later ones (docs/internals/releases.md)
-#   make bench [ROWS=NAME,...] [SCALE=0.1]
-#                RaftKV against etcd, row by row, with a verdict on each (benchmarks/compare_with_etcd.py --list); about half an hour
-#   make bench-plots
-#                curves over the number of clients, as SVG, into docs/images
-#   make dashboard-pictures
-#                the Grafana dashboards, drawn from clusters that live for ten minutes, into docs/images
-#   make bench-operator [CLUSTERS=200] [MEMBERS=3] [REST=125] [STARTS=5]
-#                what the operator itself costs with so many clusters, and from kubectl apply to Available
-#   make bench-engine
-#                the engine alone against grpcio
+# Run `make help` for the list of targets. It is generated from the `##` comments below.
+# Building requires Python 3.11 or later, cargo, a C compiler, the OpenSSL 3 headers and pkg-config.
 SHELL := /bin/bash
-# The distribution's interpreter first: it is what the image has, and built with profile-guided optimisation, which one that
-# was compiled on the spot often is not; then every turn takes a third longer.
-# (One that can make no virtual environments has no ensurepip.)
+# Prefer the distribution's interpreter. The image uses it, and it is built with profile-guided optimization. An interpreter
+# without that runs the event loop about a third slower. Only an interpreter with ensurepip can create a virtual environment.
 PYTHON ?= $(firstword $(patsubst /usr/lib/%/ensurepip,/usr/bin/%,$(wildcard $(foreach minor,13 12 11,/usr/lib/python3.$(minor)/ensurepip))) python3)
 VENV := .venv
 BIN := $(VENV)/bin
@@ -81,11 +18,36 @@ COMPILED_CORE := $(CURDIR)/build/compiled-core
 WITH_COMPILED := PYTHONPATH=$(COMPILED)
 CRATES := node/native $(dir $(wildcard tests/*/*/Cargo.toml))
 
-# Tests start thousands of Python processes. Where this is set, as in many images, each would compile all that it imports.
+# Tests start thousands of Python processes. Many images set this variable, which makes each process recompile its imports.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: cluster cluster-images cluster-down e2e-cluster etcd-e2e check test-all test-unit test-sources test-rust releases venv compiled docs wheel image package-test test test-compiled test-compiled-node test-compiled-core lint format up demo e2e test-upgrade test-moves clients conformance conformance-k8s kubernetes crash-states fuzz alerts charts chaos test-dax soak bench bench-plots dashboard-pictures bench-engine bench-operator packages clean protocol freeze-release
+# tools/suites.py lists the suites of each level, runs them, and prints a summary table.
+RUN_LEVEL = MAKE="$(MAKE)" $(BIN)/python -m tools.suites $@ $(if $(SUITES),--only $(SUITES))
+PYTEST := $(BIN)/python -m pytest --durations 25 $(if $(REPORTS),--junitxml=$(REPORTS)/$$$$.xml)
+# A script exits with 77 when this machine lacks one of its prerequisites. That is a failure only in CI.
+OR_SKIP := $(if $(filter true 1,$(CI)),,|| { code=$$?; [ $$code -eq 77 ] || exit $$code; echo skipped >>"$${SKIP_NOTE:-/dev/null}"; })
+UNIT := tests/node/raft tests/node/store tests/operator tests/histories tests/test_documentation.py
+# These tests run on the compiled modules, as wheels and images ship them. With ONCE=1, test-sources leaves them out.
+ON_COMPILED := $(addprefix tests/node/,raft/ store/ server/ bench/ config/ cli/test_completion.py cli/test_main.py \
+  util/test_secret_files.py) tests/histories/ tests/chaos/ tests/benchmarks/test_instructions.py
+CLUSTER := $(BIN)/python -m tests.cluster.real_cluster
+ON_KUBERNETES := $(BIN)/python -m tests.kubernetes.whole_cluster
+# Debian packages that the tests require: etcdctl, h2load, QEMU and tools for its guest, valgrind, a browser and zsh.
+PACKAGES := busybox-static chromium debootstrap e2fsprogs etcd-client fuse3 libpython3-dev libssl-dev ndctl nghttp2-client pkg-config python3-dev python3-venv \
+  qemu-system-x86 valgrind zsh
 
+.DEFAULT_GOAL := help
+.PHONY: $(shell sed -n 's/^\([a-z][a-z0-9-]*\):.*/\1/p' $(MAKEFILE_LIST))
+
+##@ Set up
+
+## List the targets.
+help:
+	@awk '/^##@ / { printf "\n%s\n", substr($$0, 5) } \
+	  /^## / { text = text (text ? sprintf("\n%24s", "") : "") substr($$0, 4) } \
+	  /^[a-z0-9-]+:/ && text { printf "  %-20s%s\n", substr($$1, 1, length($$1) - 1), text; text = "" }' $(MAKEFILE_LIST)
+
+## Create .venv, build the Rust engine, and install the package in editable mode.
 venv: $(VENV)/.built
 
 $(VENV)/.deps: requirements.lock
@@ -99,72 +61,35 @@ $(VENV)/.built: $(VENV)/.deps pyproject.toml $(NATIVE)
 	echo "$(CURDIR)" > "$$($(BIN)/python -c 'import site; print(site.getsitepackages()[0])')/raftkv-checkout.pth"
 	touch $@
 
-# In place there are only sources, so that what is edited is what runs. Operator and playground are never compiled.
-compiled: $(COMPILED)/.built
+## Install the Debian packages that the tests require. Run it as root.
+packages:
+	command -v apt-get >/dev/null || { echo "apt-get was not found. Install these packages manually: $(PACKAGES) kubectl"; exit 1; }
+	apt-get -qq update
+	DEBIAN_FRONTEND=noninteractive apt-get -qq install --yes --no-install-recommends $(PACKAGES) \
+	  $$(command -v kubectl >/dev/null || echo kubernetes-client) >/dev/null
 
-$(COMPILED)/.built: $(VENV)/.built setup.py $(shell find node operator playground -name '*.py' -o -name '*.pyi')
-	rm -rf $(COMPILED) $(COMPILED_CORE) build/lib* build/bdist*
-	MYPY_CACHE_DIR=$(CURDIR)/build/mypy $(BIN)/python -m pip install --quiet --no-deps --no-build-isolation --target $(COMPILED) .
-	rm -rf $(COMPILED)/raftkv_operator $(COMPILED)/raftkv_playground
-	cp -r $(COMPILED) $(COMPILED_CORE)
-	find $(COMPILED_CORE)/raftkv_node/{api,server,store} -name '*.so' -delete
-	$(WITH_COMPILED) $(BIN)/raftkv --version | grep compiled
-	touch $@
+## Run the playground with a sample cluster until Ctrl-C.
+up: venv
+	$(BIN)/raftkv playground up --sample deploy/samples/three-nodes.yaml
 
-# tools/suites.py lists the suites of each level, runs them, and prints a summary table.
-RUN_LEVEL = MAKE="$(MAKE)" $(BIN)/python -m tools.suites $@ $(if $(SUITES),--only $(SUITES))
-check: venv
-	@$(RUN_LEVEL)
+## Run the end-to-end demo unattended.
+demo: compiled
+	$(WITH_COMPILED) $(BIN)/python -m tests.e2e.demo
 
-test: venv
-	@$(RUN_LEVEL)
+## Delete .venv, all build output, and the cluster of `make cluster`.
+clean:
+	[ ! -d build/cluster ] || $(CLUSTER) down
+	rm -rf $(VENV) build dist node/native/target
 
-test-all: venv
-	@$(RUN_LEVEL)
+##@ Develop
 
-PYTEST := $(BIN)/python -m pytest --durations 25 $(if $(REPORTS),--junitxml=$(REPORTS)/$$$$.xml)
-# A script exits with 77 when this machine lacks one of its prerequisites. That is a failure only in CI.
-OR_SKIP := $(if $(filter true 1,$(CI)),,|| { code=$$?; [ $$code -eq 77 ] || exit $$code; echo skipped >>"$${SKIP_NOTE:-/dev/null}"; })
+## Format the Python and Rust sources.
+format: venv
+	$(BIN)/ruff format .
+	$(BIN)/ruff check --fix .
+	for crate in $(CRATES); do cargo fmt --manifest-path $$crate/Cargo.toml; done
 
-# Without the operator's crash sweeps, random scenarios and processes, which take minutes.
-UNIT := tests/node/raft tests/node/store tests/operator tests/histories tests/test_documentation.py
-test-unit: venv
-	$(PYTEST) -n 2 --dist worksteal -m 'not slow' $(UNIT)
-
-# These tests run on the compiled modules, as wheels and images ship them. With ONCE=1, test-sources leaves them out.
-ON_COMPILED := tests/node/raft/ tests/node/store/ tests/node/server/ tests/node/bench/ tests/node/cli/ tests/node/config/ \
-	tests/histories/ tests/chaos/ tests/benchmarks/test_instructions.py
-test-sources: venv
-	$(if $(ONCE),TESTED_COMPILED="$(ON_COMPILED) tests/simulation/") $(PYTEST) -n 2 --dist loadfile --no-loadscope-reorder
-
-test-rust:
-	cargo test --quiet --locked --no-default-features --manifest-path node/native/Cargo.toml
-	cargo test --quiet --locked --release --manifest-path tests/support/slowfs/Cargo.toml
-
-# The simulation replaces parts of the server, so only the consensus core is compiled for it.
-test-compiled: test-compiled-node test-compiled-core
-
-test-compiled-node: compiled
-	TEST_COMPILED=all $(WITH_COMPILED) $(PYTEST) -n 2 --dist loadfile --no-loadscope-reorder $(ON_COMPILED)
-
-test-compiled-core: compiled
-	TEST_COMPILED=core PYTHONPATH=$(COMPILED_CORE) $(PYTEST) -n 2 --dist worksteal tests/simulation
-
-package-test: venv
-	$(BIN)/python -m tools.check_package
-
-# auditwheel names the oldest system that it runs on.
-wheel: venv
-	rm -rf build/wheel && mkdir -p build/wheel dist
-	@echo "compiling the engine and the turn's modules: some minutes"
-	$(BIN)/python -m pip wheel --no-deps --no-build-isolation --wheel-dir build/wheel .
-	$(PYTHON) -m venv build/wheel/tools && build/wheel/tools/bin/pip install --quiet auditwheel patchelf
-	PATH="$(CURDIR)/build/wheel/tools/bin:$$PATH" auditwheel repair --wheel-dir dist build/wheel/*.whl
-	$(BIN)/python -m tools.check_package --wheel "$$(ls -t dist/*.whl | head -1)"
-
-image:
-	PUSH="$(PUSH)" PLATFORMS="$(PLATFORMS)" BASE="$(BASE)" packaging/build.sh
-
+## Check formatting, lint rules, types and import contracts.
 lint: venv
 	$(BIN)/ruff format --check .
 	$(BIN)/ruff check .
@@ -175,143 +100,232 @@ lint: venv
 	for crate in $(CRATES); do cargo fmt --manifest-path $$crate/Cargo.toml --check || exit 1; done
 	cargo clippy --quiet --locked --manifest-path node/native/Cargo.toml --all-targets -- -D warnings
 
-charts: venv
-	$(BIN)/python -m pytest -q tests/chart tests/e2e/test_chart.py
-
+## Regenerate the reference tables, and check the manual's links, names and examples.
 docs: venv
 	$(BIN)/python -m tools.reference
 	$(BIN)/python -m pytest -q tests/test_documentation.py tests/node/adr/test_log_library.py
 
-format: venv
-	$(BIN)/ruff format .
-	$(BIN)/ruff check --fix .
-	for crate in $(CRATES); do cargo fmt --manifest-path $$crate/Cargo.toml; done
+## Regenerate the protobuf code from node/raftkv_node/pb/*.proto.
+protocol: venv
+	cd node && ../$(BIN)/python -m grpc_tools.protoc -I . --python_out=. --pyi_out=. --grpc_python_out=. raftkv_node/pb/*.proto
+	rm -f node/raftkv_node/pb/{kv,auth}_pb2_grpc.py
+	$(BIN)/python -m tools.client_protocol
 
-# The playground with a sample cluster; Ctrl-C ends both.
-up: venv
-	$(BIN)/raftkv playground up --sample deploy/samples/three-nodes.yaml
+##@ Build and release
 
-# Whole clusters from seeds: SEEDS=N or A:B, or SOAK_SECONDS=; INTO=FILE adds figures up (of
-# other commits or of the same seeds only with MIX=1); GOAL=1000: fail below; REPLAY='...' shows a failure. CORE=compiled: with
-# the compiled consensus core.
+## Build the mypyc-compiled modules into build/compiled.
+compiled: $(COMPILED)/.built
+
+# The editable installation has only sources, so edits take effect at once. The operator and the playground are never compiled.
+$(COMPILED)/.built: $(VENV)/.built setup.py $(shell find node operator playground -name '*.py' -o -name '*.pyi')
+	rm -rf $(COMPILED) $(COMPILED_CORE) build/lib* build/bdist*
+	MYPY_CACHE_DIR=$(CURDIR)/build/mypy $(BIN)/python -m pip install --quiet --no-deps --no-build-isolation --target $(COMPILED) .
+	rm -rf $(COMPILED)/raftkv_operator $(COMPILED)/raftkv_playground
+	cp -r $(COMPILED) $(COMPILED_CORE)
+	find $(COMPILED_CORE)/raftkv_node/{api,server,store} -name '*.so' -delete
+	$(WITH_COMPILED) $(BIN)/raftkv --version | grep compiled
+	touch $@
+
+## Build a portable wheel into dist/, and test it in a fresh environment.
+wheel: venv
+	rm -rf build/wheel && mkdir -p build/wheel dist
+	@echo "Compiling the engine and the mypyc modules. This takes several minutes."
+	$(BIN)/python -m pip wheel --no-deps --no-build-isolation --wheel-dir build/wheel .
+	$(PYTHON) -m venv build/wheel/tools && build/wheel/tools/bin/pip install --quiet auditwheel patchelf
+	PATH="$(CURDIR)/build/wheel/tools/bin:$$PATH" auditwheel repair --wheel-dir dist build/wheel/*.whl
+	$(BIN)/python -m tools.check_package --wheel "$$(ls -t dist/*.whl | head -1)"
+
+## Build the images raftkv, raftkv-node and raftkv-operator.
+## PUSH=REGISTRY/... PLATFORMS=linux/amd64,linux/arm64 BASE=IMAGE
+image:
+	PUSH="$(PUSH)" PLATFORMS="$(PLATFORMS)" BASE="$(BASE)" packaging/build.sh
+
+## Build the released versions from the git history into build/releases.
+## SHORT=1 builds only the previous release.
+releases: venv
+	$(BIN)/python -m tools.releases $(if $(SHORT),--previous)
+
+## Record this release's data and public interface for later compatibility tests.
+freeze-release: venv
+	PYTHONPATH=client $(BIN)/python -m tests.compat.freeze
+
+##@ Test levels (docs/internals/testing.md)
+
+## Run lint and the unit tests.
+check: venv
+	@$(RUN_LEVEL)
+
+## Run the short form of most suites, as CI does.
+## SUITES=NAME,...
+test: venv
+	@$(RUN_LEVEL)
+
+## Run every suite in its long form. This takes several hours.
+## SUITES=NAME,...
+test-all: venv
+	@$(RUN_LEVEL)
+
+##@ Test suites
+
+## Run the fast unit tests.
+test-unit: venv
+	$(PYTEST) -n 2 --dist worksteal -m 'not slow' $(UNIT)
+
+## Run pytest on the interpreted sources.
+## LONG=1 adds the long tests. ONCE=1 omits the tests that test-compiled runs.
+test-sources: venv
+	$(if $(ONCE),TESTED_COMPILED="$(ON_COMPILED) tests/simulation/") $(PYTEST) -n 2 --dist loadfile --no-loadscope-reorder
+
+## Run the node's tests and the simulation on the compiled modules.
+test-compiled: test-compiled-node test-compiled-core
+
+test-compiled-node: compiled
+	TEST_COMPILED=all $(WITH_COMPILED) $(PYTEST) -n 2 --dist loadfile --no-loadscope-reorder $(ON_COMPILED)
+
+# The simulation replaces parts of the server, so only the consensus core is compiled for it.
+test-compiled-core: compiled
+	TEST_COMPILED=core PYTHONPATH=$(COMPILED_CORE) $(PYTEST) -n 2 --dist worksteal tests/simulation
+
+## Run the Rust unit tests.
+test-rust:
+	cargo test --quiet --locked --no-default-features --manifest-path node/native/Cargo.toml
+	cargo test --quiet --locked --release --manifest-path tests/support/slowfs/Cargo.toml
+
+## Install the package from an sdist and from git, and run a cluster from it.
+## SHORT=1
+package-test: venv
+	$(BIN)/python -m tools.check_package
+
+## Render and install the Helm chart, and test the alert rules.
+charts: venv
+	$(BIN)/python -m pytest -q tests/chart tests/e2e/test_chart.py
+
+## Run all end-to-end scenarios on the playground, or on the cluster in KUBECONFIG.
+## ONLY=EXPRESSION JOBS=N. REAL=1 uses a real Kubernetes control plane.
+e2e: venv
+	LONG=1 AWAY_SECONDS=$(or $(AWAY_SECONDS),600) $(if $(REAL),$(BIN)/python -m tests.kubernetes.whole_cluster --operator) $(BIN)/python -m pytest -q tests/e2e $(if $(ONLY),-k '$(ONLY)') $(if $(JOBS),-n $(JOBS) --dist loadfile)
+
+## Upgrade, roll back and finalize clusters of released versions under load.
+## SEED=N. SHORT=1 tests only the previous release.
+test-upgrade: compiled releases
+	$(if $(SHORT),SHORT=1) $(if $(SEED),SEED=$(SEED)) TEST_COMPILED=all $(WITH_COMPILED) \
+	  $(PYTEST) $(if $(SHORT),-n 3,-s) tests/upgrade/standalone_scenarios.py tests/upgrade/operator_scenarios.py
+
+## Migrate live clusters between etcd and RaftKV under load and crashes.
+test-moves: venv
+	MOVES=full $(BIN)/python -m pytest -q -s --durations 0 tests/moves
+
+## Trigger each alert under a real Prometheus, and check that it resolves.
+## ONLY=NAME,...
+alerts: venv
+	$(BIN)/python -m tests.alerts.run $(if $(ONLY),--only $(ONLY)) $(OR_SKIP)
+
+##@ Fault injection
+
+## Simulate whole clusters from seeds.
+## SEEDS=N or A:B, or SOAK_SECONDS=N. REPLAY='...' repeats a failure.
+## INTO=FILE accumulates results. MIX=1 allows other commits and repeated seeds.
+## GOAL=N requires N of each counted event. CORE=compiled uses the compiled consensus core.
 soak: $(if $(CORE),compiled,venv)
 	$(if $(CORE),PYTHONPATH=$(COMPILED_CORE)) $(BIN)/python -m tests.simulation.soak $(if $(SEEDS),--seeds $(SEEDS)) $(if $(SOAK_SECONDS),--seconds $(SOAK_SECONDS)) \
 	  $(if $(INTO),--into $(INTO)) $(if $(MIX),--mix) $(if $(GOAL),--goal $(GOAL)) $(if $(REPLAY),--replay '$(REPLAY)')
 
-demo: compiled
-	$(WITH_COMPILED) $(BIN)/python -m tests.e2e.demo
+## Inject overlapping faults into real members, and check the clients' histories.
+## CHAOS_SECONDS=720 CHAOS_SEED=N. PLANT=NAME injects a bug that the run must find.
+chaos: compiled
+	$(WITH_COMPILED) $(BIN)/python -m tests.chaos.run --seconds $(CHAOS_SECONDS) $(if $(CHAOS_SEED),--seed $(CHAOS_SEED)) $(if $(PLANT),--plant $(PLANT))
 
-# The short scenarios are in `make test`, too. ONLY= chooses by names, as pytest's -k does.
-e2e: venv
-	LONG=1 AWAY_SECONDS=$(or $(AWAY_SECONDS),600) $(if $(REAL),$(BIN)/python -m tests.kubernetes.whole_cluster --operator) $(BIN)/python -m pytest -q tests/e2e $(if $(ONLY),-k '$(ONLY)') $(if $(JOBS),-n $(JOBS) --dist loadfile)
+## Recover and check the log from the states that a power cut can leave.
+## CRASH_SECONDS=240 CRASH_SEED=N CRASH_STATES=512 CRASH_ONLY=TEXT
+crash-states: venv
+	CRASH_SECONDS=$(CRASH_SECONDS) CRASH_SEED=$(CRASH_SEED) CRASH_STATES=$(CRASH_STATES) CRASH_ONLY="$(CRASH_ONLY)" $(BIN)/python -m tests.support.adr.crash_table
 
-CLUSTER := $(BIN)/python -m tests.cluster.real_cluster
-cluster-images: venv
-	$(CLUSTER) images $(OR_SKIP)
+## Cut the power of a virtual machine that has a DAX file system.
+## CUTS=20 SEED=N. PLANT=NAME injects a fault that the run must find.
+test-dax: venv
+	$(BIN)/python -m compileall -q node/raftkv_node
+	$(BIN)/python -m tests.dax.power_cuts --cuts $(CUTS) $(if $(PLANT),--plant $(PLANT)) $(if $(SEED),--seed $(SEED)) $(OR_SKIP)
 
-cluster: venv
-	$(CLUSTER) up $(if $(WORKERS),--workers $(WORKERS))
+## Fuzz every parser, and a running engine.
+## SECONDS_EACH=20 FUZZ_ONLY=TEXT
+fuzz: venv
+	SECONDS_EACH=$(SECONDS_EACH) FUZZ_ONLY="$(FUZZ_ONLY)" $(BIN)/python -m tests.fuzz.run
 
-cluster-down: venv
-	$(CLUSTER) down
+##@ Compatibility
 
-e2e-cluster: venv
-	$(CLUSTER) e2e $(if $(SHORT),--short) $(if $(ONLY),--only '$(ONLY)') $(OR_SKIP)
-
-etcd-e2e: compiled
-	$(WITH_COMPILED) $(BIN)/python -m tests.conformance.etcd_e2e.run $(if $(ONLY),--only '$(ONLY)') \
-	  $(if $(JOBS),--jobs $(JOBS)) $(if $(STORE),--etcd) $(OR_SKIP)
-
-# The short form is in `make test`.
-test-moves: venv
-	MOVES=full $(BIN)/python -m pytest -q -s --durations 0 tests/moves
-
-# Against Debian's newest etcd, which is unpacked into .cache. ONLY=N,N,... repeats what was found; exit code 77: there is no etcd.
+## Send the same operations to etcd and RaftKV, and compare the responses.
+## OPERATIONS=100000 SEED=N. ONLY=N,N,... repeats the reported operations.
 conformance: venv
 	$(BIN)/python -m tests.conformance.etcd.run $(if $(OPERATIONS),--operations $(OPERATIONS)) \
 	  $(if $(SEED),--seed $(SEED)) $(if $(ONLY),--only $(ONLY)) $(OR_SKIP)
 
-# Their sources come by name from PyPI and crates.io into .cache/clients. Exit code 77: this machine cannot run them.
+## Run etcd's own end-to-end tests against `raftkv node`.
+## ONLY=PATTERN,... JOBS=2. STORE=etcd runs them against etcd.
+etcd-e2e: compiled
+	$(WITH_COMPILED) $(BIN)/python -m tests.conformance.etcd_e2e.run $(if $(ONLY),--only '$(ONLY)') \
+	  $(if $(JOBS),--jobs $(JOBS)) $(if $(STORE),--etcd) $(OR_SKIP)
+
+## Run the test suites of third-party clients, and a Patroni failover.
+## ONLY=NAME,...
 clients: venv
 	$(BIN)/python -m tests.clients.run $(if $(ONLY),--only $(ONLY)) $(OR_SKIP)
 
-# The playground's API server against a recording of a real one: make conformance-k8s RECORDING=DIR
-conformance-k8s: venv
-	@if [ -z "$(RECORDING)" ]; then echo "conformance-k8s: skipped, no RECORDING=DIR given"; \
-	else $(BIN)/python -m tests.conformance.kubernetes.replay "$(RECORDING)"; fi
-
-ON_KUBERNETES := $(BIN)/python -m tests.kubernetes.whole_cluster
-
-# Kubernetes' programs come from conda-forge into .cache. STORE=etcd: the first part on an etcd, to compare.
+## Run a real Kubernetes control plane that stores its data in RaftKV.
+## STORE=etcd runs the API server tests on etcd, for comparison.
 kubernetes: venv
 	$(if $(STORE),STORE=$(STORE)) $(BIN)/python -m pytest tests/kubernetes
 	$(if $(STORE),,$(BIN)/python -m tests.kubernetes.isolated $(BIN)/python -m pytest tests/kubernetes/kubeadm_scenarios.py)
 	$(if $(STORE),,$(ON_KUBERNETES) $(BIN)/python -m pytest tests/e2e/test_chart.py)
 	$(if $(STORE),,$(ON_KUBERNETES) --operator $(BIN)/python -m pytest tests/e2e)
 
-# Its bounds and seeds: tests/support/adr/crash_table.py.
-crash-states: venv
-	CRASH_SECONDS=$(CRASH_SECONDS) CRASH_SEED=$(CRASH_SEED) CRASH_STATES=$(CRASH_STATES) CRASH_ONLY="$(CRASH_ONLY)" $(BIN)/python -m tests.support.adr.crash_table
+## Compare the playground's API server with a recording of a real one.
+## RECORDING=DIR (required)
+conformance-k8s: venv
+	@if [ -z "$(RECORDING)" ]; then echo "conformance-k8s: skipped, because RECORDING=DIR is not set"; \
+	else $(BIN)/python -m tests.conformance.kubernetes.replay "$(RECORDING)"; fi
 
-fuzz: venv
-	SECONDS_EACH=$(SECONDS_EACH) FUZZ_ONLY="$(FUZZ_ONLY)" $(BIN)/python -m tests.fuzz.run
+##@ Kubernetes in containers (docs/internals/real-cluster.md)
 
-# Real members under overlapping faults, their clients' histories checked. With PLANT=NAME, 0 means that it was found.
-chaos: compiled
-	$(WITH_COMPILED) $(BIN)/python -m tests.chaos.run --seconds $(CHAOS_SECONDS) $(if $(CHAOS_SEED),--seed $(CHAOS_SEED)) $(if $(PLANT),--plant $(PLANT))
+## Start a Kubernetes cluster with the operator. Run it again to load source changes.
+## WORKERS=3
+cluster: venv
+	$(CLUSTER) up $(if $(WORKERS),--workers $(WORKERS))
 
-# Exit code 77: there is no Prometheus for this machine.
-alerts: venv
-	$(BIN)/python -m tests.alerts.run $(if $(ONLY),--only $(ONLY)) $(OR_SKIP)
+## Build the images for that cluster.
+cluster-images: venv
+	$(CLUSTER) images $(OR_SKIP)
 
-# Released versions beside this one, standalone and under the operator. SHORT=1: only the previous release. SEED= repeats a run.
-releases: venv
-	$(BIN)/python -m tools.releases $(if $(SHORT),--previous)
+## Run the end-to-end scenarios and the documented tasks on that cluster.
+## ONLY=EXPRESSION SHORT=1
+e2e-cluster: venv
+	$(CLUSTER) e2e $(if $(SHORT),--short) $(if $(ONLY),--only '$(ONLY)') $(OR_SKIP)
 
-test-upgrade: compiled releases
-	$(if $(SHORT),SHORT=1) $(if $(SEED),SEED=$(SEED)) TEST_COMPILED=all $(WITH_COMPILED) \
-	  $(PYTEST) $(if $(SHORT),-n 3,-s) tests/upgrade/standalone_scenarios.py tests/upgrade/operator_scenarios.py
+## Delete that cluster and its data.
+cluster-down: venv
+	$(CLUSTER) down
 
-# Power cuts on a real DAX file system. Exit code 77 says that this machine cannot run it, and why.
-test-dax: venv
-	$(BIN)/python -m compileall -q node/raftkv_node
-	$(BIN)/python -m tests.dax.power_cuts --cuts $(CUTS) $(if $(PLANT),--plant $(PLANT)) $(if $(SEED),--seed $(SEED)) $(OR_SKIP)
+##@ Benchmarks (docs/internals/performance.md)
 
-freeze-release: venv
-	PYTHONPATH=client $(BIN)/python -m tests.compat.freeze
-
+## Compare RaftKV with etcd on each benchmark target. This takes about 30 minutes.
+## ROWS=NAME,... ROUNDS=N SCALE=0.1
 bench: compiled
 	$(WITH_COMPILED) $(BIN)/python -m benchmarks.compare_with_etcd $(if $(ROWS),--rows $(ROWS)) $(if $(ROUNDS),--rounds $(ROUNDS)) $(if $(SCALE),--scale $(SCALE))
 
+## Plot throughput and latency as SVG files in docs/images.
+## ROUNDS=N
 bench-plots: compiled
 	$(WITH_COMPILED) $(BIN)/python -m benchmarks.plots $(if $(ROUNDS),--rounds $(ROUNDS))
 
-dashboard-pictures: compiled
-	$(WITH_COMPILED) $(BIN)/python -m benchmarks.dashboard_images
-
+## Measure the operator's resource use, and the time from kubectl apply to Available.
+## CLUSTERS=200 MEMBERS=3 REST=125 STARTS=5
 bench-operator: compiled
 	$(WITH_COMPILED) $(BIN)/python -m benchmarks.operator_cost $(if $(CLUSTERS),--clusters $(CLUSTERS)) $(if $(MEMBERS),--members $(MEMBERS)) \
 	  $(if $(REST),--rest $(REST)) $(if $(STARTS),--starts $(STARTS))
 
+## Compare the network engine with grpcio.
 bench-engine: venv
 	$(BIN)/python -m benchmarks.engine_throughput
 
-# Debian's packages that the tests drive: etcdctl, h2load, QEMU and what a virtual
-# machine with persistent memory needs, valgrind to count instructions, a browser, zsh, kubectl where there is none.
-PACKAGES := busybox-static chromium debootstrap e2fsprogs etcd-client fuse3 libpython3-dev libssl-dev ndctl nghttp2-client pkg-config python3-dev python3-venv \
-  qemu-system-x86 valgrind zsh
-packages:
-	command -v apt-get >/dev/null || { echo "no apt-get here: install $(PACKAGES) and kubectl by hand"; exit 1; }
-	apt-get -qq update
-	DEBIAN_FRONTEND=noninteractive apt-get -qq install --yes --no-install-recommends $(PACKAGES) \
-	  $$(command -v kubectl >/dev/null || echo kubernetes-client) >/dev/null
-
-clean:
-	[ ! -d build/cluster ] || $(CLUSTER) down
-	rm -rf $(VENV) build dist node/native/target
-
-# Regenerates the committed protocol code from node/raftkv_node/pb/*.proto.
-protocol: venv
-	cd node && ../$(BIN)/python -m grpc_tools.protoc -I . --python_out=. --pyi_out=. --grpc_python_out=. raftkv_node/pb/*.proto
-	rm -f node/raftkv_node/pb/{kv,auth}_pb2_grpc.py
-	$(BIN)/python -m tools.client_protocol
+## Render the Grafana dashboards from ten minutes of real metrics into docs/images.
+dashboard-pictures: compiled
+	$(WITH_COMPILED) $(BIN)/python -m benchmarks.dashboard_images
