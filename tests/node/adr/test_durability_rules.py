@@ -130,7 +130,7 @@ def test_d2_unreadable_bytes_in_the_scanned_range_are_corruption_and_behind_it_a
     assert image.scan(0, 1, SEED)[2] is None
     with path.open("r+b") as file:
         file.truncate(DATA_OFFSET_BYTES + starts[3])
-    assert RingImage.load(str(path), 2048).scan(0, 1, SEED)[2] == f"the ring cannot be read at LSN {0}"
+    assert RingImage.load(str(path), 2048).scan(0, 1, SEED)[2] == f"the log buffer cannot be read at LSN {0}"
     with path.open("r+b") as file:
         file.truncate(DATA_OFFSET_BYTES)
     assert "cannot be read" in str(RingImage.load(str(path), 2048).scan(0, 1, SEED)[2])
@@ -149,7 +149,7 @@ def test_d2_a_record_that_reaches_into_unreadable_bytes_is_corruption(path: Path
         file.truncate(DATA_OFFSET_BYTES + page * 4096)
     end, count, why, _ = RingImage.load(str(path), 32768).scan(0, 1, SEED)
     assert (end, count) == (last, 1)
-    assert why == f"the ring cannot be read at LSN {last}"
+    assert why == f"the log buffer cannot be read at LSN {last}"
 
 
 def test_d2_segments_of_disk_mode_follow_the_same_rule() -> None:
@@ -335,7 +335,7 @@ def test_d6_undrained_bytes_are_never_overwritten(path: Path) -> None:
         for number in range(1, 100):
             kept.append(ring.append([entry(1, number, 0, b"%d" % number)], index)[1])
     assert ends(path) == (kept[-1], None)
-    with pytest.raises(ValueError, match="never past"):
+    with pytest.raises(ValueError, match="exceed the durable LSN"):
         ring.set_reclaimed(kept[-1] + 64)
 
 

@@ -65,13 +65,13 @@ def test_only_new_files_and_items_in_order(tmp_path: Path) -> None:
     writer = BoltWriter(tmp_path / "file")
     with pytest.raises(FileExistsError):
         BoltWriter(tmp_path / "file")
-    with pytest.raises(ValueError, match="into a bucket"):
+    with pytest.raises(ValueError, match="begin a bucket"):
         writer.add([(b"a", b"")])
     writer.begin(b"one")
     for items in ([(b"b", b""), (b"a", b"")], [(b"b", b"")], [(b"", b"")], [(bytes(32769), b"")]):
         with pytest.raises(ValueError):
             writer.add(items)
-    with pytest.raises(ValueError, match="name of its own"):
+    with pytest.raises(ValueError, match="must be unique"):
         writer.begin(b"")
     writer.finish()
     with pytest.raises(RuntimeError):

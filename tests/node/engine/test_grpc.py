@@ -283,7 +283,7 @@ def test_a_message_may_be_sent_in_parts(server: Harness, channel: grpc.Channel) 
         next(call)
     assert error.value.code() is grpc.StatusCode.INTERNAL, "half a message is no good end, and clients try again"
     assert server.engine.stream_send_part(call_id, 0, b"ole") == -1
-    with pytest.raises(ValueError, match="more than a gRPC message can have"):
+    with pytest.raises(ValueError, match="exceed the maximum gRPC message size"):
         server.engine.stream_send_part(call_id, 1 << 32, b"")
 
 

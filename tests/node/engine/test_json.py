@@ -354,7 +354,7 @@ def test_registration_errors() -> None:
     engine = native.Engine()
     with pytest.raises(ValueError, match="bad descriptors"):
         engine.register_gateway([], b"\x01")
-    with pytest.raises(ValueError, match="/echo: not below a folder"):
+    with pytest.raises(ValueError, match="/echo: the route needs a parent path"):
         engine.register_gateway([("/echo", ECHO)], descriptors())
     engine.start()
     with pytest.raises(RuntimeError, match="before start"):

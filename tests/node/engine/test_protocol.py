@@ -56,7 +56,7 @@ def test_a_message_in_single_bytes(raw: Raw) -> None:
         (ECHO, [], 13, "the request ended before its message was complete"),
         (ECHO, [b"\0\0\0"], 13, "the request ended before its message was complete"),
         (ECHO, [message(b"abc")[:-1]], 13, "the request ended before its message was complete"),
-        (ECHO, [message(b"a"), message(b"b")], 13, "a unary request has one message only"),
+        (ECHO, [message(b"a"), message(b"b")], 13, "a unary request must have exactly one message"),
         (ECHO, [message(b"a", flags=1)], 13, "grpc: compressed flag set with identity or empty encoding"),
         (ECHO, [message(b"a", flags=7)], 13, "grpc: a message with unknown flags 0x7"),
         (ECHO, [b"\0\xff\xff\xff\xff"], 8, "grpc: received message larger than max (4294967295 vs. 2097152)"),

@@ -72,7 +72,7 @@ def test_a_full_batch_is_true_and_grouped_by_method(server: Harness) -> None:
 def test_lifecycle_errors() -> None:
     engine = native.Engine()
     engine.start()
-    with pytest.raises(RuntimeError, match="started before"):
+    with pytest.raises(RuntimeError, match="already been started"):
         engine.start()
     with pytest.raises(RuntimeError, match="before start"):
         engine.register_methods([("/a/b", 1, False)])

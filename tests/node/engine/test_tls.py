@@ -134,7 +134,7 @@ def test_files_that_cannot_be_used(authority: Authority, server_pair: Pair, tmp_
         ((server_pair.cert, None), "cert_file and key_file go together"),
         ((server_pair.cert, other.key), "certificate and key cannot be used"),
         ((server_pair.cert, server_pair.key, None, True), "require_client_cert needs a ca_file"),
-        ((None, None, authority.file, False, "not a name"), "is no server name"),
+        ((None, None, authority.file, False, "not a name"), "is not a valid server name"),
     ]:
         with pytest.raises(ValueError, match=text):
             native.TlsConfig(*arguments)  # type: ignore[arg-type]

@@ -162,7 +162,7 @@ def test_rules_that_cannot_be_enforced_are_refused(ca, mutual):
     for rules, text in [
         ({"crl_file": ca.file}, "cannot read the revocation list .*ca.crt: expected a CRL"),
         ({"crl_file": "/nonexistent"}, "cannot read the revocation list /nonexistent"),
-        ({"allowed_hostnames": [".example.org"]}, "is no server name"),
+        ({"allowed_hostnames": [".example.org"]}, "is not a valid server name"),
         ({"min_version": "TLS1.1"}, "use TLS1.2 or TLS1.3"),
         ({"min_version": "TLS1.3", "max_version": "TLS1.2"}, "higher than the maximum"),
         ({"max_version": "TLS1.2", "cipher_suites": ["TLS_RSA_WITH_RC4_128_SHA"]}, "add an AES or ChaCha20 suite"),

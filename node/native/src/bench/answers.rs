@@ -89,8 +89,7 @@ impl Receiver for Answers<'_> {
                 match (was_kept, state.busy) {
                     (true, false) => {} // the server closed an idle stream
                     (true, true) if status.code == http2::CODE_OK => {
-                        let why =
-                            http2::status(http2::CODE_UNKNOWN, "the server has ended a stream");
+                        let why = http2::status(http2::CODE_UNKNOWN, "the server closed a stream");
                         self.call_ended(client, &why);
                     }
                     _ => self.call_ended(client, &status),
@@ -160,7 +159,7 @@ impl Answers<'_> {
         if fields::number(message, &plan.failed) != 0 {
             let why = http2::status(
                 http2::CODE_UNKNOWN,
-                "the server has cancelled a stream's part",
+                "the server cancelled a subscription on a stream",
             );
             return self.stats.error(self.plan.operations.len(), &why);
         }

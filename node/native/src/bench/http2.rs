@@ -443,7 +443,7 @@ impl Connection {
             match id {
                 SETTING_HEADER_TABLE_SIZE if value < MIN_TABLE_BYTES => {
                     return Err(io::Error::other(format!(
-                        "a server with a header table of {value} bytes"
+                        "the server's HTTP/2 header table of {value} bytes is too small"
                     )));
                 }
                 SETTING_MAX_CONCURRENT_STREAMS => self.max_streams = value as usize,
@@ -521,7 +521,7 @@ impl Connection {
                 _ => {}
             }
         });
-        decoded.map_err(|_| io::Error::other("a header block that cannot be decoded"))?;
+        decoded.map_err(|_| io::Error::other("cannot decode an HTTP/2 header block"))?;
         Ok(match code {
             Some(code) => Status { code, message },
             None => status(CODE_UNKNOWN, &format!("no gRPC status; HTTP status {http}")),
@@ -560,7 +560,7 @@ fn put_token(block: &mut Vec<u8>, token: Option<String>) {
 }
 
 fn bad_frame() -> io::Error {
-    io::Error::other("a malformed HTTP/2 frame")
+    io::Error::other("malformed HTTP/2 frame")
 }
 
 fn prefixed(message: &[u8]) -> Vec<u8> {

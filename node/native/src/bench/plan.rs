@@ -224,11 +224,11 @@ impl Plan {
             return Some("a load needs an operation with a weight".into());
         }
         if self.keys.space == 0 || self.keys.digits == 0 || self.keys.digits > 16 {
-            return Some("keys need a space of at least 1 and 1 to 16 digits".into());
+            return Some("the key space needs at least one key and 1 to 16 digits".into());
         }
         if self.keys.digits < 16 && self.keys.space > 1 << (4 * self.keys.digits) {
             return Some(format!(
-                "{} keys have no room in {} digits",
+                "{} keys do not fit into {} digits",
                 self.keys.space, self.keys.digits
             ));
         }
@@ -237,20 +237,20 @@ impl Plan {
             .iter()
             .any(|one| one.key >= self.keys.space || one.memory >= self.memories())
         {
-            return Some("a number to remember for a key that is not in the key space".into());
+            return Some("cannot remember a number for a key outside the key space".into());
         }
         for one in &self.operations {
             if let Some(beat) = &one.beat {
                 if beat.keys > self.keys.space || beat.keys > MAX_REMEMBERED_KEYS {
-                    return Some("a beat for keys that are not in the key space".into());
+                    return Some("a periodic call uses keys outside the key space".into());
                 }
                 if beat.period.is_zero() {
-                    return Some("a beat without a pause between its calls".into());
+                    return Some("a periodic call needs a positive period".into());
                 }
             }
             if one.uses_key_numbers() && self.keys.space > MAX_REMEMBERED_KEYS {
                 return Some(format!(
-                    "a load that remembers keys takes at most {MAX_REMEMBERED_KEYS}"
+                    "a load that remembers keys supports at most {MAX_REMEMBERED_KEYS} keys"
                 ));
             }
             if one.uses_key_numbers() && one.creates && self.keys.fresh_per_mille > 0 {
@@ -262,7 +262,7 @@ impl Plan {
                     .checked_add(length)
                     .is_none_or(|end| end > one.body.len())
                 {
-                    return Some(format!("{patch:?} lies outside of its body"));
+                    return Some(format!("{patch:?} is outside the request body"));
                 }
             }
             if one
@@ -270,7 +270,7 @@ impl Plan {
                 .as_ref()
                 .is_some_and(|(_, next)| *next >= self.operations.len())
             {
-                return Some("an operation is followed by one that is not there".into());
+                return Some("an operation names a follow-up operation that does not exist".into());
             }
         }
         None

@@ -152,13 +152,13 @@ fn capture(when: &str, to: &str, path: Vec<u32>) -> PyResult<Capture> {
         "always" => When::Always,
         "hit" => When::Hit,
         "miss" => When::Miss,
-        other => return Err(bad(format!("unknown condition of a capture: {other}"))),
+        other => return Err(bad(format!("unknown capture condition: {other}"))),
     };
     let to = match to {
         "key_number" => Memory::KeyNumber,
         "client_number" => Memory::ClientNumber,
         "client_bytes" => Memory::ClientBytes,
-        other => return Err(bad(format!("unknown aim of a capture: {other}"))),
+        other => return Err(bad(format!("unknown capture target: {other}"))),
     };
     Ok(Capture { when, to, path })
 }
@@ -171,7 +171,7 @@ impl Load {
     fn change<T>(&self, change: impl FnOnce(&mut Plan) -> T) -> PyResult<T> {
         match &mut *self.state() {
             State::Planned(plan) => Ok(change(plan)),
-            State::Running { .. } => Err(PyRuntimeError::new_err("the load runs already")),
+            State::Running { .. } => Err(PyRuntimeError::new_err("the load is already running")),
         }
     }
 }
@@ -347,7 +347,7 @@ impl Load {
     fn start(&self) -> PyResult<()> {
         let mut state = self.state();
         let State::Planned(plan) = &*state else {
-            return Err(PyRuntimeError::new_err("the load runs already"));
+            return Err(PyRuntimeError::new_err("the load is already running"));
         };
         if let Some(problem) = plan.problem() {
             return Err(bad(problem));

@@ -670,7 +670,7 @@ impl Load {
             }
             stats.error(
                 operation,
-                &status(CODE_DEADLINE_EXCEEDED, "no answer in time"),
+                &status(CODE_DEADLINE_EXCEEDED, "timed out waiting for a response"),
             );
             self.in_flight -= 1;
             self.idle.push_back(n);

@@ -86,7 +86,7 @@ impl BoltWriter {
     fn open(&mut self) -> PyResult<&mut Writer> {
         self.0
             .as_mut()
-            .ok_or_else(|| PyRuntimeError::new_err("the file is finished"))
+            .ok_or_else(|| PyRuntimeError::new_err("the writer has already finished the file"))
     }
 }
 

@@ -73,10 +73,13 @@ struct Page {
 impl Page {
     fn new(header: Header, bytes: Vec<u8>) -> Result<Self, Fault> {
         if header.kind != BRANCH && header.kind != LEAF {
-            return damaged(format!("page {} is of no kind that holds keys", header.id));
+            return damaged(format!(
+                "page {} is neither a branch nor a leaf page",
+                header.id
+            ));
         }
         if header.kind == BRANCH && header.count == 0 {
-            return damaged(format!("page {} leads nowhere", header.id));
+            return damaged(format!("branch page {} has no children", header.id));
         }
         Ok(Page { header, bytes })
     }
@@ -85,7 +88,7 @@ impl Page {
         element(&self.bytes, self.header.kind, index).map_or_else(
             || {
                 damaged(format!(
-                    "an entry of page {} lies outside of it",
+                    "an entry of page {} extends beyond the page",
                     self.header.id
                 ))
             },
@@ -132,7 +135,7 @@ impl<S: Source> Reader<S> {
         if !page_bytes.is_power_of_two()
             || !(SMALLEST_PAGE_BYTES..=LARGEST_PAGE_BYTES).contains(&page_bytes)
         {
-            return damaged("its header names an impossible size of pages");
+            return damaged("its header has an invalid page size");
         }
         let needed = meta.pages.saturating_mul(page_bytes);
         if needed > length {
@@ -175,7 +178,7 @@ impl<S: Source> Reader<S> {
         let inline = found.value.get(ROOT_BYTES..).filter(|_| root.page == 0);
         let entries = self.scan(root, inline, start, limit_bytes)?;
         if entries.iter().any(|entry| entry.is_bucket) {
-            return Err(Fault::Foreign("it has buckets within buckets".into()));
+            return Err(Fault::Foreign("it has nested buckets".into()));
         }
         let items = entries.into_iter().map(|entry| (entry.key, entry.value));
         Ok(Some(items.collect()))
@@ -207,7 +210,7 @@ impl<S: Source> Reader<S> {
                 let child = entry.child;
                 visited += 1;
                 if visited > self.meta.pages || path.len() >= MAX_DEPTH {
-                    return damaged("its pages lead in circles");
+                    return damaged("its page references form a cycle");
                 }
                 let below = self.page(child)?;
                 let at = below.seek(start)?;
@@ -240,13 +243,13 @@ impl<S: Source> Reader<S> {
     fn page(&self, id: u64) -> Result<Page, Fault> {
         let page_bytes = u64::from(self.meta.page_bytes);
         if id < 2 || id >= self.meta.pages {
-            return damaged(format!("it leads to page {id}, which there is not"));
+            return damaged(format!("it references page {id}, which does not exist"));
         }
         let mut bytes = vec![0; page_bytes as usize];
         self.source.read_at(&mut bytes, id * page_bytes)?;
         let header = Header::decode(&bytes).filter(|header| header.id == id);
         let Some(header) = header else {
-            return damaged(format!("where page {id} should lie is something else"));
+            return damaged(format!("page {id} has an invalid header"));
         };
         let overflow = u64::from(header.overflow);
         if overflow >= self.meta.pages - id || (overflow + 1) * page_bytes > MAX_PAGE_BYTES {
@@ -265,7 +268,7 @@ impl<S: Source> Reader<S> {
 fn inline_page(bytes: &[u8]) -> Result<Page, Fault> {
     match Header::decode(bytes) {
         Some(header) if header.kind == LEAF => Page::new(header, bytes.to_vec()),
-        _ => damaged("a small bucket holds no page"),
+        _ => damaged("an inline bucket has no valid leaf page"),
     }
 }
 
@@ -300,12 +303,12 @@ fn newest_meta<S: Source>(source: &S, length: u64) -> Result<Meta, Fault> {
         }
         (Found::Whole(one), _) | (_, Found::Whole(one)) => Ok(one),
         (Found::Version(version), _) | (_, Found::Version(version)) => Err(Fault::Newer(format!(
-            "it is a Bolt file of version {version}, and 2 is known"
+            "it is a Bolt file of version {version}, but only version 2 is supported"
         ))),
         (Found::Damaged, _) | (_, Found::Damaged) => damaged("both its headers are damaged"),
         _ if length < (HEADER_BYTES + META_END) as u64 => {
             Err(Fault::Truncated(format!("it has only {length} bytes")))
         }
-        _ => Err(Fault::Foreign("it is no Bolt file".into())),
+        _ => Err(Fault::Foreign("it is not a Bolt file".into())),
     }
 }

@@ -190,7 +190,9 @@ impl Writer {
     pub fn begin(&mut self, name: &[u8]) -> io::Result<()> {
         self.end()?;
         if name.is_empty() || name.len() > MAX_KEY_BYTES || self.roots.contains_key(name) {
-            return Err(refused("a bucket has a name of its own"));
+            return Err(refused(
+                "a bucket name must be unique and 1 to 32768 bytes long",
+            ));
         }
         self.bucket = Some(Bucket {
             name: name.to_vec(),
@@ -202,10 +204,10 @@ impl Writer {
 
     pub fn add(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
         let Some(bucket) = &mut self.bucket else {
-            return Err(refused("an item belongs into a bucket"));
+            return Err(refused("begin a bucket before adding items"));
         };
         if key <= bucket.last_key.as_slice() {
-            return Err(refused("keys come in order, none twice and none empty"));
+            return Err(refused("keys must be non-empty and strictly ascending"));
         }
         if key.len() > MAX_KEY_BYTES || value.len() > MAX_VALUE_BYTES {
             return Err(refused("a key or value is too long for the format"));

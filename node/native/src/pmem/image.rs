@@ -70,7 +70,7 @@ pub fn judge<'a>(
     for record in found {
         if record.fenced_lsn > end {
             let message = format!(
-                "the record at LSN {} was written when everything below {} was durable, but there is no valid one at {end}",
+                "the record at LSN {} shows that the log was durable up to LSN {}, but there is no valid record at LSN {end}",
                 record.lsn, record.fenced_lsn
             );
             return (Some(message), 0);
@@ -118,7 +118,9 @@ impl RingImage {
         let codec = Codec { generation, seed };
         let size = self.data.len() as u64;
         if size == 0 || start_lsn % ALIGN_BYTES as u64 != 0 {
-            return Err(PyValueError::new_err("an LSN is a multiple of 64 bytes"));
+            return Err(PyValueError::new_err(
+                "an LSN must be a multiple of 64 bytes",
+            ));
         }
         Ok(py.detach(|| {
             let at = |lsn: u64| &self.data[(lsn % size) as usize..];
@@ -130,7 +132,7 @@ impl RingImage {
                 return (
                     end,
                     count,
-                    Some(format!("the ring cannot be read at LSN {end}")),
+                    Some(format!("the log buffer cannot be read at LSN {end}")),
                     0,
                 );
             }
@@ -156,7 +158,7 @@ impl RingImage {
     ) -> PyResult<Bound<'py, PyBytes>> {
         let size = self.data.len() as u64;
         if hi < lo || hi - lo > size {
-            return Err(PyValueError::new_err("not a range of this ring"));
+            return Err(PyValueError::new_err("the range is outside the log buffer"));
         }
         let mut bytes = Vec::with_capacity((hi - lo) as usize);
         while (bytes.len() as u64) < hi - lo {

@@ -87,7 +87,7 @@ impl State {
                 let kept = draft.term == self.term && (self.vote == 0 || draft.aux == self.vote);
                 if draft.term < self.term || (draft.term == self.term && !kept) {
                     return Err(format!(
-                        "hard state of term {} and vote {:x} after one of term {} and vote {:x}",
+                        "hard state of term {} and vote {:x} cannot follow term {} and vote {:x}",
                         draft.term, draft.aux, self.term, self.vote
                     ));
                 }
@@ -150,7 +150,7 @@ impl Item<'_> {
         if self.record_type == record::HARD_STATE {
             let vote = payload
                 .try_into()
-                .map_err(|_| PyValueError::new_err("a hard state's payload is 8 bytes"))?;
+                .map_err(|_| PyValueError::new_err("a hard state's payload must be 8 bytes"))?;
             draft.aux = u64::from_le_bytes(vote);
             draft.payload = &[];
         }
@@ -166,7 +166,7 @@ pub fn items<'py>(records: &Bound<'py, PyAny>) -> PyResult<Vec<Item<'py>>> {
         let tuple = record.cast::<PyTuple>()?;
         if tuple.len() != 5 {
             return Err(PyValueError::new_err(
-                "a record is (type, kind, term, index, payload)",
+                "a record must be (type, kind, term, index, payload)",
             ));
         }
         let item = Item {
@@ -178,7 +178,7 @@ pub fn items<'py>(records: &Bound<'py, PyAny>) -> PyResult<Vec<Item<'py>>> {
         };
         if !(record::ENTRY..=record::MARK).contains(&item.record_type) {
             return Err(PyValueError::new_err(format!(
-                "no record type {}",
+                "unknown record type {}",
                 item.record_type
             )));
         }
@@ -222,7 +222,12 @@ impl LogIndex {
                     let back =
                         draft.term < term || (draft.term == term && vote != 0 && draft.aux != vote);
                     (term, vote) = (draft.term, draft.aux);
-                    back.then(|| format!("term {} or its vote goes back", draft.term))
+                    back.then(|| {
+                        format!(
+                            "term {} is lower than the stored term, or changes its vote",
+                            draft.term
+                        )
+                    })
                 }
                 record::MARK if draft.kind == record::MARK_POSITION => {
                     let wrong = known && last != draft.index;

@@ -31,7 +31,7 @@ pub fn probe_map_sync(path: std::path::PathBuf) -> PyResult<bool> {
 #[pyfunction]
 pub fn probe_dax(path: std::path::PathBuf) -> PyResult<bool> {
     let path = CString::new(path.as_os_str().as_bytes())
-        .map_err(|_| PyValueError::new_err("a path with a zero byte"))?;
+        .map_err(|_| PyValueError::new_err("the path contains a zero byte"))?;
     // SAFETY: `statx` is a plain C structure, for which all zeros is a valid value.
     let mut seen: libc::statx = unsafe { std::mem::zeroed() };
     // SAFETY: the path is NUL-terminated and outlives the call. The output structure has the correct type.

@@ -12,7 +12,7 @@ create_exception!(
     _engine,
     LogCorrupt,
     PyException,
-    "Bytes of the log that must be valid are not (rule D2)."
+    "A part of the log that must be valid is corrupt (rule D2)."
 );
 
 /// Size of a record's header, and the alignment of records, in bytes.

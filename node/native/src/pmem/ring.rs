@@ -25,7 +25,7 @@ create_exception!(
     _engine,
     RingFull,
     PyException,
-    "The ring holds too much that is not yet on disk for this batch."
+    "The batch does not fit into the log buffer until more is drained to disk."
 );
 
 /// Size of one copy of the ring header. Two copies precede the data area.
@@ -86,7 +86,7 @@ impl Ring {
             let total = record::record_bytes(draft.payload.len()) as u64;
             if total > self.data_bytes / RECORD_PART {
                 return Err(PyValueError::new_err(format!(
-                    "a record of {total} bytes is larger than half of the ring ({} bytes)",
+                    "a record of {total} bytes is larger than half of the log buffer ({} bytes)",
                     self.data_bytes
                 )));
             }
@@ -148,7 +148,7 @@ impl Ring {
         let mut guard = self.memory();
         let memory = guard
             .as_mut()
-            .ok_or_else(|| PyRuntimeError::new_err("the ring is closed"))?;
+            .ok_or_else(|| PyRuntimeError::new_err("the log buffer is closed"))?;
         for piece in pieces {
             memory.store(piece.offset, &bytes[piece.start..piece.end]);
         }
@@ -221,7 +221,7 @@ impl Ring {
         let align = ALIGN_BYTES as u64;
         if size_bytes <= DATA_OFFSET_BYTES || size_bytes % align != 0 || start_lsn % align != 0 {
             return Err(PyValueError::new_err(
-                "ring size and LSN are multiples of 64 bytes, and the headers need room",
+                "the log buffer's size and LSN must be multiples of 64 bytes, and the size must exceed the headers",
             ));
         }
         let file = OpenOptions::new()
@@ -230,11 +230,13 @@ impl Ring {
             .custom_flags(libc::O_NOFOLLOW)
             .open(path)?;
         if file.metadata()?.len() != size_bytes {
-            return Err(PyValueError::new_err("the ring file has another size"));
+            return Err(PyValueError::new_err(
+                "the log buffer file has an unexpected size",
+            ));
         }
         let flush = match flush {
             Some("none") => Flush::None,
-            Some(_) => return Err(PyValueError::new_err("flush is None or \"none\"")),
+            Some(_) => return Err(PyValueError::new_err("flush must be None or \"none\"")),
             None => Flush::detect(),
         };
         let memory = Memory::map(&file, size_bytes as usize, flush)?;
@@ -268,7 +270,9 @@ impl Ring {
         index: &LogIndex,
     ) -> PyResult<(u64, u64)> {
         if self.appending.swap(true, Ordering::Acquire) {
-            return Err(PyRuntimeError::new_err("two threads append to one ring"));
+            return Err(PyRuntimeError::new_err(
+                "two threads are appending to the log buffer concurrently",
+            ));
         }
         let _turnstile = Turnstile(&self.appending);
         let items = index::items(records)?;
@@ -282,7 +286,7 @@ impl Ring {
         let held = end - self.reclaimed.load(Ordering::Acquire);
         if held > self.data_bytes {
             return Err(RingFull::new_err(format!(
-                "the ring of {} bytes would hold {held} bytes not yet on disk",
+                "the log buffer of {} bytes would hold {held} bytes not yet on disk",
                 self.data_bytes
             )));
         }
@@ -310,7 +314,7 @@ impl Ring {
     fn store_header(&self, py: Python<'_>, copy: u64, header: &[u8]) -> PyResult<()> {
         if copy > 1 || header.len() as u64 > HEADER_PAGE_BYTES {
             return Err(PyValueError::new_err(
-                "there are two header copies of one page each",
+                "the header copy must be 0 or 1, and at most one page long",
             ));
         }
         let piece = Piece {
@@ -343,7 +347,7 @@ impl Ring {
         let bytes = bytes.map_err(PyErr::from)?;
         if bytes.is_empty() && lo < hi {
             return Err(LogCorrupt::new_err(format!(
-                "the ring holds no valid record at LSN {lo}"
+                "the log buffer holds no valid record at LSN {lo}"
             )));
         }
         Ok(PyBytes::new(py, &bytes))
@@ -353,7 +357,7 @@ impl Ring {
     /// meantime.
     fn read_raw<'py>(&self, py: Python<'py>, lo: u64, hi: u64) -> PyResult<Bound<'py, PyBytes>> {
         if hi < lo || hi - lo > self.data_bytes {
-            return Err(PyValueError::new_err("not a range of this ring"));
+            return Err(PyValueError::new_err("the range is outside the log buffer"));
         }
         let bytes = py.detach(|| self.read(lo, hi))?;
         Ok(PyBytes::new(py, &bytes))
@@ -366,7 +370,7 @@ impl Ring {
             || lsn > self.durable.load(Ordering::Acquire)
         {
             return Err(PyValueError::new_err(
-                "space is reclaimed forwards, and never past what is durable",
+                "the reclaimed LSN must not decrease or exceed the durable LSN",
             ));
         }
         self.reclaimed.store(lsn, Ordering::Release);
@@ -381,7 +385,7 @@ impl Ring {
         let mut guard = self.memory();
         let memory = guard
             .as_mut()
-            .ok_or_else(|| PyRuntimeError::new_err("the ring is closed"))?;
+            .ok_or_else(|| PyRuntimeError::new_err("the log buffer is closed"))?;
         memory.record(Arc::clone(&recorder));
         Ok(Recording::new(recorder))
     }

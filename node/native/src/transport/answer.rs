@@ -108,7 +108,7 @@ impl Server<'_> {
             return;
         }
         if message.len() > grpc::MAX_MESSAGE_BYTES {
-            let text = "the answer is larger than a gRPC message can be";
+            let text = "the response exceeds the maximum gRPC message size";
             return self.finish(ops, slot, status::RESOURCE_EXHAUSTED, text);
         }
         if !call.is_grpc && self.reply_json(ops, slot, message.bytes(arena)) {

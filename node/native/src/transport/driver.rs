@@ -164,7 +164,9 @@ impl Driver {
     fn threaded_rounds(&self) -> io::Result<bool> {
         let mut held = lock(&self.reactor);
         let Some(reactor) = held.as_mut() else {
-            return Err(io::Error::other("a round that was run inline has failed"));
+            return Err(io::Error::other(
+                "the engine's I/O loop failed on the polling thread",
+            ));
         };
         while !self.shared.inline() {
             if reactor.done() {

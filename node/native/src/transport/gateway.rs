@@ -87,7 +87,8 @@ impl Gateway {
             shapes: shapes.clone(),
         };
         for (path, rpc) in routes {
-            let root = root(&path).ok_or_else(|| format!("{path}: not below a folder"))?;
+            let root =
+                root(&path).ok_or_else(|| format!("{path}: the route needs a parent path"))?;
             gateway.roots.insert(root.to_owned());
             let types = types(&rpc);
             gateway.routes.insert(path, Route { rpc, types });
@@ -318,7 +319,7 @@ impl Server<'_> {
         self.w.calls.get(slot).json = None;
         match text {
             Ok(text) => self.http_reply(wire, slot, reply(200, text)),
-            Err(Malformed) => self.finish_json(wire, slot, status::INTERNAL, "a malformed answer"),
+            Err(Malformed) => self.finish_json(wire, slot, status::INTERNAL, "malformed response"),
         }
         true
     }

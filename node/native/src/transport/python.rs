@@ -241,7 +241,9 @@ impl Engine {
 
     fn start(&self) -> PyResult<()> {
         let Some(poll) = lock(&self.poll).take() else {
-            return Err(PyRuntimeError::new_err("the engine was started before"));
+            return Err(PyRuntimeError::new_err(
+                "the engine has already been started",
+            ));
         };
         self.started.store(true, Ordering::SeqCst);
         let shared = self.shared.clone();
@@ -381,7 +383,7 @@ impl Engine {
     fn stream_send_part(&self, call_id: u64, message_bytes: usize, part: &[u8]) -> PyResult<i64> {
         if message_bytes > grpc::MAX_MESSAGE_BYTES {
             return Err(PyValueError::new_err(format!(
-                "{message_bytes} bytes are more than a gRPC message can have"
+                "{message_bytes} bytes exceed the maximum gRPC message size"
             )));
         }
         let mut bytes = Vec::with_capacity(grpc::PREFIX_BYTES + part.len());
@@ -662,7 +664,7 @@ impl Engine {
         let mut listeners = lock(&self.listeners);
         if *listeners == MAX_LISTENERS {
             return Err(PyRuntimeError::new_err(format!(
-                "there are {MAX_LISTENERS} listeners already"
+                "the maximum of {MAX_LISTENERS} listeners is reached"
             )));
         }
         let bound = py.detach(|| match port {
@@ -713,7 +715,7 @@ fn bind(host: &str, port: u16) -> std::io::Result<TcpListener> {
     addresses.dedup();
     let mut last = std::io::Error::new(
         std::io::ErrorKind::AddrNotAvailable,
-        "the name has no address",
+        "the host name resolves to no address",
     );
     for address in addresses {
         match bind_address(address) {

@@ -36,7 +36,7 @@ const MAX_PING_STRIKES: u32 = 2;
 /// Limit for all request bytes buffered on a connection, as a multiple of `max_queued_bytes_per_connection`. It bounds
 /// the data that many requests can send within their initial windows.
 const MOST_RECEIVED: usize = 4;
-const TOO_MUCH_IN_PART: &str = "too many requests have been sent in part on this connection";
+const TOO_MUCH_IN_PART: &str = "too many partially sent requests on this connection";
 
 const GRPC_STATUS_OK: Header = Header::fixed(b"grpc-status", b"0");
 
@@ -232,7 +232,7 @@ impl Handler for Server<'_> {
                         ops,
                         key,
                         status::INTERNAL,
-                        "a unary request has one message only",
+                        "a unary request must have exactly one message",
                     ),
                     bad => self.fail_message(ops, key, bad),
                 }

@@ -136,7 +136,7 @@ fn bad(text: impl Into<String>) -> PyErr {
 }
 
 fn parse_host(name: &str) -> PyResult<Host> {
-    Host::parse(name).ok_or_else(|| bad(format!("{name:?} is no server name")))
+    Host::parse(name).ok_or_else(|| bad(format!("{name:?} is not a valid server name")))
 }
 
 fn read_identity(
@@ -147,7 +147,7 @@ fn read_identity(
     match (cert_file, key_file) {
         (Some(cert), Some(key)) => files.identity(cert, key).map(Some).map_err(bad),
         (None, None) => Ok(None),
-        _ => Err(bad("cert_file and key_file go together")),
+        _ => Err(bad("cert_file and key_file must be set together")),
     }
 }
 
@@ -302,9 +302,7 @@ impl TlsConfig {
     pub fn client(&self, host: &str, protocols: Alpn) -> PyResult<ClientTls> {
         let material = self.material();
         if material.trust.is_none() && !material.trust_any_server {
-            return Err(bad(
-                "a TLS link needs a ca_file to check the other side against",
-            ));
+            return Err(bad("a TLS link needs a ca_file to verify the peer"));
         }
         Ok(ClientTls {
             slot: self.slot.clone(),

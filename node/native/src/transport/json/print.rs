@@ -52,7 +52,7 @@ impl Shapes {
         let field = |(place, field): (usize, FieldDescriptor)| {
             if field.is_map() || field.is_group() {
                 return Err(format!(
-                    "{}: not made for maps and groups",
+                    "{}: map and group fields are not supported",
                     field.full_name()
                 ));
             }
