@@ -16,40 +16,47 @@ from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram
 REGISTRY: Final = CollectorRegistry(auto_describe=True)
 _SECONDS: Final = (0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0, 30.0)
 
-_BUILD_INFO = Gauge("raftkv_operator_build_info", "1, with the version as a label.", ["version"], registry=REGISTRY)
+_BUILD_INFO = Gauge(
+    "raftkv_operator_build_info", "Always 1. The label holds the operator's version.", ["version"], registry=REGISTRY
+)
 LEADER = Gauge(
     "raftkv_operator_leader",
-    "1 while this operator acts, 0 while it waits for the Lease of another.",
+    "1 if this operator replica holds the leader election Lease, otherwise 0.",
     registry=REGISTRY,
 )
 RECONCILES = Counter(
     "raftkv_operator_reconcile_total",
-    "Passes over a cluster, by what came of them: action, wait, stall, rest, error.",
+    "Reconcile passes, by result: action, wait, stall, rest (reconciled) or error.",
     ["result"],
     registry=REGISTRY,
 )
 RECONCILE_SECONDS = Histogram(
     "raftkv_operator_reconcile_duration_seconds",
-    "Duration of one pass over a cluster.",
+    "Duration of one reconcile pass of a cluster.",
     buckets=_SECONDS,
     registry=REGISTRY,
 )
 DIRTY = Gauge(
-    "raftkv_operator_reconcile_queue_depth", "Clusters with a change that no pass has seen yet.", registry=REGISTRY
+    "raftkv_operator_reconcile_queue_depth",
+    "Number of clusters that have changed and are waiting for a reconcile pass.",
+    registry=REGISTRY,
 )
 ACTIONS = Counter(
-    "raftkv_operator_action_total", "Side effects, by kind and result.", ["action", "result"], registry=REGISTRY
+    "raftkv_operator_action_total",
+    "Actions that the operator performed, by action and result.",
+    ["action", "result"],
+    registry=REGISTRY,
 )
 ACTION_SECONDS = Histogram(
     "raftkv_operator_action_duration_seconds",
-    "Duration of a side effect.",
+    "Duration of an operator action.",
     ["action"],
     buckets=_SECONDS,
     registry=REGISTRY,
 )
 _KUBE_REQUESTS = Counter(
     "raftkv_operator_k8s_requests_total",
-    "Requests to the Kubernetes API; code 0 means no answer.",
+    "Requests to the Kubernetes API. Code 0 means that no response was received.",
     ["verb", "resource", "code"],
     registry=REGISTRY,
 )
@@ -62,62 +69,72 @@ _KUBE_SECONDS = Histogram(
 )
 WATCH_LAST_EVENT = Gauge(
     "raftkv_operator_watch_last_event_timestamp_seconds",
-    "When a watch last delivered something.",
+    "Unix time of the last watch event for the resource.",
     ["resource"],
     registry=REGISTRY,
 )
 LOOP_LAG = Gauge(
-    "raftkv_operator_event_loop_lag_seconds", "How late the event loop ran a timer last time.", registry=REGISTRY
+    "raftkv_operator_event_loop_lag_seconds",
+    "Delay with which the operator's event loop ran its most recent timer.",
+    registry=REGISTRY,
 )
 _MEMBER_SECONDS = Histogram(
     "raftkv_operator_member_rpc_duration_seconds",
-    "Duration of calls to members.",
+    "Duration of the operator's RPCs to members.",
     ["rpc", "code"],
     buckets=_SECONDS,
     registry=REGISTRY,
 )
 REPLACEMENTS = Counter(
-    "raftkv_operator_member_replacements_total", "Members given up for good.", ["reason"], registry=REGISTRY
+    "raftkv_operator_member_replacements_total",
+    "Members that the operator has replaced, by reason.",
+    ["reason"],
+    registry=REGISTRY,
 )
 
 _CLUSTER: Final = ["namespace", "cluster"]
-_SPEC_REPLICAS = Gauge("raftkv_operator_cluster_spec_replicas", "Members wished.", _CLUSTER, registry=REGISTRY)
-_READY_REPLICAS = Gauge("raftkv_operator_cluster_ready_replicas", "Members ready.", _CLUSTER, registry=REGISTRY)
-_VOTERS = Gauge("raftkv_operator_cluster_voting_members", "Members that vote.", _CLUSTER, registry=REGISTRY)
+_SPEC_REPLICAS = Gauge(
+    "raftkv_operator_cluster_spec_replicas", "Desired number of members (spec.replicas).", _CLUSTER, registry=REGISTRY
+)
+_READY_REPLICAS = Gauge(
+    "raftkv_operator_cluster_ready_replicas", "Number of ready members.", _CLUSTER, registry=REGISTRY
+)
+_VOTERS = Gauge("raftkv_operator_cluster_voting_members", "Number of voting members.", _CLUSTER, registry=REGISTRY)
 _CONDITION = Gauge(
     "raftkv_operator_cluster_condition",
-    "1 if the condition has this status, else 0.",
+    "1 if the cluster's condition has this status, otherwise 0.",
     [*_CLUSTER, "type", "status"],
     registry=REGISTRY,
 )
 _QUORUM_MARGIN = Gauge(
     "raftkv_operator_cluster_quorum_margin",
-    "Voters that may still fail; -1 without a quorum or without a leader, NaN while members refuse the token.",
+    "Number of voters that can fail without losing the quorum. -1 if there is no quorum or no leader. NaN while "
+    "members reject the operator's token.",
     _CLUSTER,
     registry=REGISTRY,
 )
 _GENERATION_LAG = Gauge(
     "raftkv_operator_cluster_observed_generation_lag",
-    "Generations of the spec that the status does not speak of yet.",
+    "Difference between metadata.generation and status.observedGeneration.",
     _CLUSTER,
     registry=REGISTRY,
 )
 _CERTIFICATE = Gauge(
     "raftkv_operator_certificate_expiration_timestamp_seconds",
-    "When the certificate in a Secret expires.",
+    "Unix time at which the certificate in the Secret expires.",
     [*_CLUSTER, "secret"],
     registry=REGISTRY,
 )
 _PER_CLUSTER: Final = (_SPEC_REPLICAS, _READY_REPLICAS, _VOTERS, _QUORUM_MARGIN, _GENERATION_LAG)
 _BACKUP_DONE = Gauge(
     "raftkv_operator_backup_last_success_timestamp_seconds",
-    "When the newest good backup of the cluster was done.",
+    "Unix time at which the cluster's latest successful backup completed.",
     _CLUSTER,
     registry=REGISTRY,
 )
 _BACKUP_DUE = Gauge(
     "raftkv_operator_backup_due_timestamp_seconds",
-    "When the first backup after the last good one is or was due.",
+    "Unix time at which the schedule's next backup is due. It stays in the past until a backup succeeds.",
     [*_CLUSTER, "schedule"],
     registry=REGISTRY,
 )

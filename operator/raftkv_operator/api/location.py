@@ -18,8 +18,8 @@ VOLUME_DIR: Final = "/backups"
 CA_DIR: Final = "/etc/raftkv/storage"
 CA_KEY: Final = "ca.crt"
 
-MESSAGE_ONE_PLACE: Final = "name exactly one place: s3 or volume"
-MESSAGE_PATH: Final = "path must not have '..' in it"
+MESSAGE_ONE_PLACE: Final = "exactly one of s3 and volume must be set"
+MESSAGE_PATH: Final = "path must not contain '..'"
 
 _PATH: Final[Object] = {
     "type": "string",

@@ -30,7 +30,7 @@ _GATE: Final = f"[A-Za-z0-9]+={_BOOLEAN}"
 _PREFIX: Final = r"([ -#%-+\--\[\]-~]|\\\\|\\x[0-9a-fA-F]{2}){1,256}"
 """Pattern of one key prefix. It excludes the dollar sign, which Kubernetes would expand as a variable reference."""
 EXTRA: Final[Mapping[str, tuple[str, str, str]]] = {
-    "auth-token": ("simple", "simple (signed tokens need key files, which no pod has)", "0.2.0"),
+    "auth-token": ("simple", "simple (signed tokens require key files, which the operator does not mount)", "0.2.0"),
     "auth-token-ttl": (_WHOLE, "a number of seconds", "0.2.0"),
     "bcrypt-cost": (r"[4-9]|[12][0-9]|3[01]", "a number from 4 to 31", "0.2.0"),
     "cipher-suites": (f"{_SUITE}(,{_SUITE})*", "ECDHE suites with GCM or ChaCha20, separated by commas", "0.3.0"),
@@ -38,7 +38,11 @@ EXTRA: Final[Mapping[str, tuple[str, str, str]]] = {
     "compact-hash-check-time": (_DURATION, "a duration such as 1m", "0.2.0"),
     "corrupt-check-time": (f"0|{_DURATION}", "a duration such as 1h", "0.2.0"),
     "enable-grpc-gateway": (_BOOLEAN, "true or false", "0.3.0"),
-    "feature-gates": (f"{_GATE}(,{_GATE})*", "gates with commas, such as InitialCorruptCheck=true", "0.2.0"),
+    "feature-gates": (
+        f"{_GATE}(,{_GATE})*",
+        "comma-separated feature gates, such as InitialCorruptCheck=true",
+        "0.2.0",
+    ),
     "grpc-keepalive-interval": (f"0|{_DURATION}", "a duration such as 2h", "0.3.0"),
     "grpc-keepalive-min-time": (f"0|{_DURATION}", "a duration such as 5s", "0.3.0"),
     "grpc-keepalive-timeout": (f"0|{_DURATION}", "a duration such as 20s", "0.3.0"),
@@ -48,7 +52,7 @@ EXTRA: Final[Mapping[str, tuple[str, str, str]]] = {
     "max-learners": (_WHOLE, "a whole number above 0", "0.1.0"),
     "metrics-prefixes": (
         f"{_PREFIX}(,{_PREFIX}){{0,49}}",
-        r"at most 50 prefixes of keys, with commas, and what is not ASCII as \xNN",
+        r"at most 50 comma-separated key prefixes, with non-ASCII bytes written as \xNN",
         "0.2.0",
     ),
     "pre-vote": (_BOOLEAN, "true or false", "0.1.0"),
@@ -184,12 +188,20 @@ def _too_large(flags: Mapping[str, str], spec: Mapping[str, Any], version: str) 
 
 def _complaint(name: str, value: str, version: str) -> str:
     if name in FIELDS:
-        return f"options.extraArgs: --{name} is set by {FIELDS[name]}"
+        return f"options.extraArgs: --{name} is not allowed. Set {FIELDS[name]} instead"
     if RESERVED.fullmatch(name):
         return f"options.extraArgs: --{name} concerns directories, identity or certificates, which the operator manages"
     if name not in EXTRA:
-        return "" if older(RELEASE, version) else f"options.extraArgs: --{name} is no flag that can be set here"
+        return (
+            ""
+            if older(RELEASE, version)
+            else f"options.extraArgs: --{name} is not a supported flag. Correct or remove it"
+        )
     form, words, since = EXTRA[name]
     if re.fullmatch(form, value) is None:
-        return f"options.extraArgs: --{name} takes {words}, not {value or 'nothing'}"
-    return f"options.extraArgs: version {version} has no --{name}" if older(version, since) else ""
+        return f"options.extraArgs: --{name} must be {words}, but is {value or 'empty'}"
+    return (
+        f"options.extraArgs: version {version} does not support --{name}, which requires {since}"
+        if older(version, since)
+        else ""
+    )

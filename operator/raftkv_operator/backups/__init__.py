@@ -13,6 +13,6 @@ termination message. Decisions are pure functions from the observed state to a s
 ``archiving``  the archive's Deployment, its progress and the restore drill
 =============  ========================================================================
 
-``keeper`` reads the state and performs the action, ``probe`` queries an archiver, and ``wiring`` connects kopf.
+``reconciler`` reads the state and performs the action, ``probe`` queries an archiver, and ``watches`` connects kopf.
 A cluster's loop calls nothing here and does not select these pods, so a failing backup does not affect a cluster.
 """

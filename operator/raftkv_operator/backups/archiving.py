@@ -134,12 +134,12 @@ def archiving(schedule: Object, spec: ArchiveSpec, observed: Archive) -> Conditi
     progress = observed.progress
     if observed.deployment is not None and not _manageable(schedule, observed.deployment):
         name = observed.deployment["metadata"]["name"]
-        message = f"the Deployment {name} has another owner: delete it, or rename this schedule"
+        message = f"the Deployment {name} has another owner. Delete it, or rename this schedule"
         return Condition(ARCHIVING, "False", "NotRunning", message)
     if progress is None:
         if observed.probe_error and not _pod_failure(observed.pod):
             return Condition(
-                ARCHIVING, "Unknown", "Unreachable", f"the archiver does not answer: {observed.probe_error}"
+                ARCHIVING, "Unknown", "Unreachable", f"the archiver does not respond: {observed.probe_error}"
             )
         return Condition(ARCHIVING, "False", "NotRunning", f"the archiver is not running: {_not_running(observed)}")
     cause = f": {progress.error}" if progress.error else ""
@@ -200,7 +200,12 @@ def restore_verified(
     if observed.progress is None:
         if reported:
             return first_overdue
-        return Condition(RESTORE_VERIFIED, "Unknown", "NotRunning", "drills run in the archiver, which does not report")
+        return Condition(
+            RESTORE_VERIFIED,
+            "Unknown",
+            "NotRunning",
+            "restore drills run in the archiver, which is not reporting its status",
+        )
     if observed.progress.drill_error:
         message = f"the restore drill failed: {observed.progress.drill_error}"
         return Condition(RESTORE_VERIFIED, "False", "DrillFailed", message)

@@ -49,7 +49,7 @@ A restored namespace re-applies all of its backups at once, and each pod needs a
 CHECK_TIME_LIMIT: Final = timedelta(minutes=10)
 _DAMAGED_EXIT_CODES: Final = (74, 75, 76)
 _ACTIVITY: Final = {
-    "save": "saving and opening it",
+    "save": "saving and verifying the snapshot",
     "verify": "verifying the existing file",
     "search": "searching for the original file",
 }
@@ -74,7 +74,7 @@ def decide(observed: ObservedBackup) -> Decision:
     try:
         spec = BackupSpec.parse(observed.raw["spec"])
     except (KeyError, TypeError, ValueError) as error:
-        return Decision(report(observed, "Failed", f"the spec cannot be read: {error}"))
+        return Decision(report(observed, "Failed", f"the spec is invalid: {error}"))
     if "deletionTimestamp" in observed.raw["metadata"]:
         return removal.decide(observed, spec)
     if observed.has_finalizer != spec.deletes_file:
@@ -89,7 +89,9 @@ def decide(observed: ObservedBackup) -> Decision:
     has_outcome = observed.pod is not None and observed.task == task and attempt.finished(observed.pod)
     if _time_left(observed, spec, task) <= timedelta() and not has_outcome:
         return _fail(
-            observed, f"not done in time: {observed.last_error or observed.status.get('message') or 'it has not begun'}"
+            observed,
+            "the backup exceeded its deadline: "
+            f"{observed.last_error or observed.status.get('message') or 'it never started'}",
         )
     return _begin(observed, spec, task) if observed.pod is None else _watch(observed, spec, task, observed.pod)
 
@@ -179,7 +181,7 @@ def _begin_save(observed: ObservedBackup, spec: BackupSpec) -> Decision:
 
 
 def _starting(observed: ObservedBackup, **more: Any) -> Object:
-    return report(observed, "Pending", observed.last_error or "a pod is being started", **more)
+    return report(observed, "Pending", observed.last_error or "starting the backup pod", **more)
 
 
 def _stored(runs_as: Object) -> Object:
@@ -190,9 +192,9 @@ def _unavailable(observed: ObservedBackup, spec: BackupSpec) -> str:
     """Returns the reason why the cluster cannot provide a snapshot now. Empty if it can."""
     name, cluster = spec.cluster, observed.cluster
     if cluster is None:
-        return f"there is no RaftKVCluster {name} in this namespace"
+        return f"RaftKVCluster {name} does not exist in this namespace"
     if cluster.spec.hibernates:
-        return f"{name} hibernates"
+        return f"cluster {name} is hibernated"
     if any(one.get("ready") for one in cluster.members) or (cluster.opened and spec.allow_incomplete):
         return ""
     remedy = ": to back up a surviving member without a quorum, set spec.allowIncomplete" if cluster.opened else ""
@@ -202,14 +204,16 @@ def _unavailable(observed: ObservedBackup, spec: BackupSpec) -> str:
 def _watch(observed: ObservedBackup, spec: BackupSpec, task: Task, pod: Object) -> Decision:
     """Reports the progress or the outcome of the pod."""
     if not attempt.removable(observed):
-        message = f"the pod {pod_name(observed.name)} belongs to something else: delete it, or this backup"
+        message = f"the pod {pod_name(observed.name)} has another owner. Delete that pod or this backup"
         return Decision(report(observed, "Pending", message), None, POLL_SECONDS)
     counted = pod["metadata"]["uid"] == observed.status.get("failedPod")
     if observed.task != task or counted or attempt.pulls_other_image(pod, objects.user_for(task, observed.runs_as)):
         return remove_pod(observed)
     if not attempt.finished(pod):
         phase = "Running" if attempt.running(pod) else "Pending"
-        message = blocked_reason(pod["status"]) or (_ACTIVITY[task] if phase == "Running" else "a pod is being started")
+        message = blocked_reason(pod["status"]) or (
+            _ACTIVITY[task] if phase == "Running" else "starting the backup pod"
+        )
         started = observed.status.get("startedAt") or format_time(observed.now)
         return Decision(report(observed, phase, message, startedAt=started), None, POLL_SECONDS)
     result, files = attempt.result(pod), _files(observed, pod)
@@ -242,7 +246,7 @@ def _searched(observed: ObservedBackup, spec: BackupSpec, files: list[str]) -> D
         return _name_in_use(observed, spec, files)
     if _cannot_be_new(observed, spec):
         place = spec.to.shown(f"{spec.cluster}/{observed.name}.*.db")
-        return _file_missing(observed, f"this backup can only refer to an existing file, and there is no {place}")
+        return _file_missing(observed, f"this backup must refer to an existing file, but no file matches {place}")
     return Decision(
         report(observed, "Pending", "no earlier file has this name", searched=True), None, AFTER_ACTION_SECONDS
     )
@@ -277,7 +281,7 @@ def _complete(observed: ObservedBackup, spec: BackupSpec, pod: Object, result: M
     saved_at = parse_time(recorded.get("completedAt") or (result.get("saved_at") if existed else None)) or observed.now
     # A file does not contain the cluster id, and an existing one may be from an earlier cluster with this name.
     asked = "" if existed else (pod["metadata"].get("annotations") or {}).get(objects.ANNOTATION_CLUSTER_ID, "")
-    message = f"{result['keys']} keys, opened once"
+    message = f"{result['keys']} keys, verified"
     if existed:
         message += f"; this is the existing file from {format_time(saved_at)}"
     if incomplete:
@@ -310,7 +314,7 @@ def _count_failure(observed: ObservedBackup, task: Task, pod: Object) -> Decisio
     status = report(
         observed,
         "Failed" if last else "Pending",
-        f"{attempt.failure(pod)} (try {failures}{f' of {MAX_FAILURES}' if limited else ''})",
+        f"{attempt.failure(pod)} (attempt {failures}{f' of {MAX_FAILURES}' if limited else ''})",
         failures=failures,
         failedPod=pod["metadata"]["uid"],
         nextTry=None if last else format_time(observed.now + pause),

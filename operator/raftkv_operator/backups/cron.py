@@ -26,15 +26,19 @@ class CronSchedule:
         try:
             self._zone = ZoneInfo(time_zone)
         except (LookupError, ValueError, OSError) as error:  # OSError: the name is a directory
-            raise ValueError(f"timeZone: there is no time zone {time_zone}; Europe/Berlin is one") from error
+            raise ValueError(
+                f"timeZone: unknown time zone {time_zone}. Use an IANA name such as Europe/Berlin"
+            ) from error
         if len(self._schedule.split()) != 5:
-            raise ValueError(f"schedule: {schedule!r} has not the five fields minute, hour, day, month, day of week")
+            raise ValueError(
+                f"schedule: {schedule!r} must have five fields: minute, hour, day of month, month and day of week"
+            )
         from cronsim import CronSim, CronSimError  # imported lazily, because only schedules need it
 
         try:
             CronSim(self._schedule, datetime(2026, 1, 1, tzinfo=self._zone))
         except CronSimError as error:
-            raise ValueError(f"schedule: {schedule!r} cannot be read: {str(error).lower()}") from error
+            raise ValueError(f"schedule: {schedule!r} is not a valid cron expression: {str(error).lower()}") from error
 
     def before(self, moment: datetime) -> datetime | None:
         """Returns the latest scheduled time at or before ``moment``, or None if there is none."""

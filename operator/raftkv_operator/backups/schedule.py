@@ -154,14 +154,14 @@ def _due(observed: ObservedSchedule, spec: ScheduleSpec, times: CronSchedule) ->
 def _state(observed: ObservedSchedule, spec: ScheduleSpec, due: datetime | None) -> tuple[str, str]:
     """Returns the schedule's state and a message. The state is ``Scheduled`` if a due backup may start."""
     if observed.cluster is None:
-        return "ClusterMissing", f"there is no RaftKVCluster {spec.cluster} in this namespace"
+        return "ClusterMissing", f"RaftKVCluster {spec.cluster} does not exist in this namespace"
     if observed.cluster.spec.hibernates:
-        return "ClusterHibernates", f"{spec.cluster} hibernates"
+        return "ClusterHibernates", f"cluster {spec.cluster} is hibernated"
     if spec.suspend:
-        return "Suspended", "no backup is begun while suspend is set"
+        return "Suspended", "no backups are started while spec.suspend is true"
     if due is not None and observed.running:
-        return "BackupRunning", f"the next one waits for {observed.running[0].name}"
-    return "Scheduled", "backups run as specified"
+        return "BackupRunning", f"the next backup is waiting for {observed.running[0].name} to finish"
+    return "Scheduled", "backups run as scheduled"
 
 
 def _archive_conditions(
@@ -172,7 +172,7 @@ def _archive_conditions(
         return [], None
     every, previous = spec.archive.drill_every, observed.status.get("restoreDrill")
     if observed.cluster is None or state not in _ACTIVE:
-        stopped = "the archive is stopped while suspend is set" if state == "Suspended" else message
+        stopped = "archiving is stopped while spec.suspend is true" if state == "Suspended" else message
         unverified = [Condition(RESTORE_VERIFIED, "Unknown", "NotRunning", stopped)] if every else []
         return [Condition(ARCHIVING, "False", "NotRunning", stopped), *unverified], previous if every else None
     progress = archiving.archiving(observed.raw, spec.archive, observed.archive)

@@ -54,7 +54,7 @@ class Backups:
 
     def _without(self, words: str) -> bool:
         if words != self._said:
-            log.warning("backups are not looked after: %s", words)
+            log.warning("backups are not reconciled: %s", words)
             self._said = words
         return False
 
@@ -74,7 +74,7 @@ class Backups:
             try:
                 await self._keeper.run()
             except Exception:
-                log.exception("backups are looked after anew")
+                log.exception("the backup reconciler failed and will be restarted")
                 await asyncio.sleep(LOOK_SECONDS)
         await asyncio.sleep(LOOK_SECONDS)
         while not await self.look():

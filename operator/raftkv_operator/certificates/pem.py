@@ -108,15 +108,15 @@ def validation_error(
 ) -> str:
     """Returns the reason why an externally issued certificate cannot be used. Empty if it can."""
     if not chain:
-        return "tls.crt holds no certificate"
+        return "tls.crt contains no certificate"
     if not fits(chain[0], key):
-        return "tls.key cannot be read, or does not belong to the certificate in tls.crt"
+        return "tls.key cannot be parsed or does not match the certificate in tls.crt"
     if not authorities:
-        return "ca.crt holds no certificate: members check each other against it"
+        return "ca.crt contains no certificate, but members need it to verify each other"
     if now > chain[0].not_valid_after_utc or now < chain[0].not_valid_before_utc:
         since, until = (f"{at:%Y-%m-%d}" for at in (chain[0].not_valid_before_utc, chain[0].not_valid_after_utc))
-        return f"the certificate in tls.crt is valid from {since} until {until}"
-    return "" if trusted(chain, authorities) else "no authority in ca.crt has signed the certificate in tls.crt"
+        return f"the certificate in tls.crt is valid only from {since} until {until}"
+    return "" if trusted(chain, authorities) else "the certificate in tls.crt is not signed by a CA in ca.crt"
 
 
 def for_clients(certificate: Certificate) -> bool:
@@ -194,7 +194,7 @@ def _host(name: str) -> x509.GeneralName:
 def _signer(key: bytes) -> ec.EllipticCurvePrivateKey:
     found = serialization.load_pem_private_key(key, None)
     if not isinstance(found, ec.EllipticCurvePrivateKey):
-        raise ValueError("the authority's key is not one that was made for it")
+        raise ValueError("the CA's key is not an elliptic curve key, so the operator did not generate it")
     return found
 
 

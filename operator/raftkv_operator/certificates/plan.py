@@ -21,7 +21,7 @@ PROPAGATION_DELAY: Final = timedelta(minutes=3)
 """Time after which every pod is assumed to have a changed Secret. Kubelets sync once a minute, and may be late."""
 OLD_CA_TRUSTED_FOR: Final = timedelta(days=7)
 """Time for which an old CA stays trusted in addition to the new one."""
-_CA_CHANGED: Final = "the authority has changed"
+_CA_CHANGED: Final = "the CA has changed"
 
 
 @dataclass(frozen=True, slots=True)
@@ -134,7 +134,9 @@ def look(desired: DesiredTls, held: ObservedSecrets, now: datetime) -> Certifica
     """Returns the state of the cluster's certificates, with the changes that are due now."""
     foreign = [one.name for one in held.managed.values() if one.foreign]
     if foreign:
-        return Certificates(problem=f"Secret {foreign[0]} belongs to somebody else: rename or delete it")
+        return Certificates(
+            problem=f"Secret {foreign[0]} already exists and is not owned by this cluster. Rename or delete it"
+        )
     changes: list[Change] = []
     problems: list[str] = []
     own = not desired.external("members")
@@ -195,13 +197,11 @@ def _authority(desired: DesiredTls, stored: CertificateSecret | None, now: datet
     secret, observed = desired.secret("authority"), stored.resource_version if stored is not None else ""
     notes = ((constants.ANNOTATION_LAST_REQUEST, desired.rotate),) if desired.rotate else ()
     if stored is None or stored.expires is None or not pem.fits(stored.chain[0], stored.key):
-        yield Change("authority", secret, "the cluster needs an authority", observed, notes=notes)
+        yield Change("authority", secret, "the cluster has no CA yet", observed, notes=notes)
     elif desired.rotate and stored.notes.get(constants.ANNOTATION_LAST_REQUEST) != desired.rotate:
-        yield Change(
-            "authority", secret, f"{constants.ANNOTATION_ROTATE} asks for another authority", observed, notes=notes
-        )
+        yield Change("authority", secret, f"{constants.ANNOTATION_ROTATE} requests a new CA", observed, notes=notes)
     elif stored.expires - now < CA_RENEW_BEFORE:
-        yield Change("authority", secret, f"the authority expires on {stored.expires:%Y-%m-%d}", observed, notes=notes)
+        yield Change("authority", secret, f"the CA expires on {stored.expires:%Y-%m-%d}", observed, notes=notes)
 
 
 def _leaf(
@@ -257,7 +257,7 @@ def _leaf(
     if until is not None:
         notes[constants.ANNOTATION_TRUSTED_UNTIL] = until.isoformat(timespec="seconds") if old else ""
     if not installs_certificate:
-        why = "a new authority is trusted, to be used later" if arrives else "an old authority is not trusted any more"
+        why = "a new CA is trusted ahead of its use" if arrives else "an old CA is no longer trusted"
     yield Change(
         role,
         secret,
@@ -286,14 +286,14 @@ def _outdated(
     """
     leaf = stored.chain[0]
     if not pem.fits(leaf, stored.key):
-        return "its key does not fit"
+        return "the key does not match the certificate"
     changed = not pem.signed_by(leaf, authority.chain[:1])
     if leaf.not_valid_after_utc - now < (OLD_CA_TRUSTED_FOR if changed else RENEW_BEFORE):
         return f"the certificate expires on {leaf.not_valid_after_utc:%Y-%m-%d}"
     if role == "members" and pem.names(leaf) != frozenset(desired.hosts):
-        return "the names have changed"
+        return "the certificate's host names have changed"
     if desired.renew and stored.notes.get(constants.ANNOTATION_LAST_REQUEST) != desired.renew:
-        return f"{constants.ANNOTATION_RENEW} asks for it"
+        return f"{constants.ANNOTATION_RENEW} requests a renewal"
     return _CA_CHANGED if changed else ""
 
 
@@ -309,19 +309,19 @@ def _unfit(
     name = desired.external(role)
     if source is None:
         if desired.tls.issuer is None:
-            return f"there is no Secret {name}"
+            return f"Secret {name} does not exist"
         words = _failure(held, role) or _said(held, role, "Ready").get("message")
-        more = f"{words} (more in kubectl describe certificaterequests)" if words else "it says nothing yet"
+        more = f"{words} (see kubectl describe certificaterequests)" if words else "it has no status yet"
         return f"cert-manager has not issued Certificate {desired.secret(role)}: {more}"
     found = pem.validation_error(source.chain, source.key, source.authorities, now)
     if found:
         return f"Secret {name}: {found}"
     if not pem.for_clients(source.chain[0]):
-        return f"Secret {name}: the certificate is not for clients (extended key usage)"
+        return f"Secret {name}: the certificate's extended key usage does not allow client authentication"
     needed = (desired.names.service_host, desired.names.host(1)) if role == "members" else ()
     missing = [host for host in needed if not pem.serves(host, source.chain[0])]
     if missing:
-        return f"Secret {name}: the certificate must name {desired.hosts[2]} and {desired.hosts[4]}"
+        return f"Secret {name}: the certificate must be valid for {desired.hosts[2]} and {desired.hosts[4]}"
     return ""
 
 

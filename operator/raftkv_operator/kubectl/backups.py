@@ -22,13 +22,17 @@ def place(text: str, secret: str | None) -> Object:
     if not text.startswith("s3://"):
         claim, _, path = text.partition(":")
         if secret or not claim or "/" in claim:
-            raise DestinationError(f"--to: {text} is neither CLAIM:PATH nor s3://BUCKET/PATH, for which --secret is")
+            raise DestinationError(f"--to: {text} is invalid. Use CLAIM:PATH without --secret, or s3://BUCKET/PATH")
         return {"volume": {"claimName": claim, **({"path": path.strip("/")} if path.strip("/") else {})}}
     parts = urlsplit(text)
     options: dict[str, str] = dict(parse_qsl(parts.query))
     unknown = sorted(options.keys() - set(_OPTIONS))
     if unknown or not parts.netloc:
-        what = f"has no option {unknown[0]}, only {', '.join(_OPTIONS)}" if unknown else "names no bucket"
+        what = (
+            f"has the unknown option {unknown[0]} (supported: {', '.join(_OPTIONS)})"
+            if unknown
+            else "has no bucket name"
+        )
         raise DestinationError(f"--to: {text} {what}")
     within = {"path": parts.path.strip("/")} if parts.path.strip("/") else {}
     return {"s3": {"bucket": parts.netloc, **within, **options, **({"secretName": secret} if secret else {})}}
@@ -40,7 +44,7 @@ def of_schedules(cluster: str, schedules: Sequence[Object]) -> Object:
         (one for one in schedules if one["spec"]["cluster"] == cluster), key=lambda o: str(o["metadata"]["name"])
     )
     if not found:
-        raise DestinationError(f"{cluster} has no schedule that says where backups go: name a place with --to")
+        raise DestinationError(f"{cluster} has no backup schedule to take the destination from. Specify one with --to")
     to: Object = found[0]["spec"]["to"]
     return to
 
@@ -58,7 +62,10 @@ def backup(cluster: str, to: Object, now: datetime, *, allow_incomplete: bool = 
 def sentence(raw: Object) -> str:
     """Returns a one-line description of a backup's progress or result."""
     status = raw.get("status") or {}
-    phase, message = status.get("phase", "Pending"), status.get("message", "the operator has not seen it yet")
+    phase, message = (
+        status.get("phase", "Pending"),
+        status.get("message", "the operator has not processed the backup yet"),
+    )
     if phase != "Completed":
         return f"{phase}: {message}"
     return f"{status['place']}: {status['size']}, at revision {status['revision']}, {message}"

@@ -14,9 +14,9 @@ from raftkv_operator.observe.timestamps import format_time, parse_time
 
 SOON: Final = timedelta(days=7)
 _TAKES: Final = {
-    "Off": "Clients come without TLS; the members are on their way to it, or back.",
-    "Both": "Clients may come with TLS and without.",
-    "Required": "Clients must come by TLS.",
+    "Off": "Clients connect without TLS while TLS is being enabled or disabled.",
+    "Both": "Clients can connect with or without TLS.",
+    "Required": "Clients must connect with TLS.",
 }
 
 
@@ -38,7 +38,7 @@ def show(found: Object, screen: Screen, now: datetime) -> str:
     """Renders the document from `build_document` as human-readable text."""
     tls: dict[str, Any] | None = found["tls"]
     if tls is None:
-        text = found["message"] or "It has no TLS. To switch it on, without a pause:"
+        text = found["message"] or "TLS is not enabled. To enable it without downtime:"
         names = f"-n {found['namespace']} rkv/{found['name']}"
         return "\n".join([*screen.wrap(text), f'kubectl patch {names} --type=merge -p \'{{"spec":{{"tls":{{}}}}}}\''])
     return "\n".join(_lines(found, tls, screen, now))
@@ -60,7 +60,7 @@ def _purposes(names: Names) -> dict[str, str]:
     return {
         names.tls_secret: "members",
         names.client_tls_secret: "clients",
-        names.ca_secret: "the cluster's own authority",
+        names.ca_secret: "the cluster's CA",
     }
 
 
@@ -73,15 +73,21 @@ def renew(cluster: Object, now: datetime, *, authority: bool) -> Edit:
     """Returns the edit that makes the operator renew the certificates and, with ``authority``, also rotate the CA."""
     tls = cluster["spec"].get("tls")
     if tls is None:
-        raise EditRejectedError("it has no TLS: spec.tls is not set")
+        raise EditRejectedError("the cluster does not use TLS: spec.tls is not set")
     if "secretName" in tls or "issuerRef" in tls:
-        who = "cert-manager" if "issuerRef" in tls else f"whoever keeps Secret {tls['secretName']}"
-        raise EditRejectedError(f"its certificates are made by {who}: renew them there, and the members take them")
+        who = "cert-manager" if "issuerRef" in tls else f"the owner of Secret {tls['secretName']}"
+        raise EditRejectedError(
+            f"the cluster's certificates are managed by {who}. Renew them there, and the members reload them "
+            "automatically"
+        )
     name = constants.ANNOTATION_ROTATE if authority else constants.ANNOTATION_RENEW
-    text = "Members and clients get new certificates within two minutes. Nobody restarts, and connections go on."
+    text = (
+        "Members and clients get new certificates within two minutes. No member restarts, and existing connections "
+        "stay open."
+    )
     if authority:
-        text += " The old authority is trusted for a week more: until then clients need the new ca.crt."
+        text += " The old CA stays trusted for one week. Give clients the new ca.crt before then."
     return Edit(
         {"metadata": {"annotations": {name: format_time(now)}}},
-        f"{text} To see until when they hold:\nkubectl raftkv certificates {address(cluster)}",
+        f"{text} To see their expiry times:\nkubectl raftkv certificates {address(cluster)}",
     )

@@ -76,7 +76,7 @@ async def _status(client: ApiClient, options: argparse.Namespace) -> None:
         print(json.dumps(documents[0] if options.name else {"clusters": documents}, indent=2))
     elif not documents:
         where = "in any namespace" if options.all_namespaces else f"in namespace {options.namespace}"
-        print(f"There is no RaftKVCluster {where}")
+        print(f"No RaftKVCluster found {where}")
     else:
         print(
             status_text.show(documents[0], screen(), datetime.now(UTC))
@@ -84,11 +84,11 @@ async def _status(client: ApiClient, options: argparse.Namespace) -> None:
             else status_text.overview(documents, screen())
         )
         for problem in () if full else unknown:
-            print(f"Not known: {problem}", file=sys.stderr)
+            print(f"Could not read {problem}", file=sys.stderr)
 
 
 async def _operators(client: ApiClient, unknown: list[str]) -> list[staleness.Operator]:
-    return await _or_say(staleness.operators(client), "whether the operator is running", unknown) or []
+    return await _or_say(staleness.operators(client), "the operator's state", unknown) or []
 
 
 async def _summaries(
@@ -135,7 +135,7 @@ async def look(
     answers = await asyncio.gather(*(_or_say(figures_of(pod), pod["metadata"]["name"], silent) for pod in running))
     said = {pod["metadata"]["name"].removesuffix("-0"): a for pod, a in zip(running, answers, strict=True) if a}
     if silent:
-        unknown.append(f"lag and log buffer of {len(silent)} of {len(pods)} members, by their own answer: {silent[0]}")
+        unknown.append(f"metrics (lag and log buffer usage) of {len(silent)} of {len(pods)} members: {silent[0]}")
     return staleness.marked(build_document(cluster, pods, claims, events, said, unknown), operators, listed)
 
 
@@ -179,7 +179,7 @@ async def _counts(client: ApiClient, cluster: Object) -> dict[str, rates.Counts]
     found = {name.removesuffix("-0"): one for name, one in zip(names, answers, strict=True) if one is not None}
     if not found:
         raise NotFoundError(
-            f"no member of {cluster['metadata']['name']} answers: {'; '.join(silent) or 'it has no pods'}"
+            f"no member of {cluster['metadata']['name']} responds: {'; '.join(silent) or 'it has no pods'}"
         )
     return found
 
@@ -225,9 +225,9 @@ async def _edit(client: ApiClient, options: argparse.Namespace) -> None:
         return
     lines = [*edit.effect.splitlines(), edits.remark(cluster)]
     if options.dry_run:
-        lines += ["Nothing is changed yet. The same by hand:", edit.command(cluster)]
+        lines += ["Dry run: nothing was changed. The equivalent kubectl command is:", edit.command(cluster)]
     else:
-        lines += ["To see how it goes:", f"kubectl raftkv status {edits.address(cluster)}"]
+        lines += ["To follow the progress:", f"kubectl raftkv status {edits.address(cluster)}"]
     for line in lines:  # commands are not wrapped, so that they can be copied
         print(*([line] if line.startswith("kubectl ") else screen().wrap(line)), sep="\n", end="\n" if line else "")
 
@@ -271,7 +271,7 @@ async def _logs(client: ApiClient, options: argparse.Namespace) -> None:
         found = await client.select(PODS, options.namespace, selects(cluster))
         pods = sorted((pod["metadata"]["name"] for pod in found), key=lambda name: (len(name), name))
     if not pods:
-        raise NotFoundError(f"{options.name} has no pods now")
+        raise NotFoundError(f"{options.name} has no pods")
     query = {"tailLines": str(options.tail)}
     query |= {name: "true" for name in ("previous", "timestamps") if getattr(options, name)}
     several = len(pods) > 1
@@ -313,15 +313,18 @@ async def _report(client: ApiClient, options: argparse.Namespace) -> None:
     if options.output == "json":
         _print_json(options, {"file": str(path), "missing": missing})
         return
-    print(f"Written: {path}. It has no Secrets and no values of variables; look into the logs before you give it away.")
+    print(
+        f"Wrote {path}. It contains no Secrets and no values of environment variables. Review the logs in it before "
+        "you share it."
+    )
     for one in missing:
-        print(f"Not in it: {one}", file=sys.stderr)
+        print(f"Not included: {one}", file=sys.stderr)
 
 
 async def _cluster(client: ApiClient, options: argparse.Namespace) -> Object:
     found = await client.get(CLUSTERS, options.namespace, options.name)
     if found is None:
-        raise NotFoundError(f"there is no RaftKVCluster {options.name} in namespace {options.namespace}")
+        raise NotFoundError(f"RaftKVCluster {options.name} not found in namespace {options.namespace}")
     return found
 
 
@@ -348,7 +351,10 @@ async def _backup(client: ApiClient, options: argparse.Namespace) -> None:
     if options.output == "json":
         _print_json(options, {"backup": name, "to": to, "status": status})
     elif not options.wait:
-        print(f"{name} is asked for. To see how far it is:\nkubectl get rkvb {name} -n {options.namespace} -o wide")
+        print(
+            f"Created RaftKVBackup {name}. To follow the progress:\nkubectl get rkvb {name} -n {options.namespace} -o "
+            "wide"
+        )
     if status.get("phase") == "Failed":
         raise BackupFailedError(backups.sentence(found))
 
@@ -359,7 +365,7 @@ async def _ended(client: ApiClient, options: argparse.Namespace, name: str) -> O
     while True:
         found = await client.get(BACKUPS, options.namespace, name)
         if found is None:
-            raise BackupFailedError(f"{name} was deleted")
+            raise BackupFailedError(f"RaftKVBackup {name} was deleted before it finished")
         words, phase = backups.sentence(found), (found.get("status") or {}).get("phase")
         if words != said and phase != "Failed" and options.output == "text":
             print(words, flush=True)

@@ -44,18 +44,18 @@ class Edit:
 def hibernate(cluster: Object) -> Edit:
     """Returns the edit that hibernates the cluster: all members stop, and their membership and disks are kept."""
     if cluster["spec"]["replicas"] == 0:
-        raise EditRejectedError("it hibernates already: spec.replicas is 0")
+        raise EditRejectedError("the cluster is already hibernated: spec.replicas is 0")
     return Edit(
         {"spec": {"replicas": 0}},
-        "Every member stops cleanly, and clients find no server until the cluster is woken. No member is removed, and "
-        f"no disk is deleted. To go on:\nkubectl raftkv wake {address(cluster)}",
+        "All members shut down cleanly, and clients cannot connect until the cluster is woken. No member is removed, "
+        f"and no disk is deleted. To resume:\nkubectl raftkv wake {address(cluster)}",
     )
 
 
 def wake(cluster: Object, replicas: int | None = None) -> Edit:
     """Returns the edit that resumes a hibernated cluster. `replicas` defaults to the number of retained members."""
     if cluster["spec"]["replicas"]:
-        raise EditRejectedError(f"it does not hibernate: spec.replicas is {cluster['spec']['replicas']}")
+        raise EditRejectedError(f"the cluster is not hibernated: spec.replicas is {cluster['spec']['replicas']}")
     cluster_identity = ClusterIdentity.parse(_status(cluster))
     kept = (
         sum(1 for entry in cluster_identity.members if not entry.replacement_reason)
@@ -64,9 +64,9 @@ def wake(cluster: Object, replicas: int | None = None) -> Edit:
     )
     wished = replicas or kept
     if not wished:
-        raise EditRejectedError("it has never had members: say how many it is to have by --replicas")
-    after = {-1: f"; then {kept - wished} of them leave", 0: "", 1: f"; then {wished - kept} more join"}
-    first = f"The {kept} members that it has start again" if kept else "The cluster is created"
+        raise EditRejectedError("the cluster has never had members. Specify their number with --replicas")
+    after = {-1: f"; then {kept - wished} of them are removed", 0: "", 1: f"; then {wished - kept} more are added"}
+    first = f"The {kept} existing members start again" if kept else "The cluster is created"
     return Edit({"spec": {"replicas": wished}}, f"{first}{after[(wished > kept) - (wished < kept)] if kept else ''}.")
 
 
@@ -81,16 +81,16 @@ def restart(cluster: Object, now: datetime) -> Edit:
     if stalled.get("status") != "True" or asked is None:
         return Edit(
             {"spec": {"pod": {"annotations": {constants.ANNOTATION_RESTARTED: now.strftime("%Y-%m-%dT%H:%M:%SZ")}}}},
-            "The members restart one after the other, the leader last, each when all others are well. Where there is "
-            "more than one, clients are served meanwhile.",
+            "The members restart one at a time, the leader last. Each restart waits until all other members are "
+            "healthy. A cluster with more than one member keeps serving clients.",
         )
     if (cluster["metadata"].get("annotations") or {}).get(constants.ANNOTATION_RESTART) == asked[1]:
-        raise EditRejectedError("the word is given already: the operator will act on it")
+        raise EditRejectedError("the restart is already approved, and the operator will perform it")
     member = asked[1].rpartition("-")[0]
     return Edit(
         {"metadata": {"annotations": {constants.ANNOTATION_RESTART: asked[1]}}},
-        f"{member} restarts with the new configuration now, and the cluster pauses for a moment. After that the member "
-        "that it has kept out finds a host.",
+        f"{member} now restarts with the new configuration, and the cluster is briefly unavailable. After that, the "
+        "member that it was blocking can be scheduled.",
     )
 
 
@@ -103,29 +103,34 @@ def move_leader(cluster: Object, places: Sequence[str], zones: Mapping[str, str]
     names = {member["name"] for member in status.get("members") or ()}
     if named := next((place for place in wished if place in names), None):
         if len(wished) > 1:
-            raise EditRejectedError(f"a member stands alone: name {named}, or zones and perhaps {WRITERS}")
+            raise EditRejectedError(
+                f"member {named} cannot be combined with other arguments. Specify either one member, or zones "
+                f"optionally followed by {WRITERS}"
+            )
         return _hand_over(cluster, _member(cluster, named))
     if wished == (cluster["spec"].get("consensus") or {}).get("leaderPreference", []):
-        raise EditRejectedError("spec.consensus.leaderPreference says that already")
+        raise EditRejectedError("spec.consensus.leaderPreference already has that value")
     return Edit({"spec": {"consensus": {"leaderPreference": wished}}}, _leader_outlook(wished, status, zones))
 
 
 def _hand_over(cluster: Object, member: Object) -> Edit:
     name, status, spec = member["name"], _status(cluster), cluster["spec"]
     if not status.get("leader"):
-        raise EditRejectedError("no leader answers that could hand over")
+        raise EditRejectedError("leadership cannot be transferred because the cluster has no leader")
     if name == status["leader"]:
-        raise EditRejectedError(f"{name} leads already")
+        raise EditRejectedError(f"{name} is already the leader")
     if member.get("role") != "Voter":
-        raise EditRejectedError(f"{name} has no vote, and only a voter can lead")
+        raise EditRejectedError(f"{name} is not a voter, so it cannot become the leader")
     if member["id"] in (spec.get("replaceMembers") or ()):
-        raise EditRejectedError(f"{name} is to be replaced: spec.replaceMembers names it")
+        raise EditRejectedError(f"{name} is listed in spec.replaceMembers, so it cannot become the leader")
     effect = (
-        f"{status['leader']} hands the lead to {name} when that is well and caught up. This is done once: the wish "
-        "ends with any change of the leader."
+        f"{status['leader']} transfers leadership to {name} when that member is healthy and caught up. This is a "
+        "one-time request, which expires with any leader change."
     )
     if preferred := (spec.get("consensus") or {}).get("leaderPreference"):
-        effect += f" spec.consensus.leaderPreference ({', '.join(preferred)}) still holds, and may move it on."
+        effect += (
+            f" spec.consensus.leaderPreference ({', '.join(preferred)}) still applies, and may move leadership again."
+        )
     return Edit({"spec": {"consensus": {"moveLeader": {"memberID": member["id"], "term": status["term"]}}}}, effect)
 
 
@@ -138,7 +143,10 @@ def _member(cluster: Object, word: str) -> Object:
         raise EditRejectedError(str(error)) from error
     found: Object | None = next((one for one in members if one["name"] == name), None)
     if found is None:
-        raise EditRejectedError(f"{name} is no member: it has {', '.join(one['name'] for one in members) or 'none'}")
+        raise EditRejectedError(
+            f"{name} is not a member of the cluster. Its members are: "
+            f"{', '.join(one['name'] for one in members) or 'none'}"
+        )
     if not found.get("id"):
         raise EditRejectedError(f"{name} has not joined yet")
     return found
@@ -147,18 +155,18 @@ def _member(cluster: Object, word: str) -> Object:
 def _leader_outlook(wished: Sequence[str], status: Mapping[str, Any], zones: Mapping[str, str]) -> str:
     leader = status.get("leader") or ""
     if not wished:
-        return f"The leader{f', {leader},' if leader else ''} stays where it is, and may be anywhere from now on."
+        return f"The leader{f', {leader},' if leader else ''} does not move, and no zone is preferred any more."
     known = set(zones.values())
     for place in wished:
         if place == WRITERS:
-            return "The leader follows the side that sends most writes."
+            return "Leadership moves to the members that receive the most writes."
         if place in known or not known:
             there = sorted(name for name, zone in zones.items() if zone == place)
             if leader in there:
-                return f"The leader, {leader}, is in {place} already, and will be wished there."
+                return f"The leader, {leader}, is already in {place}, which is now the preferred zone."
             who = f": {' or '.join(there)}" if there else ""
-            return f"The leader moves to a voter in {place} that is well and caught up{who}."
-    return f"No member is known to run in {' or '.join(wished)}: the leader stays until one does."
+            return f"Leadership moves to a healthy, caught-up voter in {place}{who}."
+    return f"No member is known to run in {' or '.join(wished)}. Leadership does not move until a member runs there."
 
 
 def leave_hosts(cluster: Object, hosts: Sequence[str], back: Sequence[str] = ()) -> Edit:
@@ -169,20 +177,20 @@ def leave_hosts(cluster: Object, hosts: Sequence[str], back: Sequence[str] = ())
     before = sorted((cluster["spec"].get("scheduling") or {}).get("leaveHosts") or ())
     wished = sorted({*before, *hosts} - {*back}) if hosts or back else []
     if wished == before:
-        raise EditRejectedError(f"spec.scheduling.leaveHosts says that already: it names {', '.join(before) or 'none'}")
+        raise EditRejectedError(f"spec.scheduling.leaveHosts needs no change. It lists: {', '.join(before) or 'none'}")
     patch = {"spec": {"scheduling": {"leaveHosts": wished}}}
     if not hosts:
         free = f"{' and '.join(sorted({*before} - {*wished}))} again" if wished else "any host again"
-        return Edit(patch, f"Members may be on {free}. Nobody moves for it.")
+        return Edit(patch, f"Members can be scheduled on {free}. No member is moved now.")
     there = [one["name"] for one in _status(cluster).get("members") or () if one.get("host") in wished]
     effect = (
-        f"{', '.join(there)}: each moves with its disk, one after the other, when there is a host for it. Where the "
-        "disk lies on the host, another member takes its place first."
+        f"{', '.join(there)}: moved to other hosts, one at a time, as hosts become available. A member keeps its "
+        "disk, unless the disk is local to the host. In that case a new member replaces it first."
         if there
-        else f"No member is on {' or '.join(wished)}, and none will go there."
+        else f"No member runs on {' or '.join(wished)}, and none will be scheduled there."
     )
     ways = "".join(f" --return={one}" for one in sorted({*hosts}))
-    way_back = f"To let members go there again:\nkubectl raftkv leave-hosts {address(cluster)}{ways}"
+    way_back = f"To allow members there again:\nkubectl raftkv leave-hosts {address(cluster)}{ways}"
     return Edit(patch, f"{effect} {way_back}")
 
 
@@ -196,16 +204,19 @@ def replace_members(cluster: Object, members: Sequence[str], kept: Sequence[str]
     before = {one for one in cluster["spec"].get("replaceMembers") or () if one in there}
     wished = before | meant.keys() if members else before - meant.keys()
     if wished == before:
-        raise EditRejectedError("spec.replaceMembers says that already: the operator's sentence says what it waits for")
+        raise EditRejectedError(
+            "spec.replaceMembers needs no change. Run kubectl raftkv status to see what the operator is waiting for"
+        )
     patch, names = {"spec": {"replaceMembers": sorted(wished)}}, ", ".join(meant.values())
     if not members:
-        return Edit(patch, f"{names}: not replaced, unless the new member has taken the place already.")
+        return Edit(patch, f"{names}: the replacement is cancelled, unless the new member has already taken over.")
     ways = "".join(f" --keep={name}" for name in meant.values())
     return Edit(
         patch,
-        f"{names}: a new member joins and catches up, then the old one goes, and its disk as "
-        "storage.retentionPolicy.whenScaled says. One at a time, and it begins only while all others are well. To take "
-        f"it back:\nkubectl raftkv replace {address(cluster)}{ways}",
+        f"{names}: a new member joins and catches up, and then the old member is removed. Its disk is deleted or "
+        "retained according to storage.retentionPolicy.whenScaled. Members are replaced one at a time, and a "
+        "replacement starts only while all other members are healthy. To cancel:\nkubectl raftkv replace "
+        f"{address(cluster)}{ways}",
     )
 
 
@@ -220,21 +231,24 @@ def replace(cluster: Object, after: str | None) -> Edit:
     missing = [one["name"] for one in _status(cluster).get("members") or () if one.get("missingSince")]
     if not missing and after is None:
         raise EditRejectedError(
-            "no member has lost its host, disk or log buffer, so none would be replaced. One whose data are proven "
-            "lost or damaged is replaced at once, without an edit. To change the time beforehand, name it by --after"
+            "no member has lost its host, disk or log buffer, so none would be replaced. A member whose data is "
+            "provably lost or corrupt is replaced immediately, without this command. To change the delay in advance, "
+            "use --after"
         )
     if wished < MIN_REPLACE_AFTER:
-        raise EditRejectedError("a member is waited for one minute at least")
+        raise EditRejectedError("--after must be at least one minute")
     if wished == before:
         raise EditRejectedError(
-            f"members are replaced after {text(before)} already: the operator's sentence says what it waits for"
+            f"the replacement delay is already {text(before)}. Run kubectl raftkv status to see what the operator is "
+            "waiting for"
         )
     who = ", ".join(missing) if missing else "a member that loses its host, disk or log buffer"
     return Edit(
         {"spec": {"nodeLossPolicy": {"replaceAfter": text(wished)}}},
-        f"A new member takes the place of {who} after {text(wished)} instead of {text(before)}: one at a time, and "
-        "only while a majority is there to agree. Who comes back before is kept. This holds for all members from now "
-        f"on; to put it back:\nkubectl raftkv replace {address(cluster)} --after={text(before)}",
+        f"The operator replaces {who} after {text(wished)} instead of {text(before)}. Members are replaced one at a "
+        "time, and only while the cluster has a quorum. A member that returns earlier is kept. The new delay applies "
+        f"to all members from now on. To restore the previous delay:\nkubectl raftkv replace {address(cluster)} "
+        f"--after={text(before)}",
     )
 
 
@@ -249,13 +263,13 @@ def _milliseconds(duration: str) -> int:
     try:
         return milliseconds(duration)
     except ValueError as error:
-        raise EditRejectedError(f"{duration} is no duration such as 90s, 5m or 1h") from error
+        raise EditRejectedError(f"{duration} is not a valid duration. Examples: 90s, 5m, 1h") from error
 
 
 def remark(cluster: Object) -> str:
     """Returns the reason why the operator may not act on an edit now, or an empty string if there is none."""
     if cluster["spec"].get("paused"):
-        return "It does nothing while spec.paused is true."
+        return "The operator does not act on this change while spec.paused is true."
     if "deletionTimestamp" in cluster["metadata"]:
         return "The cluster is being deleted."
     return ""

@@ -45,8 +45,8 @@ def build_document(
 ) -> Object:
     """Returns the observed state of a cluster as one status document.
 
-    ``answers`` maps member names to results of :func:`metrics.read`. ``unknown`` lists the sources that could not be
-    read, with the reasons.
+    ``answers`` maps member names to their parsed metrics. ``unknown`` lists the sources that could not be read, with
+    the reasons.
     """
     meta, status = cluster["metadata"], cluster.get("status") or {}
     spec, said = cluster.get("spec") or {}, answers or {}
@@ -162,5 +162,8 @@ def pod_of(names: Names, member: str) -> str:
     number = member.removeprefix(f"{names.cluster}-")
     number = number.removesuffix("-0") if number != member else number
     if not number.isdecimal():
-        raise ValueError(f"{member} is no member of {names.cluster}: members are called {names.member(1)} or 1")
+        raise ValueError(
+            f"{member} is not a member of {names.cluster}. Specify a name such as {names.member(1)} or a number such "
+            "as 1"
+        )
     return names.pod(int(number))

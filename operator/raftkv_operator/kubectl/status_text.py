@@ -30,9 +30,9 @@ def show(document: Object, screen: Screen, now: datetime) -> str:
     """Returns the full status report of one cluster."""
     lines = [*_head(document, screen, now), "", *_members(document, screen)]
     for title, part in (
-        ("Not as wished", [*_troubles(document, now), *_conditions(document, now)]),
+        ("Problems", [*_troubles(document, now), *_conditions(document, now)]),
         ("Events", _events(document, now)),
-        ("Not known", document["unknown"]),
+        ("Could not read", document["unknown"]),
     ):
         if part:
             lines += ["", screen.paint(title, "title")]
@@ -103,7 +103,7 @@ def _message(document: Object) -> str:
 
     The advice has its own section so that its command is not wrapped.
     """
-    message: str = document.get("message") or "The operator has said nothing of it yet: does it run?"
+    message: str = document.get("message") or "The operator has not reported a status yet. Check that it is running"
     if document.get("recovery"):
         message = message.partition(f". {document['recovery']['message']}")[0]
     return f"Last reported ({document['phase']}): {message}" if document.get("stale") else message
@@ -127,22 +127,22 @@ def _operation(document: Object, now: datetime) -> Iterator[str]:
         about = f" {operation['member']}" if operation.get("member") else ""
         words = operation.get("description", "")
         more = "" if words.lower() in document.get("message", "").lower() else f": {words}"
-        yield f"Under way for {age(operation.get('startedAt', ''), now) or '?'}: {operation['type']}{about}{more}"
+        yield f"In progress for {age(operation.get('startedAt', ''), now) or '?'}: {operation['type']}{about}{more}"
 
 
 def _remarks(document: Object) -> Iterator[str]:
     if document["deleted"]:
-        yield "It is being deleted"
+        yield "The cluster is being deleted"
     if document["paused"]:
-        yield "The operator looks on and does nothing: spec.paused is true"
+        yield "Reconciliation is paused: spec.paused is true"
     if not document["noted"] and document.get("message"):
-        yield "The operator has not taken note of the last edit yet"
+        yield "The operator has not processed the latest spec change yet"
     if document.get("durability"):
-        yield f"An acknowledged write survives: {document['durability']}"
+        yield f"Durability level: {document['durability']}"
     if document.get("version"):
         oldest = document.get("oldestVersion")
         older = oldest and oldest != document["version"]
-        yield f"Version {document['version']}" + (f"; the oldest that can be started is {oldest}" if older else "")
+        yield f"Version {document['version']}" + (f"; rollback is possible down to {oldest}" if older else "")
 
 
 def _members(document: Object, screen: Screen) -> list[str]:
@@ -157,7 +157,7 @@ def _members(document: Object, screen: Screen) -> list[str]:
         Column("HOST", 6, [Cell(one.get("host", "")) for one in members], least=16),
         Column("LAG", 5, [Cell(_lag(one, leader)) for one in members]),
         Column("LOG BUFFER", 4, [_log_buffer(one) for one in members]),
-        Column("SURVIVES", 3, _differing(members, "durability")),
+        Column("DURABILITY", 3, _differing(members, "durability")),
         Column("VERSION", 2, _differing(members, "version")),
         Column("DISK", 1, [Cell(one.get("disk", {}).get("size", "")) for one in members]),
         Column("RESTARTS", 0, [Cell(str(one["pod"]["restarts"]) if "pod" in one else "") for one in members]),
@@ -168,7 +168,7 @@ def _members(document: Object, screen: Screen) -> list[str]:
 def _ready_cell(member: Mapping[str, Any], document: Object) -> Cell:
     if member["ready"]:
         return Cell("yes", "good")
-    return Cell("asleep") if document["wishedReplicas"] == 0 and "pod" not in member else Cell("no", "bad")
+    return Cell("hibernated") if document["wishedReplicas"] == 0 and "pod" not in member else Cell("no", "bad")
 
 
 def _differing(members: Sequence[Mapping[str, Any]], name: str) -> list[Cell]:
@@ -207,14 +207,14 @@ def _troubles(document: Object, now: datetime) -> Iterator[str]:
             words = "" if why and why in document.get("message", "") else why
             yield f"{name}: not ready for {since}" + (f": {words}" if words else "")
         if member.get("missingSince"):
-            yield f"{name}: there has been a ground to replace it for {age(member['missingSince'], now)}"
+            yield f"{name}: has been eligible for replacement for {age(member['missingSince'], now)}"
         disk, pod = member.get("disk", {}), member.get("pod", {})
         if disk.get("deleted"):
-            yield f"{name}: the claim of its disk, {disk['name']}, is being deleted"
+            yield f"{name}: its volume claim {disk['name']} is being deleted"
         elif disk and disk["phase"] != "Bound":
-            yield f"{name}: the claim of its disk, {disk['name']}, is {disk['phase']}"
+            yield f"{name}: its volume claim {disk['name']} is {disk['phase']}"
         if pod.get("deleted"):
-            yield f"{name}: its pod is ending"
+            yield f"{name}: its pod is terminating"
 
 
 def _conditions(document: Object, now: datetime) -> Iterator[str]:
@@ -235,7 +235,7 @@ def _way_back(document: Object, screen: Screen) -> Iterator[str]:
     """Yields the recovery advice while the quorum is lost. The command is not wrapped, so that it can be copied."""
     found = document.get("recovery")
     if found:
-        yield from ("", screen.paint("The way back", "title"), *screen.wrap(found["message"], indent=2))
+        yield from ("", screen.paint("Recovery", "title"), *screen.wrap(found["message"], indent=2))
         if found.get("command"):
             yield f"  {found['command']}"
 

@@ -16,8 +16,11 @@ from typing import Any, Final
 
 from raftkv_operator.api import constants
 from raftkv_operator.api.types import MIN_REPLACE_AFTER, ClusterSpec, Object, hex_id
+from raftkv_operator.observe.admin_types import Configuration, NodePhase, Role
+from raftkv_operator.observe.object_views import ClaimView
 from raftkv_operator.observe.spread import critical_host
-from raftkv_operator.observe.state import ClaimView, Configuration, NodePhase, Observed, Role, format_time
+from raftkv_operator.observe.state import Observed
+from raftkv_operator.observe.timestamps import format_time
 from raftkv_operator.status import replication, tls, upgrade
 from raftkv_operator.status.alarms import active_alarm
 from raftkv_operator.status.condition import Condition
@@ -214,13 +217,13 @@ def _sentence(
         said = errors or _because(summary, members)
         return f"{progress}; {said}" if progress and summary.kind != "Paused" else _upper(said)
     if observed.deleting_since is not None:
-        return "Deleted: nothing is left but what storage.retentionPolicy.whenDeleted keeps"
+        return "Deleted: only claims retained by storage.retentionPolicy.whenDeleted remain"
     if spec is not None and spec.hibernates:
-        return f"Hibernated: no member runs, and the disks of {len(members)} are kept"
+        return f"Hibernated: all members are stopped, and their disks are retained ({len(members)} in total)"
     plural = "member is" if len(members) == 1 else "members are"
-    margin = {"Safe": "the quorum is safe", "Critical": "one more loss would cost the quorum"}.get(quorum, "")
+    margin = {"Safe": "the quorum is safe", "Critical": "one more voter failure would lose the quorum"}.get(quorum, "")
     if quorum == "Safe" and (host := critical_host(observed)):
-        margin = f"the loss of host {host} would cost the quorum"
+        margin = f"a failure of host {host} would lose the quorum"
     parts = [f"All {len(members)} {plural} ready", margin if len(members) > 1 else "", *_remarks(spec, observed)]
     return "; ".join(part for part in parts if part)
 
@@ -245,20 +248,25 @@ def _remarks(spec: ClusterSpec | None, observed: Observed) -> Iterable[str]:
     if spec is None:
         return
     if timedelta(milliseconds=spec.replace_after_milliseconds) < MIN_REPLACE_AFTER:
-        yield "nodeLossPolicy.replaceAfter is taken as one minute, the least that it can be"
+        yield "nodeLossPolicy.replaceAfter is below the minimum, so one minute is used"
     if observed.rejected_size:
-        yield f"storage.size is taken as {spec.storage_size}, which the disks have"
+        yield (
+            f"storage.size is not applied because disks cannot shrink, so the current size {spec.storage_size} is used"
+        )
     unknown = [claim.name for number, claim in sorted(observed.claims.items()) if _is_unknown(observed, number, claim)]
     if unknown:
-        yield f"kept, since they carry no identity and may hold data: {', '.join(unknown)}. Delete what is not needed"
+        yield (
+            f"these claims belong to no member but are retained because they may hold data: {', '.join(unknown)}. "
+            "Delete them if they are not needed"
+        )
     followed = replication.remark(spec, observed)
     if followed:
         yield followed
     cluster_identity = observed.cluster_identity
     if cluster_identity is not None and cluster_identity.declined:
-        yield "spec.recovery was declined, since a leader answered: remove it"
+        yield "spec.recovery was declined because the cluster has a leader. Remove it from the spec"
     elif cluster_identity is not None and cluster_identity.awaiting_first_start and spec.recovery is not None:
-        yield "spec.recovery waits until a member has run for half a minute without a leader"
+        yield "spec.recovery is pending until a member has run for 30 seconds without a leader"
     wish = spec.recovery
     if (
         cluster_identity is not None
@@ -266,7 +274,10 @@ def _remarks(spec: ClusterSpec | None, observed: Observed) -> Iterable[str]:
         and wish is not None
         and wish.cluster_id == cluster_identity.abandoned
     ):
-        yield f"it went back, and what cluster {hex_id(cluster_identity.abandoned)} had is in the last backup {cluster_identity.last_backup}"
+        yield (
+            "the cluster was restored in place, and the previous data of cluster "
+            f"{hex_id(cluster_identity.abandoned)} is in RaftKVBackup {cluster_identity.last_backup}"
+        )
     if spec.restore is None or cluster_identity is None or cluster_identity.last_backup:
         return  # a cluster restored in place started from another backup
     if not cluster_identity.first_member:
@@ -274,13 +285,13 @@ def _remarks(spec: ClusterSpec | None, observed: Observed) -> Iterable[str]:
         claims = (observed.claims.get(entry.number) for entry in cluster_identity.members if entry.bound)
         if any(claim is not None and claim.issued_for not in ("", observed.uid) for claim in claims):
             yield (
-                f"{BOOTSTRAP_IGNORED}: this cluster goes on with the disks that an earlier one of its name has left. "
-                "To begin with the backup, delete it and create it again with spec.bootstrap.identity: New"
+                f"{BOOTSTRAP_IGNORED}: this cluster adopted the disks of an earlier cluster with the same name. "
+                "To restore the backup, delete the cluster and re-create it with spec.bootstrap.identity: New"
             )
         return
     if spec.restore.title != cluster_identity.origin:
-        began = f"with {cluster_identity.origin}" if cluster_identity.origin else "without data"
-        yield f"{BOOTSTRAP_IGNORED}: this cluster began {began}"
+        began = f"from {cluster_identity.origin}" if cluster_identity.origin else "without data"
+        yield f"{BOOTSTRAP_IGNORED}: this cluster was already bootstrapped {began}"
 
 
 def _is_unknown(observed: Observed, number: int, claim: ClaimView) -> bool:
@@ -323,7 +334,7 @@ def _conditions(
         else Condition("Stalled", "False", "", "")
     )
     if hibernated:
-        yield Condition("Available", "False", "Hibernated", "spec.replicas is 0: no member is to run")
+        yield Condition("Available", "False", "Hibernated", "spec.replicas is 0, so all members are stopped")
         yield Condition("Degraded", "False", "Hibernated", "")
     else:
         yield _available(observed, quorum)
@@ -336,19 +347,21 @@ def _conditions(
 def _available(observed: Observed, quorum: str) -> Condition:
     conf = observed.configuration
     if conf is not None and replication.loading(observed):
-        return Condition("Available", "False", "Loading", "No member serves until a snapshot is taken in")
+        return Condition(
+            "Available", "False", "Loading", "Members do not serve clients until the source's snapshot is loaded"
+        )
     if conf is not None and conf.settings.opened:
         return Condition("Available", "True", "LinearizableRead", "A linearizable read succeeds")
     if observed.cluster_identity is None or observed.cluster_identity.phase != "Opened" or conf is not None:
-        return Condition("Available", "False", "NotOpened", "The cluster has not been opened to clients yet")
+        return Condition(
+            "Available", "False", "NotOpened", "The cluster is bootstrapping and does not accept clients yet"
+        )
     if observed.token_rejected:
-        text = "Members are ready, and cannot be asked until they have read the operator's token"
+        text = "Members are ready, but the operator cannot query them until they load the current admin token"
         return Condition("Available", "Unknown", constants.REASON_TOKEN, text)
     if quorum == "Lost":
-        return Condition(
-            "Available", "False", constants.REASON_QUORUM_LOST, "Fewer voters than a quorum can be reached"
-        )
-    return Condition("Available", "False", constants.REASON_NO_LEADER, "No leader has answered a linearizable read")
+        return Condition("Available", "False", constants.REASON_QUORUM_LOST, "A majority of the voters is unreachable")
+    return Condition("Available", "False", constants.REASON_NO_LEADER, "No leader responded to a linearizable read")
 
 
 def _degraded(observed: Observed, members: list[Object], current_phase: str) -> Condition:
@@ -370,7 +383,7 @@ def _degraded(observed: Observed, members: list[Object], current_phase: str) -> 
 def _quorum_text(conf: Configuration | None) -> str:
     if conf is None:
         return ""
-    return f"{conf.live_voters} of {len(conf.voters)} voters answer, {conf.quorum} are needed"
+    return f"{conf.live_voters} of {len(conf.voters)} voters are reachable, and a quorum requires {conf.quorum}"
 
 
 def _log_buffer(spec: ClusterSpec | None, observed: Observed) -> Condition:
@@ -385,10 +398,10 @@ def _log_buffer(spec: ClusterSpec | None, observed: Observed) -> Condition:
             return Condition("LogBufferReady", "False", reason, f"{observed.name}-{number}: {pod.exit_message or text}")
     known = {n: v for n, v in sorted(observed.nodes.items()) if v.durability}
     if spec is None or not known:
-        return Condition("LogBufferReady", "Unknown", "NotObserved", "No node has said yet what it found")
+        return Condition("LogBufferReady", "Unknown", "NotObserved", "No member has reported its durability level yet")
     weakest = min((v.durability for v in known.values()), key=_rank)
     media = ", ".join(sorted({v.medium for v in known.values() if v.medium}))
-    return Condition("LogBufferReady", "True", "Durable", f"An acknowledged write survives: {weakest} (on {media})")
+    return Condition("LogBufferReady", "True", "Durable", f"Durability level: {weakest} (storage medium: {media})")
 
 
 def _rank(level: str) -> int:

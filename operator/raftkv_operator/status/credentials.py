@@ -10,7 +10,8 @@ from raftkv_operator.api.auth import ROOT
 from raftkv_operator.api.types import ClusterSpec, Names, Object
 from raftkv_operator.certificates.plan import OLD_CA_TRUSTED_FOR
 from raftkv_operator.observe.secrets import generated
-from raftkv_operator.observe.state import Observed, format_time, parse_time
+from raftkv_operator.observe.state import Observed
+from raftkv_operator.observe.timestamps import format_time, parse_time
 from raftkv_operator.status.condition import Condition
 
 AUTH_MANAGED: Final = "AuthManaged"

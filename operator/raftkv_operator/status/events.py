@@ -16,7 +16,8 @@ from typing import Any, Final
 
 from raftkv_operator.api import constants
 from raftkv_operator.api.types import Object
-from raftkv_operator.observe.state import Observed, format_time
+from raftkv_operator.observe.state import Observed
+from raftkv_operator.observe.timestamps import format_time
 from raftkv_operator.status.notices import new_notices
 from raftkv_operator.status.planned import REASON_PLANNED, only_planned
 from raftkv_operator.status.spread import REASON_MAJORITY, VOTERS_SPREAD
@@ -35,8 +36,10 @@ class Event:
 RECONCILE_ERROR: Final = "ReconcileError"
 """Reason of the ``Ready`` condition while one of the operator's steps is failing."""
 
-BOOTSTRAP_IGNORED: Final = "spec.bootstrap.restore is without effect"
+BOOTSTRAP_IGNORED: Final = "spec.bootstrap.restore has no effect"
 """Text in the status message when ``spec.bootstrap.restore`` was set or changed too late to take effect."""
+_BOOTSTRAP_IGNORED_TEXTS: Final = (BOOTSTRAP_IGNORED, "spec.bootstrap.restore is without effect")
+"""The current text and that of release 0.2.0, so that an operator upgrade does not repeat the Event."""
 
 _TOLD: Final[dict[tuple[str, str], tuple[str, bool]]] = {
     ("Available", "True"): ("Available", False),
@@ -88,7 +91,8 @@ def transitions(status: Mapping[str, Any], old: Mapping[str, Any]) -> Iterator[E
             yield Event(specific, condition["message"], warning)
     yield from _errors(status, before)
     yield from _upgrade(status, old, before)
-    if BOOTSTRAP_IGNORED in status.get("message", "") and BOOTSTRAP_IGNORED not in old.get("message", ""):
+    already_reported = any(text in old.get("message", "") for text in _BOOTSTRAP_IGNORED_TEXTS)
+    if BOOTSTRAP_IGNORED in status.get("message", "") and not already_reported:
         yield Event("BootstrapIgnored", status["message"], warning=True)
     move: Mapping[str, Any] = status.get("follow") or {}
     word = move.get("phase", "")
@@ -105,7 +109,7 @@ def transitions(status: Mapping[str, Any], old: Mapping[str, Any]) -> Iterator[E
     recovering = old.get("quorum") not in ("Safe", "Critical", status.get("quorum"))
     if at_risk and at_risk != _quorum_warning(old) and not recovering:
         text = next((c["message"] for c in status["conditions"] if c["type"] == "QuorumSafe"), "")
-        yield Event(at_risk, text or "No quorum of voters answers", True)
+        yield Event(at_risk, text or "A majority of the voters is unreachable", True)
 
 
 def _quorum_warning(status: Mapping[str, Any]) -> str:

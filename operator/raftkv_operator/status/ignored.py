@@ -7,8 +7,9 @@ from dataclasses import dataclass
 
 from raftkv_operator.api.bootstrap_requests import NEW, superseded_id
 from raftkv_operator.api.types import ClusterIdentity, ClusterSpec, hex_id
+from raftkv_operator.observe.admin_types import Configuration
 from raftkv_operator.observe.replication import FollowPhase
-from raftkv_operator.observe.state import Configuration, Observed
+from raftkv_operator.observe.state import Observed
 
 
 @dataclass(frozen=True, slots=True)
@@ -48,14 +49,14 @@ def _recovery(spec: ClusterSpec, observed: Observed) -> Iterator[Ignored]:
         kept = {claim.cluster_id for claim in observed.claims.values() if claim.annotated}
         if kept and request.cluster_id not in kept:
             others = ", ".join(map(hex_id, sorted(kept)))
-            yield Ignored("recovery", f"its clusterID is {named}, but the kept claims belong to {others}")
+            yield Ignored("recovery", f"its clusterID is {named}, but the retained claims belong to {others}")
         return
     actual = hex_id(cluster_identity.cluster_id)
     if request.cluster_id == cluster_identity.cluster_id:
         if spec.hibernates:
-            yield Ignored("recovery", "the cluster hibernates. Set spec.replicas above 0")
+            yield Ignored("recovery", "the cluster is hibernated. Set spec.replicas above 0")
         elif cluster_identity.phase != "Opened" and not cluster_identity.abandoned:
-            yield Ignored("recovery", "the cluster has not opened yet, so it has no data to recover")
+            yield Ignored("recovery", "the cluster is still bootstrapping, so it has no data to recover")
     elif request.cluster_id not in cluster_identity.superseded:
         yield Ignored("recovery", f"its clusterID is {named}, but this cluster is {actual}. Correct or remove it")
     elif request.cluster_id != cluster_identity.abandoned or (
@@ -72,7 +73,10 @@ def _recovery(spec: ClusterSpec, observed: Observed) -> Iterator[Ignored]:
 
 def _identity(spec: ClusterSpec, observed: Observed, cluster_identity: ClusterIdentity) -> Iterator[Ignored]:
     named = spec.adopt if spec.adopt is not None else superseded_id(spec)
-    why = f"it is read only when the object is created, and this cluster is {hex_id(cluster_identity.cluster_id)}. Remove it"
+    why = (
+        f"it is read only when the object is created, and this cluster is {hex_id(cluster_identity.cluster_id)}. "
+        "Remove it"
+    )
     if spec.adopt is not None and named != cluster_identity.cluster_id:
         yield Ignored("bootstrap.identity", why, expected=named in cluster_identity.superseded)
     elif spec.adopt is None and named is not None and named not in cluster_identity.superseded:
@@ -111,7 +115,7 @@ def _follow(spec: ClusterSpec, observed: Observed) -> Iterator[Ignored]:
     if follow is None or state is None:
         return
     if state.phase is FollowPhase.TAKING_OVER and follow.promote and not follow.source_is_closed:
-        yield Ignored("bootstrap.follow.promote", "a cutover is under way. Set sourceIsClosed to finish it")
+        yield Ignored("bootstrap.follow.promote", "a cutover is in progress. Set sourceIsClosed to finish it")
     if state.phase is not FollowPhase.FOLLOWING:
         return
     if follow.promote and follow.cutover:

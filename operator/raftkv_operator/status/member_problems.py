@@ -13,16 +13,19 @@ from raftkv_operator.observe.state import Observed
 
 STARTUP_FAILURES: Final[dict[int, tuple[str, str]]] = {
     constants.EXIT_ABSENT: ("LogBufferAbsent", "its log buffer or disk is missing"),
-    constants.EXIT_PROVEN_LOST: ("LogBufferLost", "acknowledged entries of its log buffer are lost"),
+    constants.EXIT_PROVEN_LOST: ("LogBufferLost", "its log buffer has lost acknowledged entries"),
     constants.EXIT_CORRUPT: ("LogBufferCorrupt", "its log buffer or disk is corrupt"),
-    constants.EXIT_MISMATCH: ("LogBufferMismatch", "its log buffer and disk do not belong together"),
-    constants.EXIT_DURABILITY: ("DurabilityTooWeak", "what it found is weaker than logBuffer.minimumDurability"),
+    constants.EXIT_MISMATCH: ("LogBufferMismatch", "its log buffer does not belong to its disk"),
+    constants.EXIT_DURABILITY: (
+        "DurabilityTooWeak",
+        "its storage provides less durability than logBuffer.minimumDurability",
+    ),
 }
 """Exit codes with which a member refuses to start, each with the condition's reason and a default message."""
 
 EXIT_REASONS: Final[dict[int, tuple[str, str]]] = {
     **STARTUP_FAILURES,
-    constants.EXIT_NEWER: (constants.REASON_NEWER, "a newer release has written its files"),
+    constants.EXIT_NEWER: (constants.REASON_NEWER, "its data was written by a newer release"),
 }
 """All exit codes that have their own reason."""
 
@@ -59,12 +62,15 @@ def member_problem(observed: Observed, number: int) -> MemberProblem:
         return MemberProblem(OOM_KILLED, pod.exit_message)
     if pod is not None and pod.exit_code and observed.last_exit(pod) is None:
         words = (
-            f"version {pod.version} cannot be started here any more, the oldest possible is {observed.oldest_version}"
+            f"version {pod.version} is too old to start on this cluster's data, which requires at least version "
+            f"{observed.oldest_version}"
         )
         return MemberProblem(
-            constants.REASON_TOO_OLD, f"{words} (it said: {pod.exit_message})" if pod.exit_message else words
+            constants.REASON_TOO_OLD, f"{words} (exit message: {pod.exit_message})" if pod.exit_message else words
         )
     if pod is not None and pod.exit_code:
-        reason, text = EXIT_REASONS.get(pod.exit_code, (f"Exit{pod.exit_code}", f"its node ended with {pod.exit_code}"))
+        reason, text = EXIT_REASONS.get(
+            pod.exit_code, (f"Exit{pod.exit_code}", f"its process exited with code {pod.exit_code}")
+        )
         return MemberProblem(reason, pod.exit_message or text)
     return MemberProblem()

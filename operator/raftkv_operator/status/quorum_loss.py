@@ -1,7 +1,7 @@
 """Builds ``status.recovery``: what remains of a cluster that has lost its quorum, and how to recover it.
 
-The report appears only after the cluster has had no leader for ``REPORT_AFTER``, so that an election or a restart of all
-members raises no alarm. A stopped member keeps its last reported values. The values do not change between passes,
+The report appears only after the cluster has had no leader for ``REPORT_AFTER``, so that an election or a restart of
+all members raises no alarm. A stopped member keeps its last reported values. The values do not change between passes,
 because no log grows without a leader.
 """
 
@@ -20,7 +20,8 @@ REPORT_AFTER: Final = timedelta(minutes=1)
 _HAS: Final = re.compile(r"its disk has entry (\d{1,19}) of term (\d{1,19})")
 """Matches the last log index and term in the exit message of a member that refuses to start."""
 _DECLINED: Final = (
-    ". An old spec.recovery was declined and still stands: the command takes it away, and then the next one is here"
+    ". An earlier spec.recovery was declined and is still set. The following command removes it, and the recovery "
+    "command is shown after that"
 )
 _FIGURES: Final = ("lastTerm", "lastIndex", "revision")
 
@@ -117,13 +118,23 @@ def _command(spec: ClusterSpec | None, observed: Observed, cluster_identity: Clu
 
 
 def _message(members: Sequence[Object], best: Object | None) -> str:
-    others = ", ".join(f"{one['name']} (disk {one['disk']})" for one in members if one is not best)
-    back = f"No quorum: bring back {others}, and all goes on by itself" if others else "No leader answers"
-    if best is None:
-        return f"{back}. If no disk can be had again, a backup is what is left"
-    revision = f", revision {best['revision']}" if "revision" in best else ""
-    what = f"entry {best['lastIndex']}{revision}" if "lastIndex" in best else "how much is not known"
-    lost = "; what only others have acknowledged after that is lost then" if others else ""
-    return (
-        f"{back}. If that is impossible for good, a new cluster can go on with what {best['name']} has ({what}){lost}"
+    others = ", ".join(f"{member['name']} ({_disk_text(member['disk'])})" for member in members if member is not best)
+    problem = (
+        f"The quorum is lost. The cluster resumes automatically if enough of these members return: {others}"
+        if others
+        else "No leader responds"
     )
+    if best is None:
+        return f"{problem}. If none of the disks can be recovered, restore from a backup"
+    revision = f", revision {best['revision']}" if "revision" in best else ""
+    position = f"log index {best['lastIndex']}{revision}" if "lastIndex" in best else "log index unknown"
+    risk = ". Acknowledged writes that this member did not receive are then lost" if others else ""
+    return (
+        f"{problem}. If the failure is permanent, re-create the cluster from the data of {best['name']} "
+        f"({position}){risk}"
+    )
+
+
+def _disk_text(state: str) -> str:
+    """Describes a value of ``status.recovery.members[].disk`` for the message."""
+    return {"there": "disk available", "gone": "disk lost"}.get(state, f"disk {state}")

@@ -7,7 +7,8 @@ from typing import Any
 
 from raftkv_operator.api.types import ClusterSpec, Object
 from raftkv_operator.observe.replication import FollowPhase, stage
-from raftkv_operator.observe.state import Observed, format_time
+from raftkv_operator.observe.state import Observed
+from raftkv_operator.observe.timestamps import format_time
 
 
 def report(spec: ClusterSpec | None, observed: Observed, old: Mapping[str, Any]) -> Object | None:

@@ -22,9 +22,9 @@ def voters_spread(observed: Observed, old: Mapping[str, Any]) -> Condition:
     if host:
         names = [f"{observed.name}-{number}" for number in sorted(hosts) if hosts[number] == host]
         message = (
-            f"Host {host} runs {len(names)} of {len(hosts)} voters ({', '.join(names)}), so its loss costs the quorum. "
-            f"When another host is available, kubectl raftkv restart {observed.name} spreads them. "
-            "A member on a node-local volume moves only if it is replaced (kubectl raftkv replace)"
+            f"Host {host} runs {len(names)} of {len(hosts)} voters ({', '.join(names)}), so its failure would lose "
+            f"the quorum. When another host is available, kubectl raftkv restart {observed.name} spreads them. A "
+            "member on a node-local volume moves only if it is replaced (kubectl raftkv replace)"
         )
         return Condition(VOTERS_SPREAD, "False", REASON_MAJORITY, message)
     if len(hosts) == 1:

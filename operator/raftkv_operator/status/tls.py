@@ -6,7 +6,9 @@ from typing import Final
 
 from raftkv_operator.api.tls import Mode, Stage
 from raftkv_operator.api.types import ClusterSpec, Names, Object
-from raftkv_operator.observe.state import Observed, PodView, format_time
+from raftkv_operator.observe.object_views import PodView
+from raftkv_operator.observe.state import Observed
+from raftkv_operator.observe.timestamps import format_time
 from raftkv_operator.status.condition import Condition
 
 READY: Final = "CertificatesReady"
@@ -49,11 +51,11 @@ def condition(observed: Observed) -> list[Condition]:
     ]
     late = next((one for one in found.listed if one.until <= observed.now), None)
     if late is not None:
-        text = f"The certificate in Secret {late.secret} has expired: members and clients refuse it"
+        text = f"The certificate in Secret {late.secret} has expired, so members and clients reject it"
         return [Condition(READY, "False", "Expired", "; ".join([text, *failed, found.problem]).removesuffix("; "))]
     if found.problem or failed:
         reason = "NotRenewed" if found.ready else "NotIssued"
         return [Condition(READY, "False", reason, "; ".join([*failed, found.problem]).removesuffix("; "))]
     if not found.ready:
-        return [Condition(READY, "Unknown", "BeingMade", "Certificates are being made")]
-    return [Condition(READY, "True", "Issued", "Certificates are renewed without a restart")]
+        return [Condition(READY, "Unknown", "BeingMade", "Certificates are being issued")]
+    return [Condition(READY, "True", "Issued", "Certificates are valid. Renewing them does not restart members")]

@@ -12,19 +12,24 @@ from typing import Any, Final
 from raftkv_operator.api import constants
 from raftkv_operator.api.types import ClusterSpec
 from raftkv_operator.api.versions import older
-from raftkv_operator.observe.state import Configuration, Observed, PodView
+from raftkv_operator.observe.admin_types import Configuration
+from raftkv_operator.observe.object_views import PodView
+from raftkv_operator.observe.state import Observed
 from raftkv_operator.status.condition import Condition
 
 UPDATED: Final = "MembersUpdated"
 FINAL: Final = "UpgradeFinal"
-MOVING: Final[Mapping[str, str]] = {"Upgrading": "Upgrading", "GoingBack": "Going back"}
+MOVING: Final[Mapping[str, str]] = {"Upgrading": "Upgrading", "GoingBack": "Rolling back"}
 """Reasons of ``MembersUpdated`` during a version change, each with the first words of its message."""
 
 
 def updated(spec: ClusterSpec | None, observed: Observed, old: Mapping[str, Any]) -> Condition:
     """Returns the ``MembersUpdated`` condition: whether all members run with the current configuration."""
     if observed.rejected_version:
-        text = f"Version {observed.rejected_version} is too old, the oldest possible is {observed.oldest_version}"
+        text = (
+            f"Version {observed.rejected_version} is too old for this cluster, which requires at least version "
+            f"{observed.oldest_version}"
+        )
         return Condition(UPDATED, "False", constants.REASON_TOO_OLD, text)
     pods = _pods(observed)
     waiting = [pod.name for _, pod in sorted(observed.pods.items()) if observed.template.outdates(pod.template)]
@@ -86,11 +91,15 @@ def final(spec: ClusterSpec | None, observed: Observed, old: Mapping[str, Any]) 
         return Condition(FINAL, *told)
     able = max((node.highest_feature_level for node in observed.nodes.values()), default=0)
     if max(able, conf.next_feature_level) <= conf.feature_level:
-        text = f"The oldest version that can be started is {observed.oldest_version}" if observed.oldest_version else ""
+        text = (
+            f"The upgrade is finalized. The cluster requires at least version {observed.oldest_version}"
+            if observed.oldest_version
+            else ""
+        )
         return Condition(FINAL, "True", "Final", text)
     held = spec is not None and not spec.finalize_after_seconds
-    why = _named(conf.level_waits_for, conf, observed) or "the leader runs a release that knows nothing of it"
-    text = f"Older versions can still be started: {why}"
+    why = _named(conf.level_waits_for, conf, observed) or "the leader runs an older release that cannot finalize it"
+    text = f"The upgrade is not finalized, so a rollback is still possible: {why}"
     return Condition(FINAL, "False", "Held" if held else "Waiting", text)
 
 
