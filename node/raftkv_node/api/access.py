@@ -18,10 +18,10 @@ from raftkv_node.store.auth.state import AuthState
 class Access(Enum):
     """The access level of an RPC: which callers may invoke it."""
 
-    PUBLIC = "without a login"
-    USERS = "whoever has logged in"
-    PER_RESOURCE = "depends on keys or names, and is decided where the call is answered or applied"
-    ROOT = "the role root"
+    PUBLIC = "no authentication"
+    USERS = "any authenticated user"
+    PER_RESOURCE = "checked per key or name when the call is served or applied"
+    ROOT = "the root role"
 
 
 ACCESS: Final[Mapping[int, Access]] = {

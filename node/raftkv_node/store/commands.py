@@ -36,9 +36,9 @@ LEASE_GRANT_WITH_ID: Final = 17
 """Like LEASE_GRANT, but the client chose the id, so an earlier lease may have had the same id."""
 LEASE_REVOKE: Final = 18
 LEASE_EXPIRE: Final = 19
-"""Payload: `leasing.LEADER_STAMP`, followed by the lease id."""
+"""Payload: `lease.apply.LEADER_STAMP`, followed by the lease id."""
 LEASE_CHECKPOINT: Final = 20
-"""A checkpoint of remaining TTLs. Payload: `leasing.LEADER_STAMP`, followed by any number of `leasing.CHECKPOINT`."""
+"""A checkpoint of remaining TTLs. Payload: `LEADER_STAMP`, followed by any number of `CHECKPOINT`."""
 LEASE_KINDS: Final = frozenset((LEASE_GRANT, LEASE_GRANT_WITH_ID, LEASE_REVOKE, LEASE_EXPIRE, LEASE_CHECKPOINT))
 
 USER_ADD: Final = 36
@@ -55,11 +55,11 @@ ROLE_REVOKE_PERMISSION: Final = 44
 AUTH_ENABLE: Final = 45
 AUTH_DISABLE: Final = 46
 LOG_IN: Final = 47
-"""Payload: `account_changes.encode_login`."""
+"""Payload: `auth.apply.encode_login`."""
 AUTH_KINDS: Final = frozenset(range(USER_ADD, LOG_IN + 1))
 
 CALLER: Final = 48
-"""Sets the caller for the following requests in the batch, up to the next CALLER. Payload: `permissions.encode_caller`,
+"""Sets the caller for the following requests in the batch, up to the next CALLER. Payload: `checks.encode_caller`,
 or empty for an unauthenticated caller."""
 ALARM: Final = 64
 """Payload: a client's AlarmRequest that raises or disarms an alarm."""

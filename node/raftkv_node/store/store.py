@@ -14,7 +14,7 @@ applied index of the last synced transaction, and the log is replayed from there
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from pathlib import Path as Path
+from pathlib import Path
 from typing import Any, Final
 
 from raftkv_node.adr import os_errors
@@ -303,12 +303,12 @@ class Store(StateMachine):
         """Returns the ids of the records to prefetch for `needs`, except those in `have`.
 
         Records in the commit queue are added to `have` instead. Together they are limited to
-        `ahead.MAX_PREFETCH_RECORDS`.
+        `prefetch.MAX_PREFETCH_RECORDS`.
         """
         return prefetch.cold_records(needs, self.mvcc, self._view, have)
 
     def read_records(self, ids: Sequence[bytes]) -> dict[bytes, bytes]:
-        """Prefetches records on a worker, stopping after the one that reaches `ahead.MAX_PREFETCH_BYTES`."""
+        """Prefetches records on a worker, stopping after the one that reaches `prefetch.MAX_PREFETCH_BYTES`."""
         return prefetch.read_records(self.mvcc, ids)
 
     # Background compaction.
@@ -317,7 +317,7 @@ class Store(StateMachine):
         """Runs one step of compaction. Returns whether another step can run immediately.
 
         A step removes the unreachable records of up to `keys` keys from the index. Once all keys are swept, a step
-        instead queues some of those records for deletion from disk (`purge`).
+        instead queues some of those records for deletion from disk.
         """
         return self._compactor.step(keys, self.applied_index, self.applied_term, self._deletion is not None)
 

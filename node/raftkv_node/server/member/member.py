@@ -379,7 +379,7 @@ class Member:
         """Returns the attributes (name and client URLs) that members have published, by member ID."""
         return {peer: rpc_pb2.Member.FromString(encoded) for peer, encoded in self.store.members.items()}
 
-    # -- the `AdmissionHost` interface (introductions.py) ---------------------------------------------------------------
+    # -- the `AdmissionHost` interface (introductions.py) --------------------------------------------------------------
 
     def save_identity(self, identity: Identity) -> None:
         """Durably saves an updated identity, with the same IDs, before anything depends on the change."""
@@ -962,4 +962,4 @@ def resolve_snapshot_install(files: Files, data_dir: Path, recovered: Recovered)
     Returns True if an installation was finished.
     """
     mark = recovered.snapshot
-    return install.settle(files, data_dir, (mark.index, mark.term) if mark is not None else None)
+    return install.recover_interrupted(files, data_dir, (mark.index, mark.term) if mark is not None else None)

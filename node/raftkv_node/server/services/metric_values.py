@@ -214,7 +214,9 @@ def _store(result: Gauges, member: Member) -> None:
     result.values["raftkv_follows"] = float(store.follows)
     behind = max(0, store.following.source_revision - store.revision) if store.follows else 0
     result.values["raftkv_follows_revisions_behind"] = float(behind)
-    result.values["raftkv_follows_silent_seconds"] = monotonic() - store.following.heard_at if store.follows else 0.0
+    result.values["raftkv_follows_silent_seconds"] = (
+        monotonic() - store.following.last_step_at if store.follows else 0.0
+    )
     result.labelled["raftkv_alarm"] = (
         ("Alarm", "Member"),
         {(alarm_name(alarm), f"{one:x}"): 1.0 for alarm, one in member.alarms.active},
@@ -222,7 +224,7 @@ def _store(result: Gauges, member: Member) -> None:
     result.counters["raftkv_corruption_checks"] = float(member.metrics.corruption_checks)
     result.values["raftkv_leases"] = float(len(store.leases))
     result.counters["etcd_debugging_lease_granted"] = float(store.leases.granted_total)
-    result.counters["etcd_debugging_lease_revoked"] = float(store.leases.expired_total)
+    result.counters["etcd_debugging_lease_revoked"] = float(store.leases.deleted_total)
     result.counters["etcd_debugging_lease_renewed"] = float(member.lessor.renewed_total)
     result.counters["etcd_debugging_server_lease_expired"] = float(member.lessor.expired_total)
     result.counters["etcd_debugging_mvcc_events"] = float(hub.events_total)

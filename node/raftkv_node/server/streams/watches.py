@@ -43,14 +43,14 @@ MAX_QUEUED_BYTES = 512 << 20
 MAX_MESSAGE_BYTES = (1 << 32) - 1
 """Maximum size of a gRPC message, whose length prefix has four bytes."""
 REVISION_TOO_LARGE = EtcdError(
-    RESOURCE_EXHAUSTED, "raftkv: one revision is longer than a gRPC message can be, watch with fragments"
+    RESOURCE_EXHAUSTED, "raftkv: the events of one revision exceed the maximum gRPC message size; watch with fragments"
 )
 
 Listener = Callable[[bytes], None]
 """Callback that receives an encoded WatchResponse, or empty bytes if the listener must read the keys itself."""
 
 
-AUTH_REQUIRED = EtcdError(UNAVAILABLE, "raftkv: from now on users have to log in")
+AUTH_REQUIRED = EtcdError(UNAVAILABLE, "raftkv: authentication was enabled; log in and open the watch again")
 """Closes anonymous streams when auth is enabled. Clients then open a new stream, and log in if they can."""
 
 
@@ -83,7 +83,7 @@ class Watches:
         self.hub = WatchHub(
             store, progress_seconds=progress_seconds, response_bytes=max_request_bytes + FRAGMENT_OVERHEAD_BYTES
         )
-        self.hub.output.take = self._send
+        self.hub.output.on_flush = self._send
         self._store = store
         self._transport = transport
         self._workers = workers
@@ -143,7 +143,7 @@ class Watches:
         if self._store.accounts.enabled and request.HasField("create_request") and create.start_revision >= 0:
             denied = self._authorize(stream, create)
             if denied is not None:
-                self.hub.refuse(stream, cancel_reason(denied))
+                self.hub.reject(stream, cancel_reason(denied))
                 return
         stream.receive(request)
 

@@ -59,7 +59,7 @@ class Alarms:
 
     def is_active(self, alarm: int) -> bool:
         """Returns whether an alarm of this type is active for any member."""
-        return any(one == alarm for one, _ in self.raised)
+        return any(alarm_type == alarm for alarm_type, _ in self.raised)
 
     @property
     def fenced(self) -> bool:
@@ -102,9 +102,9 @@ class Alarms:
 
     def forget(self, members: Collection[int], chunk: Chunk) -> None:
         """Deletes the alarms of permanently removed members."""
-        removed = [one for one in self.raised if one[1] in members]
-        for one in removed:
-            del self.raised[one]
+        removed = [key for key in self.raised if key[1] in members]
+        for key in removed:
+            del self.raised[key]
         if removed:
             self._persist(chunk)
 

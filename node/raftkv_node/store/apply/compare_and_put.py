@@ -1,4 +1,4 @@
-"""The fast path for compare-and-put transactions ("swaps"), which put a key only if it is unchanged since a read.
+"""The fast path for compare-and-put transactions, which put a key only if it is unchanged since a read.
 
 Nearly every Kubernetes write has this form, including node heartbeats. The transaction compares one mod revision, puts
 one key, and optionally reads one key if the comparison fails. As with plain puts (`encoding.simple_put`), the request
@@ -209,7 +209,8 @@ def is_unchanged(cas: CompareAndPut, mvcc: Mvcc) -> bool:
 def apply_compare_and_put(cas: CompareAndPut, mvcc: Mvcc, header: HeaderEncoder, want_results: bool) -> bytes:
     """Applies a compare-and-put: writes a new revision if the comparison succeeds, and otherwise does the read.
 
-    Returns the encoded TxnResponse, or b"" if `want_results` is false. Raises `EtcdError` if the put's lease does not exist.
+    Returns the encoded TxnResponse, or b"" if `want_results` is false. Raises `EtcdError` if the put's lease does not
+    exist.
     """
     if is_unchanged(cas, mvcc):
         if cas.lease and cas.lease not in mvcc.leases.ttls:

@@ -140,7 +140,7 @@ class ReplicaState:
         compact = step.compact_revision if mvcc.compact_revision < step.compact_revision <= mvcc.revision else 0
         return self.state(mvcc, True), compact, ids
 
-    # -- what is refused ----------------------------------------------------------------------------------------------
+    # Validation.
 
     def _is_stale(self, step: admin_pb2.FollowStep) -> bool:
         """Returns whether a step from the current source is stale or a duplicate, and must be ignored."""
@@ -194,7 +194,7 @@ class ReplicaState:
         if not revision and found > current + 1:
             raise _precondition_failed(f"revision {current + 1} is whole, and not said to be")
 
-    # -- what happens -------------------------------------------------------------------------------------------------
+    # Changes.
 
     def _import_step(self, step: admin_pb2.FollowStep, records: list[Record], mvcc: Mvcc) -> list[bytes]:
         """Imports the records and leases of a step. Returns the ids of records to delete."""
@@ -213,9 +213,9 @@ class ReplicaState:
             self._load(mvcc, step.revision if step.phase == FOLLOWING else 0)
         elif step.revision:
             self._index_staged(mvcc)
-        for one in step.ended_leases:
-            if one in mvcc.leases.ttls and not mvcc.leases.count_keys(one):
-                mvcc.leases.end(one, chunk)
+        for lease_id in step.ended_leases:
+            if lease_id in mvcc.leases.ttls and not mvcc.leases.count_keys(lease_id):
+                mvcc.leases.delete(lease_id, chunk)
         return ids
 
     def _load(self, mvcc: Mvcc, revision: int) -> None:
@@ -284,8 +284,8 @@ def _decode_auth_state(source: admin_pb2.FollowedAccounts) -> AuthState:
     """Decodes the source's users and roles. Raises `EtcdError` if they are malformed."""
     accounts = AuthState()
     try:
-        for one in source.records:
-            accounts.restore(one.key, one.value)
+        for record in source.records:
+            accounts.restore(record.key, record.value)
     except (ValueError, StructError, DecodeError) as error:
         raise MALFORMED_REQUEST.fresh() from error
     return accounts
@@ -295,7 +295,7 @@ def _replace_auth_state(source: admin_pb2.FollowedAccounts, replacement: AuthSta
     """Replaces all users and roles with the source's. Sessions survive if their user's password is unchanged."""
     before, chunk = mvcc.accounts, mvcc.chunk
     stored: dict[bytes, bytes | None] = dict.fromkeys(before.stored_keys())
-    stored.update((one.key, one.value) for one in source.records)
+    stored.update((record.key, record.value) for record in source.records)
     replacement.keep_sessions(before)
     mvcc.accounts = replacement
     chunk.accounts = {**(chunk.accounts or {}), **stored}

@@ -172,7 +172,7 @@ def _revoke_role(request: rpc_pb2.AuthUserRevokeRoleRequest, accounts: AuthState
 
 
 def _remove_role(role: str, user: auth_pb2.User, accounts: AuthState, chunk: Chunk) -> None:
-    accounts.put_user(_updated_user(user, (one for one in user.roles if one != role), user.password), chunk)
+    accounts.put_user(_updated_user(user, (name for name in user.roles if name != role), user.password), chunk)
 
 
 def _updated_user(user: auth_pb2.User, roles: Iterable[str], hashed: bytes) -> auth_pb2.User:
@@ -200,7 +200,7 @@ def _delete_role(request: rpc_pb2.AuthRoleDeleteRequest, accounts: AuthState, ch
     if request.role not in accounts.roles:
         return ROLE_NOT_FOUND
     accounts.delete_role(request.role, chunk)
-    for user in [one for one in accounts.users.values() if request.role in one.roles]:
+    for user in [user for user in accounts.users.values() if request.role in user.roles]:
         _remove_role(request.role, user, accounts, chunk)
     accounts.bump(chunk)
     return None
@@ -218,13 +218,13 @@ def _grant_permission(
     if role is None:
         return ROLE_NOT_FOUND
     permissions = list(role.keyPermission)
-    for i, one in enumerate(permissions):
-        if (one.key, one.range_end) == (granted.key, granted.range_end):
+    for i, existing in enumerate(permissions):
+        if (existing.key, existing.range_end) == (granted.key, granted.range_end):
             permissions[i] = granted
             break
     else:
         permissions.append(granted)
-        permissions.sort(key=lambda one: one.key)
+        permissions.sort(key=lambda permission: permission.key)
     accounts.put_role(auth_pb2.Role(name=role.name, keyPermission=permissions), chunk)
     accounts.bump(chunk)
     return None
@@ -237,7 +237,7 @@ def _revoke_permission(
     if role is None:
         return ROLE_NOT_FOUND
     interval = (request.key, request.range_end)
-    permissions = [one for one in role.keyPermission if (one.key, one.range_end) != interval]
+    permissions = [perm for perm in role.keyPermission if (perm.key, perm.range_end) != interval]
     if len(permissions) == len(role.keyPermission):
         return PERMISSION_NOT_GRANTED
     accounts.put_role(auth_pb2.Role(name=role.name, keyPermission=permissions), chunk)

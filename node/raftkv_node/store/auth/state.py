@@ -1,7 +1,7 @@
 """The auth state: users, roles and their permissions.
 
 User and role objects are never modified, only replaced. The state is persisted (`docs/formats/backend.md`) and changes
-only through log commands (`account_changes`).
+only through log commands (`auth.apply`).
 """
 
 from __future__ import annotations

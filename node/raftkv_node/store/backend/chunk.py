@@ -1,6 +1,6 @@
 """The unit of the backend's commit queue: the changes made by one applied entry or compaction step.
 
-This is separate from `backend` because the event loop creates, fills and closes a chunk for every entry it applies.
+This is separate from `database` because the event loop creates, fills and closes a chunk for every entry it applies.
 """
 
 from __future__ import annotations

@@ -83,7 +83,7 @@ def _revoke(lease: int, mvcc: Mvcc, header: HeaderEncoder) -> bytes | EtcdError:
         if not i % YIELD_EVERY:
             yield_gil()
         mvcc.delete(key)
-    leases.end(lease, mvcc.chunk)
+    leases.delete(lease, mvcc.chunk)
     return header.field(mvcc.end())
 
 

@@ -1,6 +1,6 @@
 """The multi-version state machine: the current revision, the index, the value cache and the open chunk.
 
-`Mvcc` implements changes to single keys. Request semantics (checks, responses, transactions) are in `store` and `txn`.
+`Mvcc` implements changes to single keys. Request semantics (checks, responses, transactions) are in `apply`.
 One revision is open at a time. `begin` opens it, each change takes the next sub-revision, and `end` closes it and
 queues its events for watchers. A revision without changes is not consumed.
 """
@@ -100,7 +100,7 @@ class Mvcc:
         self.cache_misses_total = 0
         """The number of records that the apply thread had to read from the backend."""
         self.fetched: dict[bytes, bytes] = {}
-        """Records that were prefetched for the entry being applied, by id (see `ahead`)."""
+        """Records that were prefetched for the entry being applied, by id (see `apply.prefetch`)."""
         self.leases = Leases()
         self._lease_of = self.leases.lease_of
         self.accounts = AuthState()
@@ -230,7 +230,7 @@ class Mvcc:
         return record_lease(data)
 
     def delete(self, key: bytes) -> None:
-        """Deletes a live key in the open revision. See `deletion` for ranges."""
+        """Deletes a live key in the open revision. See `apply.delete_range` for ranges."""
         entry, sub = self.index.entries[key], self._next_sub()
         data = tombstone_record(key, self.main)
         if self.collect_events:

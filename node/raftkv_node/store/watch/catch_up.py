@@ -66,7 +66,7 @@ class CatchUp:
         self._shared.ready.pop(watcher, None)
         watcher.stream.waiting.pop(watcher, None)
 
-    def stale(self) -> None:
+    def invalidate(self) -> None:
         """Invalidates the running job, because the store's state was replaced."""
         if self._job is not None:
             self._job.stale = True

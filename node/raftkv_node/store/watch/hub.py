@@ -9,8 +9,8 @@ A watcher is *synced* if it has received all published events. It then gets new 
 *unsynced* watcher tracks the first revision that it has not received. A watcher is unsynced if it started at a past
 revision, or if its client did not keep up. A stream that has more than `stream_limit_bytes` queued receives no further
 events, and neither does it receive a new batch above that size. The events remain available in the store's history.
-Unsynced watchers catch up from slices of history that a worker reads when their stream has capacity (`catchup`). A
-revision that is too large to buffer is read and sent in pieces (`large_revisions`).
+Unsynced watchers catch up from slices of history that a worker reads when their stream has capacity (`catch_up`). A
+revision that is too large to buffer is read and sent in pieces (`large_revision_sender`).
 
 Every watcher has these guarantees, regardless of its speed:
 

@@ -1,6 +1,6 @@
 """Finds which of many key intervals contain a given key.
 
-The interval bounds divide the key space into segments ("pieces"). If the intervals overlap little, as prefixes do, a
+The interval bounds divide the key space into segments. If the intervals overlap little, as prefixes do, a
 table lists the intervals that cover each segment, and a query is one binary search. If that table would be too large, a
 sorted array is used as a balanced search tree ordered by start. Each node stores the greatest end in its subtree, so a
 query visits only subtrees that can contain a match.
@@ -19,7 +19,7 @@ V = TypeVar("V", bound=Hashable)
 _End = tuple[bool, bytes]
 
 SEGMENTS_PER_INTERVAL = 8
-"""The segment table is abandoned if its size exceeds both this many entries per interval and `MIN_SEGMENT_TABLE_SIZE`."""
+"""The segment table is abandoned if its size exceeds this many entries per interval and `MIN_SEGMENT_TABLE_SIZE`."""
 MIN_SEGMENT_TABLE_SIZE = 1000
 
 

@@ -89,6 +89,6 @@ class LargeRevisionSender:
 
 
 def _is_active(pending: PendingRevision) -> bool:
-    """Returns whether the parcel's watcher is still active, that is, not cancelled."""
+    """Returns whether the pending revision's watcher is still active, that is, not cancelled."""
     watcher = pending.watcher
     return watcher.stream.watchers.get(watcher.id) is watcher
