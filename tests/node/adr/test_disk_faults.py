@@ -260,7 +260,7 @@ def test_d6_a_full_disk_stops_nothing_until_the_ring_is_full_and_is_told(member:
     until(lambda: log.stats()["drain_errors_space"] > 2 * DRAIN_TRIES)
     log.append(entries(1, 4, 3))
     until(lambda: {ALARM_NO_SPACE, ALARM_STALLED} <= log.alarms().keys())
-    assert "make room" in log.alarms()[ALARM_NO_SPACE]
+    assert "free disk space" in log.alarms()[ALARM_NO_SPACE]
     assert log.failed is None
     disk.full = False
     until(lambda: drained(log))

@@ -48,7 +48,7 @@ def filled(member: Member) -> SmallDisk:
 def test_d14_committed_segments_make_room_for_a_start(either: Member, committed: int) -> None:
     disk = filled(either)
     before = len(either.segments())
-    with pytest.raises(Unusable, match="no room"):
+    with pytest.raises(Unusable, match="no space"):
         either.open(files=disk)
     assert len(either.segments()) == before, "nobody says that they are not needed"
     log, recovered = either.open(files=disk, committed_index=lambda: committed, spare_bytes=SEGMENT_BYTES)
@@ -67,7 +67,7 @@ def test_d14_what_is_not_committed_stays_however_full_the_disk(either: Member) -
     disk = filled(either)
     before = {path.name for path in either.segments()}
     for committed in (0, 3):
-        with pytest.raises(Unusable, match="no room"):
+        with pytest.raises(Unusable, match="no space"):
             either.open(files=disk, committed_index=lambda committed=committed: committed)
         assert {path.name for path in either.segments()} >= before
 

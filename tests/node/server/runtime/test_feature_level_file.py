@@ -57,7 +57,7 @@ def test_l6_a_failure_is_told_once_and_tried_again(folder: Path, monkeypatch: py
             workers.work()
             made.write()
         workers.work()
-    assert said.getvalue().count("\n") == 1 and "make room" in said.getvalue()
+    assert said.getvalue().count("\n") == 1 and "free space" in said.getvalue()
     assert made.level == 0
     made.write()
     workers.work()
