@@ -95,7 +95,7 @@ def test_a_member_does_not_start_where_a_restore_has_failed(held: Content, tmp_p
     damaged = replace(held, stored=[*held.stored, held.stored[0]])
     with pytest.raises(StoreCorrupt, match="out of order"):
         restore(damaged, member(tmp_path))
-    with pytest.raises(ForeignDirectory, match="was cut off or has failed"):
+    with pytest.raises(ForeignDirectory, match="was interrupted or has failed"):
         load_or_format(tmp_path / "a", 0, "a")
     restore(held, member(tmp_path))
 
@@ -113,7 +113,7 @@ def test_a_restore_that_is_killed_anywhere_leaves_nothing_that_starts_wrongly(he
                 restore(held, wanted)
         else:
             if folder.exists() and any(folder.iterdir()):
-                with pytest.raises(ForeignDirectory, match="was cut off"):
+                with pytest.raises(ForeignDirectory, match="was interrupted"):
                     load_or_format(folder, 0, "a")
             restore(held, wanted)
         starts_as_restored(folder, held)

@@ -228,7 +228,7 @@ def test_the_data_folder_of_an_etcd(node: NodeProcess, inner: str) -> None:
         etcd.terminate()
     files = {path: path.read_bytes() for path in folder.rglob("*") if path.is_file()}
     node.arguments += ["--data-dir", str(folder / inner)]
-    refused(node, EXIT_USAGE, "etcd's data folder", "nothing was changed", "empty --data-dir", "raftkv follow")
+    refused(node, EXIT_USAGE, "etcd data directory", "nothing was changed", "empty --data-dir", "raftkv follow")
     assert {path: path.read_bytes() for path in folder.rglob("*") if path.is_file()} == files
 
 
@@ -236,6 +236,6 @@ def test_a_folder_of_something_else(node: NodeProcess) -> None:
     """Nothing of it is corrupt, and nobody is to replace it."""
     node.data_dir.mkdir(parents=True)
     (node.data_dir / "letters").write_text("dear")
-    refused(node, EXIT_USAGE, "holds letters but no identity", "nothing was changed", "empty")
+    refused(node, EXIT_USAGE, "contains letters but no identity", "nothing was changed", "empty")
     (node.data_dir / "manifest.json").write_text("{}")
     refused(node, EXIT_CORRUPT, "no identity")

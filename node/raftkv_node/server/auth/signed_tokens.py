@@ -108,7 +108,7 @@ def _keys(settings: AuthToken) -> tuple[Any, Any]:
             jwt.get_algorithm_by_name(settings.method).prepare_key(secret)
         except jwt.InvalidKeyError:
             raise ValueError(
-                f"{settings.private_key} holds a key of a pair, and {settings.method} wants a secret"
+                f"{settings.private_key} contains an asymmetric key, but {settings.method} requires a shared secret"
             ) from None
         return secret, secret
     private = (
@@ -141,7 +141,7 @@ def _private_key(path: Path | None, text: bytes) -> Any:
     except TypeError:
         raise ValueError(f"the private key in {path} is encrypted") from None
     except (ValueError, UnsupportedAlgorithm):
-        raise ValueError(f"{path} holds no private key (PEM)") from None
+        raise ValueError(f"{path} contains no PEM private key") from None
 
 
 def _public_key(path: Path | None, text: bytes) -> Any:
@@ -150,7 +150,7 @@ def _public_key(path: Path | None, text: bytes) -> Any:
             return x509.load_pem_x509_certificate(text).public_key()
         return serialization.load_pem_public_key(text)
     except (ValueError, UnsupportedAlgorithm):
-        raise ValueError(f"{path} holds neither a public key nor a certificate (PEM)") from None
+        raise ValueError(f"{path} contains no PEM public key or certificate") from None
 
 
 def _check_key_type(settings: AuthToken, path: Path | None, loaded: Any) -> Any:
@@ -158,8 +158,8 @@ def _check_key_type(settings: AuthToken, path: Path | None, loaded: Any) -> Any:
     name, kinds = _KEYS[settings.method[:2]]
     curve = _CURVES.get(settings.method)
     if not isinstance(loaded, kinds):
-        raise ValueError(f"the key in {path} is no {name} key, as {settings.method} wants it")
+        raise ValueError(f"the key in {path} is not an {name} key, which {settings.method} requires")
     key: Any = loaded
     if curve is not None and key.curve.name != curve:
-        raise ValueError(f"the key in {path} is of the curve {key.curve.name}, and {settings.method} wants {curve}")
+        raise ValueError(f"the key in {path} uses the curve {key.curve.name}, but {settings.method} requires {curve}")
     return key

@@ -24,7 +24,7 @@ def check(config: NodeConfig, identity: Identity) -> None:
     """Raises `Refused` (*proven lost*) if an earlier run recorded a loss, regardless of what has changed since."""
     reason = noted_loss(config.data_dir, identity.member_id) if identity.issued else None
     if reason is not None:
-        finding = f"the log of this member is proven lost, and stays so ({reason})"
+        finding = f"the log of this member is proven lost, as an earlier start has recorded ({reason})"
         raise explained(config, identity, Refused(Refusal.PROVEN_LOST, finding, remedy=REPLACE, disk_is_left=True))
 
 
@@ -80,14 +80,15 @@ def explained(config: NodeConfig, identity: Identity, refused: Refused) -> Refus
     if voters != {identity.member_id}:
         if refused.kind == Refusal.ABSENT:
             return refused
-        remedy = f"{refused.remedy}; where a quorum is lost so, --force-new-cluster begins anew from one member"
+        remedy = f"{refused.remedy}; if the quorum is lost, --force-new-cluster re-creates the cluster from one member"
     elif refused.kind == Refusal.ABSENT:
         remedy = (
-            f"if it is lost, --force-new-cluster goes on with what the disk holds: all up to entry {index} at least"
+            "if the log buffer is lost, --force-new-cluster continues with the data on disk, "
+            f"which is complete at least up to entry {index}"
         )
     else:
         remedy = (
-            f"at most what was acknowledged after entry {index} is lost, and nobody else has it, since this is its "
-            "cluster's only voter: --force-new-cluster goes on with what the disk holds"
+            f"writes acknowledged after entry {index} may be lost, and no other member has them, because this is the "
+            "cluster's only voter: --force-new-cluster continues with the data on disk"
         )
     return Refused(refused.kind, refused.finding, refused.row, remedy, disk_is_left=True)

@@ -44,7 +44,7 @@ class FeatureLevelFile:
             self._workers.submit(partial(self._write, self._target_level))
             self._writing = True
         except Full:
-            self._log_failure("the workers have too much to do")
+            self._log_failure("the worker queue is full")
 
     def _write(self, level: int) -> None:
         """Writes the level to disk. Runs on a worker thread."""
@@ -68,4 +68,6 @@ class FeatureLevelFile:
         """Logs a failure only once until a write succeeds, because the write is retried several times per second."""
         if not self._failure_logged:
             self._failure_logged = True
-            self._logger.warn("the feature level cannot be noted yet", reached=self._target_level, reason=reason)
+            self._logger.warn(
+                "cannot write the feature level file, retrying", reached=self._target_level, reason=reason
+            )

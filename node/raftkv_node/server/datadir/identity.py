@@ -34,7 +34,7 @@ FILE_VERSION = 1
 RESTORING = "restoring"
 """A subdirectory that exists while the data directory is being restored from a backup (`backup/restore.py`)."""
 STALE_DISK_MESSAGE = (
-    "this member's disk is older than one that it has shown, or a copy: was a volume restored? Replace the member"
+    "this member's disk is a copy, or older than its peers have seen (was a volume restored?). Replace the member"
 )
 _MEMBER_FILES = frozenset(
     {MANIFEST_FILE, SEGMENT_DIRECTORY, install.BACKEND, install.REPLACED, install.COMPLETE, install.PARTIAL}
@@ -132,13 +132,13 @@ class Identity:
         A repeat with the same content is idempotent. Raises :class:`IdentityError` for any other content.
         """
         if requested.disk_uuid != self.disk_uuid:
-            raise IdentityError(f"this disk is {self.disk_uuid.hex()}, not {requested.disk_uuid.hex()}")
+            raise IdentityError(f"this member's disk UUID is {self.disk_uuid.hex()}, not {requested.disk_uuid.hex()}")
         if not requested.cluster_id or not requested.member_id:
-            raise IdentityError("an identity needs a cluster id and a member id")
+            raise IdentityError("an identity requires a cluster ID and a member ID")
         if self.number and requested.number != self.number:
-            raise IdentityError(f"this node has number {self.number}, not {requested.number}")
+            raise IdentityError(f"this member has number {self.number}, not {requested.number}")
         if self.retired:
-            raise IdentityError("this node is being wiped")
+            raise IdentityError("this member is retired and its data is being deleted")
         if not self.issued:
             return replace(requested, bindings=self.bindings)
         repeated = replace(
@@ -151,8 +151,8 @@ class Identity:
         )
         if repeated != self:
             raise IdentityError(
-                f"this node already is member {self.member_id:x} of cluster {self.cluster_id:x}"
-                + (", with other content" if repeated.member_id == self.member_id else "")
+                f"this process is already member {self.member_id:x} of cluster {self.cluster_id:x}"
+                + (", with different identity details" if repeated.member_id == self.member_id else "")
             )
         return self
 
@@ -255,18 +255,18 @@ def _missing_identity_error(data_dir: Path, names: list[str]) -> IdentityError:
     """Returns the error for a directory that contains `names` but no identity file."""
     if RESTORING in names:
         return ForeignDirectory(
-            f"a restore to {data_dir} was cut off or has failed: run `raftkv snapshot restore` again, or empty the "
-            "folder"
+            f"a restore to {data_dir} was interrupted or has failed: run `raftkv snapshot restore` again, or empty "
+            "the directory"
         )
     if any((root / "snap" / "db").exists() or any(root.glob("wal/*.wal")) for root in (data_dir, data_dir / "member")):
         return ForeignDirectory(
-            f"{data_dir} is etcd's data folder, which RaftKV does not read (nothing was changed): start with an empty "
-            "--data-dir and bring the data over with `raftkv follow`, or `raftkv snapshot save` and `restore`"
+            f"{data_dir} is an etcd data directory, which RaftKV cannot read (nothing was changed): start with an "
+            "empty --data-dir and migrate the data with `raftkv follow`, or `raftkv snapshot save` and `restore`"
         )
-    problem = f"{data_dir} holds {', '.join(names[:3])} but no identity file"
+    problem = f"{data_dir} contains {', '.join(names[:3])} but no identity file"
     if _MEMBER_FILES.isdisjoint(names):
         return ForeignDirectory(
-            f"{problem}: it is no member's data folder (nothing was changed); give an empty --data-dir"
+            f"{problem}: it is not a member's data directory (nothing was changed); use an empty --data-dir"
         )
     return IdentityError(problem)
 

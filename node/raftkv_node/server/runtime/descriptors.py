@@ -1,6 +1,6 @@
 """Handles the file descriptor limit: raises it, logs rejected clients, and lets the Raft log wait for a descriptor.
 
-The engine reserves descriptors for the log, the backend and the peers (``room.rs``). They can still run out
+The engine reserves descriptors for the log, the backend and the peers (``descriptors.rs``). They can still run out
 temporarily, if the whole host has none left or the limit was lowered.
 """
 
@@ -102,10 +102,10 @@ class ConnectionLimitLog:
             if self._last_rejection_at is None:
                 self._rejected_before_shortage = self._rejected
                 self._logger.warn(
-                    "clients are turned away: too many connections",
+                    "rejecting new client connections: too few file descriptors",
                     connections=stats["connections"],
                     open_files_allowed=resource.getrlimit(resource.RLIMIT_NOFILE)[0],
-                    advice="allow the node more open files (ulimit -n, LimitNOFILE), or spread its clients",
+                    advice="raise the open file limit (ulimit -n, LimitNOFILE), or spread clients over members",
                 )
             self._rejected = stats["connections_rejected"]
             self._last_rejection_at = now
@@ -115,4 +115,6 @@ class ConnectionLimitLog:
             and stats["room_for_clients"]
         ):
             self._last_rejection_at = None
-            self._logger.info("clients are taken again", turned_away=self._rejected - self._rejected_before_shortage)
+            self._logger.info(
+                "accepting new client connections again", turned_away=self._rejected - self._rejected_before_shortage
+            )

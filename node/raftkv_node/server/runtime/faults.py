@@ -10,7 +10,7 @@ from google.protobuf.message import DecodeError
 
 from raftkv_node.store.errors import INTERNAL, EtcdError
 
-INTERNAL_FAULT = EtcdError(INTERNAL, "raftkv: this request met an error in the node; its log has more")
+INTERNAL_FAULT = EtcdError(INTERNAL, "raftkv: internal error while handling this request; see the member's log")
 REQUEST_FAULTS = (ArithmeticError, AttributeError, DecodeError, LookupError, TypeError, ValueError)
 """Exception types that indicate a bug in the handling of one request. Before a write is proposed, such a bug affects
 only its caller. It must not stop the node, because the client would retry the request on every other member. A broken

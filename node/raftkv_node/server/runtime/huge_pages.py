@@ -111,7 +111,7 @@ class HugePages:
                 if self.run_pass():
                     self._metrics.huge_page_bytes = huge_bytes(Path("/proc/self/smaps_rollup").read_text())
             except (Unsupported, OSError) as error:
-                self._logger.info("memory is not collapsed to huge pages", reason=str(error))
+                self._logger.info("huge pages are unavailable, using normal pages", reason=str(error))
                 return
 
     def run_pass(self) -> int:
@@ -152,8 +152,8 @@ class HugePages:
         """Returns True if the pass should continue with other regions after a collapse has failed with `error`.
 
         One region can fail because it was unmapped, is shared, is in use or is used in a way that forbids a collapse.
-        The pass ends if the system or the cgroup has no memory to spare. Raises `Unsupported` after `MAX_FAILURES` failures
-        without any success.
+        The pass ends if the system or the cgroup has no memory to spare. Raises `Unsupported` after `MAX_FAILURES`
+        failures without any success.
         """
         if error in _OUT_OF_MEMORY:
             return False

@@ -38,7 +38,7 @@ class Logger:
         self._outputs = [destination for destination in buffers if isinstance(destination, Output)]
         for output in self._outputs:
             output.drop_notice = lambda lines: self._line(
-                "warn", "log lines were dropped: nobody read them", {"lines": lines}
+                "warn", "log lines were dropped: the output was blocked", {"lines": lines}
             )
 
     @property

@@ -35,7 +35,7 @@ _LOG_FILES: list[Output] = []
 
 
 def _default_drop_notice(lines: int) -> str:
-    return f"{lines} lines were dropped: nobody read them"
+    return f"{lines} lines were dropped: the output was blocked"
 
 
 class Output(io.RawIOBase):

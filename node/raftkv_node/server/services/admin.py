@@ -49,7 +49,7 @@ from raftkv_node.store.errors import (
 )
 from raftkv_node.util.secret_files import read_token_bytes
 
-NO_TOKEN = EtcdError(UNAUTHENTICATED, "raftkv: the admin service asks for the bearer token of --admin-token-file")
+NO_TOKEN = EtcdError(UNAUTHENTICATED, "raftkv: the admin service requires the bearer token from --admin-token-file")
 
 
 MAX_ZONED_MEMBERS = 200
@@ -167,7 +167,7 @@ class AdminService(UnaryService):
 
     def _bootstrap(self, call: Call, request: admin_pb2.BootstrapRequest, _now: float) -> None:
         if request.settings.opened:
-            call.error(_failed_precondition("a cluster is opened by SetSettings, not by Bootstrap"))
+            call.error(_failed_precondition("Bootstrap cannot open a cluster to clients; use SetSettings"))
             return
         initial_configuration = b""
         if request.identity.member_id:
@@ -183,7 +183,7 @@ class AdminService(UnaryService):
         """Issues the node's identity once (M1). A repeat with the same content succeeds, and any other is rejected."""
         host = self._host
         if not host.config.operated:
-            call.error(_failed_precondition("this node was started by hand and has its identity from its flags"))
+            call.error(_failed_precondition("this member is standalone and derives its identity from its flags"))
             return
         try:
             issued = host.identity.issue(requested)
@@ -261,7 +261,9 @@ class AdminService(UnaryService):
     def _add_member(self, call: Call, request: admin_pb2.AddMemberRequest, now: float) -> None:
         identity = request.identity
         if not identity.member_id or not _is_url(identity.peer_url) or len(identity.disk_uuid) != 16:
-            call.error(EtcdError(INVALID_ARGUMENT, "raftkv: a member needs an id, a disk uuid and a peer URL"))
+            call.error(
+                EtcdError(INVALID_ARGUMENT, "raftkv: a member requires an ID, a 16-byte disk UUID and a valid peer URL")
+            )
             return
         member = self._require_leader(call)
         if member is None:
@@ -285,7 +287,7 @@ class AdminService(UnaryService):
             return
         desired = desired_settings(request.settings, member.configuration.settings)
         if desired.max_voters > 9 or (desired.max_voters and desired.max_voters % 2 == 0):
-            call.error(EtcdError(INVALID_ARGUMENT, "raftkv: max_voters is odd, 1 to 9"))
+            call.error(EtcdError(INVALID_ARGUMENT, "raftkv: max_voters must be an odd number from 1 to 9"))
             return
         try:
             LeaderPreference.parse(desired.leader_preference)
@@ -295,11 +297,11 @@ class AdminService(UnaryService):
         if len(desired.zones) > MAX_ZONED_MEMBERS or any(
             len(zone) > MAX_ZONE_CHARACTERS for zone in desired.zones.values()
         ):
-            text = f"raftkv: at most {MAX_ZONED_MEMBERS} members with zones of {MAX_ZONE_CHARACTERS} characters"
+            text = f"raftkv: zones allows at most {MAX_ZONED_MEMBERS} members and {MAX_ZONE_CHARACTERS} characters each"
             call.error(EtcdError(INVALID_ARGUMENT, text))
             return
         if settings(member.configuration.settings).opened and not desired.opened:
-            call.error(_failed_precondition("a cluster that is opened is never closed again"))
+            call.error(_failed_precondition("a cluster that is open to clients cannot be closed again"))
             return
         encoded = encode_settings(desired)
         index, committed = member.raft.committed_configuration
@@ -367,15 +369,15 @@ class AdminService(UnaryService):
         host = self._host
         identity = host.identity
         if not host.config.operated:
-            call.error(_failed_precondition("this node was started by hand; only an operated one is retired"))
+            call.error(_failed_precondition("this member is standalone; only operator-managed members can be retired"))
             return
         if (request.cluster_id, request.member_id, request.disk_uuid) != (
             identity.cluster_id, identity.member_id, identity.disk_uuid,
         ):  # fmt: skip
             call.error(
                 _failed_precondition(
-                    f"this is member {identity.member_id:x} of cluster {identity.cluster_id:x} "
-                    f"on disk {identity.disk_uuid.hex()}"
+                    f"the request names another member: this is member {identity.member_id:x} "
+                    f"of cluster {identity.cluster_id:x} on disk {identity.disk_uuid.hex()}"
                 )
             )
             return

@@ -42,7 +42,7 @@ MEMBERS_MANAGED_BY_OPERATOR = EtcdError(
 """Each kind of change has one owner (M7). A member that the operator did not issue would have no disk, pod or
 number."""
 URLS_MANAGED_BY_OPERATOR = EtcdError(
-    FAILED_PRECONDITION, "raftkv: the operator gives this cluster's members their addresses"
+    FAILED_PRECONDITION, "raftkv: the operator manages the URLs of this cluster's members"
 )
 
 

@@ -181,7 +181,7 @@ class CorruptionChecks:
             response = rpc_pb2.HashKVResponse.FromString(result)
             round_.hashes[member] = Hash(response.hash, response.compact_revision)
         else:
-            self._logger.debug("no hash of a member", member=shown(member), reason=result.message)
+            self._logger.debug("a member did not return its hash", member=shown(member), reason=result.message)
         if not round_.awaited:
             self._busy, self._round = False, None
             round_.evaluate(round_)
@@ -196,7 +196,7 @@ class CorruptionChecks:
         if comparison.compared == len(round_.members) and reportable:
             self._compared_at_compaction = max(member_hash.compacted for member_hash in round_.hashes.values())
         self._logger.info(
-            "members' data are compared",
+            "compared the data of the members",
             revision=round_.revision,
             members=comparison.compared,
             differing=len(comparison.differing),
@@ -208,11 +208,11 @@ class CorruptionChecks:
         """Logs that the data of `member_id` differs, and proposes a CORRUPT alarm unless it is already active."""
         member = self._member
         self._logger.error(
-            "data of members differ",
+            "members hold different data",
             member=shown(member_id) if member_id else "unknown: there is no majority",
             revision=round_.revision,
             hashes=",".join(f"{other:x}={hashed.value}" for other, hashed in sorted(round_.hashes.items())),
-            repair="remove this member and add it anew, then: etcdctl alarm disarm",
+            repair="remove the differing member, add it again, then run: etcdctl alarm disarm",
         )
         if (rpc_pb2.CORRUPT, member_id) in member.store.alarms.raised:
             return
@@ -242,11 +242,11 @@ class CorruptionChecks:
         if self._own_id in comparison.differing:
             raise Refused(
                 Refusal.CORRUPT,
-                f"the data of this member differ from the others' at revision {round_.revision}",
+                f"this member's data differs from the majority's at revision {round_.revision}",
                 remedy="replace this member",
             )
         self.may_serve = True
-        self._logger.info("data are compared before clients are served", members=comparison.compared)
+        self._logger.info("the initial corruption check has passed", members=comparison.compared)
 
     # -- serving hash requests -----------------------------------------------------------------------------------------
 

@@ -177,7 +177,7 @@ class MaintenanceService(MemberService):
         """
         store = self._member.store
         self._logger.info(
-            "nothing to defragment: free pages are used again",
+            "nothing to defragment: the database reuses its free pages",
             file_bytes=store.db_size_bytes,
             in_use_bytes=store.db_size_in_use_bytes,
         )

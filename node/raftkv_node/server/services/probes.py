@@ -44,7 +44,7 @@ def render_metrics(registry: CollectorRegistry) -> HttpReply:
             return HttpReply(200, CONTENT_TYPE_LATEST, generate_latest(registry))
         except RuntimeError as error:
             reason = str(error)
-    return HttpReply(500, "text/plain; charset=utf-8", f"the figures cannot be read: {reason}\n".encode())
+    return HttpReply(500, "text/plain; charset=utf-8", f"cannot collect the metrics: {reason}\n".encode())
 
 
 def _write_alarms(member: Member) -> set[str]:
@@ -141,7 +141,7 @@ class Probes:
         if check == "data_corruption":
             return "alarm activated: CORRUPT" if member is not None and member.alarms.corrupt else ""
         if member is None:
-            return "the node waits for its identity"
+            return "the member is waiting for its identity"
         if check == "linearizable_read":
             if not member.opened:
                 return "the cluster is not open to clients yet"

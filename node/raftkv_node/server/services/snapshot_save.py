@@ -50,7 +50,7 @@ RESERVE_BYTES: Final = 256 << 20
 STALL_SECONDS: Final = 30.0
 """A client that reads nothing for this long is disconnected if another client was rejected for lack of a slot."""
 TOO_MANY_SNAPSHOTS: Final = EtcdError(
-    RESOURCE_EXHAUSTED, f"raftkv: {MAX_SNAPSHOTS} snapshots of this member are being saved already"
+    RESOURCE_EXHAUSTED, f"raftkv: this member is already sending {MAX_SNAPSHOTS} snapshots; retry later"
 )
 
 Poll = Callable[[], bytes | EtcdError | None]
@@ -123,7 +123,7 @@ class SnapshotService:
                 if queued >= STREAM_QUEUE_HIGH_BYTES and not stream.was_drained:
                     yield partial(self._wait_for_client, stream)
             self._logger.info(
-                "snapshot was saved by a client", bytes=size, index=index, seconds=round(monotonic() - started_at, 3)
+                "sent a snapshot to a client", bytes=size, index=index, seconds=round(monotonic() - started_at, 3)
             )
             return b""
         finally:
@@ -195,7 +195,7 @@ class SnapshotService:
             except EtcdError as error:
                 result = error
             except OSError as error:
-                result = EtcdError(UNAVAILABLE, f"raftkv: the snapshot cannot be made: {error}")
+                result = EtcdError(UNAVAILABLE, f"raftkv: cannot create the snapshot: {error}")
             self._workers.done.append(partial(resume, result))
 
         try:
@@ -245,7 +245,7 @@ class _Builder:
         if free < needed_bytes:
             raise EtcdError(
                 RESOURCE_EXHAUSTED,
-                f"raftkv: a snapshot needs {needed_bytes} bytes on the member's disk, {free} are free",
+                f"raftkv: a snapshot needs {needed_bytes} bytes on the member's disk, but only {free} are free",
             )
         command = [sys.executable, "-m", BUILDER_MODULE, str(self._backend), str(self.path)]
         self._process = subprocess.Popen(
@@ -261,8 +261,8 @@ class _Builder:
         assert self._process is not None and self._process.stderr is not None
         stderr = self._process.stderr.read().decode(errors="replace").strip()
         if self._process.returncode:
-            reason = stderr.splitlines()[-1] if stderr else f"its process ended with {self._process.returncode}"
-            raise EtcdError(UNAVAILABLE, f"raftkv: the snapshot could not be made: {reason}")
+            reason = stderr.splitlines()[-1] if stderr else f"its process exited with code {self._process.returncode}"
+            raise EtcdError(UNAVAILABLE, f"raftkv: cannot create the snapshot: {reason}")
         self.size = self.path.stat().st_size
         return b""
 

@@ -31,7 +31,7 @@ MAX_SNAPSHOTS: Final = 2
 IDLE_SECONDS: Final = 30.0
 
 SNAPSHOT_NOT_OPEN: Final = EtcdError(
-    FAILED_PRECONDITION, "raftkv: this snapshot is not read here any more; begin a new one"
+    FAILED_PRECONDITION, "raftkv: this snapshot is no longer open on this member; start a new one"
 )
 
 
@@ -87,7 +87,7 @@ class AdminReads:
             try:
                 callback = work()
             except Exception as error:
-                failure = EtcdError(UNAVAILABLE, f"raftkv: it cannot be read now: {error}")
+                failure = EtcdError(UNAVAILABLE, f"raftkv: cannot read the log or snapshot: {error}")
                 self._workers.done.append(lambda: finish(lambda: call.error(failure)))
             else:
                 self._workers.done.append(lambda: finish(callback))
@@ -152,7 +152,9 @@ class AdminReads:
                 fill(response, request, store, self._log, watched, self._workers.pause)
                 callback = partial(call.ok, response.SerializeToString())
             except Exception as error:
-                callback = partial(call.error, EtcdError(UNAVAILABLE, f"raftkv: it cannot be read now: {error}"))
+                callback = partial(
+                    call.error, EtcdError(UNAVAILABLE, f"raftkv: cannot compute the usage statistics: {error}")
+                )
             self._workers.done.append(partial(finish, callback))
 
         self._scanning = True
@@ -190,7 +192,7 @@ class AdminReads:
 
         def failed(reason: str) -> None:
             self._opening -= 1
-            call.error(EtcdError(UNAVAILABLE, f"raftkv: the store cannot be read now: {reason}"))
+            call.error(EtcdError(UNAVAILABLE, f"raftkv: cannot open a snapshot of the store: {reason}"))
 
         def run() -> None:
             try:

@@ -6,7 +6,7 @@ Then, on the event loop thread, the Raft core replaces its log (`Raft.restore`) 
 log. When the marker is durable, the store switches to the new backend in one step. The acknowledgement is not sent
 before the marker is durable. `store.install` describes the order of the steps on disk.
 
-Only one snapshot is received at a time. A chunk of a newer transfer cancels the current one. Chunks of an older
+Only one received a snapshot at a time. A chunk of a newer transfer cancels the current one. Chunks of an older
 transfer are ignored.
 """
 
@@ -104,7 +104,7 @@ class SnapshotReceiver:
         self._jobs: deque[Callable[[], Callable[[], None]]] = deque()
         self._busy = False
         self.preparing = False
-        """Whether a complete snapshot is being synced and opened. No other snapshot is received during that time."""
+        """Whether a complete snapshot is being synced and opened. No other received a snapshot during that time."""
         self.prepared: Prepared | None = None
         """The snapshot that the Raft core has accepted, until the store has switched to it."""
         self.renaming = False
@@ -122,7 +122,7 @@ class SnapshotReceiver:
         """Validates and queues a snapshot chunk that the Raft core has accepted."""
         self._now = now
         if len(message.context) != CHUNK_CONTEXT.size or len(message.data) > CHUNK_BYTES:
-            self._logger.warn("a piece of a snapshot makes no sense", sender=member(message.sender))
+            self._logger.warn("dropped a malformed snapshot chunk", sender=member(message.sender))
             return
         offset, checksum, last = CHUNK_CONTEXT.unpack(message.context)
         incoming = self._incoming
@@ -142,7 +142,9 @@ class SnapshotReceiver:
             self._raft.answer_snapshot(message, ACK_CONTEXT.pack(incoming.written))
             return
         if checksum != crc32c(message.data):
-            self._logger.warn("a piece of a snapshot is damaged", sender=member(message.sender), offset=offset)
+            self._logger.warn(
+                "dropped a snapshot chunk with a wrong checksum", sender=member(message.sender), offset=offset
+            )
             return
         if incoming.queued_bytes + len(message.data) > QUEUE_BYTES:
             return
@@ -155,7 +157,9 @@ class SnapshotReceiver:
 
     def _start(self, message: Message, now: float) -> IncomingTransfer:
         if self._incoming is not None:
-            self._logger.info("snapshot is superseded", sender=member(self._incoming.first.sender))
+            self._logger.info(
+                "a newer snapshot transfer replaces the current one", sender=member(self._incoming.first.sender)
+            )
             self._cancel(self._incoming)
         self._incoming = incoming = IncomingTransfer(message, now)
         self._metrics.snapshots.receiving[message.sender] = 1
@@ -232,7 +236,7 @@ class SnapshotReceiver:
             return
         self._cancel(incoming)
         self._metrics.snapshots.count(self._metrics.snapshots.receive_failures, message.sender)
-        self._logger.error("snapshot cannot be taken", sender=member(message.sender), reason=reason)
+        self._logger.error("failed to receive a snapshot", sender=member(message.sender), reason=reason)
         self._raft.answer_snapshot(message, ACK_CONTEXT.pack(0), reject=True)
 
     def _written(self, incoming: IncomingTransfer, message: Message) -> None:
@@ -250,7 +254,7 @@ class SnapshotReceiver:
         sink = incoming.sink
         assert sink is not None
         if not sink.complete:
-            self._failed(incoming, message, "the snapshot ends before its end")
+            self._failed(incoming, message, "the snapshot is truncated")
             return
         self._started_at = incoming.started_at
         self._incoming = None
@@ -260,7 +264,7 @@ class SnapshotReceiver:
         snapshots.receiving.clear()
         snapshots.count(snapshots.received, message.sender)
         snapshots.observe(snapshots.receive_seconds, message.sender, self._now - incoming.started_at)
-        self._logger.info("snapshot is received", sender=member(message.sender), index=message.index, bytes=sink.bytes)
+        self._logger.info("received a snapshot", sender=member(message.sender), index=message.index, bytes=sink.bytes)
 
         def prepare() -> Callable[[], None]:
             try:
@@ -285,7 +289,7 @@ class SnapshotReceiver:
             self.prepared = prepared
             return
         self._metrics.snapshots.installing = 0
-        self._logger.info("snapshot is not needed any more", index=prepared.snapshot.index)
+        self._logger.info("discarded a snapshot that is no longer needed", index=prepared.snapshot.index)
 
         def discard() -> Callable[[], None]:
             self._storage.discard(prepared.store)

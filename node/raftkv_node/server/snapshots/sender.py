@@ -35,8 +35,8 @@ MAX_TRANSFERS = 16
 STALL_SECONDS = 30.0
 BASE_TIMEOUT_SECONDS = 600.0
 SLOWEST_BYTES_PER_SECOND = 1 << 20
-"""A transfer may take `BASE_TIMEOUT_SECONDS` plus the time that its size needs at this rate. A distant member, or one with a
-slow disk, must still be able to receive a large backend."""
+"""A transfer may take `BASE_TIMEOUT_SECONDS` plus the time that its size needs at this rate. A distant member, or one
+with a slow disk, must still be able to receive a large backend."""
 RESEND_SECONDS = 0.5
 RESEND_MAXIMUM_SECONDS = 5.0
 RETRY_SECONDS = 1.0
@@ -189,7 +189,7 @@ class SnapshotSender:
         delay = min(RETRY_SECONDS * 2 ** min(failures - 1, 16), RETRY_MAXIMUM_SECONDS)
         self._failures[peer] = (failures, now + delay)
         self._metrics.snapshots.count(self._metrics.snapshots.send_failures, peer)
-        self._logger.warn("snapshot was not sent", to=member(peer), reason=reason)
+        self._logger.warn("failed to send a snapshot", to=member(peer), reason=reason)
         self._raft.snapshot_failed(peer)
 
     def abandon(self) -> None:
@@ -265,7 +265,7 @@ class SnapshotSender:
             return
         if message.reject:
             self._close(transfer.peer)
-            self._failed(transfer.peer, now, "the member cannot use it any more")
+            self._failed(transfer.peer, now, "the receiver rejected the transfer")
             return
         (acknowledged,) = ACK_CONTEXT.unpack(message.context)
         if acknowledged <= transfer.acknowledged_bytes:
@@ -288,10 +288,10 @@ class SnapshotSender:
                 self._finish(transfer, now)
             elif now - transfer.started_at >= transfer_timeout_seconds(transfer.source.size_bytes):
                 self._close(peer)
-                self._failed(peer, now, "too slow")
+                self._failed(peer, now, "the transfer exceeded its time limit")
             elif now - transfer.progressed_at >= STALL_SECONDS:
                 self._close(peer)
-                self._failed(peer, now, "the member takes no more of it")
+                self._failed(peer, now, "the receiver stopped acknowledging chunks")
             else:
                 if now >= transfer.resend_at:
                     self._resend(transfer, now)
@@ -314,7 +314,9 @@ class SnapshotSender:
         self._close(transfer.peer)
         if not self._raft.is_leader:
             self._logger.info(
-                "snapshot is not sent on: another leads", to=member(transfer.peer), bytes=transfer.acknowledged_bytes
+                "cancelled a snapshot transfer: no longer the leader",
+                to=member(transfer.peer),
+                bytes=transfer.acknowledged_bytes,
             )
             return
         self._failures.pop(transfer.peer, None)

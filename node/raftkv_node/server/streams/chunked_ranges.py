@@ -35,7 +35,7 @@ MAX_CHUNKED_RESPONSES = 64
 """Maximum number of responses that are sent in parts concurrently. The others wait."""
 MAX_WAITING = 10_000
 """Maximum number of responses that wait to be sent in parts. Further ones are rejected."""
-TOO_LARGE = EtcdError(RESOURCE_EXHAUSTED, "raftkv: the answer is larger than a gRPC message can be, ask with a limit")
+TOO_LARGE = EtcdError(RESOURCE_EXHAUSTED, "raftkv: the response exceeds the maximum gRPC message size; set a limit")
 
 
 class ResponseTransport(StreamTransport, Protocol):

@@ -23,7 +23,8 @@ from raftkv_node.store.errors import MALFORMED_REQUEST, REQUEST_CANCELED, RESOUR
 MAX_WAITING_CALLS: Final = 10_000
 """Number of calls in progress at which new calls that may block are rejected."""
 TOO_MANY_WAITING: Final = EtcdError(
-    RESOURCE_EXHAUSTED, f"raftkv: {MAX_WAITING_CALLS} calls wait for locks and elections on this member already"
+    RESOURCE_EXHAUSTED,
+    f"raftkv: this member already has {MAX_WAITING_CALLS} waiting lock and election calls; retry later",
 )
 
 T = TypeVar("T")

@@ -97,7 +97,9 @@ class PortCertificates:
             (self._settings.ca_file, self.tls.authorities_validity, renewed.authorities_validity),
         ):
             if old is not None and new is not None and _is_valid_now(old) and not _is_valid_now(new):
-                raise ValueError(f"what {file} holds is valid from {_format_time(new[0])} until {_format_time(new[1])}")
+                raise ValueError(
+                    f"the certificate in {file} is only valid from {_format_time(new[0])} until {_format_time(new[1])}"
+                )
         if self.tls.renew(renewed):
             until = {f"{kind}_until": _format_time(at) for kind, at in self.expirations()}
             logger.info("renewed certificates are in use", port=self.port, **until)
@@ -107,12 +109,13 @@ class PortCertificates:
             self._unusable_since = now
         if now - self._unusable_since >= GRACE_SECONDS and reason != self._logged_reason:
             self._logged_reason = reason
-            logger.warn("renewed certificates cannot be used: the old ones stay", port=self.port, reason=reason)
+            logger.warn("cannot use the renewed certificates, keeping the old ones", port=self.port, reason=reason)
 
     def _log_expired(self, logger: Logger) -> None:
         expired = {(kind, until) for kind, until in self.expirations() if until < time()}
         for kind, until in sorted(expired - self._logged_expired):
-            logger.error(f"the {kind} has expired: renew its file", port=self.port, until=_format_time(until))
+            subject = "CA certificate" if kind == "authority" else kind
+            logger.error(f"the {subject} has expired: renew its file", port=self.port, until=_format_time(until))
         self._logged_expired = expired
 
 

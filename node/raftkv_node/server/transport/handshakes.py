@@ -15,7 +15,7 @@ MAX_LINES_PER_MINUTE: Final = 20
 EVENTS: Final = {
     "client": "rejected connection on client endpoint",
     "peer": "rejected connection on peer endpoint",
-    "link": "no TLS connection to a peer",
+    "link": "TLS handshake with a peer failed",
 }
 REMEDIES: Final = {
     "remote error": "the other side refused this member's certificate or TLS settings; its log has the cause",
@@ -67,7 +67,9 @@ class HandshakeLog:
         """Logs the handshakes that have failed since the last call."""
         if now >= self._window_ends_at:
             if self._suppressed:
-                self._logger.warn("more connections failed at TLS in the last minute", times=self._suppressed)
+                self._logger.warn(
+                    "more TLS handshakes failed in the last minute than were logged", times=self._suppressed
+                )
             self._logged.clear()
             self._suppressed = 0
             self._window_ends_at = now + MINUTE_SECONDS

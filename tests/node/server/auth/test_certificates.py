@@ -110,7 +110,7 @@ def test_files_that_stay_unfit_are_told_once_and_taken_when_they_fit(
         port.check(GRACE_SECONDS / 5)
     assert port.until == before
     (line,) = port.log.getvalue().splitlines()
-    assert "renewed certificates cannot be used: the old ones stay" in line and reason in line
+    assert "cannot use the renewed certificates, keeping the old ones" in line and reason in line
     swap(folder, authority.pair("two", (-1, 30)))
     port.check()
     assert port.until > before
@@ -125,7 +125,7 @@ def test_what_holds_is_not_replaced_by_what_does_not(
     for _ in range(3):
         port.check(GRACE_SECONDS)
     assert port.until == before
-    assert f"what {folder / 'tls.crt'} holds is valid from" in port.log.getvalue()
+    assert f"the certificate in {folder / 'tls.crt'} is only valid from" in port.log.getvalue()
 
 
 def test_an_expired_certificate_is_told_and_replaced(folder: Path, authority: Authority) -> None:
@@ -184,4 +184,4 @@ def test_refused_handshakes_are_a_few_lines_a_minute() -> None:
     assert log.getvalue().count("\n") == MAX_LINES_PER_MINUTE
     engine.failures, engine.others = [], 0
     lines.check(MINUTE_SECONDS + 1)
-    assert "more connections failed at TLS in the last minute times=" in log.getvalue().splitlines()[-1]
+    assert "more TLS handshakes failed in the last minute than were logged times=" in log.getvalue().splitlines()[-1]

@@ -202,13 +202,13 @@ def test_keys_that_cannot_be_used_are_told_with_their_reason(tmp_path: Path) -> 
     (tmp_path / "empty").touch()
     for method, files, said in (
         ("RS256", {"priv-key": str(tmp_path / "none")}, "none cannot be read: No such file or directory"),
-        ("RS256", {"priv-key": hs["priv-key"]}, "key.HS256 holds no private key"),
-        ("RS256", {"pub-key": hs["priv-key"]}, "key.HS256 holds neither a public key nor a certificate"),
-        ("RS256", {"priv-key": es["priv-key"]}, "key.ES256 is no RSA key, as RS256 wants it"),
-        ("PS256", {"pub-key": ed["pub-key"]}, "key.EdDSA.pub is no RSA key"),
-        ("ES384", es, "key.ES256 is of the curve secp256r1, and ES384 wants secp384r1"),
+        ("RS256", {"priv-key": hs["priv-key"]}, "key.HS256 contains no PEM private key"),
+        ("RS256", {"pub-key": hs["priv-key"]}, "key.HS256 contains no PEM public key or certificate"),
+        ("RS256", {"priv-key": es["priv-key"]}, "key.ES256 is not an RSA key, which RS256 requires"),
+        ("PS256", {"pub-key": ed["pub-key"]}, "key.EdDSA.pub is not an RSA key"),
+        ("ES384", es, "key.ES256 uses the curve secp256r1, but ES384 requires secp384r1"),
         ("RS256", {**rs, "pub-key": foreign["pub-key"]}, "foreign.RS256.pub is not the public key of"),
-        ("HS256", {"priv-key": rs["priv-key"]}, "key.RS256 holds a key of a pair, and HS256 wants a secret"),
+        ("HS256", {"priv-key": rs["priv-key"]}, "key.RS256 contains an asymmetric key, but HS256 requires a shared"),
         ("HS256", {"priv-key": str(tmp_path / "empty")}, "empty is empty"),
     ):
         with pytest.raises(ValueError, match=said):

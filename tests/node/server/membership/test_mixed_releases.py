@@ -21,9 +21,9 @@ from raftkv_node.server.membership.feature_levels import FeatureLevels
 FeatureLevels.tick = FeatureLevels.look = lambda self, now: None
 from raftkv_node.adr import feature_level
 feature_level.read_feature_level = lambda data_dir: 0
-from raftkv_node.server.runtime import level_note, newer
-newer.check_configuration = lambda encoded: None
-level_note.LevelNote.raised = lambda note, level: None
+from raftkv_node.server.datadir import feature_level as level_file, newer_data
+newer_data.check_configuration = lambda encoded: None
+level_file.FeatureLevelFile.raised = lambda note, level: None
 from raftkv_node.server.peers import hello
 hello.with_fragment = lambda url, runs: url
 from raftkv_node.server import member

@@ -62,7 +62,7 @@ def test_m15_a_loss_that_was_proven_is_proven_at_each_later_start(node: NodeProc
     manifest(node, boot_id="another boot")
     refused(node, EXIT_PROVEN_LOST, "was rebooted")
     manifest(node, boot_id=same)
-    refused(node, EXIT_PROVEN_LOST, "proven lost", "stays so", "was rebooted")
+    refused(node, EXIT_PROVEN_LOST, "proven lost", "an earlier start", "was rebooted")
     ring_file(node).unlink()
     refused(node, EXIT_PROVEN_LOST, "proven lost")
     note = node.data_dir / "proven-lost.json"

@@ -75,8 +75,8 @@ def test_clients_take_nothing_that_log_and_peers_need(members: Cluster) -> None:
     for one in members.members[:2]:
         wait_until("a member that serves again", one.healthy)
         assert one.metric(TURNED_AWAY) > 0
-        wait_until("the end of the shortage in the log", lambda one=one: "taken again" in one.log_text())  # type: ignore[misc]
-        assert one.log_text().count("clients are turned away") == 1, "once, not for each of them"
+        wait_until("the end of the shortage in the log", lambda one=one: "client connections again" in one.log_text())  # type: ignore[misc]
+        assert one.log_text().count("rejecting new client connections") == 1, "once, not for each of them"
     put(first)
     for one in members.members:
         assert one.stop() == 0

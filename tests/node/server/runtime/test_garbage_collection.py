@@ -8,16 +8,16 @@ import sys
 # In a process of its own: it sets the collector for good.
 _RENEWALS = """
 import gc
-from raftkv_node.server.runtime.garbage_collection import FREEZE_SECONDS, Collecting
+from raftkv_node.server.runtime.garbage_collection import FREEZE_SECONDS, GarbageCollection
 
 table, keys = {}, [b"%d" % number for number in range(100_000)]
-collecting, most = Collecting(0.0), 0
+collecting, most = GarbageCollection(0.0), 0
 for turn in range(3):
     for number, key in enumerate(keys):
         revision = turn * len(keys) + number + 1
         table[key] = (revision, turn)
         if not number % 100:
-            collecting.look(revision / 20_000)
+            collecting.tick(revision / 20_000)
     if not turn:
         gc.freeze()
     most = max(most, len(gc.get_objects(0)) + len(gc.get_objects(1)))

@@ -46,14 +46,14 @@ def resident_mib():
 
 heap.keep_free_blocks()
 held = [b"x" * (1 << 20) for _ in range(24)]
-trimming = heap.Trimming(0.0)
+trimming = heap.HeapTrimmer(0.0)
 del held
 began = time.process_time()
-while time.process_time() - began < 2 * heap.BUSY_PROCESSORS * heap.LOOK_SECONDS:
+while time.process_time() - began < 2 * heap.BUSY_CPUS * heap.CHECK_INTERVAL_SECONDS:
     pass
-trimming.look(heap.LOOK_SECONDS)
+trimming.tick(heap.CHECK_INTERVAL_SECONDS)
 busy = resident_mib()
-trimming.look(2 * heap.LOOK_SECONDS)
+trimming.tick(2 * heap.CHECK_INTERVAL_SECONDS)
 print(busy - resident_mib())
 """
 

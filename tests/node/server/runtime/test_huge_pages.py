@@ -235,7 +235,7 @@ def test_where_the_kernel_refuses_it_is_given_up_and_told(
     monkeypatch.setattr(huge_pages, "INTERVAL_SECONDS", 0.0)
     pages._logger = Logger("info", "json")
     pages._run()  # returns
-    assert "memory is not collapsed to huge pages" in "".join(capfd.readouterr())
+    assert "huge pages are unavailable" in "".join(capfd.readouterr())
 
 
 def test_some_that_are_refused_end_nothing(

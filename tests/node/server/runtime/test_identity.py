@@ -61,7 +61,7 @@ def test_an_empty_folder_is_formatted_once(tmp_path: Path) -> None:
 
 def test_a_folder_with_content_but_no_identity_is_left_alone(tmp_path: Path) -> None:
     (tmp_path / "manifest").write_bytes(b"x")
-    with pytest.raises(IdentityError, match="holds manifest but no identity"):
+    with pytest.raises(IdentityError, match="contains manifest but no identity"):
         load_or_format(tmp_path, 1, "one")
     assert not (tmp_path / FILE_NAME).exists()
 
@@ -93,14 +93,14 @@ def test_the_same_identity_is_accepted_again_and_no_other() -> None:
         replace(ISSUED, founding=b""),
         replace(ISSUED, peer_url="http://elsewhere:2380"),
     ):
-        with pytest.raises(IdentityError, match="already is member a2"):
+        with pytest.raises(IdentityError, match="is already member a2"):
             issued.issue(other)
 
 
 def test_an_identity_for_another_disk_or_number_is_refused() -> None:
     """M1: Bootstrap and Join name the target's disk and number."""
     empty = Identity(disk_uuid=DISK, number=2)
-    with pytest.raises(IdentityError, match="this disk is"):
+    with pytest.raises(IdentityError, match="disk UUID is"):
         empty.issue(replace(ISSUED, disk_uuid=bytes(16)))
     with pytest.raises(IdentityError, match="number 2, not 3"):
         empty.issue(replace(ISSUED, number=3))

@@ -25,7 +25,7 @@ def test_the_levels_of_etcd_are_accepted(argument, level):
 
 def test_each_destination_gets_each_line_once(tmp_path, capsys, monkeypatch):
     files = []
-    monkeypatch.setattr("raftkv_node.server.runtime.log_outputs.settle_at_exit", files.append)
+    monkeypatch.setattr("raftkv_node.server.runtime.log_outputs.drain_at_exit", files.append)
     path = tmp_path / "etcd.log"
     path.write_text("earlier\n")
     logger = open_logger(parse(f"--log-outputs=stdout,default,systemd/journal,{path}", "--log-format=json"))

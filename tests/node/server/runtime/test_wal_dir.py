@@ -72,7 +72,7 @@ def test_it_does_not_hide_a_data_directory_of_etcd(tmp_path):
     (tmp_path / "wal").mkdir()
     (tmp_path / "wal" / "0-0.wal").touch()
     config = Settings([f"--data-dir={tmp_path}", f"--wal-dir={tmp_path}/wal"], {}).checked()
-    with pytest.raises(ForeignDirectory, match="etcd's data folder"):
+    with pytest.raises(ForeignDirectory, match="etcd data directory"):
         load_or_format(tmp_path, 0, "a", wal_dir.configured_entries(config))
 
 

@@ -94,7 +94,7 @@ def test_the_leader_finds_the_member_whose_data_differ(tmp_path: Path) -> None:
             assert list(status.errors) == [f"memberID:{number} alarm:CORRUPT "]
             assert one.get("/health") == (503, '{"health":"false","reason":"ALARM CORRUPT"}')
             assert f'raftkv_alarm{{Alarm="CORRUPT",Member="{number:x}"}} 1.0' in one.get("/metrics")[1]
-        assert "data of members differ" in three.leader().log_text()
+        assert "members hold different data" in three.leader().log_text()
 
 
 def test_a_compaction_is_followed_by_a_comparison(tmp_path: Path) -> None:
@@ -116,7 +116,7 @@ def test_a_member_whose_data_differ_serves_nobody_when_it_checks_first(tmp_path:
         bad = with_wrong_value(three)
         bad.start()
         assert bad.wait() == 67
-        assert "the data of this member differ from the others' at revision 2" in bad.log_text()
+        assert "this member's data differs from the majority's at revision 2" in bad.log_text()
         rot(bad, b"wrong", b"right")
         bad.start()
         wait_until("healthy", bad.healthy)

@@ -20,8 +20,8 @@ def test_a_node_that_waits_for_its_identity_is_not_called_corrupt() -> None:
         503,
         "[+]data_corruption ok\n"
         "[+]serializable_read ok\n"
-        "[-]linearizable_read failed: the node waits for its identity\n"
-        "[-]non_learner failed: the node waits for its identity\n",
+        "[-]linearizable_read failed: the member is waiting for its identity\n"
+        "[-]non_learner failed: the member is waiting for its identity\n",
     )
     assert asked(waiting, "/readyz/data_corruption")[0] == 200
     assert asked(waiting, "/readyz?exclude=linearizable_read")[0] == 503, "it serves nobody"

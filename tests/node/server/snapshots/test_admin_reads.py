@@ -72,5 +72,5 @@ def _reads_a_snapshot(admin: admin_pb2_grpc.AdminStub, folder: Path) -> None:
     store = Store.open(folder, start_thread=False)
     assert (store.revision, store.keys_total, store.applied_index) == (13, 12, piece.index)
     store.close(commit=False)
-    with pytest.raises(grpc.RpcError, match="begin a new one"):
+    with pytest.raises(grpc.RpcError, match="start a new one"):
         admin.ReadSnapshot(ReadSnapshot(number=piece.number, offset=7))
