@@ -53,7 +53,7 @@ COMPILED = (
     "server/peers/admission",
     "server/peers/links",
     "server/runtime/responses",
-    "server/metrics/collector",
+    "server/metrics/counters",
     "server/services/kv",
     "server/streams/watches",
     "store/apply/compare_and_put",

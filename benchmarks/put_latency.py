@@ -15,7 +15,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from raftkv_node.bench import workloads
-from raftkv_node.server.metrics.collector import STAGES
+from raftkv_node.server.metrics.counters import STAGES
 
 from benchmarks.clusters import Member, RaftKVCluster, end_as_interrupted
 from benchmarks.load_generator import run_plan

@@ -27,7 +27,7 @@ from raftkv_node.server.consensus.replica import EntriesUnavailable, Replica
 from raftkv_node.server.datadir import identity as identities
 from raftkv_node.server.datadir.identity import Identity
 from raftkv_node.server.member.member import Member
-from raftkv_node.server.metrics.collector import Metrics
+from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.node.node import READ_BUDGET_SECONDS
 from raftkv_node.server.peers.hello import Hello
 from raftkv_node.server.runtime.log import Logger

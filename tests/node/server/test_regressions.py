@@ -22,7 +22,7 @@ from raftkv_node.raft import FetchRequest, Raft
 from raftkv_node.server.consensus.replica import Replica
 from raftkv_node.server.datadir.identity import IdentityError, load_or_format
 from raftkv_node.server.lifecycle import EXIT_FAILED
-from raftkv_node.server.metrics.collector import Metrics
+from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.peers.generations import PeerGenerations
 from raftkv_node.server.runtime.faults import INTERNAL_FAULT, RequestFault
 from raftkv_node.server.runtime.log import Logger

@@ -24,7 +24,7 @@ from raftkv_node.api.http import (
     render_probe,
     render_version,
 )
-from raftkv_node.server.metrics.collector import Histogram
+from raftkv_node.server.metrics.counters import Histogram
 from raftkv_node.server.peers.resolver import make_resolver, parse_hosts
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.services.probes import METRICS_ATTEMPTS, render_metrics

@@ -6,7 +6,7 @@ import io
 from collections.abc import Sequence
 
 from raftkv_node import _engine
-from raftkv_node.server.metrics.collector import Metrics
+from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.peers.generations import GenerationReport
 from raftkv_node.server.peers.hello import Hello, HelloKind
 from raftkv_node.server.peers.links import FrameKind, Peers, PeerTls, members_frame

@@ -17,7 +17,7 @@ from raftkv_node.pb import admin_pb2, rpc_pb2
 from raftkv_node.server.datadir.identity import load_or_format
 from raftkv_node.server.lifecycle import identity_of
 from raftkv_node.server.member.member import Member
-from raftkv_node.server.metrics.collector import Metrics
+from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.runtime.responses import Responses
 from raftkv_node.server.runtime.workers import Workers

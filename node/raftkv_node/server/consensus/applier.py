@@ -13,7 +13,7 @@ from raftkv_node.raft.types import CONFIG
 from raftkv_node.server.consensus.prefetch import MAX_PREFETCH_ENTRIES, Prefetcher
 from raftkv_node.server.consensus.replica import Replica
 from raftkv_node.server.consensus.writes import NO_CALL, Proposal, Writes
-from raftkv_node.server.metrics.collector import Metrics
+from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.runtime.responses import Responses
 from raftkv_node.store import commands
 from raftkv_node.store.apply.state_machine import Result

@@ -31,7 +31,7 @@ from raftkv_node.raft import (
 )
 from raftkv_node.raft import HardState as RaftHardState
 from raftkv_node.raft.messages import APPEND, APPEND_RESPONSE, VOTE_RESPONSE
-from raftkv_node.server.metrics.collector import Metrics
+from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.runtime.descriptors import NONE_LEFT
 from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.store.store import Store

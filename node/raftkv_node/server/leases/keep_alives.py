@@ -20,7 +20,7 @@ from raftkv_node.api.errors import NO_LEADER, NOT_LEADER, TIMEOUT
 from raftkv_node.api.methods import Method
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.leases.lessor import Lessor
-from raftkv_node.server.metrics.collector import Metrics
+from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.runtime.calls import Call
 from raftkv_node.store.auth.checks import permissions_of, require_lease_write, user_of
 from raftkv_node.store.encoding import varint

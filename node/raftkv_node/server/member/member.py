@@ -63,7 +63,7 @@ from raftkv_node.server.membership.leader_transfers import LeaderTransfers
 from raftkv_node.server.membership.members import peer_url, peer_urls, role_settings, settings
 from raftkv_node.server.membership.roles import desired_voter_count
 from raftkv_node.server.membership.tickets import Tickets
-from raftkv_node.server.metrics.collector import Metrics
+from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.peers import generations as peer_generations
 from raftkv_node.server.peers.admission import Admission
 from raftkv_node.server.peers.generations import PeerGenerations

@@ -28,7 +28,7 @@ from raftkv_node.server.consensus.replica import EntriesUnavailable
 from raftkv_node.server.datadir import identity as identities
 from raftkv_node.server.datadir.identity import Identity
 from raftkv_node.server.member.member import WAS_REMOVED, Failure, Member
-from raftkv_node.server.metrics.collector import Collector, Metrics
+from raftkv_node.server.metrics.counters import Collector, Metrics
 from raftkv_node.server.peers.discovery import Discovery
 from raftkv_node.server.peers.forwarded import PeerCall
 from raftkv_node.server.peers.links import PeerTls

@@ -31,7 +31,7 @@ from raftkv_node import _engine
 from raftkv_node.config import Address, parse_url
 from raftkv_node.raft import Message, MessageError
 from raftkv_node.raft.messages import APPEND_RESPONSE, REJECT, frame_message, messages_of_frame
-from raftkv_node.server.metrics.collector import ROUND_TRIP_BUCKETS, Histogram, Metrics
+from raftkv_node.server.metrics.counters import ROUND_TRIP_BUCKETS, Histogram, Metrics
 from raftkv_node.server.peers.hello import Hello, HelloError, HelloKind
 from raftkv_node.server.peers.resolver import Resolver
 from raftkv_node.server.runtime.log import Logger, member

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import Protocol
 
-from raftkv_node.server.metrics.collector import Metrics
+from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.runtime.responses import Responses
 from raftkv_node.store.errors import EtcdError
 

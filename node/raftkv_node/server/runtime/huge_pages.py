@@ -24,7 +24,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from time import perf_counter, process_time, sleep
 
-from raftkv_node.server.metrics.collector import Metrics
+from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.runtime.heap import BUSY_CPUS
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.util.threads import daemon

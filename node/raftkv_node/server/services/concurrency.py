@@ -18,7 +18,7 @@ from google.protobuf.message import Message
 from raftkv_node.api.methods import Method
 from raftkv_node.pb import kv_pb2, rpc_pb2
 from raftkv_node.server.member.member import Member
-from raftkv_node.server.metrics.collector import Metrics
+from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.runtime.responses import Responses
 from raftkv_node.server.services.kv import KVService
 from raftkv_node.server.streams.multi_step_calls import Cancel, Resume, Steps

@@ -10,7 +10,7 @@ from raftkv_node import _engine
 from raftkv_node.config import NodeConfig
 from raftkv_node.server.datadir.identity import Identity
 from raftkv_node.server.member.member import Member
-from raftkv_node.server.metrics.collector import Metrics
+from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.runtime.workers import Workers
 

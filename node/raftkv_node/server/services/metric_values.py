@@ -12,7 +12,7 @@ from raftkv_node.server.member.member import Member
 from raftkv_node.server.membership.members import role_settings
 from raftkv_node.server.membership.preference import TransferCause
 from raftkv_node.server.membership.roles import Cause, desired_voter_count
-from raftkv_node.server.metrics.collector import ETCD_BUCKETS, Gauges, Histogram
+from raftkv_node.server.metrics.counters import ETCD_BUCKETS, Gauges, Histogram
 from raftkv_node.server.runtime import versions
 from raftkv_node.server.services.admin import log_buffer_bytes, own_role
 from raftkv_node.server.services.host import NodeContext

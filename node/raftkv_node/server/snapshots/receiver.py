@@ -22,7 +22,7 @@ import lmdb
 from raftkv_node._engine import crc32c
 from raftkv_node.adr import Newer
 from raftkv_node.raft import Message, Raft, Snapshot
-from raftkv_node.server.metrics.collector import Metrics
+from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.runtime.log import Logger, member
 from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.server.snapshots.sender import ACK_CONTEXT, CHUNK_BYTES, CHUNK_CONTEXT, WINDOW_BYTES

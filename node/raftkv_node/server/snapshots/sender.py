@@ -21,7 +21,7 @@ from typing import NamedTuple
 
 from raftkv_node._engine import crc32c
 from raftkv_node.raft import Message, Raft
-from raftkv_node.server.metrics.collector import Metrics
+from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.runtime.log import Logger, member
 from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.store.backend.snapshot import SnapshotSource

@@ -17,7 +17,7 @@ from typing import Protocol
 from raftkv_node.api.methods import Method
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.consensus.reads import Reads
-from raftkv_node.server.metrics.collector import Metrics
+from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.runtime.faults import fault_guard
 from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.server.streams.range_streams import TOTAL_CHUNK_BYTES, RangeStreams, Stream

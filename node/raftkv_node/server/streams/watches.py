@@ -17,7 +17,7 @@ from google.protobuf.message import DecodeError
 
 from raftkv_node.api.methods import Method
 from raftkv_node.pb import rpc_pb2
-from raftkv_node.server.metrics.collector import GRPC_CODES, Metrics
+from raftkv_node.server.metrics.counters import GRPC_CODES, Metrics
 from raftkv_node.server.runtime.faults import INTERNAL_FAULT, REQUEST_FAULTS, RequestFault
 from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.store.auth.checks import permissions_of, require_read, user_for_key_access

@@ -19,7 +19,7 @@ from typing import Final
 
 from raftkv_node import _engine
 from raftkv_node.config import NodeConfig
-from raftkv_node.server.metrics.collector import Metrics
+from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.transport.handshakes import HandshakeLog
 from raftkv_node.server.transport.tls_settings import TlsSettings, client_settings, metrics_settings, peer_settings

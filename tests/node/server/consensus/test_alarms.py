@@ -18,7 +18,7 @@ from raftkv_node.raft import ConfigurationChange, Entry, EntryType, initial_conf
 from raftkv_node.server.consensus.alarms import DISCONNECTED_SECONDS, RETRY_SECONDS, ClusterAlarms
 from raftkv_node.server.consensus.applier import Applier
 from raftkv_node.server.consensus.quota import Quota
-from raftkv_node.server.metrics.collector import Metrics
+from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.store import commands
 from raftkv_node.store.apply.alarms import Alarms

@@ -19,7 +19,7 @@ from raftkv_node.server.consensus import prefetch as server_ahead
 from raftkv_node.server.consensus.applier import Applier
 from raftkv_node.server.consensus.prefetch import Prefetcher
 from raftkv_node.server.consensus.writes import WriteLimits, Writes
-from raftkv_node.server.metrics.collector import Metrics
+from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.store import Store, commands
 from raftkv_node.store.apply import prefetch as store_ahead
 from raftkv_node.store.mvcc.state import RevisionEvents

@@ -22,7 +22,7 @@ from raftkv_node.raft import (
 )
 from raftkv_node.raft.messages import EntryBlock
 from raftkv_node.server.consensus.replica import FOLLOWER_WINDOW_BYTES, EntriesUnavailable, Replica
-from raftkv_node.server.metrics.collector import Metrics
+from raftkv_node.server.metrics.counters import Metrics
 
 from tests.support.server.processes import wait_until
 

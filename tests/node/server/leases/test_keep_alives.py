@@ -13,7 +13,7 @@ from raftkv_node.api.methods import Method
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.server.leases import keep_alives as module
 from raftkv_node.server.leases.keep_alives import KeepAlives, pack_numbers, unpack_numbers
-from raftkv_node.server.metrics.collector import Metrics
+from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.store import Batch, Store, commands
 from raftkv_node.store.errors import MALFORMED_REQUEST, TOO_MANY_REQUESTS, EtcdError
 

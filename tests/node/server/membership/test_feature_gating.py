@@ -10,7 +10,7 @@ from raftkv_node.api import methods
 from raftkv_node.api.methods import ALWAYS_SERVED, BY_NUMBER, Method
 from raftkv_node.releases import FEATURE_LEVEL
 from raftkv_node.server.member.member import Failure, Member
-from raftkv_node.server.metrics.collector import Metrics
+from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.node import node as node_module
 from raftkv_node.server.node.node import Node
 from raftkv_node.store import commands

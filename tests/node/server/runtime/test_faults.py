@@ -9,7 +9,7 @@ import pytest
 from raftkv_node import _engine
 from raftkv_node.api.methods import Method
 from raftkv_node.raft import Invariant, InvariantViolation
-from raftkv_node.server.metrics.collector import Metrics
+from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.node.node import Node
 from raftkv_node.store.errors import INTERNAL, EtcdError, StoreError
 

@@ -8,7 +8,7 @@ from typing import Any, cast
 import pytest
 from raftkv_node.api.methods import Method
 from raftkv_node.pb import rpc_pb2
-from raftkv_node.server.metrics.collector import Metrics
+from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.node.node import Node
 from raftkv_node.server.services.auth_gate import CAPTURED_METADATA, HAS_LEADER, AuthGate, CallBatch
 from raftkv_node.store.auth.sessions import hash_token

@@ -16,7 +16,7 @@ import pytest
 from raftkv_node.pb import rpc_pb2
 from raftkv_node.raft import Configuration, Flag, Message, MessageType, Snapshot
 from raftkv_node.server.member.member import Member
-from raftkv_node.server.metrics.collector import Metrics
+from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.runtime.log import Logger
 from raftkv_node.server.snapshots import receiver as receiving_module
 from raftkv_node.server.snapshots import sender as sending_module

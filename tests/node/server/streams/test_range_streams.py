@@ -12,7 +12,7 @@ from raftkv_node.api.errors import NO_LEADER, STOPPED
 from raftkv_node.api.methods import Method
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
 from raftkv_node.server.consensus.reads import Reads
-from raftkv_node.server.metrics.collector import Metrics
+from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.runtime.faults import INTERNAL_FAULT, RequestFault
 from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.server.streams import range_streams

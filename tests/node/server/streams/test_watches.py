@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 from raftkv_node.pb import rpc_pb2
-from raftkv_node.server.metrics.collector import Metrics
+from raftkv_node.server.metrics.counters import Metrics
 from raftkv_node.server.runtime.faults import INTERNAL_FAULT, RequestFault
 from raftkv_node.server.runtime.workers import Workers
 from raftkv_node.server.streams import watches
