@@ -80,7 +80,7 @@ class BackendBuilder:
         with self._env.begin(write=True) as txn:
             _, added = txn.cursor(self._revisions).putmulti(held, append=True)
         if added != len(held):
-            raise StoreCorrupt(f"records are out of order behind revision {main_of(self._last) if self._last else 0}")
+            raise StoreCorrupt(f"records are out of order after revision {main_of(self._last) if self._last else 0}")
         self._last = held[-1][0]
         self.records += len(held)
         self._content.update(b"".join([part for item in held for part in item]))
@@ -107,7 +107,9 @@ class BackendBuilder:
         self._write()
         newest = main_of(self._last) if self._last else 1
         if newest > revision or compact_revision > revision:
-            raise StoreCorrupt(f"revision {max(newest, compact_revision)} is newer than the newest, {revision}")
+            raise StoreCorrupt(
+                f"revision {max(newest, compact_revision)} is higher than the backup's current revision, {revision}"
+            )
         self._write_leases(leases)
         with self._env.begin(write=True) as txn:
             for key, value in sorted(accounts.items()):

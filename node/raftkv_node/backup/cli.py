@@ -13,12 +13,12 @@ from raftkv_node.util.suggestions import nearest
 from raftkv_node.util.usage import table, tell
 
 COMMANDS: Mapping[str, tuple[Callable[[Sequence[str]], int], str]] = {
-    "save": (save_main, "save what a living cluster holds"),
-    "status": (status_main, "check a snapshot, and say how much is in it"),
-    "restore": (restore_main, "make the data folder of a member of a new cluster from a snapshot"),
-    "verify": (verify_main, "read all of a snapshot, and say what is in it"),
+    "save": (save_main, "save a snapshot of a running cluster"),
+    "status": (status_main, "check a snapshot's digest and summarize its contents"),
+    "restore": (restore_main, "create a new cluster member's data directory from a snapshot"),
+    "verify": (verify_main, "verify that a snapshot or archive can be restored"),
     "list": (list_main, "list stored snapshots"),
-    "delete": (delete_main, "remove stored snapshots"),
+    "delete": (delete_main, "delete stored snapshots"),
 }
 
 

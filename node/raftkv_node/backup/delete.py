@@ -19,7 +19,8 @@ def delete_parser() -> argparse.ArgumentParser:
     """Returns the argument parser of ``raftkv snapshot delete``."""
     parser = argparse.ArgumentParser(
         prog="raftkv snapshot delete",
-        description="Removes snapshots, and what a killed save has left of them. One that is gone is no error.",
+        description="Deletes snapshots and any partial files left by an interrupted save. A missing snapshot is "
+        "not an error.",
     )
     parser.add_argument("files", metavar="PLACE", nargs="+", help="a file NAME.db, or s3://BUCKET/PATH/NAME.db")
     return parser
@@ -30,7 +31,7 @@ def _delete(chosen: argparse.Namespace) -> None:
         path, mark, options = place.partition("?") if is_remote(place) else (place, "", "")
         # Require the suffix, so that a mistyped command cannot delete a directory, a key file or a binary.
         if not path.endswith(".db"):
-            raise ValueError(f"{place} is not called NAME.db, as snapshots are")
+            raise ValueError(f"{place} was not deleted, because a snapshot's name must end in .db")
         remove(place)
         remove(f"{path}{PART}{mark}{options}")
         mark_incomplete(place, False)

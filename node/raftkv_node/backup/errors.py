@@ -31,7 +31,7 @@ class SnapshotFileError(Exception):
 
 _VERDICTS = {
     Kind.NEWER: "was written by a newer release than this one can read",
-    Kind.TRUNCATED: "is cut short",
+    Kind.TRUNCATED: "is truncated",
     Kind.CHANGED: "was changed or damaged",
-    Kind.FOREIGN: "is no snapshot of etcd or RaftKV",
+    Kind.FOREIGN: "is not an etcd or RaftKV snapshot",
 }

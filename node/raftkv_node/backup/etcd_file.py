@@ -88,7 +88,7 @@ class SnapshotFile:
             if self.has_digest:
                 self._check_digest(size, there)
             if not {_KEY, _META} <= set(self._pages.buckets()):
-                raise self._error(Kind.FOREIGN, "it is a Bolt file with other buckets")
+                raise self._error(Kind.FOREIGN, "it is a Bolt file without etcd's buckets")
         except BoltError as error:
             raise self._told(error) from error
         meta = dict(self._items(_META))
@@ -115,11 +115,11 @@ class SnapshotFile:
             try:
                 found = parse(value)
             except DecodeError:
-                raise self._damaged(f"revision {main} holds no key and value") from None
+                raise self._damaged(f"revision {main} is not a valid key-value record") from None
             if deleted:
                 yield record_id(main, sub, True), tombstone_record(found.key, main)
             elif found.mod_revision != main or found.version < 1 or not 0 < found.create_revision <= main:
-                raise self._damaged(f"revision {main} contradicts its content")
+                raise self._damaged(f"revision {main} has inconsistent revision or version fields")
             else:
                 yield record_id(main, sub), found.SerializeToString()
 
@@ -179,7 +179,7 @@ class SnapshotFile:
             main, between, sub = _REVISION.unpack_from(key)
             if between == b"_" and sub <= MAX_SUB_REVISION and 0 < main < 1 << 63:
                 return main, sub, deleted
-        raise self._damaged(f"{key.hex()} is no revision")
+        raise self._damaged(f"{key.hex()} is not a valid revision key")
 
     def _main(self, value: bytes | None) -> int:
         return self._revision(value)[0] if value and any(value[:8]) else 0
@@ -188,13 +188,13 @@ class SnapshotFile:
         if not value:
             return 0
         if len(value) != _U64.size:
-            raise self._damaged("a number of its meta data is none")
+            raise self._damaged("a metadata field is not a valid number")
         return int(_U64.unpack(value)[0])
 
     def _check_storage(self, version: bytes) -> None:
         found = re.match(rb"(\d+)\.(\d+)", version)
         if found and (int(found[1]), int(found[2])) > _NEWEST_STORAGE:
-            raise self._error(Kind.NEWER, f"it is of etcd {version.decode('latin-1')}")
+            raise self._error(Kind.NEWER, f"it has the storage version of etcd {version.decode('latin-1')}")
 
     def _check_digest(self, size: int, there: bool) -> None:
         if not there:
@@ -206,7 +206,7 @@ class SnapshotFile:
                 hashed.update(piece)
                 left -= len(piece)
             if file.read(DIGEST_BYTES) != hashed.digest():
-                raise self._error(Kind.CHANGED, "its digest is another one")
+                raise self._error(Kind.CHANGED, "its SHA-256 digest does not match")
 
     def _told(self, error: BoltError) -> SnapshotFileError:
         kind, text = error.args
@@ -226,7 +226,7 @@ def _integers(message: bytes) -> Iterator[tuple[int, int]]:
     while at < len(message):
         tag, at = read_varint(message, at)
         if tag & 7:
-            raise ValueError("a field is no integer")
+            raise ValueError("a field is not an integer")
         number, at = read_varint(message, at)
         yield tag >> 3, number
 

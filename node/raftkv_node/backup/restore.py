@@ -141,12 +141,14 @@ class IssuedMember:
 def restore_issued(source: Source, wanted: IssuedMember) -> Identity:
     """Creates the data directory of an operator-managed cluster's first member, and returns its identity.
 
-    Only this member is restored. All others join it with empty disks. Raises `ForeignDirectory` if `formatted` is set and
-    the disk does not have the requested UUID.
+    Only this member is restored. All others join it with empty disks. Raises `ForeignDirectory` if `formatted` is set
+    and the disk does not have the requested UUID.
     """
     issued, folder = wanted.request.identity, wanted.data_dir
     if wanted.formatted and not any(_waits(one, issued.disk_uuid) for one in (folder, folder / RESTORING)):
-        raise ForeignDirectory(f"{folder} is not the disk {issued.disk_uuid.hex()}, for which the ids were issued")
+        raise ForeignDirectory(
+            f"{folder} is not the disk {issued.disk_uuid.hex()}, for which the member's IDs were issued"
+        )
     settings = wished_settings(wanted.request.settings, b"")
     settings.feature_level = FEATURE_LEVEL
     identity = replace(from_proto(issued, bootstrap_configuration(issued, settings).encode()), origin=wanted.origin)
@@ -168,9 +170,9 @@ def is_there(wanted: IssuedMember) -> bool:
     if (found.cluster_id, found.member_id, found.disk_uuid) != ids:
         return False
     if found.origin != wanted.origin:
-        before = found.origin or "another state"
+        before = found.origin or "a different backup"
         raise ForeignDirectory(
-            f"the new cluster was made of {before} already, and can no more be made of {wanted.origin}"
+            f"the new cluster was already restored from {before}, and cannot be restored again from {wanted.origin}"
         )
     return True
 
@@ -209,7 +211,7 @@ def _claimed(folder: Path, disk_uuid: bytes) -> Iterator[Path]:
     _check_empty(folder, disk_uuid)
     work = folder / RESTORING
     work.mkdir(mode=0o700, parents=True, exist_ok=True)
-    held = lock(work, "folder")
+    held = lock(work, "directory")
     try:
         _check_empty(folder, disk_uuid)  # another restore may have finished in the meantime
         try:
@@ -234,7 +236,10 @@ def _check_empty(folder: Path, disk_uuid: bytes) -> None:
     is_left = RESTORING in names and identities.FILE_NAME not in names and names <= _MADE_HERE
     if names and not (is_left or (names <= {identities.FILE_NAME, RESTORING} and _waits(folder, disk_uuid))):
         shown = ", ".join(sorted(names)[:3])
-        raise NotEmpty(f"the data folder {folder} holds {shown}: nothing was changed; give an empty --data-dir")
+        raise NotEmpty(
+            f"the data directory {folder} is not empty (it contains {shown}); nothing was changed. Use an empty "
+            "--data-dir"
+        )
 
 
 def _waits(folder: Path, disk_uuid: bytes) -> bool:

@@ -34,10 +34,10 @@ from raftkv_node.util.usage import add_json
 _OF_THE_NODE = {flag.name: flag for flag in FLAGS}
 _FROM_NODE = ("name", "data-dir", "initial-cluster", "initial-cluster-token", "initial-advertise-peer-urls")
 _SWITCHES = ("--skip-hash-check", "--mark-compacted", "--json")
-_SKIP_HASH_CHECK = "take the file although its SHA-256 is missing or another one, as for a copy of a data folder's db"
+_SKIP_HASH_CHECK = "accept a file whose SHA-256 is missing or wrong, such as a db file copied from a data directory"
 _DATA_FOLDER = (
-    "{} belongs to etcd's data folder, whose newest writes may be in its log only: start etcd on the folder and take a "
-    "snapshot of it (`etcdctl snapshot save`)"
+    "{} is part of an etcd data directory, whose newest writes may be only in the WAL. Start etcd on "
+    "that directory and run `etcdctl snapshot save`"
 )
 
 
@@ -50,8 +50,8 @@ def restore_parser() -> argparse.ArgumentParser:
     """Returns the argument parser of ``raftkv snapshot restore``."""
     parser = argparse.ArgumentParser(
         prog="raftkv snapshot restore",
-        description="Makes the data folder of one member of a new cluster from a snapshot of etcd or RaftKV. Run it "
-        "for each member, with the same file; then start raftkv node with the same flags.",
+        description="Creates the data directory of one member of a new cluster from an etcd or RaftKV snapshot. "
+        "Run it for each member with the same file, and then start raftkv node with the same flags.",
     )
     _add_place(parser)
     for name in _FROM_NODE:
@@ -63,34 +63,38 @@ def restore_parser() -> argparse.ArgumentParser:
         type=int,
         default=0,
         metavar="N",
-        help="let revisions go on so far above the snapshot's; needs --mark-compacted",
+        help="amount added to the snapshot's revision; requires --mark-compacted",
     )
     parser.add_argument(
         "--mark-compacted",
         action="store_true",
-        help="with --bump-revision: all older revisions are compacted, so that watchers begin anew",
+        help="with --bump-revision: mark all older revisions as compacted, which forces watchers to resync",
     )
-    issued = parser.add_argument_group("for an operator, instead of the flags of a cluster that is started by hand")
+    issued = parser.add_argument_group("flags that the operator uses instead of the standalone flags")
     issued.add_argument(
-        "--bootstrap", metavar="JSON", help="the BootstrapRequest of the first member, with ids and the disk's uuid"
+        "--bootstrap", metavar="JSON", help="the first member's BootstrapRequest, with its IDs and disk UUID"
     )
     issued.add_argument(
         "--formatted",
         action="store_true",
-        help="the data folder must be one in which a node waits under that uuid",
+        help="require a data directory that a member has already initialized with that disk UUID",
     )
     issued.add_argument(
-        "--origin", default="", metavar="WORDS", help="for what it is made of: once made, it is never made of others"
+        "--origin",
+        default="",
+        metavar="WORDS",
+        help="description of the backup; a later restore with a different origin is rejected",
     )
     issued.add_argument(
         "--served-revision",
         type=int,
         default=0,
         metavar="N",
-        help="what the cluster before has come to: --bump-revision counts from there, if the snapshot is older",
+        help="last revision of the previous cluster; if the snapshot is older, --bump-revision is added to "
+        "this instead",
     )
-    issued.add_argument("--namespace", default="")
-    issued.add_argument("--cluster-name", default="")
+    issued.add_argument("--namespace", default="", help="namespace of the RaftKVCluster")
+    issued.add_argument("--cluster-name", default="", help="name of the RaftKVCluster")
     return parser
 
 
@@ -103,8 +107,8 @@ def verify_parser() -> argparse.ArgumentParser:
     """Returns the argument parser of ``raftkv snapshot verify``."""
     parser = argparse.ArgumentParser(
         prog="raftkv snapshot verify",
-        description="Makes a member's database of a snapshot, in a folder that goes again (in TMPDIR), and says what "
-        "is in it. Exit codes: docs/reference/exit-codes.md.",
+        description="Restores a snapshot or archive into a temporary database in TMPDIR, and reports its contents. "
+        "For exit codes, see docs/reference/exit-codes.md.",
     )
     _add_place(parser)
     parser.add_argument("--skip-hash-check", action="store_true", help=_SKIP_HASH_CHECK)
@@ -122,22 +126,24 @@ def _time(text: str) -> int:
     try:
         return parse_time(text)
     except ValueError:
-        raise argparse.ArgumentTypeError(f"{text!r} is no time like 2026-12-22T10:00:00Z") from None
+        raise argparse.ArgumentTypeError(f"{text!r} is not a time such as 2026-12-22T10:00:00Z") from None
 
 
 def _add_place(parser: argparse.ArgumentParser) -> None:
     """Adds the arguments that select the snapshot or archive, and the point in an archive to restore."""
     parser.add_argument(
-        "file", metavar="PLACE", help="a file, or an archive of raftkv archive; also as s3://BUCKET/PATH"
+        "file", metavar="PLACE", help="a snapshot file or an archive, as a local path or s3://BUCKET/PATH"
     )
-    point = parser.add_argument_group("of an archive").add_mutually_exclusive_group()
-    point.add_argument("--to-revision", type=int, default=0, metavar="N", help="as it was then (default: the newest)")
+    point = parser.add_argument_group("point in an archive").add_mutually_exclusive_group()
+    point.add_argument(
+        "--to-revision", type=int, default=0, metavar="N", help="restore this revision (default: the newest)"
+    )
     point.add_argument(
         "--to-time",
         type=_time,
         default=0,
         metavar="TIME",
-        help="2026-12-22T10:00:00+01:00, or without a time zone in UTC: nothing that was written later",
+        help="restore the state at this time, for example 2026-12-22T10:00:00+01:00; the time zone defaults to UTC",
     )
 
 
@@ -155,7 +161,7 @@ def _answer(parser: argparse.ArgumentParser, arguments: Sequence[str], run: Call
     except ConfigError as error:
         text, code = str(error), EXIT_USAGE
     except StoreCorrupt as error:
-        text, code = f"{chosen.file} is whole, but no member could start on what it holds: {error}", Kind.CHANGED.value
+        text, code = f"{chosen.file} is complete, but its data cannot be restored: {error}", Kind.CHANGED.value
     except BrokenPipeError:
         raise  # the reader of standard output has exited
     except OSError as error:
@@ -185,7 +191,7 @@ def _opened(path: Path, skip_hash_check: bool) -> SnapshotFile:
     if path.is_dir():
         if any((path / db).exists() for db in ("member/snap/db", "snap/db", "db")):
             raise ConfigError(_DATA_FOLDER.format(path))
-        raise ConfigError(f"{path} is a folder, and no snapshot")
+        raise ConfigError(f"{path} is a directory, not a snapshot file or an archive")
     if not skip_hash_check and path.name == "db" and path.absolute().parent.with_name("wal").is_dir():
         raise ConfigError(_DATA_FOLDER.format(path))
     return SnapshotFile(path, has_digest=not skip_hash_check)
@@ -209,7 +215,7 @@ def _source(chosen: argparse.Namespace) -> Iterator[Source]:
             yield state
         return
     if point != Point():
-        raise ConfigError(f"{place} is no archive: --to-revision and --to-time need one")
+        raise ConfigError(f"{place} is not an archive, which --to-revision and --to-time require")
     with downloaded(place) as path:
         opened = _opened(path, chosen.skip_hash_check)
         warn_if_incomplete(place)
@@ -218,12 +224,14 @@ def _source(chosen: argparse.Namespace) -> Iterator[Source]:
 
 def _restore(chosen: argparse.Namespace) -> None:
     if chosen.bump_revision < 0 or bool(chosen.bump_revision) != chosen.mark_compacted:
-        raise ConfigError("--bump-revision, which is a positive number, and --mark-compacted need each other")
+        raise ConfigError(
+            "--bump-revision and --mark-compacted must be set together, and --bump-revision must be positive"
+        )
     if chosen.served_revision and not chosen.bump_revision:
-        raise ConfigError("--served-revision needs --bump-revision")
+        raise ConfigError("--served-revision requires --bump-revision")
     wanted = _issued_member(chosen) if chosen.bootstrap else _new_member(chosen)
     if isinstance(wanted, IssuedMember) and is_there(wanted):
-        print(f"{wanted.data_dir}: member {wanted.request.identity.member_id:x} is there already")
+        print(f"{wanted.data_dir}: member {wanted.request.identity.member_id:x} is already restored")
         return
     with _source(chosen) as source:
         missed = max(0, chosen.served_revision - source.revision)
@@ -264,7 +272,9 @@ def _issued_member(chosen: argparse.Namespace) -> IssuedMember:
         raise ConfigError(f"--bootstrap: {error}") from None
     issued = request.identity
     if not (chosen.data_dir and issued.cluster_id and issued.member_id and len(issued.disk_uuid) == 16):
-        raise ConfigError("--bootstrap needs --data-dir, and names cluster_id, member_id and a disk_uuid of 16 bytes")
+        raise ConfigError(
+            "--bootstrap requires --data-dir, and must contain cluster_id, member_id and a disk_uuid of 16 bytes"
+        )
     return IssuedMember(
         Path(chosen.data_dir),
         request,

@@ -21,8 +21,8 @@ import lmdb
 
 from raftkv_node.adr import EXIT_UNUSABLE, os_errors
 from raftkv_node.config import EXIT_USAGE
-from raftkv_node.follow.source import Rate, Source
 from raftkv_node.pb import rpc_pb2
+from raftkv_node.remote import flags
 from raftkv_node.remote.client import CALL_SECONDS, Access, Remote, RemoteError, connect, stub
 from raftkv_node.remote.credentials import Credentials, Metadata
 from raftkv_node.remote.fence import MEMBER, fences, lift_fence, raise_fence
@@ -52,19 +52,20 @@ def save_parser() -> argparse.ArgumentParser:
     """Returns the argument parser of ``raftkv snapshot save``."""
     parser = argparse.ArgumentParser(
         prog="raftkv snapshot save",
-        description="Saves what a cluster holds, of RaftKV or etcd. The file has its name only once it is whole.",
+        description="Saves a snapshot of a RaftKV or etcd cluster, from the first endpoint that can provide one. "
+        "The file gets its final name only when it is complete.",
     )
     parser.add_argument("file", metavar="PLACE", help="a file, or s3://BUCKET/PATH")
-    parser.add_argument("--endpoints", default="127.0.0.1:2379", help="the first that gives a snapshot is taken")
+    flags.add_endpoints(parser)
     parser.add_argument(
         "--stop-writes",
         action="store_true",
-        help="the cluster refuses writes from before the snapshot on, until etcdctl alarm disarm",
+        help="make the cluster reject writes before the snapshot is taken, until you run etcdctl alarm disarm",
     )
     parser.add_argument(
         "--verify",
         action="store_true",
-        help="make a member's database of it before it gets its name, as raftkv snapshot verify does",
+        help="verify the snapshot, as raftkv snapshot verify does, before the file gets its final name",
     )
     parser.add_argument(
         "--unless-exists",
@@ -72,13 +73,10 @@ def save_parser() -> argparse.ArgumentParser:
         metavar="GLOB",
         help="save nothing and exit 1 if a file in PLACE's directory matches this pattern",
     )
-    parser.add_argument("--result-file", type=Path, metavar="FILE", help="what was saved goes here, too, as JSON")
-    parser.add_argument("--user", default="", metavar="NAME[:PASSWORD]", help="one with the role root")
-    parser.add_argument("--password-file", type=Path, metavar="FILE", help="the password of that user")
-    parser.add_argument("--token-file", type=Path, metavar="FILE", help="instead: the members' --admin-token-file")
-    parser.add_argument("--cacert", type=Path, help="authorities that the server's certificate is checked against")
-    parser.add_argument("--cert", type=Path, help="client certificate")
-    parser.add_argument("--key", type=Path, help="its private key")
+    parser.add_argument("--result-file", type=Path, metavar="FILE", help="also write the result here, as JSON")
+    flags.add_root_user(parser, inline_password=True)
+    flags.add_admin_token(parser, "--token-file")
+    flags.add_tls(parser)
     return parser
 
 
@@ -91,7 +89,8 @@ def status_parser() -> argparse.ArgumentParser:
     """Returns the argument parser of ``raftkv snapshot status``."""
     parser = argparse.ArgumentParser(
         prog="raftkv snapshot status",
-        description="Checks a file's digest, and reads every record in it. Exit codes: docs/reference/exit-codes.md.",
+        description="Checks a snapshot's digest and reads every record in it. For exit codes, see "
+        "docs/reference/exit-codes.md.",
     )
     parser.add_argument("file", metavar="PLACE", help="a file, or s3://BUCKET/PATH")
     add_json(parser)
@@ -116,9 +115,9 @@ def answer(parser: argparse.ArgumentParser, arguments: Sequence[str], run: Any) 
     except ValueError as error:
         text, code = str(error), EXIT_USAGE
     except StoreCorrupt as error:
-        text, code = f"the snapshot is whole, but no member could start on it: {error}", Kind.CHANGED.value
+        text, code = f"the snapshot's digest is valid, but its data cannot be restored: {error}", Kind.CHANGED.value
     except (lmdb.Error, StoreError) as error:
-        text, code = f"the database that the snapshot is tried with cannot be written: {error}", EXIT_UNUSABLE
+        text, code = f"cannot write the temporary database for verifying the snapshot: {error}", EXIT_UNUSABLE
     except BrokenPipeError:
         raise  # the reader of standard output has exited
     except OSError as error:
@@ -132,9 +131,9 @@ def _told(error: grpc.RpcError) -> str:
 
 
 def _save(chosen: argparse.Namespace) -> None:
-    endpoints = [one.strip() for one in chosen.endpoints.split(",") if one.strip()]
+    endpoints = flags.split_endpoints(chosen.endpoints)
     if not endpoints:
-        raise ValueError("--endpoints names none")
+        raise ValueError("--endpoints is empty")
     if chosen.unless_exists:
         _refuse_existing(chosen)
     login = _login(chosen)
@@ -174,7 +173,7 @@ def _without_writes(chosen: argparse.Namespace, endpoints: list[str], login: tup
         refused_before = MEMBER in fences(remote)
         try:
             raise_fence(remote)
-            yield Source(remote, Rate(0)).where()[1]
+            yield remote.read_header().revision
         except BaseException:
             if not refused_before:
                 lift_fence(remote)
@@ -221,7 +220,8 @@ def _save_here(
         found = SnapshotFile(part, has_digest=True)
         if found.revision < last:  # the snapshot came from a member that is cut off from the others
             raise RemoteError(
-                f"the cluster is at revision {last}, and {endpoint} at {found.revision} only: name another member first"
+                f"the cluster is at revision {last}, but {endpoint} is only at {found.revision}; list another "
+                "member first in --endpoints"
             )
         contents = asdict(verify(found)) if chosen.verify else {"revision": found.revision}
         with _marked(str(path), quorum):
@@ -265,7 +265,7 @@ def _login(chosen: argparse.Namespace) -> tuple[str, str]:
     if chosen.password_file is not None:
         password = read_password(chosen.password_file)
     elif user and not colon:
-        password = getpass.getpass(f"password of {user}: ")
+        password = getpass.getpass(f"Password for {user}: ")
     return user, password
 
 
@@ -316,7 +316,11 @@ def fetch(
     if not quorum:
         if not alone:
             raise AloneError(status.raftAppliedIndex)
-        print("it has lost the other members, and newer writes may be missing: name another first", file=sys.stderr)
+        print(
+            "warning: the member has no quorum, so newer writes may be missing; list another member first in "
+            "--endpoints",
+            file=sys.stderr,
+        )
     credentials.call(channel, download)
     return quorum
 

@@ -39,7 +39,7 @@ def describe(place: str) -> dict[str, Any]:
     folder, name = split_file(place)
     found = open_storage(folder).find(name)
     if found is None:
-        raise NotStored(f"{place} is not there")
+        raise NotStored(f"{place} does not exist")
     saved_at = datetime.fromtimestamp(found.changed, UTC).strftime("%Y-%m-%dT%H:%M:%SZ")
     return {"bytes": found.size_bytes, "quorum": not is_incomplete(place), "saved_at": saved_at}
 

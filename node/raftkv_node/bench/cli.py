@@ -36,7 +36,8 @@ def make_parser() -> argparse.ArgumentParser:
     """Builds the argument parser of ``raftkv bench``."""
     parser = argparse.ArgumentParser(
         prog="raftkv bench",
-        description="Loads on a server of etcd's v3 API, and what its answers took. All keys lie beneath --key-prefix.",
+        description="Runs a workload against a server of the etcd v3 API and reports its latency. All keys start "
+        "with --key-prefix.",
     )
     commands = parser.add_subparsers(dest="load", required=True, metavar="LOAD")
     shared = common()
@@ -48,50 +49,63 @@ def make_parser() -> argparse.ArgumentParser:
 
     def reads(command: argparse.ArgumentParser) -> None:
         command.add_argument("--consistency", choices=["l", "s", "linearizable", "serializable"], default="l")
-        command.add_argument("--no-fill", action="store_true", help="do not put the keys that are to be read")
+        command.add_argument("--no-fill", action="store_true", help="do not create the keys before reading them")
 
     put = add("put", "puts")
-    put.add_argument("--new-keys", type=float, default=0.0, help="share of the puts that go to a new key (0 to 1)")
+    put.add_argument("--new-keys", type=float, default=0.0, help="fraction of puts that create a new key (0 to 1)")
     txn = add("txn", "transactions: puts, or compare-and-swap on the revision last seen")
     txn.add_argument("--txn-ops", type=whole(1, 128), default=1, help="puts in each transaction (default 1)")
     txn.add_argument("--cas", action="store_true", help="compare-and-swap")
     read = add("range", "reads")
     reads(read)
-    read.add_argument("--limit", type=whole(0), default=1, help="keys in each answer; 0: all (default 1)")
-    read.add_argument("--stream", action="store_true", help="by RangeStream (etcd from 3.7), not by Range")
+    read.add_argument("--limit", type=whole(0), default=1, help="keys per response; 0 means all (default 1)")
+    read.add_argument("--stream", action="store_true", help="use RangeStream (etcd 3.7 or later) instead of Range")
     mixed = add("mixed", "puts and reads")
     reads(mixed)
     mixed.add_argument("--ratio", type=ratio(2), default=(1, 9), help="puts:reads (default 1:9)")
     for name, text, watchers in (
-        ("watch", "puts at full speed, and how many events come back", 100),
-        ("watch-latency", "puts one after the other, and how long their events take", 100),
+        ("watch", "watch event throughput, with puts at full speed", 100),
+        ("watch-latency", "watch event latency, with one put at a time", 100),
     ):
         command = add(name, text, 100 if name == "watch" else 1)
-        command.add_argument("--watchers", type=whole(1), default=watchers, help="each sees every put (default 100)")
-        command.add_argument("--streams", type=whole(1), default=10, help="streams that share them (default 10)")
-    kubernetes = add("kubernetes", "what API servers do: lists in pages, watches, compare-and-swap, gets")
+        command.add_argument(
+            "--watchers",
+            type=whole(1),
+            default=watchers,
+            help="number of watchers; each receives every put (default 100)",
+        )
+        command.add_argument("--streams", type=whole(1), default=10, help="number of watch streams (default 10)")
+    kubernetes = add("kubernetes", "kube-apiserver's requests: paginated lists, watches, compare-and-swap, gets")
     kubernetes.add_argument("--mix", type=ratio(3), default=(1, 80, 19), help="lists:updates:gets (default 1:80:19)")
     kubernetes.add_argument("--page", type=whole(1), default=500, help="keys in a page of a list (default 500)")
-    kubernetes.add_argument("--watchers", type=whole(0), default=10, help="each sees every update (default 10)")
-    kubernetes.add_argument("--streams", type=whole(1), default=10, help="streams that share them (default 10)")
-    kubernetes.add_argument("--no-fill", action="store_true", help="do not put the objects first")
-    beats = kubernetes.add_argument_group("nodes, in place of a mix of calls")
+    kubernetes.add_argument(
+        "--watchers", type=whole(0), default=10, help="number of watchers; each receives every update (default 10)"
+    )
+    kubernetes.add_argument("--streams", type=whole(1), default=10, help="number of watch streams (default 10)")
+    kubernetes.add_argument("--no-fill", action="store_true", help="do not create the objects first")
+    beats = kubernetes.add_argument_group("simulated Kubernetes nodes, instead of --mix")
     beats.add_argument(
         "--nodes",
         type=node_count,
         metavar="N|max",
-        help="the heartbeats of so many nodes for --duration (default 30s); max: how many the cluster carries",
+        help="simulate the heartbeats of N nodes for --duration (default 30s); max finds the most that the cluster "
+        "sustains",
     )
     beats.add_argument(
-        "--p999", type=seconds, default=0.01, help="what p99.9 of renewals may take with --nodes max (default 10ms)"
+        "--p999", type=seconds, default=0.01, help="maximum p99.9 renewal latency for --nodes max (default 10ms)"
     )
     beats.add_argument(
-        "--api-servers", type=whole(1, 100), default=3, help="that watch and list the nodes' objects (default 3)"
+        "--api-servers",
+        type=whole(1, 100),
+        default=3,
+        help="number of API servers that watch and list the nodes' objects (default 3)",
     )
-    add("lease", "leases: granted, kept alive, revoked")
-    add("lease-grant", f"leases that are granted for {workloads.LONG_LEASE_SECONDS} seconds")
-    keep = add("lease-keepalive", "leases that are kept alive, by each client on a stream of its own")
-    keep.add_argument("--leases", type=whole(1), default=10_000, help="granted first (default 10000)")
+    add("lease", "grant, renew and revoke leases")
+    add("lease-grant", f"grant leases with a TTL of {workloads.LONG_LEASE_SECONDS} seconds")
+    keep = add("lease-keepalive", "renew leases, with one keep-alive stream per client")
+    keep.add_argument(
+        "--leases", type=whole(1), default=10_000, help="number of leases to grant in advance (default 10000)"
+    )
     return parser
 
 
@@ -126,16 +140,17 @@ def _check(parser: argparse.ArgumentParser, chosen: argparse.Namespace, shape: S
         for name in _NOT_WITH_NODES:
             if getattr(chosen, name, None) != getattr(usual, name, None):
                 parser.error(
-                    f"argument --{name.replace('_', '-')}: not with --nodes, whose objects and calls are given"
+                    f"argument --{name.replace('_', '-')}: not allowed with --nodes, which defines its own objects "
+                    "and calls"
                 )
     if chosen.rate is not None and not 0 < chosen.rate < 1e9:
         parser.error("argument --rate: must be above 0")
     if not 0 <= getattr(chosen, "new_keys", 0.0) <= 1:
         parser.error("argument --new-keys: must be between 0 and 1")
     if chosen.password is not None and chosen.user is None:
-        parser.error("argument --password: whose is it? --user has the name")
+        parser.error("argument --password: requires --user")
     if (chosen.cert is None) != (chosen.key is None):
-        parser.error("--cert and --key go together")
+        parser.error("--cert and --key must be set together")
     if shape.key_bytes <= len(shape.prefix):
         parser.error(
             f"argument --key-size: {shape.key_bytes} bytes leave no room after the prefix; "
@@ -143,16 +158,16 @@ def _check(parser: argparse.ArgumentParser, chosen: argparse.Namespace, shape: S
         )
     if shape.digits < 16 and chosen.key_space_size > 16**shape.digits:
         parser.error(
-            f"argument --key-space-size: {shape.key_bytes} bytes after {len(shape.prefix)} of prefix "
-            f"make no more than {16**shape.digits} keys"
+            f"argument --key-space-size: a key size of {shape.key_bytes} bytes with a {len(shape.prefix)}-byte "
+            f"prefix allows at most {16**shape.digits} keys"
         )
     if chosen.load == "txn" and chosen.cas and chosen.txn_ops != 1:
-        parser.error("argument --cas: not with --txn-ops")
+        parser.error("argument --cas: not allowed with --txn-ops")
     if getattr(chosen, "txn_ops", 1) > chosen.key_space_size:
         parser.error("argument --txn-ops: a transaction puts each key once; --key-space-size is too small")
     watches = getattr(chosen, "watchers", 0) > 0
     if watches and shape.value_bytes < _STAMP_BYTES:
-        parser.error(f"argument --val-size: values that are watched for need {_STAMP_BYTES} bytes for the time")
+        parser.error(f"argument --val-size: watched values need at least {_STAMP_BYTES} bytes for a timestamp")
 
 
 def _target(parser: argparse.ArgumentParser, chosen: argparse.Namespace) -> Target:
@@ -162,7 +177,7 @@ def _target(parser: argparse.ArgumentParser, chosen: argparse.Namespace) -> Targ
         parser.error(f"argument --endpoints: {error}")
     given = chosen.cacert is not None or chosen.cert is not None
     if given and not secure and "http://" in chosen.endpoints:
-        parser.error("certificates are for https endpoints")
+        parser.error("--cacert and --cert require https endpoints")
     return Target(endpoints, secure or given, chosen.cacert, chosen.cert, chosen.key, chosen.dial_timeout)
 
 
@@ -227,7 +242,7 @@ def _run(target: Target, chosen: argparse.Namespace, shape: Shape) -> int:
     if getattr(chosen, "nodes", None) is not None:
         return _run_nodes(target, chosen, progress)
     if plan.needs_keys and not chosen.no_fill and (put := fill(target, size, shape)):
-        print(f"put {put:,} keys to read", file=sys.stderr)
+        print(f"created {put:,} keys for the workload to read", file=sys.stderr)
     if plan.first_lease:
         grant(target, plan, size, shape)
     outcome = run(target, plan, size, shape, watching=progress, look_seconds=chosen.interval)
@@ -269,7 +284,7 @@ def _run_nodes(target: Target, chosen: argparse.Namespace, progress: Progress | 
         print(heard.as_text())
         if not chosen.nodes:
             limit = f"{chosen.p999 * 1e3:g} ms"
-            print(f"\nThis cluster carries {heard.heartbeats.nodes:,} nodes with p99.9 of renewals within {limit}.")
+            print(f"\nThis cluster sustains {heard.heartbeats.nodes:,} nodes with p99.9 of renewals within {limit}.")
     if heard.outcome.interrupted:
         return EXIT_INTERRUPTED
     return EXIT_ERRORS if heard.missed or heard.outcome.errors or heard.outcome.snapshot.failure else 0

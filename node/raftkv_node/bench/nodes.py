@@ -96,7 +96,7 @@ class Compactor:
             self._target.compact(before)
         except TargetError as error:
             self._may = False
-            print(f"history is not compacted any more: {error}", file=sys.stderr)
+            print(f"compaction failed and is now disabled: {error}", file=sys.stderr)
 
 
 @dataclass(frozen=True)
@@ -144,7 +144,7 @@ class Heard:
             parts.append(f"{self.missed:,} missed")
         missing = self.outcome.snapshot.events_expected - self.outcome.snapshot.events.count
         if missing > 0:
-            parts.append(f"{missing:,} events did not come")
+            parts.append(f"{missing:,} events did not arrive")
         return ", ".join(parts)
 
     def as_json(self) -> dict[str, Any]:
@@ -167,11 +167,11 @@ class Heard:
         lines += [
             _line("event", snapshot.events, snapshot.events_elapsed_seconds),
             "",
-            f"Missed renewals: {self.missed:,}. Nodes not heard for {LOST_SECONDS:.0f} s: {self.lost:,}.",
+            f"Missed renewals: {self.missed:,}. Nodes without a renewal for {LOST_SECONDS:.0f} s: {self.lost:,}.",
         ]
         if snapshot.events.count < snapshot.events_expected:
             missing = snapshot.events_expected - snapshot.events.count
-            lines.append(f"API servers fell behind: {missing:,} of {snapshot.events_expected:,} events did not come.")
+            lines.append(f"API servers fell behind: {missing:,} of {snapshot.events_expected:,} events did not arrive.")
         return "\n".join([*lines, *report.trouble(self.outcome)])
 
 
@@ -197,7 +197,7 @@ def hear(
     size = replace(size, key_space=heartbeats.nodes, total=None, rate=None)
     for shape in (heartbeats.leases, heartbeats.statuses):
         if put := grow(target, size, shape):
-            print(f"put {put:,} objects {shape.prefix.decode(errors='replace')}...", file=sys.stderr)
+            print(f"created {put:,} objects under {shape.prefix.decode(errors='replace')}...", file=sys.stderr)
 
     def look(snapshot: LoadSnapshot, interval: Interval) -> None:
         compactor.look()

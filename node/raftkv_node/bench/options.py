@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import argparse
 from collections.abc import Callable
-from pathlib import Path
 
 from raftkv_node.bench.max_nodes import MOST_NODES
+from raftkv_node.remote import flags
+from raftkv_node.util.units import parse_duration
 from raftkv_node.util.usage import add_json
 
 _MAX_VALUE_BYTES = 16 << 20
@@ -35,16 +36,10 @@ def node_count(text: str) -> int:
 
 def seconds(text: str) -> float:
     """Parses a duration such as 500ms and returns it in seconds."""
-    units = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0}
-    number, factor = text, 1.0
-    for unit, length in units.items():
-        if text.endswith(unit) and not (unit == "s" and text.endswith("ms")):
-            number, factor = text[: -len(unit)], length
-            break
     try:
-        value = float(number) * factor
-    except ValueError:
-        raise argparse.ArgumentTypeError(f"{text!r} is not a time such as 500ms, 30s or 2m") from None
+        value = parse_duration(text, plain_seconds=True)
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(str(error)) from None
     if not 0 < value < 1e9:
         raise argparse.ArgumentTypeError(f"{text!r} must be above 0")
     return value
@@ -56,7 +51,7 @@ def ratio(parts: int) -> Callable[[str], tuple[int, ...]]:
     def parse(text: str) -> tuple[int, ...]:
         numbers = text.split(":")
         if len(numbers) != parts or not all(one.isdigit() for one in numbers) or not any(map(int, numbers)):
-            raise argparse.ArgumentTypeError(f"{text!r} is not {parts} numbers with colons between them")
+            raise argparse.ArgumentTypeError(f"{text!r} is not {parts} numbers separated by colons")
         return tuple(map(int, numbers))
 
     return parse
@@ -66,32 +61,41 @@ def common() -> argparse.ArgumentParser:
     """Returns a parent parser with the options shared by all workloads."""
     parser = argparse.ArgumentParser(add_help=False)
     server = parser.add_argument_group("server")
-    server.add_argument("--endpoints", default="127.0.0.1:2379", help="comma-separated HOST:PORT or URLs")
-    server.add_argument("--target-leader", action="store_true", help="only the leader among the endpoints")
-    server.add_argument("--cacert", type=Path, help="authorities that the server's certificate is checked against")
-    server.add_argument("--cert", type=Path, help="client certificate")
-    server.add_argument("--key", type=Path, help="its private key")
-    server.add_argument("--user", metavar="NAME[:PASSWORD]", help="who logs in; without a password it is asked for")
-    server.add_argument("--password", help="the password, when --user has the name alone")
-    server.add_argument("--dial-timeout", type=seconds, default=10.0, help="to connect (default 10s)")
-    server.add_argument("--timeout", type=seconds, default=30.0, help="of each call (default 30s)")
+    flags.add_endpoints(server)
+    server.add_argument("--target-leader", action="store_true", help="send requests only to the leader")
+    flags.add_tls(server)
+    flags.add_etcdctl_user(server)
+    server.add_argument("--dial-timeout", type=seconds, default=10.0, help="timeout for connecting (default 10s)")
+    server.add_argument("--timeout", type=seconds, default=30.0, help="timeout of each call (default 30s)")
     size = parser.add_argument_group("size")
-    size.add_argument("--clients", type=whole(1, _MAX_CLIENTS), help="calls that may be under way at once")
-    size.add_argument("--conns", type=whole(1, _MAX_CLIENTS), help="connections (default: one for 20 clients)")
+    size.add_argument("--clients", type=whole(1, _MAX_CLIENTS), help="maximum number of concurrent calls")
+    size.add_argument("--conns", type=whole(1, _MAX_CLIENTS), help="connections (default: one per 20 clients)")
     size.add_argument("--total", type=whole(1), help="calls to make (default 10000, unless --duration is given)")
-    size.add_argument("--duration", type=seconds, help="how long to go on")
-    size.add_argument("--rate", type=float, help="calls per second to begin, whatever the answers take (open loop)")
+    size.add_argument("--duration", type=seconds, help="how long to run")
+    size.add_argument("--rate", type=float, help="calls to start per second, regardless of latency (open loop)")
     keys = parser.add_argument_group("keys and values")
-    keys.add_argument("--key-size", type=whole(1, 4096), default=32, help="bytes (default 32)")
-    keys.add_argument("--val-size", type=whole(0, _MAX_VALUE_BYTES), default=256, help="bytes (default 256)")
-    keys.add_argument("--key-space-size", type=whole(1), default=100_000, help="different keys (default 100000)")
-    keys.add_argument("--key-prefix", default="/bench/", help="what keys begin with (default /bench/)")
-    keys.add_argument("--sequential-keys", action="store_true", help="keys in turn, not at random")
-    keys.add_argument("--ordered-keys", action="store_true", help="keys sort in the order in which they are numbered")
-    keys.add_argument("--seed", type=whole(1), default=0, help="makes the choices of keys repeatable")
+    keys.add_argument("--key-size", type=whole(1, 4096), default=32, help="key size in bytes (default 32)")
+    keys.add_argument(
+        "--val-size", type=whole(0, _MAX_VALUE_BYTES), default=256, help="value size in bytes (default 256)"
+    )
+    keys.add_argument(
+        "--key-space-size", type=whole(1), default=100_000, help="number of distinct keys (default 100000)"
+    )
+    keys.add_argument("--key-prefix", default="/bench/", help="prefix of all keys (default /bench/)")
+    keys.add_argument("--sequential-keys", action="store_true", help="choose keys in sequence, not at random")
+    keys.add_argument(
+        "--ordered-keys", action="store_true", help="make keys sort by their numbers instead of scattering them"
+    )
+    keys.add_argument("--seed", type=whole(1), default=0, help="random seed, for a repeatable choice of keys")
     output = parser.add_argument_group("output")
     add_json(output)
-    output.add_argument("--precise", action="store_true", help="more digits")
-    output.add_argument("--progress", action=argparse.BooleanOptionalAction, help="a line each second on stderr")
-    output.add_argument("--interval", type=seconds, default=1.0, help="of progress and of the JSON's time line")
+    output.add_argument("--precise", action="store_true", help="print more decimal places")
+    output.add_argument(
+        "--progress",
+        action=argparse.BooleanOptionalAction,
+        help="print progress on stderr (default: if it is a terminal)",
+    )
+    output.add_argument(
+        "--interval", type=seconds, default=1.0, help="interval of progress lines and of the JSON timeline (default 1s)"
+    )
     return parser

@@ -106,7 +106,7 @@ def as_text(outcome: Outcome, *, precise: bool) -> str:
     digits = ".9f" if precise else ".4f"
     lines: list[str] = []
     if outcome.interrupted:
-        lines += ["Interrupted: what was measured until then.", ""]
+        lines += ["Interrupted: the results are partial.", ""]
     lines += _section("Summary", outcome.all_latencies(), snapshot.elapsed_seconds, digits, "Requests")
     if len(outcome.plan.operations) > 1:
         for one, measured in zip(outcome.plan.operations, snapshot.operations, strict=True):
@@ -181,14 +181,14 @@ def _error_lines(outcome: Outcome) -> list[str]:
 def _notes(outcome: Outcome) -> list[str]:
     lines = []
     if outcome.snapshot.failure and not outcome.interrupted:
-        lines += ["", f"The load could not go on: {outcome.snapshot.failure}"]
+        lines += ["", f"The workload was aborted: {outcome.snapshot.failure}"]
     if outcome.snapshot.unsent:
-        what = "--rate" if outcome.size.rate else "them"
+        what = "--rate" if outcome.size.rate else "the schedule"
         lines += [
             "",
             f"{outcome.snapshot.unsent:,} calls were due and never sent: the server cannot keep up with {what}.",
         ]
     share = outcome.cpu_seconds / outcome.wall_seconds if outcome.wall_seconds else 0.0
     if share >= BUSY_SHARE:
-        lines += ["", f"The load generator used {share:.0%} of a processor: it may have been the limit."]
+        lines += ["", f"The load generator used {share:.0%} of a CPU and may have been the bottleneck."]
     return lines

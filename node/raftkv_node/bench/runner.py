@@ -223,7 +223,7 @@ def _prepare(target: Target, plan: LoadPlan, size: Size, shape: Shape) -> None:
         raise KeyboardInterrupt
     if outcome.errors or outcome.snapshot.failure:
         first = outcome.snapshot.failure or outcome.snapshot.errors[0][2]
-        raise TargetError(f"the load could not be prepared: {outcome.errors} calls failed: {first}")
+        raise TargetError(f"the workload could not be prepared: {outcome.errors} calls failed: {first}")
 
 
 class Progress:

@@ -135,6 +135,8 @@ def template(shape: Shape, make: Callable[[Filling], Message]) -> Template:
         shown = length - 1 if kind.endswith("_number") else length
         assert differing and len(differing) % shown == 0, f"{kind}: not found"
         for at in differing[::shown]:
-            assert all(body[at + n] != other[at + n] for n in range(shown)), f"{kind}: torn apart"
+            assert all(body[at + n] != other[at + n] for n in range(shown)), (
+                f"{kind}: the placeholder is not contiguous"
+            )
             patches.append((kind, at, argument))
     return Template(body, patches)

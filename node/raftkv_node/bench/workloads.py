@@ -236,7 +236,7 @@ def keep_alives(first: int = 0) -> LoadPlan:
     def keep_alive(fill: Filling) -> Message:
         return rpc_pb2.LeaseKeepAliveRequest(ID=fill.key_number())
 
-    operation = Operation("keepalive", KEEP_ALIVE, keep_alive, verdict=LEASE_TTL, missed="were over", on_stream=True)
+    operation = Operation("keepalive", KEEP_ALIVE, keep_alive, verdict=LEASE_TTL, missed="had expired", on_stream=True)
     return LoadPlan([operation], first_lease=first or 1 << 63 | random.SystemRandom().getrandbits(38) << 24)
 
 

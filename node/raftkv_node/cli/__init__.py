@@ -41,21 +41,29 @@ def adr_parser() -> argparse.ArgumentParser:
     """Builds the argument parser of ``raftkv adr``."""
     parser = argparse.ArgumentParser(
         prog="raftkv adr",
-        description="Looks at a member's log on a host. Exit codes: docs/internals/durability-rules.md.",
+        description="Checks a directory's durability level, or inspects a member's log. For exit codes, see "
+        "docs/internals/durability-rules.md.",
     )
     commands = parser.add_subparsers(dest="command", required=True, metavar="COMMAND")
-    probing = commands.add_parser("probe", help="which durability a folder gives, and why")
-    probing.add_argument("folder", type=Path)
+    probing = commands.add_parser("probe", help="report the durability level of a directory, and the reason for it")
+    probing.add_argument("folder", type=Path, metavar="DIR", help="directory to check")
     add_json(probing)
     for name, text in (
-        ("inspect", "show manifest, log buffers and segments; changes nothing"),
-        ("verify", "read every record of a stopped member: what a start would recover, or the first damage"),
-        ("drain", "bring a stopped member's log buffer to disk and mark it clean, so that the member may move"),
+        ("inspect", "show the manifest, log buffers and segments without changing them"),
+        ("verify", "read a stopped member's log, and report the recoverable entries or the first damaged record"),
+        (
+            "drain",
+            "copy a stopped member's log buffer to disk and mark it clean, so that the disk can move to another host",
+        ),
     ):
         command = commands.add_parser(name, help=text)
         command.add_argument("data_dir", type=Path, help="the member's --data-dir")
-        command.add_argument("--adr-path", type=Path, help="folder of the log buffer (default: as recorded)")
-        command.add_argument("--adr-drain-dir", type=Path, help="folder of the segments, where it is another one")
+        command.add_argument(
+            "--adr-path", type=Path, help="directory of the log buffer (default: the one recorded in the manifest)"
+        )
+        command.add_argument(
+            "--adr-drain-dir", type=Path, help="directory of the log segments, if it is not the default"
+        )
         add_json(command)
     return parser
 
@@ -148,7 +156,7 @@ def _usage() -> str:
         rows = [(name, text) for name, text in ON_KUBERNETES.items() if name in there]
         return (
             f"usage: kubectl raftkv COMMAND [ARGUMENT ...]\n\nClusters on Kubernetes:\n{table(rows, width)}\n\n"
-            "kubectl raftkv COMMAND --help says more. The commands that raftkv --help lists may be given here, too."
+            "Run kubectl raftkv COMMAND --help for details. The commands listed by raftkv --help are also accepted."
         )
     parts = ["usage: raftkv COMMAND [ARGUMENT ...]"]
     for title, summaries in SUMMARIES.items():
@@ -156,8 +164,8 @@ def _usage() -> str:
             parts.append(f"{title}:\n{table(rows, width)}")
         there -= summaries.keys()
     if there:
-        parts.append(f"Of other packages:\n{table([(name, '') for name in sorted(there)], width)}")
-    parts.append("raftkv COMMAND --help says more, raftkv COMMAND --version which release it is.")
+        parts.append(f"From other packages:\n{table([(name, '') for name in sorted(there)], width)}")
+    parts.append("Run raftkv COMMAND --help for details, or raftkv --version to print the release.")
     return "\n\n".join(parts)
 
 
@@ -223,7 +231,7 @@ def _asks_for_version(words: Sequence[str]) -> bool:
 
 def _unknown(name: str) -> int:
     if _is_ours(name):
-        tell(f"{_program()}: {name!r} is not part of this installation: the image raftkv and the package have it")
+        tell(f"{_program()}: {name!r} is not part of this installation; use the full raftkv image or package")
         return EXIT_USAGE
     is_flag = name.startswith("-")
     known = ("--help", "--version") if is_flag else {*OWN_COMMANDS, *_installed()}

@@ -39,7 +39,7 @@ PARSERS: Final[Mapping[str, str]] = {
 """The function that builds each command's parser. For commands of other packages, only the name is completed."""
 
 _WORDS: Final = """\
-# Sets REPLY to what may follow the words in $1.
+# Sets REPLY to the words that may follow the words in $1.
 _raftkv_words() {{
     case $1 in
 {cases}
@@ -57,7 +57,7 @@ _raftkv() {
     _raftkv_words "$at ${COMP_WORDS[COMP_CWORD-1]}"
     [[ -n $REPLY && ${COMP_WORDS[COMP_CWORD-1]} == -* ]] || _raftkv_words "$at"
     COMPREPLY=($(compgen -W "$REPLY" -- "$current"))
-    # Flags only where one is begun; else the shell completes names of files.
+    # Offer flags only after a dash. Otherwise the shell completes file names.
     [[ $current == -* ]] || COMPREPLY=($(compgen -X '-*' -W "$REPLY" -- "$current"))
 }
 complete -o default -F _raftkv raftkv
@@ -73,7 +73,7 @@ _raftkv() {
     _raftkv_words "$at $words[CURRENT-1]"
     [[ -n $REPLY && $words[CURRENT-1] == -* ]] || _raftkv_words "$at"
     found=(${=REPLY})
-    # Flags only where one is begun; else names of files.
+    # Offer flags only after a dash. Otherwise complete file names.
     [[ $words[CURRENT] == -* ]] || found=(${found:#-*})
     if (( $#found )); then compadd -a found; else _files; fi
 }
@@ -89,8 +89,8 @@ def make_parser() -> argparse.ArgumentParser:
     """Builds the argument parser of ``raftkv completion``."""
     parser = argparse.ArgumentParser(
         prog="raftkv completion",
-        description="Prints a script that completes commands and flags. In ~/.bashrc write: "
-        "source <(raftkv completion bash), or in ~/.zshrc, behind compinit: source <(raftkv completion zsh)",
+        description="Prints a script that completes commands and flags. For bash, add to ~/.bashrc: source "
+        "<(raftkv completion bash). For zsh, add to ~/.zshrc after compinit: source <(raftkv completion zsh)",
     )
     parser.add_argument("shell", choices=["bash", "zsh"])
     return parser

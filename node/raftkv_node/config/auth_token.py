@@ -6,12 +6,12 @@ selects signed tokens that contain the user's name (see ``server/auth/signed_tok
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
 from raftkv_node.util.suggestions import nearest
+from raftkv_node.util.units import parse_duration
 
 METHODS: Final = (
     *("HS256", "HS384", "HS512"),
@@ -42,10 +42,10 @@ class AuthToken:
     def complaint(self) -> str:
         """Returns the warning about the unrecognized options, with a suggestion for each likely misspelling."""
         known = OPTIONS if self.method else ()
-        return " ".join(f"It has no option {name}{nearest(name, known) or '.'}" for name in self.unknown)
+        return " ".join(f"Unknown option {name}{nearest(name, known) or '.'}" for name in self.unknown)
 
 
-def parse_auth_token(text: str, duration: Callable[[str], float]) -> AuthToken:
+def parse_auth_token(text: str) -> AuthToken:
     """Parses the value of ``--auth-token``. Raises `ValueError` with a message for the user if it is invalid."""
     kind, *rest = text.split(",")
     options: dict[str, str] = {}
@@ -62,14 +62,14 @@ def parse_auth_token(text: str, duration: Callable[[str], float]) -> AuthToken:
         raise ValueError(f"{kind!r} is neither simple nor jwt")
     method = options.get("sign-method", "")
     if method not in METHODS:
-        raise ValueError(f"sign-method is {method!r}, which is none of {', '.join(METHODS)}")
-    seconds = duration(options["ttl"]) if options.get("ttl") else DEFAULT_SECONDS
+        raise ValueError(f"sign-method is {method!r}, but must be one of {', '.join(METHODS)}")
+    seconds = parse_duration(options["ttl"]) if options.get("ttl") else DEFAULT_SECONDS
     if seconds < 1:
         raise ValueError("ttl is less than a second")
     files = {name: Path(options[name]) for name in ("pub-key", "priv-key") if options.get(name)}
     if not files:
-        raise ValueError("jwt needs priv-key, or pub-key where tokens are made elsewhere")
+        raise ValueError("jwt requires priv-key, or pub-key if tokens are issued elsewhere")
     if method.startswith("HS") and "priv-key" not in files:
-        raise ValueError(f"{method} needs priv-key, a file with a secret")
+        raise ValueError(f"{method} requires priv-key, a file that contains the shared secret")
     unknown = tuple(name for name in options if name not in OPTIONS)
     return AuthToken(method, files.get("pub-key"), files.get("priv-key"), seconds, unknown)

@@ -25,11 +25,14 @@ def check(config: NodeConfig, given: Collection[str]) -> None:
     _check_times_and_sizes(config)
     _check_tls(config)
     if config.force_new_cluster_accept_loss and not config.force_new_cluster:
-        raise ConfigError("--force-new-cluster-accept-loss means nothing without --force-new-cluster")
+        raise ConfigError("--force-new-cluster-accept-loss requires --force-new-cluster")
     if config.found_anew and not config.operated:
-        raise ConfigError("--found-anew is the operator's; by hand it is --force-new-cluster")
+        raise ConfigError("--found-anew requires --operated; for a standalone member, use --force-new-cluster")
     if config.operated and "initial-cluster" in given:
-        raise ConfigError("--operated and --initial-cluster exclude each other: the operator gives the identity")
+        raise ConfigError(
+            "--operated and --initial-cluster are mutually exclusive, because the operator assigns the member's "
+            "identity"
+        )
 
 
 def check_founding(config: NodeConfig) -> None:
@@ -49,7 +52,7 @@ def check_founders(
     """Checks that --initial-cluster lists this member with exactly its advertised peer URLs, and no URL twice."""
     members = dict(initial_cluster)
     if name not in members:
-        raise ConfigError(f"--initial-cluster does not name this member ({name})")
+        raise ConfigError(f"--initial-cluster does not list this member ({name}); check --name")
     own = sorted(address.url for address in advertised)
     if sorted(members[name]) != own:
         raise ConfigError(
@@ -58,7 +61,7 @@ def check_founders(
         )
     urls = [url for _, listed in initial_cluster for url in listed]
     if len(urls) != len(set(urls)):
-        raise ConfigError("--initial-cluster names a URL twice")
+        raise ConfigError("--initial-cluster lists a URL twice")
 
 
 def _check_times_and_sizes(config: NodeConfig) -> None:
@@ -77,7 +80,7 @@ def _check_times_and_sizes(config: NodeConfig) -> None:
     if config.quota_backend_bytes > 1 << 40:
         raise ConfigError("--quota-backend-bytes is more than 1 TiB")
     if config.auto_compaction_mode == "revision" and not isinstance(config.auto_compaction_retention, int):
-        raise ConfigError("--auto-compaction-mode=revision needs a whole number as --auto-compaction-retention")
+        raise ConfigError("--auto-compaction-mode=revision requires a whole number as --auto-compaction-retention")
     if config.adr_path is None and config.max_request_bytes > MAX_REQUEST_BYTES:
         raise ConfigError(f"--max-request-bytes is more than the maximum of {MAX_REQUEST_BYTES} (48 MiB)")
     if config.adr_path is not None and config.max_request_bytes > config.adr_size * 3 // 8:
@@ -105,11 +108,13 @@ def _check_tls(config: NodeConfig) -> None:
     generated = config.peer_auto_tls and config.peer_cert_file is None
     if config.peer_trusted_ca_file is None and not generated:
         if config.peer_tls != "url":
-            raise ConfigError(f"--peer-tls={config.peer_tls} needs --peer-trusted-ca-file to check members against")
+            raise ConfigError(
+                f"--peer-tls={config.peer_tls} requires --peer-trusted-ca-file to verify the members' certificates"
+            )
         others = [url for name, urls in config.initial_cluster if name != config.name for url in urls]
         if any(url.startswith("https:") for url in others):
             raise ConfigError(
-                "an https URL in --initial-cluster needs --peer-trusted-ca-file to check the member against"
+                "an https URL in --initial-cluster requires --peer-trusted-ca-file to verify that member's certificate"
             )
     for field in _TLS_FILES:
         path = getattr(config, field)
@@ -124,16 +129,16 @@ def _check_certificate(config: NodeConfig, side: str, urls: Sequence[Address], m
         return
     needed = f"{_flag(f'{side}cert_file')} and {_flag(f'{side}key_file')}"
     if any(url.tls for url in urls):
-        raise ConfigError(f"an https URL needs {needed}")
+        raise ConfigError(f"an https URL requires {needed}")
     for mode in modes:
         if getattr(config, mode) != "url":
-            raise ConfigError(f"{_flag(mode)}={getattr(config, mode)} needs {needed}")
+            raise ConfigError(f"{_flag(mode)}={getattr(config, mode)} requires {needed}")
 
 
 def _check_pair(config: NodeConfig, prefix: str) -> None:
     cert, key = f"{prefix}cert_file", f"{prefix}key_file"
     if (getattr(config, cert) is None) != (getattr(config, key) is None):
-        raise ConfigError(f"{_flag(cert)} and {_flag(key)} need each other")
+        raise ConfigError(f"{_flag(cert)} and {_flag(key)} must be set together")
 
 
 def _check_verification(config: NodeConfig, side: str, ca: str, switches: Sequence[str]) -> None:
@@ -144,9 +149,9 @@ def _check_verification(config: NodeConfig, side: str, ca: str, switches: Sequen
     common_names, hostnames = f"{side}_cert_allowed_cn", f"{side}_cert_allowed_hostname"
     for field in (*switches, f"{side}_crl_file", common_names, hostnames):
         if getattr(config, field) and getattr(config, ca) is None:
-            raise ConfigError(f"{_flag(field)} needs {_flag(ca)}")
+            raise ConfigError(f"{_flag(field)} requires {_flag(ca)}")
     if getattr(config, common_names) and getattr(config, hostnames):
-        raise ConfigError(f"{_flag(common_names)} and {_flag(hostnames)} exclude each other; remove one")
+        raise ConfigError(f"{_flag(common_names)} and {_flag(hostnames)} are mutually exclusive; remove one")
 
 
 def _flag(field: str) -> str:

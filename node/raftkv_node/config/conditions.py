@@ -20,7 +20,7 @@ def auth_token(token: AuthToken, _config: NodeConfig) -> Verdict | None:
 
 
 def feature_gates(gates: dict[str, bool], _config: NodeConfig) -> Verdict | None:
-    others = [f"{name} is no feature here." for name in gates if name not in _FEATURE_GATES]
+    others = [f"RaftKV has no feature gate {name}." for name in gates if name not in _FEATURE_GATES]
     if not others:
         return None
     return Treatment.IGNORED if len(others) == len(gates) else Treatment.PARTIAL, " ".join(others)

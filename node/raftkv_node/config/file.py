@@ -12,6 +12,7 @@ from typing import Any, Final, NamedTuple
 from raftkv_node.config import values
 from raftkv_node.config.flag import Flag
 from raftkv_node.config.table import SETTINGS
+from raftkv_node.util.units import parse_duration
 
 BY_KEY: Final = {key: flag for flag in SETTINGS for key in (*flag.names, *flag.keys)}
 _SECTIONS: Final = {key.rpartition(".")[0] for flag in SETTINGS for key in flag.keys} - {""}
@@ -23,7 +24,7 @@ _GO_FIELDS: Final = {
     "hostwhitelist": "host-whitelist",
 }
 """etcd's decoder also fills these undocumented fields. They hold security settings, so they must not be ignored."""
-_DURATIONS: Final = (values.duration, values.progress_interval)
+_DURATIONS: Final = (parse_duration, values.progress_interval)
 _LARGEST_BYTES: Final = 1 << 20
 
 
@@ -87,14 +88,14 @@ def _document(path: Path) -> Mapping[Any, Any]:
         with path.open("rb") as file:
             text = file.read(_LARGEST_BYTES + 1)
         if len(text) > _LARGEST_BYTES:
-            raise ValueError("it is larger than 1 MiB")
+            raise ValueError("the file is larger than 1 MiB")
         found = yaml.safe_load(text)
     except OSError as error:
         raise ValueError(error.strerror or str(error)) from None
     except yaml.YAMLError as error:
-        raise ValueError(f"it is no YAML: {' '.join(str(error).split())}") from None
+        raise ValueError(f"the file is not valid YAML: {' '.join(str(error).split())}") from None
     if not isinstance(found, Mapping):
-        raise ValueError("it has no settings of the form name: value")
+        raise ValueError("the file has no settings of the form name: value")
     return found
 
 
@@ -107,7 +108,7 @@ def _leaves(section: Mapping[Any, Any], prefix: str = "") -> Iterator[tuple[str,
         elif isinstance(value, Mapping):
             yield from _leaves(value, f"{key}.")
         else:
-            raise ValueError(f"{key} is no group of settings")
+            raise ValueError(f"{key} must be a mapping of settings")
 
 
 def _text(key: str, value: Any) -> str:
@@ -122,4 +123,4 @@ def _text(key: str, value: Any) -> str:
         return str(int(value))  # Go's YAML encoder writes large integers with an exponent.
     if isinstance(value, str | int | float):
         return str(value)
-    raise ValueError(f"{key} is neither a text nor a number")
+    raise ValueError(f"{key} must be a string or a number")

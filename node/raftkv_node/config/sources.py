@@ -102,7 +102,7 @@ def _command_line(arguments: Sequence[str]) -> tuple[list[Value], set[str]]:
             raise ConfigError(f"--{name} is not a flag of raftkv node{near or '; see raftkv node --help'}")
         if not separator:
             if not flag.switch and not rest:
-                raise ConfigError(f"--{name} lacks its value")
+                raise ConfigError(f"--{name} requires a value")
             text = "true" if flag.switch else rest.pop(0)
         found.append(Value(flag, text, f"--{name}"))
     return found, actions
@@ -127,7 +127,7 @@ def _from_file(path: Value, replaced: Given) -> Given:
         if flag is not None:
             given.add(Value(flag, text, source))
         else:
-            reason = f"It is no setting of raftkv node{nearest(key, file.BY_KEY) or '.'}"
+            reason = f"It is not a setting of raftkv node{nearest(key, file.BY_KEY) or '.'}"
             given.unused.append(Finding((source,), Treatment.UNKNOWN, reason))
     if others := tuple(value.source for value in replaced.values.values() if value is not path):
         given.unused.append(Finding(others, Treatment.IGNORED, f"{path.text} replaces all flags and variables."))
@@ -142,8 +142,8 @@ def _unknown_variables(environment: Mapping[str, str]) -> Iterator[Finding]:
         if _SERVICE_LINK.fullmatch(name):
             links.append(name)
         else:
-            reason = f"It is no variable of raftkv node{nearest(name, _BY_VARIABLE) or '.'}"
+            reason = f"It is not a variable of raftkv node{nearest(name, _BY_VARIABLE) or '.'}"
             yield Finding((name,), Treatment.UNKNOWN, reason)
     if links:
-        reason = "Kubernetes sets them for a Service; they are no variables of raftkv node."
+        reason = "Kubernetes sets them for a Service; they are not variables of raftkv node."
         yield Finding(tuple(links), Treatment.UNKNOWN, reason)

@@ -11,10 +11,12 @@ from pathlib import Path
 from typing import Any
 
 from raftkv_node.config import conditions, values
+from raftkv_node.config.auth_token import parse_auth_token
 from raftkv_node.config.flag import Flag, Treatment, Verdict
 from raftkv_node.config.found_anew import parse_found_anew
 from raftkv_node.config.node_config import NodeConfig
 from raftkv_node.config.urls import parse_client_urls, parse_initial_cluster, parse_urls
+from raftkv_node.util.units import parse_duration
 
 _LEVELS = ("power", "kernel", "process")
 _TLS_MODES = ("url", "both", "required")
@@ -372,16 +374,16 @@ SETTINGS: tuple[Flag, ...] = (
         "",
         "URLs for HTTP requests, such as the JSON gateway. If set, --listen-client-urls serve only gRPC.",
     ),
-    _etcd("grpc-keepalive-min-time", values.duration, "5s", "Minimum interval between a client's keep-alive pings."),
+    _etcd("grpc-keepalive-min-time", parse_duration, "5s", "Minimum interval between a client's keep-alive pings."),
     _etcd(
         "grpc-keepalive-interval",
-        values.duration,
+        parse_duration,
         "2h",
         "Idle time after which the member pings a client. 0 disables the pings.",
     ),
     _etcd(
         "grpc-keepalive-timeout",
-        values.duration,
+        parse_duration,
         "20s",
         "Time to wait for the answer to a ping before closing the connection.",
     ),
@@ -399,7 +401,7 @@ SETTINGS: tuple[Flag, ...] = (
     ),
     _etcd(
         "auth-token",
-        values.auth_token,
+        parse_auth_token,
         "simple",
         "Type of token issued to authenticated users. "
         "Use simple, or jwt,sign-method=RS256,priv-key=FILE,pub-key=FILE,ttl=10m for signed tokens.",
@@ -421,7 +423,7 @@ SETTINGS: tuple[Flag, ...] = (
     ),
     _etcd(
         "corrupt-check-time",
-        values.duration,
+        parse_duration,
         "0s",
         "Interval at which the leader compares the data of all members. 0s disables the check.",
         former="experimental-corrupt-check-time",
@@ -436,7 +438,7 @@ SETTINGS: tuple[Flag, ...] = (
     ),
     _etcd(
         "compact-hash-check-time",
-        values.duration,
+        parse_duration,
         "1m",
         "Interval at which the leader looks for a new compaction, if --compact-hash-check-enabled is set.",
         former="experimental-compact-hash-check-time",
@@ -509,7 +511,7 @@ SETTINGS: tuple[Flag, ...] = (
     ),
     Flag(
         "adr-drain-interval",
-        values.duration,
+        parse_duration,
         "100ms",
         "Maximum time before an entry is copied from the log buffer to disk.",
     ),
@@ -583,7 +585,7 @@ SETTINGS: tuple[Flag, ...] = (
     ),
     Flag(
         "newest-disk-patience",
-        values.duration,
+        parse_duration,
         "10s",
         "Time that a restarted member waits for unreachable members to confirm that its disk is not an older copy. "
         "After that, a quorum that includes the member itself is enough. "

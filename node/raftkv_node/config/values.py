@@ -8,16 +8,15 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
 
-from raftkv_node.config.auth_token import AuthToken, parse_auth_token
 from raftkv_node.util.key_text import key_text, text_key
 from raftkv_node.util.suggestions import nearest
+from raftkv_node.util.units import parse_duration
 
 MOST_PREFIXES = 50
 PREFIX_MAX_BYTES = 256
 """Limits for --metrics-prefixes. Each prefix is a time series and appears in every scrape response."""
 
 _SIZE_UNITS = {"": 1, "k": 1000, "m": 1000**2, "g": 1000**3, "Ki": 1 << 10, "Mi": 1 << 20, "Gi": 1 << 30, "Ti": 1 << 40}
-_NANOSECONDS = {"ns": 1, "us": 1e3, "\u00b5s": 1e3, "ms": 1e6, "s": 1e9, "m": 60e9, "h": 3600e9}
 _MAX_STREAMS = (1 << 32) - 1
 _LOG_LEVELS = {"": "info", "warning": "warn", "dpanic": "error", "panic": "error", "fatal": "error"}
 """Other names of the four log levels. The reason for an exit is logged at level error, so no level hides it."""
@@ -66,18 +65,8 @@ def bcrypt_cost(text: str) -> int:
     return cost
 
 
-def duration(text: str) -> float:
-    """Parses a duration in Go's syntax, such as ``100ms``, ``1.5s``, ``1h30m`` or ``0``, and returns it in seconds."""
-    if text.strip() == "0":
-        return 0.0
-    parts = re.findall(r"(\d+\.?\d*|\.\d+)(ns|us|\u00b5s|ms|s|m|h)", text)
-    if not parts or "".join(number + unit for number, unit in parts) != text.strip():
-        raise ValueError(f"{text!r} is not a duration such as 100ms")
-    return sum(float(number) * _NANOSECONDS[unit] for number, unit in parts) / 1e9
-
-
 def duration_or_never(text: str) -> float | None:
-    return None if text == "never" else duration(text)
+    return None if text == "never" else parse_duration(text)
 
 
 def retention(text: str) -> int | float:
@@ -91,14 +80,14 @@ def retention(text: str) -> int | float:
     if text.isascii() and text.isdigit():
         return int(text)
     try:
-        return duration(text)
+        return parse_duration(text)
     except ValueError:
         raise ValueError(f"{text!r} is neither a whole number nor a duration such as 1h") from None
 
 
 def progress_interval(text: str) -> float:
     """Parses the watch progress interval into seconds. As in etcd, 0 means 10 minutes and the minimum is 100 ms."""
-    seconds = duration(text)
+    seconds = parse_duration(text)
     return max(seconds, 0.1) if seconds else 600.0
 
 
@@ -121,10 +110,6 @@ def feature_gates(text: str) -> dict[str, bool]:
     return gates
 
 
-def auth_token(text: str) -> AuthToken:
-    return parse_auth_token(text, duration)
-
-
 def names(text: str) -> tuple[str, ...]:
     return tuple(part.strip() for part in text.split(",") if part.strip())
 
@@ -135,7 +120,7 @@ def choice(*choices: str, **spellings: str) -> Callable[[str], str]:
     def parse(text: str) -> str:
         text = spellings.get(text, text)
         if text not in choices:
-            raise ValueError(f"{text!r} is none of {', '.join(choices)}")
+            raise ValueError(f"{text!r} is not one of {', '.join(choices)}")
         return text
 
     return parse
@@ -145,7 +130,7 @@ def prefixes(text: str) -> tuple[bytes, ...]:
     """Parses a comma-separated list of key prefixes. A comma within a prefix is written ``\\x2c``."""
     found = tuple(dict.fromkeys(text_key(part) for part in text.split(",") if part))
     if len(found) > MOST_PREFIXES:
-        raise ValueError(f"{len(found)} prefixes are more than {MOST_PREFIXES}")
+        raise ValueError(f"{len(found)} prefixes exceed the maximum of {MOST_PREFIXES}")
     for prefix in found:
         if len(prefix) > PREFIX_MAX_BYTES:
             raise ValueError(f"the prefix {key_text(prefix[:40])}... is longer than {PREFIX_MAX_BYTES} bytes")
@@ -159,7 +144,7 @@ def cluster_id(text: str) -> str:
     try:
         return f"{int(text, 16):x}"
     except ValueError:
-        raise ValueError(f"{text!r} is no cluster id such as 6d24bc3b08291d99") from None
+        raise ValueError(f"{text!r} is not a cluster ID such as 6d24bc3b08291d99") from None
 
 
 def resolver(text: str) -> str:

@@ -18,6 +18,7 @@ from raftkv_node.follow.replicator import Follower
 from raftkv_node.follow.source import Rate, Source
 from raftkv_node.follow.source_shutdown import CLOSED_SECONDS
 from raftkv_node.follow.target import Target
+from raftkv_node.remote import flags
 from raftkv_node.remote.client import Access, Interrupted, Remote, RemoteError, Unfinished
 from raftkv_node.util.listen import listen_address
 
@@ -25,9 +26,9 @@ EXIT_REFUSED: Final = 1
 EXIT_UNFINISHED: Final = 2
 """Exit code of a `--cutover` or `--promote` that did not finish and must be run again."""
 _SIGNALS: Final = (signal.SIGINT, signal.SIGTERM)
-_DESCRIPTION = """Brings an empty cluster after a living one, etcd or RaftKV, and keeps it there: every key with its
-revisions, version and lease. It may be ended and started again at any moment. Meanwhile the cluster answers reads and
-refuses writes."""
+_DESCRIPTION = """Replicates a running etcd or RaftKV cluster (the source) into an empty RaftKV cluster, and keeps it up
+to date. Every key keeps its revisions, version and lease. The command can safely be stopped and restarted. Until the
+cutover, the replica cluster serves reads and rejects writes."""
 
 
 def _urls(text: str) -> tuple[str, ...]:
@@ -41,43 +42,62 @@ def parser() -> argparse.ArgumentParser:
     """Returns the argument parser of `raftkv follow`."""
     found = argparse.ArgumentParser(prog="raftkv follow", description=_DESCRIPTION)
     found.add_argument("--source", type=_urls, default=(), metavar="URLS", help="endpoints of the cluster to follow")
-    found.add_argument("--endpoints", type=_urls, required=True, metavar="URLS", help="endpoints of the RaftKV cluster")
-    for side, whose in (("source-", "the source"), ("", "the RaftKV cluster")):
-        found.add_argument(f"--{side}cacert", type=Path, metavar="FILE", help=f"authorities of {whose}")
-        found.add_argument(f"--{side}cert", type=Path, metavar="FILE", help="the client's certificate there")
-        found.add_argument(f"--{side}key", type=Path, metavar="FILE", help="its key")
-        found.add_argument(f"--{side}user", default="", metavar="NAME", help="a user with the role root")
-        found.add_argument(f"--{side}password-file", type=Path, metavar="FILE", help="the password of that user")
     found.add_argument(
-        "--admin-token-file", type=Path, metavar="FILE", help="as the RaftKV members have it, if they do"
+        "--endpoints", type=_urls, required=True, metavar="URLS", help="endpoints of the replica cluster"
     )
-    found.add_argument("--buffer", type=Path, metavar="DIR", help="for a snapshot and what changes meanwhile")
+    for prefix, cluster in (("source-", "the source"), ("", "the replica cluster")):
+        flags.add_tls(found, prefix, cluster)
+        flags.add_root_user(found, prefix, cluster)
+    flags.add_admin_token(found, "--admin-token-file")
     found.add_argument(
-        "--buffer-size", type=int, default=4096, metavar="MIB", help="of changes; more wait at the source (4096)"
+        "--buffer",
+        type=Path,
+        metavar="DIR",
+        help="directory for the source's snapshot and for changes that are not yet applied",
     )
-    found.add_argument("--rate", type=int, default=0, metavar="MIB", help="read at most so much a second (0: no bound)")
-    found.add_argument("--cutover", action="store_true", help="have the cluster take the place of its source")
+    found.add_argument(
+        "--buffer-size",
+        type=int,
+        default=4096,
+        metavar="MIB",
+        help="maximum size of buffered changes; further changes wait at the source (default 4096)",
+    )
+    found.add_argument(
+        "--rate",
+        type=int,
+        default=0,
+        metavar="MIB",
+        help="maximum MiB per second to read from the source (default 0: no limit)",
+    )
+    found.add_argument(
+        "--cutover",
+        action="store_true",
+        help="block writes on the source, catch up, and open the replica cluster for writes",
+    )
     found.add_argument(
         "--fence-seconds",
         type=float,
         default=60.0,
         metavar="S",
-        help="the source refuses writes for so long at most, else it is not done (60)",
+        help="with --cutover: cancel the cutover if writes are blocked for longer than this (default 60)",
     )
     found.add_argument(
         "--source-is-closed",
         action="store_true",
-        help="with --cutover: nobody reaches the source's client ports any more; do not look",
+        help="with --cutover: confirm that no client can reach the source, and skip that check",
     )
     found.add_argument(
         "--closed-seconds",
         type=float,
         default=CLOSED_SECONDS,
         metavar="S",
-        help="with --cutover: how long the stopped source must refuse connections before leases may expire (360)",
+        help="with --cutover: how long the stopped source must refuse connections before leases may expire "
+        "(default 360)",
     )
-    found.add_argument("--promote", action="store_true", help="open the cluster without its source, which may be gone")
-    found.add_argument("--listen", type=listen_address, metavar="HOST:PORT", help="serve /metrics there")
+    found.add_argument(
+        "--promote", action="store_true", help="open the replica cluster for writes without contacting the source"
+    )
+    found.add_argument("--listen", type=listen_address, metavar="HOST:PORT", help="address for /metrics")
     return found
 
 
@@ -99,18 +119,18 @@ def main(arguments: Sequence[str]) -> int:
     except SystemExit as end:
         return EXIT_USAGE if end.code else 0
     if not options.promote and not (options.source and options.buffer):
-        print("raftkv follow: --source and --buffer are needed, but with --promote", file=sys.stderr)
+        print("raftkv follow: --source and --buffer are required unless --promote is set", file=sys.stderr)
         return EXIT_USAGE
     try:
         for number in _SIGNALS:
             signal.signal(number, _interrupt_once if options.cutover else _interrupt)
         there = Access(
             "the source", options.source, options.source_cacert, options.source_cert, options.source_key,
-            options.source_user, password_file=options.source_password_file,
+            options.source_user, options.source_password_file or "",
         )  # fmt: skip
         here = Access(
             "the cluster", options.endpoints, options.cacert, options.cert, options.key,
-            options.user, password_file=options.password_file, admin_token_file=options.admin_token_file,
+            options.user, options.password_file or "", options.admin_token_file,
         )  # fmt: skip
         progress, target = Progress(options.listen), Target(Remote(here))
         if options.promote:

@@ -45,7 +45,9 @@ def compare_keys(one: Remote, other: Remote, revision: int, since: int = 0) -> i
     """
     counts = [_read(remote, key=b"\0", revision=revision, count_only=True).count for remote in (one, other)]
     if counts[0] != counts[1]:
-        raise Different(f"at revision {revision} there are {counts[0]} keys at the source, and {counts[1]} here")
+        raise Different(
+            f"at revision {revision} there are {counts[0]} keys in the source and {counts[1]} in the replica cluster"
+        )
     start, compared = b"\0", 0
     while True:
         request = {"key": start, "revision": revision, "limit": PAGE_KEYS, "min_mod_revision": since and since + 1}
@@ -53,7 +55,9 @@ def compare_keys(one: Remote, other: Remote, revision: int, since: int = 0) -> i
         there, here = pages[0].kvs, pages[1].kvs
         if there != here:
             first = min(one.key for side, others in ((there, here), (here, there)) for one in side if one not in others)
-            raise Different(f"at revision {revision} the key {first!r} is not the same on both sides")
+            raise Different(
+                f"at revision {revision} the key {first!r} differs between the source and the replica cluster"
+            )
         compared += len(there)
         if not there or not pages[0].more:
             return compared
@@ -64,12 +68,15 @@ def compare_leases(one: Source, other: Source) -> int:
     """Compares the lease IDs and granted TTLs of two clusters, and returns the number of leases. Raises `Different`."""
     there, here = set(one.leases()), set(other.leases())
     if there != here:
-        raise Different(f"there are {len(there)} leases at the source, and {len(here)} here, or others")
+        raise Different(
+            f"the lease IDs differ: the source has {len(there)} leases and the replica cluster has {len(here)}"
+        )
     if len(there) <= TIMES_COMPARED:
         granted = [dict(side.granted_seconds(sorted(there))) for side in (one, other)]
         for lease, seconds in granted[0].items():
             if granted[1].get(lease) != seconds:
                 raise Different(
-                    f"the lease {lease:x} has {seconds} s at the source, and {granted[1].get(lease)} s here"
+                    f"the lease {lease:x} has a TTL of {seconds} s in the source and {granted[1].get(lease)} s in "
+                    "the replica cluster"
                 )
     return len(there)

@@ -61,39 +61,39 @@ class Cutover:
         except Interrupted:
             if self._fenced or self._target.state.phase == TAKING_OVER:
                 raise Unfinished(
-                    "interrupted during the cutover: the source refuses writes, and no lease expires in the cluster, "
-                    "until this is run again"
+                    "interrupted during the cutover: the source rejects writes, and no lease expires in the "
+                    "replica cluster, until you run this command again"
                 ) from None
             raise RemoteError("interrupted before the cluster took over; the source is unchanged") from None
 
     def _run(self, is_closed: bool) -> None:
         state = self._target.look()
         if state.phase == OPENED:
-            self._say("the cluster is open already")
+            self._say("the cluster is already open for writes")
             return
         if state.phase != TAKING_OVER:
             self._take_over()
         self._target.source = self._target.state.source_cluster_id
         if not is_closed:
             self._closure.doubts()
-            self._say("now close the client ports of the source (stop it): until then no lease ends here")
+            self._say("now stop the source, or close its client ports; until then no lease expires in this cluster")
             self._closure.wait()
         self._target.step(OPENED)
-        self._say("done: leases have their whole time from now on")
+        self._say("cutover complete: all leases restart with their full TTL")
 
     def _take_over(self) -> None:
         self._check_endpoints()
         self._follower.run(self._is_level)
         revision = self._target.state.revision
         keys = compare_keys(self._source.remote, self._target.remote, revision)
-        self._say(f"{keys} keys are the same at revision {revision}")
+        self._say(f"{keys} keys match at revision {revision}")
         self._closure.doubts()
         self._claim()
         began = time.monotonic()
         try:
             self._fenced = True
             raise_fence(self._source.remote, self._fences[-1])
-            self._say("the source refuses writes")
+            self._say("the source now rejects writes")
             last = self._drain(began + self._fence_seconds, revision)
         except BaseException:
             self._lift_fence()
@@ -116,13 +116,13 @@ class Cutover:
             self._target.step(TAKING_OVER, claim=len(self._fences))
         except Unreachable as error:
             raise Unfinished(
-                f"{error}. The cluster may have taken over, so the source goes on refusing writes: run this again"
+                f"{error}. The cluster may have taken over, so the source still rejects writes: run this command again"
             ) from error
         except RemoteError:
             self._lift_fence()
             raise
         paused = time.monotonic() - began
-        self._say(f"the cluster takes writes behind revision {last}; none were taken for {paused:.1f} s")
+        self._say(f"the cluster accepts writes after revision {last}; writes were blocked for {paused:.1f} s")
 
     def _check_endpoints(self) -> None:
         """Raises `RemoteError` if `--source` has fewer endpoints than the source has members.
@@ -132,7 +132,9 @@ class Cutover:
         listed = self._source.members()
         known = len(self._source.remote.access.endpoints)
         if known < listed:
-            raise RemoteError(f"the source has {listed} members: name the endpoints of all in --source, not of {known}")
+            raise RemoteError(
+                f"the source has {listed} members: --source must list the endpoints of all of them, but lists {known}"
+            )
 
     def _is_level(self) -> bool:
         progress = self._follower.progress
@@ -148,7 +150,7 @@ class Cutover:
         with suppress(Unreachable):
             self._target.look(LOOK_SECONDS)
         if self._target.state.phase in (TAKING_OVER, OPENED):
-            self._say("another command has opened the cluster: the source goes on refusing writes")
+            self._say("another command has opened the cluster: the source still rejects writes")
             return
         try:
             standing = fences(self._source.remote)
@@ -157,13 +159,14 @@ class Cutover:
                     lift_fence(self._source.remote, one)
         except RemoteError as error:
             raise Unfinished(
-                f"{error}. The source may go on refusing writes: run this again, or `etcdctl alarm disarm` there"
+                f"{error}. The source may still reject writes: run this command again, or run `etcdctl alarm "
+                "disarm` on the source"
             ) from error
         self._fenced = False
         if all(one in self._fences for one in standing):
-            self._say("the source takes writes again, and the cluster follows it")
+            self._say("the source accepts writes again, and the cluster follows it")
         else:
-            self._say("the source goes on refusing writes: another command or an alarm has it do so")
+            self._say("the source still rejects writes because of another cutover command or an alarm")
 
     def _drain(self, deadline: float, compared: int) -> int:
         """Replicates the fenced source's remaining changes, compares both clusters, and returns the final revision.
@@ -176,12 +179,12 @@ class Cutover:
         self._follower.follow_leases()
         self._follower.follow_users()
         if self._target.state.revision != last:
-            raise RemoteError(f"the cluster has not come to revision {last} in time")
+            raise RemoteError(f"the cluster did not reach revision {last} within --fence-seconds")
         keys = compare_keys(self._source.remote, self._target.remote, last, compared)
         leases = compare_leases(self._source, Source(self._target.remote, self._source.rate))
         if self._source.where()[1] != last or time.monotonic() >= deadline:
-            raise RemoteError("the source has gone on, or it took too long")
-        self._say(f"{keys} keys that have changed since, and {leases} leases, are the same at revision {last}")
+            raise RemoteError("the source accepted a write during the cutover, or the cutover exceeded --fence-seconds")
+        self._say(f"{keys} recently changed keys and {leases} leases match at revision {last}")
         return last
 
 
@@ -194,15 +197,17 @@ def promote(target: Target, progress: Progress, buffer: Path | None) -> None:
     state = target.look()
     target.source = state.source_cluster_id
     if state.phase == OPENED:
-        progress.say("the cluster is open already")
+        progress.say("the cluster is already open for writes")
         return
     if not state.source_cluster_id:
-        raise RemoteError("the cluster follows nobody")
+        raise RemoteError("the cluster is not a replica cluster, so it cannot be promoted")
     if state.phase == LOADING:
         if buffer is None or not (buffer / SNAPSHOT).exists():
-            raise RemoteError("the cluster has only a part of a snapshot: name the --buffer that has all of it")
+            raise RemoteError(
+                "the cluster has loaded only part of a snapshot: set --buffer to the directory that holds the snapshot"
+            )
         take_in(SnapshotFile(buffer / SNAPSHOT), target, progress, buffer)
     missing = max(0, target.state.source_revision - target.state.revision)
     target.step(OPENED)
-    progress.say(f"the cluster takes writes behind revision {target.state.revision}")
-    progress.say(f"{missing} revisions are known to be missing, and what the source wrote after it was last heard of")
+    progress.say(f"the cluster accepts writes after revision {target.state.revision}")
+    progress.say(f"{missing} revisions are known to be missing, plus any that the source wrote after the last contact")

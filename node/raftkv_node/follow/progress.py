@@ -17,12 +17,12 @@ class Progress:
 
     def __init__(self, listen: tuple[str, int] | None = None) -> None:
         registry = CollectorRegistry()
-        self._records = Counter("raftkv_follow_loaded_records", "Records taken in from snapshots", registry=registry)
+        self._records = Counter("raftkv_follow_loaded_records", "Records loaded from snapshots", registry=registry)
         self._source = Gauge("raftkv_follow_source_revision", "Newest known revision of the source", registry=registry)
-        self._reached = Gauge("raftkv_follow_revision", "Revision that the cluster has", registry=registry)
+        self._reached = Gauge("raftkv_follow_revision", "Revision of the replica cluster", registry=registry)
         self._lag = Gauge(
             "raftkv_follow_lag_seconds",
-            "For how long the cluster is not known to have all that its source has",
+            "Time since the replica cluster was last known to be up to date with its source",
             registry=registry,
         )
         self._lag.set_function(lambda: self.lag_seconds)

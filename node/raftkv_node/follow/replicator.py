@@ -78,7 +78,7 @@ class Follower:
                 self._run(done)
                 return
             except Compacted:
-                self.progress.say("the source has compacted what comes next: a new snapshot is taken")
+                self.progress.say("the source has compacted the next revision; loading a new snapshot")
                 self._anew = True
             except (Overtaken, Unreachable) as error:
                 self.progress.say(f"{error}; trying again")
@@ -91,7 +91,7 @@ class Follower:
         state = self.target.look()
         if state.phase in (OPENED, TAKING_OVER):  # checked first, because the source may no longer exist
             self.target.source = state.source_cluster_id
-            self.progress.say("the cluster has been opened, and follows nobody any more")
+            self.progress.say("the cluster is open for writes and no longer follows a source")
             return
         self.target.source, newest = self.source.where()
         self.source.auth_revision()  # rejects a source without AuthStatus (etcd 3.4) before any change
@@ -203,7 +203,7 @@ class Follower:
         if response.compact_revision:
             raise Compacted
         if response.canceled:
-            raise RemoteError(f"{self.source.remote.access.name}: the watch is refused: {response.cancel_reason}")
+            raise RemoteError(f"{self.source.remote.access.name}: the watch was rejected: {response.cancel_reason}")
         self._changes.add(response)
         self.progress.source_at(response.header.revision)
 
@@ -264,7 +264,7 @@ class Follower:
         Otherwise it reports the source's revision to the cluster, which also shows that this information is current.
         """
         if self.target.look().phase != FOLLOWING:
-            raise Overtaken(f"{self.target.remote.access.name} does not follow any more")
+            raise Overtaken(f"{self.target.remote.access.name} no longer follows the source")
         self.target.step(FOLLOWING, source_revision=self.progress.source_revision)
 
     def _follow_compaction(self) -> None:
@@ -301,7 +301,7 @@ class Follower:
         self._users_at = there
 
     def _copy_users(self) -> None:
-        self.progress.say("users or roles have changed: they are read from a snapshot")
+        self.progress.say("users or roles have changed; reading them from a snapshot")
         path = self._buffer / "users.db"
         self.target.step(FOLLOWING, accounts=accounts_of(self.source.snapshot(path)))
         path.unlink()

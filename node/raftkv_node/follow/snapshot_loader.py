@@ -27,7 +27,7 @@ GONE_AT_ONCE: Final = 1000
 def take_in(snapshot: SnapshotFile, target: Target, progress: Progress, buffer: Path) -> dict[int, int]:
     """Loads the whole snapshot without contacting the source, deletes its file, and returns the granted TTLs by lease
     ID."""
-    progress.say(f"a snapshot at revision {snapshot.revision} is taken in")
+    progress.say(f"loading a snapshot at revision {snapshot.revision}")
     target.step(LOADING, source_revision=snapshot.revision)
     _drop_gone(snapshot, target, buffer / "keys")
     leases = {lease: granted for lease, granted, _ in snapshot.leases()}
@@ -44,7 +44,7 @@ def take_in(snapshot: SnapshotFile, target: Target, progress: Progress, buffer: 
         accounts=accounts_of(snapshot),
     )
     snapshot.path.unlink()
-    progress.say(f"the snapshot is taken in, and the cluster serves reads at revision {snapshot.revision}")
+    progress.say(f"the snapshot is loaded, and the cluster serves reads at revision {snapshot.revision}")
     return leases
 
 

@@ -15,13 +15,11 @@ import grpc
 from raftkv_node.backup.etcd_file import SnapshotFile
 from raftkv_node.follow.spool import Spool
 from raftkv_node.pb import rpc_pb2
-from raftkv_node.remote.client import CALL_SECONDS, Remote, RemoteError, Unreachable, in_pages, stub, told
+from raftkv_node.remote.client import ABSENT_KEY, CALL_SECONDS, Remote, RemoteError, Unreachable, in_pages, stub, told
 from raftkv_node.store.errors import COMPACTED
 from raftkv_node.util.threads import daemon
 
 _WATCH: Final = "/etcdserverpb.Watch/Watch"
-_NO_KEY: Final = b"\xffraftkv-follow"
-"""A key that is not expected to exist. A watch on it reports the compact revision and no events."""
 _ASKED_AT_ONCE: Final = 16
 WATCH_REQUEST: Final = rpc_pb2.WatchRequest
 
@@ -108,7 +106,7 @@ class Source:
 
     def where(self) -> tuple[int, int]:
         """Returns the cluster ID and the current revision, using a linearizable read."""
-        header = self._ask("KV", "Range", rpc_pb2.RangeRequest(key=_NO_KEY, count_only=True)).header
+        header = self.remote.read_header()
         return header.cluster_id, header.revision
 
     def watch(self, start_revision: int, spool: Spool) -> Watch:
@@ -133,7 +131,7 @@ class Source:
     def compact_revision(self, known: int) -> int:
         """Returns the cluster's compact revision if it is greater than `known`, and 0 otherwise."""
         try:
-            self._ask("KV", "Range", rpc_pb2.RangeRequest(key=_NO_KEY, revision=max(1, known)))
+            self._ask("KV", "Range", rpc_pb2.RangeRequest(key=ABSENT_KEY, revision=max(1, known)))
         except RemoteError as error:
             if COMPACTED.message not in str(error):
                 raise
@@ -143,7 +141,7 @@ class Source:
     def _told_compaction(self) -> int:
         """Returns the compact revision, which the API reports only to a watch that starts before that revision."""
         requests: queue.SimpleQueue[rpc_pb2.WatchRequest | None] = queue.SimpleQueue()
-        requests.put(WATCH_REQUEST(create_request=rpc_pb2.WatchCreateRequest(key=_NO_KEY, start_revision=1)))
+        requests.put(WATCH_REQUEST(create_request=rpc_pb2.WatchCreateRequest(key=ABSENT_KEY, start_revision=1)))
         watch = stub("Watch", self.remote.channel()).Watch
         call = watch(iter(requests.get, None), timeout=CALL_SECONDS, metadata=self.remote.metadata())
         try:

@@ -89,5 +89,5 @@ class Closure:
             if now - reported_at >= _REPORT_INTERVAL_SECONDS:
                 reported_at = now
                 state = f"still open: {', '.join(doubts)}" if doubts else f"waiting {left:.0f} s more for a restart"
-                self._log(f"{state}. If the source is stopped for good, confirm that with --source-is-closed")
+                self._log(f"{state}. If the source is permanently stopped, confirm that with --source-is-closed")
             time.sleep(_PROBE_INTERVAL_SECONDS)

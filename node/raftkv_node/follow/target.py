@@ -65,7 +65,7 @@ class Target:
             if self._send(step).taken or (self.state.position == position and self.state.phase == phase):
                 return
             if records or phase != FOLLOWING or self.state.phase != FOLLOWING:
-                raise Overtaken(f"{self.remote.access.name} was brought further by somebody else")
+                raise Overtaken(f"{self.remote.access.name} was advanced by another raftkv follow process")
 
     def keys(self) -> Iterator[Record]:
         """Yields (ID of the key's newest record, key) for every key in the replica cluster."""

@@ -11,6 +11,7 @@ from typing import Any, Final
 import grpc
 
 from raftkv_node.pb import rpc_pb2, rpc_pb2_grpc
+from raftkv_node.remote.flags import split_endpoints
 from raftkv_node.util.addresses import grpc_target
 from raftkv_node.util.secret_files import read_password, read_token
 
@@ -33,6 +34,8 @@ _REFUSALS: Final = (
     grpc.StatusCode.FAILED_PRECONDITION,
     grpc.StatusCode.UNIMPLEMENTED,
 )
+ABSENT_KEY: Final = b"\xffraftkv-follow"
+"""A key that is not expected to exist. A read or a watch of it returns only revisions."""
 CALL_SECONDS: Final = 10.0
 PAUSE_SECONDS: Final = 0.2
 
@@ -64,17 +67,16 @@ class Access:
     cert: Path | None = None
     key: Path | None = None
     user: str = ""
-    password: str = ""
+    password: str | Path = ""
+    """The password, or a file that holds it. A file is read at each login, so that the password can be rotated."""
     admin_token_file: Path | None = None
-    password_file: Path | None = None
-    """If set, the password is read from this file at each login, so that a long-running command follows a rotation."""
 
     @staticmethod
     def urls(text: str) -> tuple[str, ...]:
         """Parses a comma-separated list of URLs. Raises `ValueError` if it is empty or mixes HTTP and HTTPS."""
-        found = tuple(one.strip() for one in text.split(",") if one.strip())
+        found = tuple(split_endpoints(text))
         if not found or len({one.startswith("https://") for one in found}) > 1:
-            raise ValueError("endpoints are URLs with commas between them, all http:// or all https://")
+            raise ValueError("endpoints must be comma-separated URLs, either all http:// or all https://")
         return found
 
 
@@ -132,7 +134,7 @@ class Remote:
     def _log_in(self) -> None:
         access = self.access
         try:
-            password = access.password if access.password_file is None else read_password(access.password_file)
+            password = read_password(access.password) if isinstance(access.password, Path) else access.password
         except OSError as error:
             raise RemoteError(f"{access.name}: {error}") from error
         try:
@@ -156,6 +158,12 @@ class Remote:
                 return call(request, timeout=max(0.1, deadline - time.monotonic()), metadata=self.metadata())
             except grpc.RpcError as error:
                 self._failed(error, rpc, deadline)
+
+    def read_header(self) -> rpc_pb2.ResponseHeader:
+        """Returns the header of a linearizable read, which holds the cluster ID and the current revision."""
+        request = rpc_pb2.RangeRequest(key=ABSENT_KEY, count_only=True)
+        header: rpc_pb2.ResponseHeader = self.ask(rpc_pb2_grpc.KVStub, "Range", request).header
+        return header
 
     def _failed(self, error: grpc.RpcError, rpc: str, deadline: float) -> None:
         """Handles a failed call. Returns after a pause if the call should be retried, and raises otherwise."""

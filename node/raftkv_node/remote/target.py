@@ -93,7 +93,7 @@ class Target:
             return self.cacert
         known = ssl.get_default_verify_paths().cafile
         if known is None:
-            raise TargetError("https endpoints need --cacert here: this system has no file of authorities")
+            raise TargetError("https endpoints require --cacert, because this system has no default CA bundle")
         return Path(known)
 
     def channel(self, endpoint: Endpoint) -> grpc.Channel:
@@ -135,7 +135,9 @@ class Target:
             if status.leader == status.header.member_id:
                 leaders.append(endpoint)
         if not leaders:
-            raise TargetError("--target-leader: none of the endpoints is the leader's; name all members' endpoints")
+            raise TargetError(
+                "--target-leader: none of the endpoints belongs to the leader; list all members in --endpoints"
+            )
         return replace(self, endpoints=(leaders[-1],))
 
     def revision(self, key: bytes = b"\0") -> int:
@@ -206,7 +208,7 @@ def parse_endpoints(text: str) -> tuple[tuple[Endpoint, ...], bool]:
         except ValueError as error:
             raise ValueError(f"{part!r}: {error}") from error
         if not url.hostname or url.path.strip("/"):
-            raise ValueError(f"{part!r} is not HOST:PORT or a URL of it")
+            raise ValueError(f"{part!r} is not HOST:PORT or a URL without a path")
         found.append(Endpoint(url.hostname, port))
         schemes.add(url.scheme)
     if len(schemes) > 1:

@@ -76,8 +76,8 @@ def one_sentence(words: Sequence[str]) -> Iterator[None]:
 
 def add_json(parser: argparse._ActionsContainer) -> None:
     """Adds the two equivalent options that select JSON output: ``--json`` and kubectl's ``-o json``."""
-    parser.add_argument("--json", action="store_true", help="one JSON document")
-    parser.add_argument("-o", dest="json", choices=["json"], default=argparse.SUPPRESS, help="the same")
+    parser.add_argument("--json", action="store_true", help="print the result as one JSON document")
+    parser.add_argument("-o", dest="json", choices=["json"], default=argparse.SUPPRESS, help="same as --json")
 
 
 def subcommands(parser: argparse.ArgumentParser) -> dict[str, argparse.ArgumentParser]:

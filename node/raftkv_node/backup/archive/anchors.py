@@ -79,7 +79,7 @@ def decode_segment(name: str, data: bytes, cluster_id: int) -> tuple[Position, l
     """Returns the position before a segment, and the segment's entries. Raises `Damaged` or `Newer`."""
     previous_term, entries = decode(name, data, cluster_id)
     if not entries or (entries[0].type == LINK_TYPE and len(entries[0].data) != _ANCHOR.size):
-        raise Damaged(f"{name} contradicts itself")
+        raise Damaged(f"{name} is malformed")
     first = entries[0]
     if first.type == LINK_TYPE:
         return Position(first.index, first.term, Anchor(*_ANCHOR.unpack(first.data))), entries[1:]

@@ -277,7 +277,10 @@ class Archiver:
         """Compares an idle cluster with the end of the archive, because its next entries will extend the old chain."""
         assert self._last is not None
         if self._last.revision not in (0, revision):
-            evidence = f"entry {self._last.index} has revision {self._last.revision}, in the cluster {revision}"
+            evidence = (
+                f"entry {self._last.index} has revision {self._last.revision} in the archive, but {revision} "
+                "in the cluster"
+            )
             raise OtherHistory(self._storage.place, evidence)
         found = catalogue.read(self._storage)
         if any(chain.index == self._last.index for chain in found.chains()):
@@ -335,7 +338,7 @@ class Archiver:
                 self._storage.delete(base.anchor_name)
             upload.set_exception(error)
         else:
-            self._log(f"a snapshot of revision {base.revision} is stored")
+            self._log(f"stored a snapshot of revision {base.revision}")
             upload.set_result(None)
 
     def _finish_snapshot(self) -> None:

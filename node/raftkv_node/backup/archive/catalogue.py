@@ -172,7 +172,7 @@ class Catalogue:
         return result
 
     def __str__(self) -> str:
-        return "; ".join(map(str, self.chains())) or "nothing: no snapshot is whole"
+        return "; ".join(map(str, self.chains())) or "no complete snapshot"
 
 
 def read(storage: Storage) -> Catalogue:
@@ -201,7 +201,7 @@ def _document(storage: Storage, name: str) -> dict[str, str]:
     try:
         document = decode_document(data)
         if int(document["format"]) > FORMAT:
-            raise Newer(f"{storage.place}/{name} was written by a newer release: use that one")
+            raise Newer(f"{storage.place}/{name} was written by a newer release: use that release")
     except (ValueError, KeyError) as error:
         raise Damaged(f"{storage.place}/{name} is damaged") from error
     return {key: str(value) for key, value in document.items()}
@@ -216,8 +216,8 @@ def claim(storage: Storage, cluster_id: int) -> None:
         return
     if owner != cluster_id:
         raise StorageError(
-            f"{storage.place} is the archive of cluster {owner:x}, and the endpoints are of {cluster_id:x}: "
-            "give each its own place"
+            f"{storage.place} is the archive of cluster {owner:x}, but the endpoints belong to cluster "
+            f"{cluster_id:x}: use a separate location for each cluster"
         )
 
 

@@ -4,22 +4,22 @@ from __future__ import annotations
 
 import argparse
 import json
-import re
 import signal
 import sys
 import threading
 from collections.abc import Sequence
 from functools import partial
-from pathlib import Path
 from time import time
 
 from raftkv_node.backup.archive.cluster_client import Members
 from raftkv_node.backup.storage import NotStored, StorageError, open_storage
 from raftkv_node.config import EXIT_USAGE
+from raftkv_node.remote import flags
 from raftkv_node.remote.credentials import Credentials
 from raftkv_node.remote.target import Target, TargetError, parse_endpoints
 from raftkv_node.util.listen import listen_address
 from raftkv_node.util.secret_files import read_password
+from raftkv_node.util.units import parse_duration
 from raftkv_node.util.usage import add_json
 
 from . import catalogue
@@ -28,19 +28,20 @@ from .catalogue import moment
 from .drill import Drill
 from .progress import serve
 
-_UNITS = {"s": 1, "m": 60, "h": 3600, "d": 86400}
-
 
 def _seconds(text: str) -> float:
-    found = re.fullmatch(r"(\d+(?:\.\d+)?)([smhd])", text)
-    if found is None or not float(found[1]):
-        raise argparse.ArgumentTypeError(f"{text!r} is no time such as 5s, 12h or 7d")
-    return float(found[1]) * _UNITS[found[2]]
+    try:
+        seconds = parse_duration(text, days=True)
+    except ValueError as error:
+        raise argparse.ArgumentTypeError(str(error)) from None
+    if not seconds:
+        raise argparse.ArgumentTypeError(f"{text!r} must be above 0")
+    return seconds
 
 
 def _count(text: str) -> int:
     if not text.isascii() or not text.isdigit():
-        raise argparse.ArgumentTypeError(f"{text!r} is no whole number")
+        raise argparse.ArgumentTypeError(f"{text!r} is not a whole number")
     return int(text)
 
 
@@ -48,24 +49,25 @@ def make_parser() -> argparse.ArgumentParser:
     """Returns the argument parser of ``raftkv archive``."""
     parser = argparse.ArgumentParser(
         prog="raftkv archive",
-        description="Stores snapshots of a running cluster and its log since, so that any revision or moment can be "
-        "restored. It may be killed and started again at any moment. What is in one is told by: raftkv archive status "
-        "FROM",
+        description="Continuously stores snapshots and log entries of a running cluster, so that any revision or "
+        "point in time can be restored. It can safely be killed and restarted. To list the restorable ranges, run "
+        "raftkv archive status FROM.",
     )
-    parser.add_argument("place", metavar="TO", help="a folder, or s3://BUCKET/PREFIX (docs/reference/storage.md)")
-    parser.add_argument("--endpoints", default="127.0.0.1:2379", help="comma-separated HOST:PORT or URLs")
-    parser.add_argument("--cacert", type=Path, help="authorities that the members' certificates are checked against")
-    parser.add_argument("--cert", type=Path, help="client certificate")
-    parser.add_argument("--key", type=Path, help="its private key")
-    parser.add_argument("--token-file", type=Path, help="that of the members' --admin-token-file, where they have one")
-    parser.add_argument("--user", default="", metavar="NAME", help="one with the role root, once users have to log in")
-    parser.add_argument("--password-file", type=Path, help="the password of that user")
+    parser.add_argument("place", metavar="TO", help="a directory, or s3://BUCKET/PREFIX (docs/reference/storage.md)")
+    flags.add_endpoints(parser)
+    flags.add_tls(parser)
+    flags.add_admin_token(parser, "--token-file")
+    flags.add_root_user(parser)
     parser.add_argument("--every", type=_seconds, default=5.0, help="how often new entries are stored (default 5s)")
-    parser.add_argument("--snapshot-every", type=_seconds, default=86400.0, help="(default 1d)")
     parser.add_argument(
-        "--keep", type=_seconds, default=7 * 86400.0, help="how far back each moment stays (default 7d)"
+        "--snapshot-every", type=_seconds, default=86400.0, help="how often a snapshot is taken (default 1d)"
     )
-    parser.add_argument("--keep-snapshots", type=_count, default=0, help="no more than so many, whatever their age")
+    parser.add_argument(
+        "--keep", type=_seconds, default=7 * 86400.0, help="how long every point in time stays restorable (default 7d)"
+    )
+    parser.add_argument(
+        "--keep-snapshots", type=_count, default=0, help="maximum number of snapshots to keep (default: no maximum)"
+    )
     parser.add_argument(
         "--drill-every",
         type=_seconds,
@@ -117,7 +119,7 @@ def main(arguments: Sequence[str]) -> int:
 
 def _credentials(chosen: argparse.Namespace) -> Credentials:
     if bool(chosen.user) != (chosen.password_file is not None):
-        raise ValueError("--user and --password-file need each other")
+        raise ValueError("--user and --password-file must be set together")
     if chosen.password_file is not None:
         try:
             read_password(chosen.password_file)
@@ -128,8 +130,10 @@ def _credentials(chosen: argparse.Namespace) -> Credentials:
 
 def status_parser() -> argparse.ArgumentParser:
     """Returns the argument parser of ``raftkv archive status``."""
-    parser = argparse.ArgumentParser(prog="raftkv archive status", description="What can be restored from an archive.")
-    parser.add_argument("place", metavar="FROM")
+    parser = argparse.ArgumentParser(
+        prog="raftkv archive status", description="Lists the restorable ranges of an archive."
+    )
+    parser.add_argument("place", metavar="FROM", help="a directory, or s3://BUCKET/PREFIX")
     add_json(parser)
     return parser
 
@@ -143,7 +147,7 @@ def _status(arguments: Sequence[str]) -> int:
     try:
         found = catalogue.read(open_storage(chosen.place))
     except NotStored:
-        print(f"raftkv archive status: {chosen.place} is no archive", file=sys.stderr)
+        print(f"raftkv archive status: {chosen.place} is not an archive", file=sys.stderr)
         return 1
     except StorageError as error:
         print(f"raftkv archive status: {error}", file=sys.stderr)
@@ -170,7 +174,7 @@ def _status(arguments: Sequence[str]) -> int:
     for chain in found.chains():
         print(f"can be restored: {chain}")
     if newest is None:
-        print("nothing can be restored yet: no snapshot is whole")
+        print("nothing can be restored yet: the archive has no complete snapshot")
     else:
-        print(f"the newest revision was noted {time() - newest.time / 1000:.0f} s ago")
+        print(f"the archive was last up to date {time() - newest.time / 1000:.0f} s ago")
     return 0

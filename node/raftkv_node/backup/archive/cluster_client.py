@@ -129,7 +129,7 @@ class Snapshot(RawIOBase):
                 return answer
             except grpc.RpcError as error:
                 if not left or error.code() == grpc.StatusCode.FAILED_PRECONDITION:
-                    raise ClusterError(f"the snapshot broke off: {describe(error)}") from error
+                    raise ClusterError(f"the snapshot download was interrupted: {describe(error)}") from error
             except OSError as error:
                 raise ClusterError(f"the credentials cannot be read: {error}") from error
         raise AssertionError

@@ -61,7 +61,7 @@ def compare(storage: Storage, found: Catalogue, members: Members) -> int:
                 raise ClusterError("the cluster was compacted during the comparison")
             contents = verify(state, scratch, (chain.revision, live.compact_revision))
     except StoreCorrupt as error:
-        raise Damaged(f"no member could start on the state restored from {storage.place}: {error}") from error
+        raise Damaged(f"the state restored from {storage.place} is not usable by a member: {error}") from error
     except (OSError, lmdb.Error, StoreError) as error:
         raise StorageError(f"the restored state cannot be written: {error}; check the free space in TMPDIR") from error
     if contents.revision < chain.revision or contents.hash != live.hash:

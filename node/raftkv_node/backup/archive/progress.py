@@ -90,7 +90,7 @@ class Progress:
         newest, drill = self.restorable or Restorable(0, 0, 0), self.drill
         yield GaugeMetricFamily(
             "raftkv_archive_newest_age_seconds",
-            "Age of the newest archived revision: what a total loss of the cluster costs",
+            "Age of the newest archived revision. Newer writes would be lost with the cluster",
             _age_seconds(newest.time),
         )
         yield GaugeMetricFamily(
@@ -100,7 +100,7 @@ class Progress:
         )
         yield GaugeMetricFamily("raftkv_archive_revision", "The newest archived revision", newest.revision)
         yield _counters("raftkv_archive_failures", "Failed attempts, which are retried", "of", self.failures)
-        yield CounterMetricFamily("raftkv_archive_repairs", "Times that files were missing or damaged", self.repairs)
+        yield CounterMetricFamily("raftkv_archive_repairs", "Repairs of missing or damaged files", self.repairs)
         if not self.drill_every_seconds:
             return
         yield GaugeMetricFamily(

@@ -150,7 +150,7 @@ def _made_in_the_end(storage: Storage, point: Point, folder: Path, found: Catalo
         try:
             found = found or catalogue.read(storage)
         except NotStored as error:
-            raise StorageError(f"{storage.place} is no archive") from error
+            raise StorageError(f"{storage.place} is not an archive") from error
         try:
             return _made(storage, found, point, folder)
         except _Gone:
@@ -169,7 +169,7 @@ def _made(storage: Storage, found: Catalogue, point: Point, folder: Path) -> Pas
     ]
     wanted = f"revision {point.revision}" if point.revision else moment(point.time) if point.time else "its end"
     if not bases:
-        raise OutOfReach(f"{storage.place} does not reach back to {wanted}; it has {found}")
+        raise OutOfReach(f"{storage.place} does not reach back to {wanted}; the archive has {found}")
     first: StorageError | None = None
     newest = found.chain(bases[0])
     for base in bases:
@@ -180,7 +180,7 @@ def _made(storage: Storage, found: Catalogue, point: Point, folder: Path) -> Pas
             _check_unlinked(storage, found, chain, point, folder)
             return _replay(storage, found, chain, point, folder)
         except _Ends as error:
-            first = first or OutOfReach(f"{storage.place} does not reach {wanted}: {error}; it has {found}")
+            first = first or OutOfReach(f"{storage.place} does not reach {wanted}: {error}; the archive has {found}")
             break
         except Blended as error:
             first = first or error
@@ -240,13 +240,13 @@ def _replay(storage: Storage, found: Catalogue, chain: Chain, point: Point, fold
             raise _Ends(f"its log ends at revision {store.revision}")
         if store.following.loading:
             raise OutOfReach(
-                f"{storage.place}: the cluster took in a snapshot of another one then and had only a part of it: "
-                f"name a later point; it has {found}"
+                f"{storage.place}: at that point the cluster was still loading a snapshot of its source. Choose a "
+                f"later point; the archive has {found}"
             )
         _forget_compacted(store)
         return PastState(folder, store, point.revision)
     except StoreError as error:
-        raise _explained(f"what is archived behind revision {store.revision} cannot be applied", error) from error
+        raise _explained(f"the archived entries after revision {store.revision} cannot be applied", error) from error
     finally:
         store.close()
 
@@ -276,7 +276,7 @@ def _take_base(storage: Storage, cluster_id: int, base: Base, folder: Path) -> N
     try:
         storage.get(base.name, _Into(sink))  # type: ignore[arg-type]  # only written to, in order
         if not sink.complete:
-            raise Damaged(f"{storage.place}/{base.name} is cut short")
+            raise Damaged(f"{storage.place}/{base.name} is truncated")
         sink.finish()
     except StoreError as error:
         raise _explained(f"{storage.place}/{base.name} is damaged", error) from error
@@ -310,7 +310,7 @@ def _entries(storage: Storage, cluster_id: int, chain: Chain, tail: list[bytes])
         joint, entries = start.after(entries[:overlap]), entries[overlap:]
         terms = [position.term, *(one.term for one in entries)]
         if (joint.index, joint.term) != (position.index, position.term) or terms != sorted(terms):
-            raise Damaged(f"{name} does not follow what is before it")
+            raise Damaged(f"{name} does not continue the preceding file")
         if joint.anchor and position.anchor and joint.anchor != position.anchor:
             raise Blended(storage.place, chain, segment, f"they disagree on the log up to entry {position.index}")
         position = Position(joint.index, joint.term, joint.anchor or position.anchor).after(entries)

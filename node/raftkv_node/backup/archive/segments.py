@@ -60,12 +60,12 @@ def decode(name: str, data: bytes, cluster_id: int) -> tuple[int, list[Entry]]:
         or len(data) < HEADER.size + DIGEST_BYTES
         or hashlib.sha256(body).digest() != data[len(body) :]
     ):
-        raise Damaged(f"{name} is damaged or cut short")
+        raise Damaged(f"{name} is damaged or truncated")
     _, version, cluster, index, previous_term, count = HEADER.unpack_from(body)
     if version > VERSION:
-        raise Newer(f"{name} (version {version}) was written by a newer release: restore it with that one")
+        raise Newer(f"{name} (version {version}) was written by a newer release: restore it with that release")
     if cluster != cluster_id:
-        raise Damaged(f"{name} is of cluster {cluster:x}, not of {cluster_id:x}")
+        raise Damaged(f"{name} belongs to cluster {cluster:x}, not to {cluster_id:x}")
     entries, at = [], HEADER.size
     try:
         for number in range(count):
@@ -76,5 +76,5 @@ def decode(name: str, data: bytes, cluster_id: int) -> tuple[int, list[Entry]]:
     except StructError:
         at = -1
     if at != len(body):
-        raise Damaged(f"{name} contradicts itself")
+        raise Damaged(f"{name} is malformed")
     return previous_term, entries

@@ -78,7 +78,7 @@ class FolderStorage(Storage):
 
     def _path(self, name: str) -> Path:
         if not name or any(part in ("", ".", "..") or part.startswith(_UNFINISHED) for part in name.split("/")):
-            raise StorageError(f"{name!r} names no file in {self.place}")
+            raise StorageError(f"{name!r} is not a valid file name in {self.place}")
         return self.folder / name
 
 
@@ -120,6 +120,6 @@ def _explained(path: Path) -> Iterator[None]:
     try:
         yield
     except FileNotFoundError as error:
-        raise NotStored(f"{path} is not there") from error
+        raise NotStored(f"{path} does not exist") from error
     except OSError as error:
         raise StorageError(f"{path} cannot be used: {describe_error(error)}") from error

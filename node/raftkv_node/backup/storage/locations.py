@@ -39,7 +39,8 @@ def open_storage(place: str) -> Storage:
         parts = urlsplit(place)
         if "@" in place:  # credentials in the URL would appear in messages and in `ps`
             raise WrongPlace(
-                "a place names no credentials: they are found as by AWS's own tools, AWS_ACCESS_KEY_ID say"
+                "an S3 URL must not contain credentials; provide them as for the AWS CLI, for example in "
+                "AWS_ACCESS_KEY_ID"
             )
         try:
             chosen = options(dict(parse_qsl(parts.query, keep_blank_values=True, strict_parsing=bool(parts.query))))
@@ -49,14 +50,14 @@ def open_storage(place: str) -> Storage:
             raise WrongPlace(f"{place} is not s3://BUCKET/PREFIX?OPTION=VALUE")
         return S3Storage(parts.netloc, parts.path.strip("/"), chosen)
     if "://" in place and not place.startswith("file://"):
-        raise WrongPlace(f"{place}: backups go to a folder or to s3://BUCKET/PREFIX")
+        raise WrongPlace(f"{place}: the location must be a directory or s3://BUCKET/PREFIX")
     return FolderStorage(_local(place))
 
 
 def _local(place: str) -> Path:
     path = Path(place.removeprefix("file://"))
     if not place.removeprefix("file://"):
-        raise WrongPlace(f"{place!r} names no file or folder")
+        raise WrongPlace(f"{place!r} is not a path to a file or directory")
     return path
 
 
@@ -66,11 +67,11 @@ def split_file(place: str) -> tuple[str, str]:
         path, mark, query = place.partition("?")
         folder, slash, name = path[len(S3) :].rpartition("/")
         if not slash or not name:
-            raise WrongPlace(f"{place} names no file: s3://BUCKET/PATH/FILE")
+            raise WrongPlace(f"{place} has no file name; use s3://BUCKET/PATH/FILE")
         return f"{S3}{folder}{mark}{query}", name
     local = _local(place)
     if local.name in ("", ".."):
-        raise WrongPlace(f"{place} names no file")
+        raise WrongPlace(f"{place} has no file name")
     return str(local.parent), local.name
 
 

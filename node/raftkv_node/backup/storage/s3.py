@@ -44,14 +44,14 @@ def options(given: Mapping[str, str]) -> Options:
     """Validates and returns the query options. Raises `ValueError` with a message for the user."""
     unknown = sorted(set(given) - set(Options.__dataclass_fields__))
     if unknown:
-        raise ValueError(f"{unknown[0]} is no option; there are {', '.join(Options.__dataclass_fields__)}")
+        raise ValueError(f"{unknown[0]} is not an option; the options are {', '.join(Options.__dataclass_fields__)}")
     found = Options(**given)
     if found.style not in _STYLES:
-        raise ValueError(f"style is one of {', '.join(_STYLES)}")
+        raise ValueError(f"style must be one of {', '.join(_STYLES)}")
     if found.key and not found.encryption.startswith("aws:kms"):
-        raise ValueError("a key needs encryption=aws:kms")
+        raise ValueError("the key option requires encryption=aws:kms")
     if found.endpoint and not found.endpoint.startswith(("http://", "https://")):
-        raise ValueError("endpoint is a URL: https://HOST:PORT")
+        raise ValueError("endpoint must be a URL such as https://HOST:PORT")
     return found
 
 
@@ -78,7 +78,7 @@ class S3Storage(Storage):
         try:
             from .s3_client import ClientSource
         except ImportError as error:
-            raise StorageError("S3 storage needs the package's extra: pip install 'raftkv[s3]'") from error
+            raise StorageError("S3 storage requires the s3 extra: pip install 'raftkv[s3]'") from error
         self.place = f"s3://{bucket}/{prefix}".rstrip("/")
         self._bucket = bucket
         self._before = f"{prefix}/" if prefix else ""
@@ -156,7 +156,7 @@ class S3Storage(Storage):
         except (BotoCoreError, Boto3Error) as error:
             raise StorageError(f"{where}: {_said(error)}") from error
         except OSError as error:
-            raise StorageError(f"{where}: the copy on this host failed: {error.strerror or error}") from error
+            raise StorageError(f"{where}: cannot read or write the local copy: {error.strerror or error}") from error
 
     def _refused(self, where: str, answer: Mapping[str, Any]) -> StorageError:
         """Converts an S3 error response into `NotStored` or a `StorageError` that includes the remedy, if one is
@@ -164,21 +164,23 @@ class S3Storage(Storage):
         told, status = answer.get("Error", {}), answer.get("ResponseMetadata", {}).get("HTTPStatusCode", 0)
         code = str(told.get("Code", status))
         if code == "NoSuchBucket":
-            return StorageError(f"{where}: there is no bucket {self._bucket}: make it, or name another")
+            return StorageError(f"{where}: bucket {self._bucket} does not exist: create it, or use another bucket")
         if code in ("NoSuchKey", "404", "NotFound"):
-            return NotStored(f"{where} is not there")
+            return NotStored(f"{where} does not exist")
         repair = _REPAIRS.get(code) or _REPAIRS.get(str(status), "")
         if code == "SignatureDoesNotMatch" and self._client.meta.config.request_checksum_calculation != "when_required":
             repair = (
                 f"{_CHECKSUM_REJECTED}, or else check AWS_SECRET_ACCESS_KEY"  # Google Cloud Storage uses this code.
             )
         said = str(told.get("Message", "")).strip().rstrip(".")
-        return StorageError(f"{where}: {repair or 'the storage refused it'} ({code}{': ' if said else ''}{said})")
+        return StorageError(
+            f"{where}: {repair or 'the storage rejected the request'} ({code}{': ' if said else ''}{said})"
+        )
 
 
 _CHECKSUM_REJECTED = "the storage may not support AWS's checksums: set AWS_REQUEST_CHECKSUM_CALCULATION=when_required"
 _REPAIRS = {
-    "InvalidAccessKeyId": "the storage does not know the access key: set AWS_ACCESS_KEY_ID, or the profile, anew",
+    "InvalidAccessKeyId": "the storage does not know the access key: check AWS_ACCESS_KEY_ID or the profile",
     "SignatureDoesNotMatch": (
         "the storage rejected the request's signature: check AWS_SECRET_ACCESS_KEY and the region, and that no proxy "
         "changes the request"
@@ -187,15 +189,15 @@ _REPAIRS = {
     "XAmzContentChecksumMismatch": _CHECKSUM_REJECTED,
     "BadDigest": "the upload was damaged in transit: check the network and any proxy",
     "EntityTooLarge": "the file exceeds the storage's maximum object size: use another storage",
-    "AuthorizationHeaderMalformed": "the storage expects another region: add region=NAME to the place",
+    "AuthorizationHeaderMalformed": "the storage expects another region: add region=NAME to the URL",
     "ExpiredToken": "the credentials have expired: get new ones",
     "RequestTimeTooSkewed": "this host's clock is wrong: set it",
-    "AccessDenied": "these credentials may not do that: allow them to put, get, list and delete objects there",
+    "AccessDenied": "access was denied: allow these credentials to put, get, list and delete objects there",
     "403": "access was denied: check the credentials, and that they may put, get, list and delete objects there",
-    "507": "the storage is full: make room",
-    "XMinioStorageFull": "the storage is full: make room",
+    "507": "the storage is full: free some space",
+    "XMinioStorageFull": "the storage is full: free some space",
     "QuotaExceeded": "the bucket's quota is used up: raise it, or delete older backups",
-    "301": "the bucket is in another region: add region=NAME to the place",
+    "301": "the bucket is in another region: add region=NAME to the URL",
 }
 """Remedies, keyed by S3 error code or HTTP status."""
 
@@ -206,10 +208,11 @@ def _said(error: Exception) -> str:
     if kind == "SSLError" and "CERTIFICATE_VERIFY_FAILED" not in text:
         return f"the TLS connection failed: check the endpoint's scheme and port, and ca=FILE if it is set ({text})"
     known = {
-        "NoCredentialsError": "no credentials were found: set AWS_ACCESS_KEY_ID and its secret, or name a profile",
-        "EndpointConnectionError": "nobody answers: check the endpoint and the network",
-        "ConnectTimeoutError": "nobody answers: check the endpoint and the network",
-        "SSLError": "the server's certificate is not trusted: name its authorities with ca=FILE",
+        "NoCredentialsError": "no credentials were found: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or "
+        "select a profile",
+        "EndpointConnectionError": "the storage is unreachable: check the endpoint and the network",
+        "ConnectTimeoutError": "the storage is unreachable: check the endpoint and the network",
+        "SSLError": "the server's certificate is not trusted: set its CA bundle with ca=FILE",
     }
     return f"{known[kind]} ({text})" if kind in known else text
 
