@@ -131,7 +131,7 @@ class BackendBuilder:
     def _write_leases(self, leases: Iterable[tuple[int, int, int]]) -> None:
         rest = iter(leases)
         while some := list(islice(rest, LEASES_AT_ONCE)):
-            items = [(LEASE_ID.pack(one & MASK64), LEASE.pack(ttl, left, 0)) for one, ttl, left in some]
+            items = [(LEASE_ID.pack(lease & MASK64), LEASE.pack(ttl, left, 0)) for lease, ttl, left in some]
             with self._env.begin(write=True) as txn:
                 txn.cursor(self._leases).putmulti(items)
         with self._env.begin() as txn:

@@ -29,7 +29,7 @@ def main(arguments: Sequence[str]) -> int:
         return COMMANDS[name][0](rest)
     asked = name in ("-h", "--help", "help")
     if asked:
-        rows = [(one, what) for one, (_, what) in COMMANDS.items()]
+        rows = [(command, what) for command, (_, what) in COMMANDS.items()]
         print(f"usage: raftkv snapshot COMMAND [ARGUMENT ...]\n\n{table(rows, max(map(len, COMMANDS)))}")
         return 0
     near = nearest(name, COMMANDS) or "; see raftkv snapshot --help"

@@ -287,10 +287,10 @@ def _records(records: Items, known: int, revision: int) -> Iterator[tuple[bytes,
     `revision` is higher than both, an empty marker record is added.
     """
     rid, end = b"", record_id(revision + 1)
-    for one, record in records:
-        if one >= end:
+    for next_rid, record in records:
+        if next_rid >= end:
             break  # A replica cluster may already hold part of the next revision.
-        rid = one
+        rid = next_rid
         sub = int.from_bytes(rid[8:], "big")
         if not sub:
             yield rid[:8] + _FIRST_SUB, record

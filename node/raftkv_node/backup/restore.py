@@ -145,7 +145,7 @@ def restore_issued(source: Source, wanted: IssuedMember) -> Identity:
     and the disk does not have the requested UUID.
     """
     issued, folder = wanted.request.identity, wanted.data_dir
-    if wanted.formatted and not any(_waits(one, issued.disk_uuid) for one in (folder, folder / RESTORING)):
+    if wanted.formatted and not any(_waits(path, issued.disk_uuid) for path in (folder, folder / RESTORING)):
         raise ForeignDirectory(
             f"{folder} is not the disk {issued.disk_uuid.hex()}, for which the member's IDs were issued"
         )
@@ -217,8 +217,8 @@ def _claimed(folder: Path, disk_uuid: bytes) -> Iterator[Path]:
         try:
             unfinished_restore.save_identity(folder)
             unfinished_restore.clear(folder)
-            for one in (work, folder, folder.parent):
-                Files().sync_folder(one)
+            for path in (work, folder, folder.parent):
+                Files().sync_folder(path)
             yield work
         except BaseException:
             if not (folder / identities.FILE_NAME).exists():
@@ -232,7 +232,7 @@ def _claimed(folder: Path, disk_uuid: bytes) -> Iterator[Path]:
 
 
 def _check_empty(folder: Path, disk_uuid: bytes) -> None:
-    names = {one.name for one in folder.iterdir()} - {unfinished_restore.LOST_AND_FOUND} if folder.exists() else set()
+    names = {path.name for path in folder.iterdir()} - {unfinished_restore.LOST_AND_FOUND} if folder.exists() else set()
     is_left = RESTORING in names and identities.FILE_NAME not in names and names <= _MADE_HERE
     if names and not (is_left or (names <= {identities.FILE_NAME, RESTORING} and _waits(folder, disk_uuid))):
         shown = ", ".join(sorted(names)[:3])

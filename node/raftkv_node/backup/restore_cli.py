@@ -259,7 +259,7 @@ def _new_member(chosen: argparse.Namespace) -> NewMember:
         data_dir=given["data_dir"] if chosen.data_dir else Path(f"{name}.raftkv"),
         name=name,
         peer_urls=urls,
-        initial_cluster=given["initial_cluster"] or ((name, tuple(one.url for one in urls)),),
+        initial_cluster=given["initial_cluster"] or ((name, tuple(url.url for url in urls)),),
         token=given["initial_cluster_token"],
         bump_revision=chosen.bump_revision,
     )

@@ -167,7 +167,7 @@ def _without_writes(chosen: argparse.Namespace, endpoints: list[str], login: tup
     On failure, the fence is lifted unless it was already active before. In that case an earlier snapshot may already be
     in use.
     """
-    urls = tuple(_url(one, chosen) for one in endpoints)
+    urls = tuple(_url(endpoint, chosen) for endpoint in endpoints)
     remote = Remote(Access("the cluster", urls, chosen.cacert, chosen.cert, chosen.key, *login, chosen.token_file))
     try:
         refused_before = MEMBER in fences(remote)
@@ -250,7 +250,7 @@ def _fetch_first(
             failure = error
             if alone or endpoint != endpoints[-1]:
                 print(f"{endpoint}: {_told(error)}", file=sys.stderr)
-    for endpoint in sorted(alone, key=lambda one: -alone[one]):
+    for endpoint in sorted(alone, key=lambda endpoint: -alone[endpoint]):
         try:
             with connect(_url(endpoint, chosen), chosen.cacert, chosen.cert, chosen.key) as channel:
                 return endpoint, fetch(channel, part, *login, True, chosen.token_file)

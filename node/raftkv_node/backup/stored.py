@@ -48,7 +48,7 @@ def matching(folder: str, pattern: str) -> list[str]:
     """Returns the sorted names of the files directly in `folder` that match a shell pattern."""
     literal = "".join(takewhile(lambda character: character not in "*?[", pattern))
     listed = open_storage(folder).list(literal)
-    return [one.name for one in listed if "/" not in one.name and fnmatchcase(one.name, pattern)]
+    return [file.name for file in listed if "/" not in file.name and fnmatchcase(file.name, pattern)]
 
 
 def write_result(path: Path | None, result: dict[str, Any]) -> None:

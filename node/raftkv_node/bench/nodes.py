@@ -65,7 +65,7 @@ class Heartbeats:
         leases, statuses = self.leases, self.statuses
         update = cas_operation(stamped=True, weight=0)
         renewals = Beat(RENEW_SECONDS, RENEW_JITTER_SECONDS, self.nodes, LOST_SECONDS)
-        first, following = (replace(one, shape=leases) for one in list_operations(self.page, 0))
+        first, following = (replace(operation, shape=leases) for operation in list_operations(self.page, 0))
         operations: list[Operation] = [
             replace(first, beat=Beat(LIST_SECONDS / self.api_servers, 0.0, 1)),
             following,
@@ -107,7 +107,7 @@ class Heard:
     outcome: Outcome
 
     def _of(self, label: str) -> Any:
-        labels = [one.label for one in self.outcome.plan.operations]
+        labels = [operation.label for operation in self.outcome.plan.operations]
         return self.outcome.snapshot.operations[labels.index(label)]
 
     @property
@@ -162,8 +162,8 @@ class Heard:
         snapshot = self.outcome.snapshot
         beats, seconds = self.heartbeats, snapshot.elapsed_seconds
         lines = [f"{beats.nodes:,} nodes and {beats.api_servers} API servers, {seconds:.0f} s:", _HEAD]
-        for one, measured in zip(self.outcome.plan.operations, snapshot.operations, strict=True):
-            lines.append(_line(one.label, measured.latency, seconds))
+        for operation, measured in zip(self.outcome.plan.operations, snapshot.operations, strict=True):
+            lines.append(_line(operation.label, measured.latency, seconds))
         lines += [
             _line("event", snapshot.events, snapshot.events_elapsed_seconds),
             "",
@@ -181,7 +181,7 @@ _HEAD = f"  {'':<10}{'per second':>12}{'p50':>10}{'p99':>10}{'p99.9':>10}{'slowe
 def _line(name: str, measured: Histogram, seconds: float) -> str:
     times = [measured.percentile(p) / 1e6 for p in (50, 99, 99.9)] + [measured.max_ns / 1e6]
     rate = measured.count / seconds if seconds else 0.0
-    return f"  {name:<10}{rate:>12,.1f}" + "".join(f"{one:>7.2f} ms" for one in times)
+    return f"  {name:<10}{rate:>12,.1f}" + "".join(f"{latency:>7.2f} ms" for latency in times)
 
 
 def hear(

@@ -50,7 +50,7 @@ def ratio(parts: int) -> Callable[[str], tuple[int, ...]]:
 
     def parse(text: str) -> tuple[int, ...]:
         numbers = text.split(":")
-        if len(numbers) != parts or not all(one.isdigit() for one in numbers) or not any(map(int, numbers)):
+        if len(numbers) != parts or not all(number.isdigit() for number in numbers) or not any(map(int, numbers)):
             raise argparse.ArgumentTypeError(f"{text!r} is not {parts} numbers separated by colons")
         return tuple(map(int, numbers))
 

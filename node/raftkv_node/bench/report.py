@@ -46,12 +46,12 @@ def as_json(outcome: Outcome) -> dict[str, Any]:
     snapshot = outcome.snapshot
     whole = outcome.all_latencies()
     operations = {}
-    for one, measured in zip(outcome.plan.operations, snapshot.operations, strict=True):
-        operations[one.label] = {
+    for operation, measured in zip(outcome.plan.operations, snapshot.operations, strict=True):
+        operations[operation.label] = {
             **_figures(measured.latency, snapshot.elapsed_seconds),
             "failed": measured.failed,
             "answer_bytes": measured.answer_bytes,
-            "missed": measured.missed if one.verdict else None,
+            "missed": measured.missed if operation.verdict else None,
         }
     return {
         "clients": outcome.size.clients,
@@ -77,7 +77,7 @@ def as_json(outcome: Outcome) -> dict[str, Any]:
             "expected": snapshot.events_expected,
         },
         "generator_cpu_seconds": outcome.cpu_seconds,
-        "timeline": [vars(one) for one in outcome.intervals],
+        "timeline": [vars(interval) for interval in outcome.intervals],
     }
 
 
@@ -109,14 +109,14 @@ def as_text(outcome: Outcome, *, precise: bool) -> str:
         lines += ["Interrupted: the results are partial.", ""]
     lines += _section("Summary", outcome.all_latencies(), snapshot.elapsed_seconds, digits, "Requests")
     if len(outcome.plan.operations) > 1:
-        for one, measured in zip(outcome.plan.operations, snapshot.operations, strict=True):
+        for operation, measured in zip(outcome.plan.operations, snapshot.operations, strict=True):
             if not measured.latency.count:
                 continue
-            title = f"Operation {one.label}"
+            title = f"Operation {operation.label}"
             lines += ["", *_section(title, measured.latency, snapshot.elapsed_seconds, digits, "Requests")]
-    for one, measured in zip(outcome.plan.operations, snapshot.operations, strict=True):
-        if one.verdict and measured.missed:
-            lines += ["", f"{one.label}: {measured.missed:,} of {measured.latency.count:,} {one.missed}"]
+    for candidate, measured in zip(outcome.plan.operations, snapshot.operations, strict=True):
+        if candidate.verdict and measured.missed:
+            lines += ["", f"{candidate.label}: {measured.missed:,} of {measured.latency.count:,} {candidate.missed}"]
     if snapshot.events_expected or snapshot.events.count:
         title = "Events, from the intended time of the write to their arrival"
         lines += ["", *_section(title, snapshot.events, snapshot.events_elapsed_seconds, digits, "Events")]

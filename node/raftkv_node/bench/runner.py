@@ -68,7 +68,7 @@ class Outcome:
 
     def all_latencies(self) -> Histogram:
         """Returns one histogram with the latencies of all successful calls."""
-        return merged([one.latency for one in self.snapshot.operations])
+        return merged([operation.latency for operation in self.snapshot.operations])
 
     @property
     def errors(self) -> int:
@@ -113,7 +113,9 @@ def build(target: Target, plan: LoadPlan, size: Size, shape: Shape) -> Load:
     )
     workloads.add_to(load, plan, shape)
     if plan.knows_revisions:
-        shapes = {one.memory: one.shape for one in plan.operations if one.shape is not None} or {0: shape}
+        shapes = {
+            operation.memory: operation.shape for operation in plan.operations if operation.shape is not None
+        } or {0: shape}
         for memory, of in shapes.items():
             found = target.revisions(of.prefix, of.end)
             numbered = ((of.number(key, ordered=size.ordered), revision) for key, revision in found)
@@ -163,7 +165,7 @@ def _watch(load: Load, look_seconds: float, intervals: list[Interval], watching:
         snapshot = load.snapshot(take_lately=True)
         now = time.monotonic()
         errors = sum(count for _, _, _, count in snapshot.errors)
-        lately = merged([one.lately for one in snapshot.operations])
+        lately = merged([operation.lately for operation in snapshot.operations])
         interval = Interval(
             at_seconds=now - began,
             calls=lately.count,
@@ -235,7 +237,7 @@ class Progress:
 
     def __call__(self, snapshot: LoadSnapshot, interval: Interval) -> None:
         """Prints the progress after one interval."""
-        done = sum(one.latency.count + one.failed for one in snapshot.operations)
+        done = sum(operation.latency.count + operation.failed for operation in snapshot.operations)
         parts = [f"{done:,} calls"]
         if self._size.total:
             parts.insert(0, f"{min(100.0, 100 * done / self._size.total):5.1f}%")

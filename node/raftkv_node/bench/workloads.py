@@ -142,7 +142,7 @@ def txn(operations: int) -> LoadPlan:
 
     def make(fill: Filling) -> Message:
         puts = [rpc_pb2.PutRequest(key=fill.key(n), value=fill.value()) for n in range(operations)]
-        return rpc_pb2.TxnRequest(success=[rpc_pb2.RequestOp(request_put=one) for one in puts])
+        return rpc_pb2.TxnRequest(success=[rpc_pb2.RequestOp(request_put=put) for put in puts])
 
     return LoadPlan([Operation("txn", TXN, make, writes=True)])
 
@@ -188,7 +188,7 @@ def read(*, serializable: bool, limit: int, stream: bool = False) -> LoadPlan:
 def mixed(puts: int, reads: int, *, serializable: bool) -> LoadPlan:
     """Returns a workload of puts and single-key reads in the given ratio."""
     operations = [put_operation(weight=puts), read_operation(serializable=serializable, weight=reads)]
-    return LoadPlan([one for one in operations if one.weight], needs_keys=reads > 0)
+    return LoadPlan([operation for operation in operations if operation.weight], needs_keys=reads > 0)
 
 
 def lease() -> LoadPlan:
@@ -279,23 +279,23 @@ def kubernetes(mix: tuple[int, int, int], page: int, watchers: Watchers) -> Load
 
 def add_to(load: Load, plan: LoadPlan, shape: Shape) -> None:
     """Adds the plan's operations and watch streams to the native load generator."""
-    for one in plan.operations:
-        made = template(one.shape or shape, one.make)
-        beat = one.beat
+    for operation in plan.operations:
+        made = template(operation.shape or shape, operation.make)
+        beat = operation.beat
         load.add_operation(
-            one.method,
+            operation.method,
             made.body,
-            weight=one.weight,
+            weight=operation.weight,
             patches=made.patches,
-            verdict=one.verdict,
-            captures=one.captures,
-            follow=one.follow,
-            creates=one.creates,
-            events=plan.watchers.count if one.writes else 0,
-            on_stream=one.on_stream,
+            verdict=operation.verdict,
+            captures=operation.captures,
+            follow=operation.follow,
+            creates=operation.creates,
+            events=plan.watchers.count if operation.writes else 0,
+            on_stream=operation.on_stream,
             beat=(beat.seconds, beat.jitter_seconds, beat.keys) if beat else None,
             lost_after=beat.lost_seconds if beat else None,
-            memory=one.memory,
+            memory=operation.memory,
         )
     ranges = plan.watchers.ranges or ((shape.prefix, shape.end),)
     like = plan.watchers.like_api_servers

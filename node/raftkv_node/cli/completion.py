@@ -135,7 +135,7 @@ def offered(words: Sequence[str], begun: str) -> list[str]:
         after = choices or found.get(at, [])
     else:
         after = [*(name for name in ON_KUBERNETES if name in _names()), "--help", "--version"]
-    return [one for one in after if one.startswith(begun) and (begun or not one.startswith("-"))]
+    return [choice for choice in after if choice.startswith(begun) and (begun or not choice.startswith("-"))]
 
 
 def _names() -> list[str]:
@@ -176,6 +176,6 @@ def _of(path: str, parser: argparse.ArgumentParser) -> Iterator[tuple[str, list[
     for action in parser._actions:
         if action.choices is not None and not isinstance(action, argparse._SubParsersAction):
             for place in [f"{path} {flag}" for flag in action.option_strings] or [path]:
-                yield place, [str(one) for one in action.choices]
-    for name, one in inner.items():
-        yield from _of(f"{path} {name}", one)
+                yield place, [str(choice) for choice in action.choices]
+    for name, subparser in inner.items():
+        yield from _of(f"{path} {name}", subparser)

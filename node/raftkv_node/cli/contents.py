@@ -24,10 +24,10 @@ EXIT_REFUSED: Final = 1
 SECONDS: Final = 600.0
 """Timeout of the Contents RPC. Scanning a large store takes minutes."""
 _ORDERS: Final = {
-    "size": lambda one: one.bytes + one.old_bytes,
-    "old": lambda one: one.old_bytes,
-    "keys": lambda one: one.keys,
-    "writes": lambda one: one.writes,
+    "size": lambda usage: usage.bytes + usage.old_bytes,
+    "old": lambda usage: usage.old_bytes,
+    "keys": lambda usage: usage.keys,
+    "writes": lambda usage: usage.writes,
 }
 
 
@@ -96,7 +96,7 @@ def _ask_all(chosen: argparse.Namespace) -> tuple[dict[str, admin_pb2.ContentsRe
         try:
             # MemberList comes first because it has a short timeout, so an unreachable endpoint fails quickly.
             members = remote.ask(lambda channel: stub("Cluster", channel), "MemberList", rpc_pb2.MemberListRequest())
-            names |= {one.ID: one.name for one in members.members}
+            names |= {member.ID: member.name for member in members.members}
             request = admin_pb2.ContentsRequest(depth=chosen.depth, latest=chosen.latest)
             answers[url] = remote.ask(admin_pb2_grpc.AdminStub, "Contents", request, SECONDS)
         finally:
@@ -118,26 +118,26 @@ def _told(chosen: argparse.Namespace, answers: list[admin_pb2.ContentsResponse],
     ]
     if len(first.prefixes) > chosen.top:
         parts[-1] += f"\n({len(first.prefixes) - chosen.top:,} more prefixes; --top shows them)"
-    if any(one.old_bytes > one.bytes for one in prefixes):
+    if any(usage.old_bytes > usage.bytes for usage in prefixes):
         parts.append("To remove old values, run etcdctl compact REVISION or enable auto-compaction.")
     if first.writers:
-        writers = sorted(first.writers, key=lambda one: one.writes, reverse=True)[: chosen.top]
+        writers = sorted(first.writers, key=lambda usage: usage.writes, reverse=True)[: chosen.top]
         rows = (
             (
-                one.user or "-",
-                names.get(one.member_id, f"{one.member_id:x}"),
-                f"{one.writes:,}",
-                format_bytes(one.bytes),
+                writer.user or "-",
+                names.get(writer.member_id, f"{writer.member_id:x}"),
+                f"{writer.writes:,}",
+                format_bytes(writer.bytes),
             )
-            for one in writers
+            for writer in writers
         )
         parts.append(f"Writers in the last {first.entries:,} log entries:")
         parts.append(_table(("USER", "THROUGH MEMBER", "WRITES", "SIZE"), rows))
     watching: Counter[tuple[bytes, str]] = Counter()
     for answer in answers:
-        watching.update({(one.prefix, one.user): one.watches for one in answer.watching})
+        watching.update({(watch.prefix, watch.user): watch.watches for watch in answer.watching})
     if watching:
-        total, seen = sum(one.watches for one in answers), sum(one.watches_seen for one in answers)
+        total, seen = sum(answer.watches for answer in answers), sum(answer.watches_seen for answer in answers)
         parts.append(f"Watches: {total:,}" + (f", of which {seen:,} were examined" if seen < total else ""))
         rows_of_watches = (
             (_text(prefix), user or "-", f"{number:,}") for (prefix, user), number in watching.most_common(chosen.top)

@@ -66,7 +66,7 @@ def _check_common_names(key: str, names: list[Any]) -> None:
     The list is later split at commas and stripped. Such an entry would then admit other names than etcd does, or all
     names.
     """
-    for name in (_text(key, one) for one in names):
+    for name in (_text(key, item) for item in names):
         if values.names(name) != (name,):
             raise ValueError(
                 f"{key}: {name!r} is empty, or has a comma or surrounding spaces; "
@@ -116,9 +116,9 @@ def _text(key: str, value: Any) -> str:
     if isinstance(value, bool):
         return str(value).lower()
     if isinstance(value, list):
-        return ",".join(_text(key, one) for one in value)
+        return ",".join(_text(key, item) for item in value)
     if isinstance(value, Mapping):
-        return ",".join(f"{name}={_text(key, one)}" for name, one in value.items())
+        return ",".join(f"{name}={_text(key, item)}" for name, item in value.items())
     if isinstance(value, float) and value.is_integer():
         return str(int(value))  # Go's YAML encoder writes large integers with an exponent.
     if isinstance(value, str | int | float):

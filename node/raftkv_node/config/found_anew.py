@@ -29,7 +29,7 @@ def parse_found_anew(text: str) -> FoundAnew | None:
     found = _TEXT.fullmatch(text)
     if found is None:
         raise ValueError(f"{text!r} is not of the form from=CLUSTER,cluster=ID,member=ID,disk=UUID")
-    given_up, cluster, member = (int(one, 16) for one in found.groups()[:3])
+    given_up, cluster, member = (int(number, 16) for number in found.groups()[:3])
     if not cluster or not member or cluster == given_up:
         raise ValueError("cluster and member must not be 0, and cluster must differ from the ID in from")
     return FoundAnew(given_up, cluster, member, bytes.fromhex(found[4]))

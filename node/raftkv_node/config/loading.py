@@ -58,7 +58,7 @@ class Settings:
     def warnings(self, *, bootstrapping: bool) -> list[Finding]:
         """Returns the findings to log at startup: settings that are unknown, or are partly or fully ignored."""
         quiet = (Treatment.IMPLEMENTED, Treatment.REFUSED)
-        return sorted(one for one in self._effective(bootstrapping) if one.treatment not in quiet)
+        return sorted(finding for finding in self._effective(bootstrapping) if finding.treatment not in quiet)
 
     def _effective(self, bootstrapping: bool) -> list[Finding]:
         found = list(self._given.unused)
@@ -114,4 +114,7 @@ class Unheeded(NamedTuple):
 
 def unheeded(arguments: Sequence[str], environment: Mapping[str, str] | None = None) -> list[Unheeded]:
     """Returns the settings about which an existing member logs a warning. Raises `ConfigError` for an invalid one."""
-    return [Unheeded(one.names, one.reason) for one in Settings(arguments, environment).warnings(bootstrapping=False)]
+    return [
+        Unheeded(finding.names, finding.reason)
+        for finding in Settings(arguments, environment).warnings(bootstrapping=False)
+    ]

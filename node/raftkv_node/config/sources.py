@@ -98,7 +98,7 @@ def _command_line(arguments: Sequence[str]) -> tuple[list[Value], set[str]]:
                 actions.add(name)
             continue
         if flag is None:
-            near = nearest(f"--{name}", [f"--{one}" for one in (*BY_NAME, *ACTIONS)])
+            near = nearest(f"--{name}", [f"--{option}" for option in (*BY_NAME, *ACTIONS)])
             raise ConfigError(f"--{name} is not a flag of raftkv node{near or '; see raftkv node --help'}")
         if not separator:
             if not flag.switch and not rest:

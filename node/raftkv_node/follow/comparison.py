@@ -37,13 +37,13 @@ def keys_at(remote: Remote, revision: int) -> Iterator[kv_pb2.KeyValue]:
         start = page.kvs[-1].key + b"\0"
 
 
-def compare_keys(one: Remote, other: Remote, revision: int, since: int = 0) -> int:
+def compare_keys(source: Remote, replica: Remote, revision: int, since: int = 0) -> int:
     """Compares two clusters at `revision`, and returns the number of keys that were compared in full.
 
     The total key counts must match. Each key modified after `since` must also have the same value, revisions, version
     and lease. Raises `Different` otherwise.
     """
-    counts = [_read(remote, key=b"\0", revision=revision, count_only=True).count for remote in (one, other)]
+    counts = [_read(remote, key=b"\0", revision=revision, count_only=True).count for remote in (source, replica)]
     if counts[0] != counts[1]:
         raise Different(
             f"at revision {revision} there are {counts[0]} keys in the source and {counts[1]} in the replica cluster"
@@ -51,10 +51,10 @@ def compare_keys(one: Remote, other: Remote, revision: int, since: int = 0) -> i
     start, compared = b"\0", 0
     while True:
         request = {"key": start, "revision": revision, "limit": PAGE_KEYS, "min_mod_revision": since and since + 1}
-        pages = [_read(remote, **request) for remote in (one, other)]
+        pages = [_read(remote, **request) for remote in (source, replica)]
         there, here = pages[0].kvs, pages[1].kvs
         if there != here:
-            first = min(one.key for side, others in ((there, here), (here, there)) for one in side if one not in others)
+            first = min(kv.key for side, others in ((there, here), (here, there)) for kv in side if kv not in others)
             raise Different(
                 f"at revision {revision} the key {first!r} differs between the source and the replica cluster"
             )
@@ -64,15 +64,15 @@ def compare_keys(one: Remote, other: Remote, revision: int, since: int = 0) -> i
         start = there[-1].key + b"\0"
 
 
-def compare_leases(one: Source, other: Source) -> int:
+def compare_leases(source: Source, replica: Source) -> int:
     """Compares the lease IDs and granted TTLs of two clusters, and returns the number of leases. Raises `Different`."""
-    there, here = set(one.leases()), set(other.leases())
+    there, here = set(source.leases()), set(replica.leases())
     if there != here:
         raise Different(
             f"the lease IDs differ: the source has {len(there)} leases and the replica cluster has {len(here)}"
         )
     if len(there) <= TIMES_COMPARED:
-        granted = [dict(side.granted_seconds(sorted(there))) for side in (one, other)]
+        granted = [dict(side.granted_seconds(sorted(there))) for side in (source, replica)]
         for lease, seconds in granted[0].items():
             if granted[1].get(lease) != seconds:
                 raise Different(

@@ -154,16 +154,16 @@ class Cutover:
             return
         try:
             standing = fences(self._source.remote)
-            for one in standing:
-                if one in self._fences:
-                    lift_fence(self._source.remote, one)
+            for candidate in standing:
+                if candidate in self._fences:
+                    lift_fence(self._source.remote, candidate)
         except RemoteError as error:
             raise Unfinished(
                 f"{error}. The source may still reject writes: run this command again, or run `etcdctl alarm "
                 "disarm` on the source"
             ) from error
         self._fenced = False
-        if all(one in self._fences for one in standing):
+        if all(fence in self._fences for fence in standing):
             self._say("the source accepts writes again, and the cluster follows it")
         else:
             self._say("the source still rejects writes because of another cutover command or an alarm")

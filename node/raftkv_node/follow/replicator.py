@@ -211,7 +211,7 @@ class Follower:
         """Sends the complete revisions, except for records that a snapshot or another process has already delivered."""
         records = self._changes.take()
         self._tell_new_leases()
-        while records := [one for one in records if self._is_next(one[0])]:
+        while records := [item for item in records if self._is_next(item[0])]:
             try:
                 for some, revision in in_revisions(records):
                     self.target.step(FOLLOWING, some, revision=revision, source_revision=self.progress.source_revision)
@@ -226,7 +226,7 @@ class Follower:
         A lease that has already expired at the source is not sent. The replica cluster gives it a default TTL.
         """
         named, self._changes.leases = self._changes.leases, set()
-        new = [one for one in named if one and one not in self._leases][:LEASES_AT_ONCE]
+        new = [lease for lease in named if lease and lease not in self._leases][:LEASES_AT_ONCE]
         if new:
             told = list(self.source.granted_seconds(new))
             tell_leases(self.target, FOLLOWING, told)

@@ -33,7 +33,7 @@ def take_in(snapshot: SnapshotFile, target: Target, progress: Progress, buffer: 
     leases = {lease: granted for lease, granted, _ in snapshot.leases()}
     tell_leases(target, LOADING, list(leases.items()))
     position = target.state.position
-    left = (one for one in snapshot.records(max(0, main_of(position) - 1)) if one[0] > position)
+    left = (item for item in snapshot.records(max(0, main_of(position) - 1)) if item[0] > position)
     for records in in_steps(left):
         target.step(LOADING, records)
         progress.loaded(len(records), main_of(records[-1][0]), snapshot.revision)
@@ -70,7 +70,7 @@ def _drop_gone(snapshot: SnapshotFile, target: Target, folder: Path) -> None:
 def tell_leases(target: Target, phase: int, leases: list[tuple[int, int]]) -> None:
     """Creates the leases in the replica cluster, or updates their granted TTLs. `leases` holds (ID, TTL) pairs."""
     for some in in_pages(leases, LEASES_AT_ONCE):
-        target.step(phase, leases=[admin_pb2.FollowedLease(id=one, granted_seconds=ttl) for one, ttl in some])
+        target.step(phase, leases=[admin_pb2.FollowedLease(id=lease, granted_seconds=ttl) for lease, ttl in some])
 
 
 def accounts_of(snapshot: SnapshotFile) -> admin_pb2.FollowedAccounts:
@@ -81,8 +81,8 @@ def accounts_of(snapshot: SnapshotFile) -> admin_pb2.FollowedAccounts:
 
 def _pages(items: Iterator[Record], size: int) -> Iterator[list[Record]]:
     page: list[Record] = []
-    for one in items:
-        page.append(one)
+    for item in items:
+        page.append(item)
         if len(page) >= size:
             yield page
             page = []
@@ -92,8 +92,8 @@ def _pages(items: Iterator[Record], size: int) -> Iterator[list[Record]]:
 def _missing(known: Iterator[Record], records: Iterator[Record]) -> Iterator[Record]:
     """Yields the items of `known` whose IDs are not in `records`. Both must be sorted by ID."""
     there = next(records, None)
-    for one in known:
-        while there is not None and there[0] < one[0]:
+    for item in known:
+        while there is not None and there[0] < item[0]:
             there = next(records, None)
-        if there is None or there[0] != one[0]:
-            yield one
+        if there is None or there[0] != item[0]:
+            yield item

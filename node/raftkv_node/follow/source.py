@@ -145,7 +145,7 @@ class Source:
         watch = stub("Watch", self.remote.channel()).Watch
         call = watch(iter(requests.get, None), timeout=CALL_SECONDS, metadata=self.remote.metadata())
         try:
-            return next((int(one.compact_revision) for one in call if one.canceled), 0)
+            return next((int(answer.compact_revision) for answer in call if answer.canceled), 0)
         except grpc.RpcError as error:
             raise told(error, self.remote.access) from error
         finally:
@@ -155,7 +155,7 @@ class Source:
     def leases(self) -> list[int]:
         """Returns the IDs of all leases."""
         answer = self._ask("Lease", "LeaseLeases", rpc_pb2.LeaseLeasesRequest(), 60.0)
-        return [one.ID for one in answer.leases]
+        return [lease.ID for lease in answer.leases]
 
     def granted_seconds(self, leases: Iterable[int]) -> Iterator[tuple[int, int]]:
         """Yields (lease ID, granted TTL in seconds) for each lease. Expired and revoked leases are omitted."""
@@ -163,8 +163,8 @@ class Source:
         try:
             for page in in_pages(list(leases), _ASKED_AT_ONCE):
                 options = {"timeout": CALL_SECONDS, "metadata": self.remote.metadata()}
-                calls = [(one, call.future(rpc_pb2.LeaseTimeToLiveRequest(ID=one), **options)) for one in page]
-                yield from ((one, seconds) for one, answer in calls if (seconds := answer.result().grantedTTL) > 0)
+                calls = [(lease, call.future(rpc_pb2.LeaseTimeToLiveRequest(ID=lease), **options)) for lease in page]
+                yield from ((lease, seconds) for lease, answer in calls if (seconds := answer.result().grantedTTL) > 0)
         except grpc.RpcError as error:
             raise told(error, self.remote.access) from error
 

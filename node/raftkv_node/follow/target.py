@@ -83,9 +83,9 @@ def in_steps(records: Iterable[Record]) -> Iterator[list[Record]]:
     """Splits records into batches of about `STEP_BYTES`, one for each step."""
     some: list[Record] = []
     size = 0
-    for one in records:
-        some.append(one)
-        size += len(one[1]) + RECORD_BYTES
+    for item in records:
+        some.append(item)
+        size += len(item[1]) + RECORD_BYTES
         if size >= STEP_BYTES:
             yield some
             some, size = [], 0
@@ -100,7 +100,7 @@ def in_revisions(records: list[Record]) -> Iterator[tuple[list[Record], int]]:
     """
     some: list[Record] = []
     size = 0
-    for main, group in groupby(records, key=lambda one: main_of(one[0])):
+    for main, group in groupby(records, key=lambda item: main_of(item[0])):
         changes = list(group)
         cost = sum(len(data) + RECORD_BYTES for _, data in changes)
         if some and size + cost > STEP_BYTES:

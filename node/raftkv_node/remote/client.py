@@ -75,7 +75,7 @@ class Access:
     def urls(text: str) -> tuple[str, ...]:
         """Parses a comma-separated list of URLs. Raises `ValueError` if it is empty or mixes HTTP and HTTPS."""
         found = tuple(split_endpoints(text))
-        if not found or len({one.startswith("https://") for one in found}) > 1:
+        if not found or len({url.startswith("https://") for url in found}) > 1:
             raise ValueError("endpoints must be comma-separated URLs, either all http:// or all https://")
         return found
 
@@ -185,7 +185,7 @@ def connect(url: str, cacert: Path | None, cert: Path | None, key: Path | None) 
     address, named = grpc_target(url.partition("://")[2].rstrip("/") if "://" in url else url)
     if not url.startswith("https://"):
         return grpc.insecure_channel(address, _OPTIONS)
-    files = [None if one is None else one.read_bytes() for one in (cacert, key, cert)]
+    files = [None if path is None else path.read_bytes() for path in (cacert, key, cert)]
     return grpc.secure_channel(address, grpc.ssl_channel_credentials(*files), [*_OPTIONS, *named])
 
 

@@ -27,7 +27,7 @@ def _alarm(remote: Remote, action: int, member: int = 0) -> rpc_pb2.AlarmRespons
 
 def fences(remote: Remote) -> list[int]:
     """Returns the member IDs of the cluster's active alarms."""
-    return [one.memberID for one in _alarm(remote, rpc_pb2.AlarmRequest.GET).alarms]
+    return [alarm.memberID for alarm in _alarm(remote, rpc_pb2.AlarmRequest.GET).alarms]
 
 
 def raise_fence(remote: Remote, member: int = MEMBER) -> None:

@@ -116,7 +116,9 @@ class Target:
 
         Each address consists of IP:PORT, the HTTP/2 ``:authority``, and the host name that the certificate must match.
         """
-        return [(_reachable(one, self.timeout_seconds), str(one), one.host) for one in self.endpoints]
+        return [
+            (_reachable(endpoint, self.timeout_seconds), str(endpoint), endpoint.host) for endpoint in self.endpoints
+        ]
 
     def leader_only(self) -> Target:
         """Returns a copy of this target whose only endpoint is the leader's.

@@ -90,7 +90,7 @@ def subcommands(parser: argparse.ArgumentParser) -> dict[str, argparse.ArgumentP
 
 def flags(parser: argparse.ArgumentParser) -> list[str]:
     """Returns all option strings that a parser accepts, including their dashes."""
-    return [one for action in parser._actions for one in action.option_strings]
+    return [option for action in parser._actions for option in action.option_strings]
 
 
 def _meant(parser: argparse.ArgumentParser, words: Sequence[str]) -> argparse.ArgumentParser:
@@ -111,7 +111,7 @@ def _sentence(parser: argparse.ArgumentParser, message: str, words: Sequence[str
         if name == "--":
             break
         # A misspelled flag is reported first, because it often was meant to supply the argument that seems missing.
-        if re.fullmatch(r"--[\w-]+", name) and not any(one.startswith(name) for one in known):
+        if re.fullmatch(r"--[\w-]+", name) and not any(flag.startswith(name) for flag in known):
             return f"{name} is not a flag of {parser.prog}{nearest(name, known) or more}"
     if (names := subcommands(parser)) and (wrong := re.search(r"invalid choice: '([^']*)'", message)):
         return f"{wrong[1]!r} is not a command of {parser.prog}{nearest(wrong[1], names) or more}"

@@ -224,7 +224,7 @@ class Archiver:
             self._trusted, self._refused = True, False
             position = position.after(entries)
             held += entries
-            held_bytes += sum(len(one.data) for one in entries)
+            held_bytes += sum(len(entry.data) for entry in entries)
             if position.index == answer.applied_index:
                 self._append(held, answer.revision, answer.unix_milliseconds)
                 self._record_complete(position, answer)

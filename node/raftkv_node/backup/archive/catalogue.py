@@ -93,12 +93,12 @@ class Chain:
     @property
     def revision(self) -> int:
         """The newest revision that the chain is known to contain."""
-        return max([self.base.revision, *(one.revision for one in self.segments)])
+        return max([self.base.revision, *(segment.revision for segment in self.segments)])
 
     @property
     def time(self) -> int:
         """The time (Unix milliseconds) up to which the chain contains every acknowledged write."""
-        return max([self.complete, self.base.time, *(one.time for one in self.segments)])
+        return max([self.complete, self.base.time, *(segment.time for segment in self.segments)])
 
     def __str__(self) -> str:
         return f"revisions {self.base.revision} to {self.revision} ({moment(self.base.time)} to {moment(self.time)})"
@@ -118,7 +118,7 @@ class Catalogue:
         """`complete` is (index, term, time), and means that this entry was still the cluster's last at that time."""
         self.cluster_id = cluster_id
         self.bases = sorted(bases)
-        self.segments = sorted(segments, key=lambda one: (one.first, one.last_term, one.last))
+        self.segments = sorted(segments, key=lambda segment: (segment.first, segment.last_term, segment.last))
         self.anchored = frozenset(anchored)
         """The snapshots that have an anchor file. The snapshot itself may be missing."""
         self._complete = complete
@@ -126,7 +126,7 @@ class Catalogue:
     def last(self) -> Base | Segment | None:
         """Returns the file that reaches furthest into the log, whether or not it is part of a chain."""
         files: list[Base | Segment] = [*reversed(self.segments), *reversed(self.bases)]
-        return max(files, key=lambda one: one.index, default=None)
+        return max(files, key=lambda file: file.index, default=None)
 
     def chain(self, base: Base) -> Chain:
         """Returns the chain that starts at the snapshot `base`.
@@ -137,22 +137,22 @@ class Catalogue:
         found: list[Segment] = []
         index, term = base.index, base.term
         follows: dict[int, list[Segment]] = {}
-        for one in self.segments:
-            follows.setdefault(one.first, []).append(one)
+        for candidate in self.segments:
+            follows.setdefault(candidate.first, []).append(candidate)
         firsts = sorted(follows)
         while True:
-            fitting = [one for one in follows.get(index + 1, ()) if one.previous_term == term]
+            fitting = [segment for segment in follows.get(index + 1, ()) if segment.previous_term == term]
             if not fitting:  # concurrent archivers may have split the log at different entries
                 fitting = [
-                    one
+                    segment
                     for first in firsts
                     if first <= index
-                    for one in follows[first]
-                    if one.last > index and one.last_term >= term
+                    for segment in follows[first]
+                    if segment.last > index and segment.last_term >= term
                 ]
             if not fitting:
                 break
-            best = max(fitting, key=lambda one: (one.last_term, one.last))
+            best = max(fitting, key=lambda segment: (segment.last_term, segment.last))
             found.append(best)
             index, term = best.last, best.last_term
         return Chain(base, found, self._complete[2] if self._complete[:2] == (index, term) else 0)
@@ -178,15 +178,15 @@ class Catalogue:
 def read(storage: Storage) -> Catalogue:
     """Lists the archive in `storage`. Raises `NotStored` if there is no archive."""
     cluster_id = int(_document(storage, ARCHIVE)["cluster_id"], 16)
-    names = [one.name for one in storage.list(BASES)]
+    names = [file.name for file in storage.list(BASES)]
     bases, anchored = (
         [Base(*map(int, found.groups())) for name in names if (found := pattern.fullmatch(name))]
         for pattern in (_BASE, _ANCHOR)
     )
     segments = [
-        Segment(*[*map(int, found.groups()), one.size_bytes])
-        for one in storage.list(SEGMENTS)
-        if (found := _SEGMENT.fullmatch(one.name))
+        Segment(*[*map(int, found.groups()), file.size_bytes])
+        for file in storage.list(SEGMENTS)
+        if (found := _SEGMENT.fullmatch(file.name))
     ]
     try:
         told = _document(storage, COMPLETE)

@@ -158,12 +158,12 @@ def _status(arguments: Sequence[str]) -> int:
             "cluster_id": f"{found.cluster_id:x}",
             "restorable": [
                 {
-                    "first_revision": one.base.revision,
-                    "last_revision": one.revision,
-                    "from": moment(one.base.time),
-                    "to": moment(one.time),
+                    "first_revision": chain.base.revision,
+                    "last_revision": chain.revision,
+                    "from": moment(chain.base.time),
+                    "to": moment(chain.time),
                 }
-                for one in found.chains()
+                for chain in found.chains()
             ],
             "age_seconds": None if newest is None else round(time() - newest.time / 1000, 1),
             "snapshots": len(found.bases),

@@ -67,7 +67,7 @@ class LiveLog:
         if answer.gone:
             return answer, None
         numbered = enumerate(answer.entries, start.index + 1)
-        return answer, [Entry(index, one.term, one.type, one.data) for index, one in numbered]
+        return answer, [Entry(index, entry.term, entry.type, entry.data) for index, entry in numbered]
 
     def find_anchor(self, index: int, term: int) -> Anchor | None:
         """Returns the anchor of an entry, or `None` if the member's log does not reach back to it.

@@ -124,7 +124,7 @@ class Drill:
         """Reads the results of earlier processes."""
         with suppress(NotStored, ValueError, KeyError):
             stored = decode_document(self._storage.get_bytes(RESULTS))
-            self._progress.drill = DrillResults(**{one.name: stored[one.name] for one in fields(DrillResults)})
+            self._progress.drill = DrillResults(**{field.name: stored[field.name] for field in fields(DrillResults)})
 
     def is_due(self) -> bool:
         """Returns whether the interval, or the delay after a failure, has passed."""

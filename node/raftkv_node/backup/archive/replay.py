@@ -163,9 +163,9 @@ def _made_in_the_end(storage: Storage, point: Point, folder: Path, found: Catalo
 def _made(storage: Storage, found: Catalogue, point: Point, folder: Path) -> PastState:
     """Restores `point` into `folder`, starting from the newest intact snapshot at or before the point."""
     bases = [
-        one
-        for one in reversed(found.bases)
-        if (not point.revision or one.revision <= point.revision) and (not point.time or one.time <= point.time)
+        base
+        for base in reversed(found.bases)
+        if (not point.revision or base.revision <= point.revision) and (not point.time or base.time <= point.time)
     ]
     wanted = f"revision {point.revision}" if point.revision else moment(point.time) if point.time else "its end"
     if not bases:
@@ -220,7 +220,7 @@ def _replay(storage: Storage, found: Catalogue, chain: Chain, point: Point, fold
     if point.time > chain.time:
         raise _Ends(f"its log ends at {moment(chain.time)}")
     tail = _fetch_tail(storage, chain.segments)
-    labelled = deque(one for one in chain.segments if one.revision)
+    labelled = deque(segment for segment in chain.segments if segment.revision)
     _take_base(storage, found.cluster_id, chain.base, folder)
     store = Store.open(folder, quota_backend_bytes=-1)
     try:
@@ -308,7 +308,7 @@ def _entries(storage: Storage, cluster_id: int, chain: Chain, tail: list[bytes])
         start, entries = decode_segment(name, data, cluster_id)
         overlap = max(0, position.index - start.index)
         joint, entries = start.after(entries[:overlap]), entries[overlap:]
-        terms = [position.term, *(one.term for one in entries)]
+        terms = [position.term, *(entry.term for entry in entries)]
         if (joint.index, joint.term) != (position.index, position.term) or terms != sorted(terms):
             raise Damaged(f"{name} does not continue the preceding file")
         if joint.anchor and position.anchor and joint.anchor != position.anchor:
@@ -319,7 +319,7 @@ def _entries(storage: Storage, cluster_id: int, chain: Chain, tail: list[bytes])
 
 def _fetch_tail(storage: Storage, segments: Sequence[Segment]) -> list[bytes]:
     """Fetches the last segments now, because a running archiver may replace them before the replay reaches them."""
-    sizes = itertools.accumulate(one.size_bytes for one in reversed(segments))
+    sizes = itertools.accumulate(segment.size_bytes for segment in reversed(segments))
     count = max(1, sum(size <= _TAIL_BYTES for size in sizes))
     return list(_fetched(storage, segments[-count:]))
 
@@ -330,8 +330,8 @@ def _fetched(storage: Storage, segments: Sequence[Segment]) -> Iterator[bytes]:
         ahead: deque[Future[bytes]] = deque()
         try:
             for number in range(len(segments)):
-                for one in segments[number + len(ahead) : number + _AHEAD]:
-                    ahead.append(threads.submit(storage.get_bytes, one.name))
+                for segment in segments[number + len(ahead) : number + _AHEAD]:
+                    ahead.append(threads.submit(storage.get_bytes, segment.name))
                 yield ahead.popleft().result()
         finally:
             for future in ahead:

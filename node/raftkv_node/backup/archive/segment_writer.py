@@ -43,7 +43,7 @@ class SegmentWriter:
         """Stores the entries that follow `start`, and returns the segment that holds them."""
         if not self._run_entries or self._run_start.after(self._run_entries) != start:
             self.begin_run(start)
-        log_bytes = self._run_log_bytes + sum(ENTRY.size + len(one.data) for one in entries)
+        log_bytes = self._run_log_bytes + sum(ENTRY.size + len(entry.data) for entry in entries)
         if log_bytes < MERGE_BYTES and len(self._run_names) + 1 < MERGE_SEGMENTS:
             segment, size = self._put(start, entries, revision, milliseconds)
             self._run_entries += entries

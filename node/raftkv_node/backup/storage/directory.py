@@ -59,7 +59,7 @@ class FolderStorage(Storage):
 
     def list(self, prefix: str = "") -> Iterator[Stored]:
         with _explained(self.folder):
-            found = sorted(_below(self.folder, "", prefix), key=lambda one: one.name.encode())
+            found = sorted(_below(self.folder, "", prefix), key=lambda file: file.name.encode())
         yield from found
 
     def delete(self, name: str) -> None:
@@ -108,10 +108,10 @@ def _below(folder: Path, before: str, prefix: str) -> Iterator[Stored]:
 
 def make_folder(folder: Path) -> None:
     """Durably creates a directory and its missing parents."""
-    missing = [one for one in (folder, *folder.parents) if not one.exists()]
-    for one in reversed(missing):
-        one.mkdir(mode=0o700, exist_ok=True)
-        _FILES.sync_folder(one.parent)
+    missing = [path for path in (folder, *folder.parents) if not path.exists()]
+    for candidate in reversed(missing):
+        candidate.mkdir(mode=0o700, exist_ok=True)
+        _FILES.sync_folder(candidate.parent)
 
 
 @contextmanager

@@ -118,7 +118,7 @@ class S3Storage(Storage):
             head = self._client.head_object(Bucket=self._bucket, Key=self._before + name)
             return Stored(name, head["ContentLength"], head["LastModified"].timestamp())
         # A failed HEAD has no body. Only a listing distinguishes a missing file from a missing bucket or a bad key.
-        return next((one for one in self.list(name) if one.name == name), None)
+        return next((file for file in self.list(name) if file.name == name), None)
 
     def list(self, prefix: str = "") -> Iterator[Stored]:
         with self._explained():
@@ -126,8 +126,8 @@ class S3Storage(Storage):
                 Bucket=self._bucket, Prefix=self._before + prefix
             )
             for page in pages:
-                for one in page.get("Contents", ()):
-                    yield Stored(one["Key"][len(self._before) :], one["Size"], one["LastModified"].timestamp())
+                for item in page.get("Contents", ()):
+                    yield Stored(item["Key"][len(self._before) :], item["Size"], item["LastModified"].timestamp())
 
     def delete(self, name: str) -> None:
         with self._explained(name):
@@ -138,9 +138,11 @@ class S3Storage(Storage):
             pages = self._client.get_paginator("list_multipart_uploads").paginate(
                 Bucket=self._bucket, Prefix=self._before
             )
-            for one in [found for page in pages for found in page.get("Uploads", ())]:
-                if time() - one["Initiated"].timestamp() >= older_than_seconds:
-                    self._client.abort_multipart_upload(Bucket=self._bucket, Key=one["Key"], UploadId=one["UploadId"])
+            for upload in [found for page in pages for found in page.get("Uploads", ())]:
+                if time() - upload["Initiated"].timestamp() >= older_than_seconds:
+                    self._client.abort_multipart_upload(
+                        Bucket=self._bucket, Key=upload["Key"], UploadId=upload["UploadId"]
+                    )
 
     @contextmanager
     def _explained(self, name: str = "") -> Iterator[None]:

@@ -52,7 +52,9 @@ class ClientSource:
         core = botocore.session.Session(profile=self._profile or None)
         directory = os.environ.get(CREDENTIALS_DIR_VARIABLE)
         key_files = [Path(directory) / name for name in _CREDENTIAL_FILES] if directory else []
-        shared_files = [Path(core.get_config_variable(one)).expanduser() for one in ("credentials_file", "config_file")]
+        shared_files = [
+            Path(core.get_config_variable(variable)).expanduser() for variable in ("credentials_file", "config_file")
+        ]
         # Versions are taken before the files are read, so that a change in between causes another rebuild.
         versions = {path: _version(path) for path in (*key_files, *shared_files)}
         ca = self._ca or _default_ca(core)
