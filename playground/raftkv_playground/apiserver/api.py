@@ -191,7 +191,7 @@ class Api:
             raise errors.method_not_allowed()
         match verb:
             case "list":
-                return self.lister.answer(request, kind, target)
+                return self.lister.handle(request, kind, target)
             case "get":
                 return self._one(request, kind, self.resources.get(kind, _namespace(kind, target), target.name))
         options = options_of(request)
@@ -233,7 +233,7 @@ class Api:
                 return respond(
                     {"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "code": 201}, 201
                 )
-            return respond(self.reviews.answer(self.resources, kind, target, body, user, options), 201)
+            return respond(self.reviews.handle(self.resources, kind, target, body, user, options), 201)
         item = self.resources.create(kind, _namespace(kind, target), body, options)
         return self._one(request, kind, item, 201, options.warnings)
 

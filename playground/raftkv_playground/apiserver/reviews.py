@@ -17,7 +17,7 @@ class Reviews:
         self._authenticator = authenticator
         self._authorizer = authorizer
 
-    def answer(
+    def handle(
         self, resources: Resources, kind: Kind, target: Target, body: Object, user: User, options: Options
     ) -> Object:
         """Evaluates a review and returns it with its status set."""

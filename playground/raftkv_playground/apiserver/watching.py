@@ -54,7 +54,7 @@ class Lister:
 
     # --------------------------------------------------------------------------------------------------- lists
 
-    def answer(self, request: web.Request, kind: Kind, target: Target) -> web.Response:
+    def handle(self, request: web.Request, kind: Kind, target: Target) -> web.Response:
         query = request.query
         self._check_versions(kind, query)
         predicate = self.select(kind, target, query)
